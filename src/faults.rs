@@ -50,11 +50,13 @@ pub enum Fault {
     StaleMajority,
     /// Answer a committed read with all that is durable here.
     ReadUncommitted,
+    /// Count a forwarded record as delivered whenever the target answers 409.
+    Trust409,
 }
 
 impl Fault {
     /// Every fault with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 22] = [
+    pub const ALL: [(Fault, &'static str); 23] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -77,6 +79,7 @@ impl Fault {
         (Fault::ReEncodeOnCatchUp, "re_encode_on_catch_up"),
         (Fault::StaleMajority, "stale_majority"),
         (Fault::ReadUncommitted, "read_uncommitted"),
+        (Fault::Trust409, "trust_409"),
     ];
 }
 

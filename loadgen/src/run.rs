@@ -65,6 +65,9 @@ pub struct RunArgs {
     /// Which of its shard's keys a record gets
     #[arg(long, value_enum, default_value_t)]
     pub key_choice: KeyChoice,
+    /// Give each batch a random record time of the last day instead of the current time
+    #[arg(long)]
+    pub random_times: bool,
     /// Connections, spread over the logs [default: 16, or the number of logs if it is larger]
     #[arg(long, value_parser = whole(0, u32::MAX))]
     pub connections: Option<u32>,
@@ -248,6 +251,7 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
     }
     Ok(Plan {
         keys: keys(args, &logs, metadata)?,
+        random_times: args.random_times,
         logs,
         nodes,
         payload: args.payload,

@@ -10,6 +10,7 @@ use super::index::Row;
 use super::records::{At, Labels, Records};
 use super::store::{Store, Task, Trouble, lock};
 use super::target::{Heard, Target};
+use crate::faults::{self, Fault};
 use crate::forward::http::{Answer, Attempt, Batch, Head, query, read_lengths};
 use crate::forward::ring::Operation;
 use crate::forward::sender::{
@@ -69,7 +70,7 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
     let task = &store.base.tasks[place];
     let settings = Settings {
         max_bytes_per_s: task.config.max_bytes_per_s,
-        trust_409: false,
+        trust_409: faults::active(Fault::Trust409),
     };
     let seed = RandomState::new().build_hasher().finish();
     lock(&store.rings[place]).touch_all();

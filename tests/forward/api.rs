@@ -66,6 +66,11 @@ impl Api {
         answer.is_ok_and(|answer| answer.status == 200)
     }
 
+    /// Whether an entry has a record of this time.
+    pub fn has(&self, bucket: &str, entry: &str, time: u64) -> bool {
+        self.get(&format!("b/{bucket}/{entry}?ts={time}")).status == 200
+    }
+
     /// Has a ReductStore replicate a bucket to another server.
     pub fn replicate(&self, bucket: &str, url: &str, target: &str) {
         let task = json!({

@@ -180,7 +180,8 @@ pub fn assert_has(store: &Store, entry: &str, times: impl IntoIterator<Item = u6
     }
     assert!(
         missing.is_empty(),
-        "missing at the target: {missing:?}; strange: {strange:?}"
+        "verdict: missing_at_target {} records: {missing:?}; strange: {strange:?}",
+        missing.len()
     );
     let twice = strange.iter().filter(|(.., whole)| *whole);
     assert_eq!(twice.count(), 0, "there twice, or too many: {strange:?}");

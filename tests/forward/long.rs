@@ -2,7 +2,7 @@
 //!
 //!     cargo test --release --test forward -- --ignored --test-threads 1 --nocapture
 //!
-//! Each prints its figures.
+//! Each prints its figures. `MILLRACE_TARGET=millrace` runs them against a second millrace.
 
 use std::time::{Duration, Instant};
 
@@ -250,6 +250,9 @@ pub fn follow_restarts(count: u64) {
 #[test]
 #[ignore = "minutes"]
 fn a_slow_line_carries_little_more_than_the_records() {
+    /// Enough to fill the line for 20 minutes.
+    const RECORDS: u64 = 13_700;
+    let began = Instant::now();
     let store = store();
     let proxy = Proxy::to(&store.address());
     let edge = Edge::start("", &task("copy", &proxy.url(), &store, ""));
@@ -257,7 +260,7 @@ fn a_slow_line_carries_little_more_than_the_records() {
     proxy.lose_packets(100);
     let producer = edge.producer();
     let mut bytes = 0;
-    for time in 1..=2_000_u64 {
+    for time in 1..=RECORDS {
         let size = if time.is_multiple_of(100) {
             1_000_000
         } else {
@@ -273,11 +276,38 @@ fn a_slow_line_carries_little_more_than_the_records() {
         let record = record.key("camera-1").timestamp_us(time);
         producer.send(record).unwrap().wait().unwrap();
     }
-    wait_until_all_are_sent(&edge, 2_000);
-    assert_eq!(store.records("central", "camera-1").len(), 2_000);
+    wait_until_all_are_sent(&edge, RECORDS);
+    assert_eq!(store.records("central", "camera-1").len() as u64, RECORDS);
     let sent = proxy.bytes_up() as f64 / bytes as f64;
     eprintln!(
-        "2000 records of 1 KB and 1 MB, 1 Mbit/s, 1 % loss: bytes sent {sent:.3} x their size"
+        "{RECORDS} records of 1 KB and 1 MB in {} s: bytes sent {sent:.3} x their size",
+        began.elapsed().as_secs()
     );
     assert!(sent <= 1.2);
+}
+
+/// vector 22064, 19938: one dead sink stopped all sinks.
+#[test]
+#[ignore = "minutes"]
+fn ten_minutes_of_a_stopped_target_delay_no_other_task() {
+    let (live, mut stopped) = (store(), store());
+    stopped.freeze();
+    let tasks = task("copy", &live.url(), &live, "") + &task("dead", &stopped.url(), &stopped, "");
+    let edge = Edge::start("", &tasks);
+    let (began, mut last, mut longest) = (Instant::now(), 0, Duration::ZERO);
+    while began.elapsed() < 600 * SECOND {
+        edge.append("camera-1", last + 1..=last + 10);
+        last += 10;
+        let appended = Instant::now();
+        wait_until("the records arrive", PATIENCE, || {
+            live.has("central", "camera-1", last)
+        });
+        longest = longest.max(appended.elapsed());
+        std::thread::sleep(SECOND);
+    }
+    assert_has(&live, "camera-1", 1..=last);
+    wait_until("all are queued", PATIENCE, || {
+        edge.task("dead")["pending"] == last
+    });
+    eprintln!("{last} records beside a stopped target: at most {longest:.2?} behind");
 }

@@ -3,6 +3,9 @@
 //! `scripts/setup` installs the server. Without it a test fails, and is never skipped. The server
 //! listens on loopback and is killed by its own id when its handle is dropped; its directory goes
 //! away with it. If a test fails, the end of the server's output is printed.
+//!
+//! With `MILLRACE_TARGET=millrace` the server is a millrace with the bucket `central`, so that the
+//! same tests run against both kinds of target.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,7 +19,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::api::{Api, Stored};
-use crate::node::{PATIENCE, ports};
+use crate::node::{PATIENCE, millrace, ports};
 
 /// The token with all rights.
 pub const TOKEN: &str = "secret";
@@ -44,7 +47,7 @@ impl Store {
     pub fn start() -> Store {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
         let directory = directory.expect("a temporary directory");
-        let port = ports::reserve(1);
+        let port = ports::reserve(2);
         let mut store = Store {
             directory,
             port,
@@ -84,7 +87,9 @@ impl Store {
 
     /// Creates a bucket without a quota.
     pub fn create_bucket(&self, name: &str) {
-        self.api.create_bucket(name, &json!({}));
+        if !is_millrace() {
+            self.api.create_bucket(name, &json!({}));
+        }
     }
 
     /// Creates a bucket that refuses a record once it would have more than `bytes`.
@@ -102,6 +107,11 @@ impl Store {
     /// exist has none.
     pub fn records(&self, bucket: &str, entry: &str) -> Vec<Stored> {
         self.api.records(bucket, entry)
+    }
+
+    /// Whether an entry has a record of this time.
+    pub fn has(&self, bucket: &str, entry: &str, time: u64) -> bool {
+        self.api.has(bucket, entry, time)
     }
 
     /// Stops the server cleanly.
@@ -172,12 +182,22 @@ impl Store {
         lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
     }
 
-    fn launch(&mut self) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_file())
-            .expect("the server's log opens");
+    fn millrace(&self) -> Command {
+        let (data, token) = (self.directory.path().join("data"), self.token_file());
+        let (listen, port) = (self.address(), self.port + 1);
+        let text = format!(
+            "[node]\nid = 1\ndata_dir = {data:?}\n[cluster]\nid = 8\n[[cluster.nodes]]\nid = 1\n\
+             address = \"127.0.0.1:{port}\"\n[log]\nsegment_bytes = 4194304\n[bucket]\n\
+             name = \"central\"\nlisten = {listen:?}\ntoken_file = {token:?}\n"
+        );
+        let config = self.directory.path().join("central.toml");
+        fs::write(&config, text).expect("the configuration is written");
+        let mut command = millrace();
+        command.args(["serve", "--config"]).arg(config);
+        command
+    }
+
+    fn reductstore(&self) -> Command {
         let mut command = Command::new(program());
         // Neither a proxy nor a setting of whoever runs the test.
         command.env_clear();
@@ -188,7 +208,22 @@ impl Store {
             .env("RS_API_TOKEN", TOKEN)
             // A bucket with its own log lines. A server that is killed while it creates that bucket
             // does not start again.
-            .env("RS_SYSTEM_EVENTS_ENABLED", "false")
+            .env("RS_SYSTEM_EVENTS_ENABLED", "false");
+        command
+    }
+
+    fn launch(&mut self) {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log_file())
+            .expect("the server's log opens");
+        let mut command = if is_millrace() {
+            self.millrace()
+        } else {
+            self.reductstore()
+        };
+        command
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log);
@@ -213,6 +248,10 @@ impl Drop for Store {
             eprintln!("-- end of ReductStore's output\n{}", self.last_lines());
         }
     }
+}
+
+fn is_millrace() -> bool {
+    std::env::var_os("MILLRACE_TARGET").is_some_and(|name| name == "millrace")
 }
 
 /// The program of the server. Fails the test if it is not installed.

@@ -28,7 +28,7 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 pub fn millrace() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
     for (name, _) in std::env::vars() {
-        if name.starts_with("MILLRACE_") {
+        if name.starts_with("MILLRACE_") && name != "MILLRACE_FAULT" {
             command.env_remove(name);
         }
     }

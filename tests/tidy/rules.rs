@@ -69,7 +69,7 @@ const ROWS: &[Row] = &[
     shell(
         "bucket",
         &[
-            "types", "limits", "wire", "link", "client", "forward", "config", "snapshot",
+            "types", "limits", "wire", "link", "client", "forward", "config", "snapshot", "faults",
         ],
     ),
     shell("admin", &["types", "config", "snapshot"]),

@@ -28,6 +28,8 @@ use crate::schedule::Schedule;
 /// Bytes gathered for one write to the socket; a single batch may be larger.
 const OUT_BYTES: usize = 256 << 10;
 
+const DAY_US: u64 = 86_400_000_000;
+
 const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 const BACKOFF_LAST: Duration = Duration::from_secs(1);
 /// After the first refusal that asks for patience; twice as long after each further one.
@@ -240,7 +242,10 @@ impl Lane {
         let mut builder = BatchBuilder::with_capacity(bytes);
         let producer = Ledger::producer_id(plan.run, self.producer);
         builder.producer(producer, 0, self.next);
-        let timestamp = wall_us();
+        let mut timestamp = wall_us();
+        if plan.random_times {
+            timestamp = timestamp.saturating_sub(self.random.below(DAY_US));
+        }
         for sequence in self.next..self.next + count {
             let drawn = self.keys.as_ref().map(|keys| keys.draw(&mut self.random));
             let name = drawn.map(keys::name);

@@ -53,6 +53,8 @@ pub struct Plan {
     pub payload: Payload,
     /// The keys of each of `logs`, in their order; empty if records get none.
     pub keys: Vec<Keys>,
+    /// Whether record times come in random order.
+    pub random_times: bool,
     /// How bodies are packed.
     pub codec: Codec,
     /// When an append is acknowledged.
