@@ -99,9 +99,6 @@ pub const LINK_QUEUE_BYTES: usize = 8 << 20;
 /// nothing: its connection ends.
 pub const PEER_QUEUE_BYTES: usize = LINK_QUEUE_BYTES + 2 * MAX_BUFFER_BYTES;
 
-/// Runs of blocks that wait behind a cut, whatever their size; their bytes are bounded by credit.
-pub const DELAYED_RUNS: usize = 16_384;
-
 /// Bytes of recent blocks a log keeps in memory for its links, counted as buffers.
 pub const RECENT_BYTES: usize = 8 << 20;
 

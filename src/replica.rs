@@ -215,7 +215,7 @@ impl Replica {
         {
             return self.end_connection(now, connection, Code::StaleEpoch);
         }
-        if self.cannot_mend(connection, body) {
+        if self.cannot_mend(connection, body, view) {
             return;
         }
         let state = &mut self.state;
@@ -276,7 +276,7 @@ impl Replica {
         view: &dyn LogView,
     ) -> Verdict {
         self.look(now);
-        if let Some(verdict) = self.run_for_repair(connection, body, headers) {
+        if let Some(verdict) = self.run_for_repair(connection, body, headers, view) {
             return verdict;
         }
         let state = &mut self.state;
@@ -291,34 +291,9 @@ impl Replica {
             .on_run(now, connection, body, headers, state, view)
     }
 
-    /// The run of the last [`Verdict::Write`] was sound and is in the log.
-    pub fn run_written(&mut self, _now: Time, view: &dyn LogView) {
-        match self.leader.as_mut().filter(|leader| leader.is_writing()) {
-            Some(leader) => leader.run_written(),
-            None => self.follower.run_written(&mut self.state, view),
-        }
-    }
-
-    /// The run of the last [`Verdict::Write`] was neither cut for nor written: a batch of it is not
-    /// sound (`BadCrc`), or the disk has no space for it (`NoSpace`).
-    pub fn run_refused(&mut self, now: Time, code: Code, view: &dyn LogView) {
-        match self.leader.as_mut().filter(|leader| leader.is_writing()) {
-            Some(leader) => leader.run_refused(now, code, &mut self.state),
-            None => self.follower.run_refused(code, &mut self.state, view),
-        }
-    }
-
-    /// A run of a [`Verdict::Write`] that waited for its cut does not continue the log: the block
-    /// before it, which nobody had read, is another one. It is not in the log, nor is what came
-    /// behind it.
-    pub fn run_dropped(&mut self, now: Time, headers: &[BlockHeader], view: &dyn LogView) {
-        let first = headers
-            .first()
-            .map_or(view.log_end(), |header| header.block);
-        match self.leader.as_mut().filter(|leader| leader.is_copying()) {
-            Some(leader) => leader.run_dropped(now, first, &mut self.state),
-            None => self.follower.run_dropped(first, &mut self.state, view),
-        }
+    /// A truncation has ended, or damage that prevented one is repaired.
+    pub fn truncated(&mut self) {
+        self.follower.truncated(&mut self.state);
     }
 
     /// The disk has space again after a run was refused with `NoSpace`.
@@ -443,7 +418,11 @@ impl Replica {
         {
             leader.pump(now, &mut self.state, view);
         }
-        self.state.out.pop_front()
+        let output = self.state.out.pop_front();
+        if let Some(Output::CutTail { from }) = output {
+            self.follower.gave_way(from);
+        }
+        output
     }
 
     /// When [`Replica::on_time`] (and then [`Replica::poll`]) wants to be called.

@@ -26,13 +26,13 @@ mod view;
 
 use crate::buffers::Buffers;
 use crate::replica::{self, LogView, Pending, Promise, Replica, SaveToken, SendRun, ServeFetch};
-use crate::types::{BlockNo, Buckets, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
+use crate::types::{BlockNo, Buckets, Epoch, NodeId, Offset, Time};
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
 use crate::wal::{Log, Output as LogOutput, RecoveredMemory, SaveId, State};
-use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, FindOk, ReplicaMemory};
+
+use crate::wire::body::{FindOk, ReplicaMemory};
 use crate::wire::checkpoint::Memory;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -49,11 +49,6 @@ use space::SpaceTold;
 pub use status::{Counters, Following, LinkStatus, LinkView, Role, ShardStatus};
 use std::collections::VecDeque;
 use view::View;
-
-/// A run of blocks in a buffer, with its headers.
-type Run = (BufferId, Vec<BlockHeader>);
-/// A frame with a run that came while a cut was under way.
-type DelayedRun = (ConnectionId, Body, Option<(BufferId, usize)>);
 
 /// One log on this node.
 #[derive(Debug)]
@@ -72,14 +67,14 @@ pub struct Shard {
     last_request: u64,
     /// Saves asked for by `replica`, with what the log calls them.
     saves: VecDeque<(SaveId, SaveToken)>,
-    /// The run that waits for a cut, and those that came behind it.
-    stash: Option<Run>,
+    /// Why the log was last asked to truncate, for the log line.
+    cut_reason: String,
     space_told: SpaceTold,
     /// Something damaged is being asked for.
     mends: bool,
     /// Where damage ends what this node vouches for, if it does.
     capped: Option<BlockNo>,
-    delayed: VecDeque<DelayedRun>,
+
     /// An epoch whose first block the log could not take yet.
     opening: Option<Epoch>,
     committed_offset: Offset,
@@ -123,11 +118,11 @@ impl Shard {
             loads: Loading::default(),
             last_request: 0,
             saves: VecDeque::new(),
-            stash: None,
+            cut_reason: String::new(),
             space_told: SpaceTold::default(),
             mends: false,
             capped: None,
-            delayed: VecDeque::new(),
+
             opening: None,
             committed_offset: Offset(0),
             seen_ends: (BlockNo(0), BlockNo(0), Offset(0)),
@@ -197,7 +192,6 @@ impl Shard {
                 self.replica.peer_up(now, peer, connection, channel, dialed);
             }
             Event::PeerDown { connection } => {
-                self.forget_delayed(connection);
                 self.replica.peer_down(now, connection);
             }
             Event::DialFailed { peer, why } => self.replica.dial_failed(now, peer, why),
@@ -223,7 +217,7 @@ impl Shard {
 
     /// An operator wants something of the log.
     fn on_operator(&mut self, now: Time, event: &Event) {
-        let view = View::new(&self.log, &self.stash);
+        let view = View(&self.log);
         match *event {
             Event::PauseLink { peer, pause } => self.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => {
@@ -304,13 +298,13 @@ impl Shard {
 
     /// Whether the leadership could be handed to `to` now; none if this node does not lead.
     pub fn can_promote(&self, to: NodeId) -> Option<bool> {
-        let view = View::new(&self.log, &self.stash);
+        let view = View(&self.log);
         self.replica.can_promote(to, &view)
     }
 
     /// What the shard says of itself.
     pub fn status(&self, now: Time) -> ShardStatus {
-        let view = View::new(&self.log, &self.stash);
+        let view = View(&self.log);
         let high_watermark = self.replica.high_watermark();
         // A log that was closed in the middle of a cut or a write vouches for nothing more.
         let durable_end = match self.failed.is_empty() {
@@ -404,11 +398,11 @@ impl Shard {
     }
 
     fn poll_replica(&mut self, now: Time) -> Option<replica::Output> {
-        self.replica.poll(now, &View::new(&self.log, &self.stash))
+        self.replica.poll(now, &View(&self.log))
     }
 
     fn on_log_output(&mut self, now: Time, output: LogOutput, buffers: &mut dyn Buffers) {
-        let view = View::new(&self.log, &self.stash);
+        let view = View(&self.log);
         match output {
             LogOutput::Recovered(recovered) => {
                 let promise = Promise {
@@ -446,14 +440,15 @@ impl Shard {
             LogOutput::Space { full } => self.on_space(now, full),
             LogOutput::Saved(id) => {
                 while let Some((_, token)) = self.saves.pop_front_if(|(saved, _)| *saved <= id) {
-                    let view = View::new(&self.log, &self.stash);
+                    let view = View(&self.log);
                     self.replica.saved(now, token, &view);
                 }
             }
+            LogOutput::CutBegins { blocks, records } => self.note_cut(blocks, records),
             LogOutput::CutDone(_) => {
                 // The durable end fell: what comes in its place is not durable yet.
                 self.pending.durable(self.log.durable_end());
-                self.after_cut(now, buffers);
+                self.replica.truncated();
             }
             LogOutput::Loaded { request, result } => self.on_loaded(now, request, result, buffers),
             LogOutput::Found { request, result } => {
@@ -488,7 +483,10 @@ impl Shard {
                 self.opening = Some(epoch);
                 self.open_epoch(now, buffers);
             }
-            replica::Output::CutTail { from } => self.cut_tail(now, from),
+            replica::Output::CutTail { from } => self.cut(
+                from,
+                "they are damaged, and no other member can replace them".to_owned(),
+            ),
             replica::Output::Committed { end } => {
                 self.note_committed(end);
                 self.pending.committed(end);
@@ -555,7 +553,7 @@ impl Shard {
         self.replica.latched(now);
         // Their blocks may be with followers and come to be committed after a restart.
         self.pending.end_all(Code::Unknown);
-        self.drop_delayed();
+
         if self.stopping {
             self.on_stopped(now);
         }
@@ -577,8 +575,7 @@ impl Shard {
         if self.space_told.is_calm(now) {
             self.notice(Message::DiskHasSpace, "the disk has space again".to_owned());
         }
-        self.replica
-            .on_time(now, &View::new(&self.log, &self.stash));
+        self.replica.on_time(now, &View(&self.log));
         self.pending.on_time(now);
         self.expire_clients(now);
     }

@@ -1,6 +1,6 @@
 //! The rule by which a run of blocks enters a log: one for push, catch-up and an opening leader.
 //!
-//! Order of checks: failure latch, link, fence, **place**, headers, batch CRCs, write. This file
+//! Order of checks: CRCs, failure latch, link, fence, **place**, headers, space, write. This file
 //! owns place and headers; `follower.rs` and `opening.rs` ask it. Pure functions of the frame's
 //! body, the headers of its blocks and the log. Never silence: what does not go on is a refusal
 //! with a code.
@@ -261,7 +261,7 @@ pub fn place_from(
     at_start.flatten().unwrap_or_else(place)
 }
 
-/// Whether the headers of a run that goes on at `place` chain, to the log if it is kept.
+/// Whether the headers of a run that goes on at `place` chain, and the disk has space for it.
 pub fn check_place(
     place: Place,
     run: &Run,
@@ -270,13 +270,20 @@ pub fn check_place(
 ) -> Result<(), Code> {
     match place {
         Place::Anew(_) => check_links(run, headers?, None),
-        _ => check_chain(run, headers?, log),
+        _ => {
+            check_chain(run, headers?, log)?;
+            let rolls = headers?.iter().any(|header| header.first_in_segment);
+            if place == Place::Next && rolls && log.is_full() {
+                return Err(Code::NoSpace);
+            }
+            Ok(())
+        }
     }
 }
 
 /// Where a run belongs that begins where the sender's log does: what lies before it is committed
-/// and trimmed there. A log that ends before it, that holds another block before it which is not
-/// committed, or that waits there for the repair of what was trimmed, begins anew with it. None:
+/// and trimmed there. A log that ends before the run, or may differ right there,
+/// is reset: a truncation could need a repair of blocks that the sender no longer has. None:
 /// [`place`] decides.
 pub fn place_at_start(
     run: &Run,
@@ -291,13 +298,15 @@ pub fn place_at_start(
         .first()
         .filter(|first| first.first_in_segment)?;
     if run.first <= log.log_end() {
-        let held = log.epoch_of(previous);
-        let same = previous < log.log_start() || held.is_none_or(|held| held == run.prev_epoch);
-        let in_vain = run.first == log.log_end() && log.awaits_repair();
-        if same && !in_vain {
+        let differs = |block, epoch| log.epoch_of(block).is_some_and(|held| held != epoch);
+        let parts = previous >= log.log_start() && differs(previous, run.prev_epoch);
+        let unknown = previous >= high_watermark && log.epoch_of(previous).is_none();
+        let stale = run.first >= high_watermark && differs(run.first, first.epoch);
+        let resets = may_truncate && (unknown || stale);
+        if !parts && !resets {
             return None;
         }
-        if !same && (previous < high_watermark || !may_truncate) {
+        if parts && (previous < high_watermark || !may_truncate) {
             return Some(Place::Diverged(previous));
         }
     }

@@ -26,7 +26,7 @@ impl Leader {
         state: &mut State,
         view: &dyn LogView,
     ) {
-        if fetching.asked || fetching.writing.is_some() {
+        if fetching.asked || view.is_truncating() {
             return;
         }
         if fetching.first >= fetching.end {
@@ -132,15 +132,19 @@ impl Leader {
         let (hwm, may_truncate) = (state.high_watermark, !state.config.mesh);
         let place = admit::place_from(fetching.start, &run, headers, view, (hwm, may_truncate));
         let code = match place {
+            _ if view.is_truncating() => return Verdict::Ignore,
+            Place::Cut(from) if !view.can_truncate(from) => Code::BlocksDamaged,
             Place::Next | Place::Cut(_) | Place::Anew(_) => {
                 match admit::check_place(place, &run, headers, view) {
                     Ok(()) => {
-                        fetching.writing = Some(run.end());
-                        self.phase = Phase::Fetching(fetching);
                         return match place {
                             Place::Anew(start) => Verdict::Reset { start },
-                            Place::Cut(from) => Verdict::Write { cut: Some(from) },
-                            _ => Verdict::Write { cut: None },
+                            Place::Cut(from) => Verdict::Truncate { from },
+                            _ => {
+                                fetching.first = run.end();
+                                self.phase = Phase::Fetching(fetching);
+                                Verdict::Write
+                            }
                         };
                     }
                     Err(code) => code,
@@ -188,35 +192,9 @@ impl Leader {
         }
     }
 
-    /// Whether a run fetched waits for `run_written` or `run_refused`.
-    pub(super) fn is_writing(&self) -> bool {
-        matches!(self.phase, Phase::Fetching(fetching) if fetching.writing.is_some())
-    }
-
-    /// Whether a run fetched may still wait for its cut.
+    /// Whether this leader copies blocks from another member.
     pub(super) fn is_copying(&self) -> bool {
         matches!(self.phase, Phase::Fetching(_))
-    }
-
-    /// A run fetched that waited for its cut is not in the log: the block before it differs.
-    pub(super) fn run_dropped(&mut self, now: Time, first: BlockNo, state: &mut State) {
-        self.differs(now, first.previous().unwrap_or_default(), state);
-    }
-
-    /// The run fetched is in the log.
-    pub(super) fn run_written(&mut self) {
-        if let Phase::Fetching(fetching) = &mut self.phase
-            && let Some(end) = fetching.writing.take()
-        {
-            fetching.first = end;
-        }
-    }
-
-    /// The run fetched was not written, for this reason.
-    pub(super) fn run_refused(&mut self, now: Time, code: Code, state: &mut State) {
-        if let Phase::Fetching(fetching) = self.phase {
-            self.fetch_failed(now, code, fetching.first, state);
-        }
     }
 
     /// A `Nack` came; true if it refused the fetch that is out.

@@ -34,17 +34,6 @@ struct Arrived {
     at: Time,
 }
 
-/// The run between `Verdict::Write` and `run_written`.
-#[derive(Clone, Copy, Debug)]
-struct Candidate {
-    run: Run,
-    arrived: Arrived,
-    /// The first block that was cut.
-    cut: Option<BlockNo>,
-    committed_end: BlockNo,
-    log_start: BlockNo,
-}
-
 /// The follower's part of a replica.
 #[derive(Debug)]
 pub struct Follower {
@@ -69,7 +58,8 @@ pub struct Follower {
     /// The connection that `receiver` keeps its account of.
     pub(super) credited: Option<ConnectionId>,
     arrived: VecDeque<Arrived>,
-    candidate: Option<Candidate>,
+    /// A run was refused because of a truncation: the leader waits for a grant.
+    owes_grant: bool,
     /// The end last acknowledged on `following`.
     pub(super) acked: BlockNo,
     pub(super) paused: Option<PauseReason>,
@@ -100,7 +90,7 @@ impl Follower {
             receiver: Receiver::new(window),
             credited: None,
             arrived: VecDeque::new(),
-            candidate: None,
+            owes_grant: false,
             acked: BlockNo(0),
             paused: None,
             load: Load::default(),
@@ -261,7 +251,7 @@ impl Follower {
         state.commit(self.leader_committed.min(bound));
     }
 
-    /// A run came. Everything up to the batches' CRCs is checked here, in the fixed order.
+    /// A run came. The verdict is final.
     pub fn on_run(
         &mut self,
         now: Time,
@@ -277,10 +267,6 @@ impl Follower {
         let Body::Replicate(said) = body else {
             return Verdict::Ignore;
         };
-        assert!(
-            self.candidate.is_none(),
-            "a run is judged before the next one"
-        );
         let leader = state.may_lead(peer) && self.credited == Some(connection);
         let within_credit = !leader || self.receiver.arrive(run.weight(), run.count);
         if leader && !state.config.electing {
@@ -301,10 +287,11 @@ impl Follower {
         let (hwm, may_truncate) = (state.high_watermark, !state.config.mesh);
         let place = admit::place_from(said.log_start, &run, headers, view, (hwm, may_truncate));
         let (code, about) = match place {
+            _ if view.is_truncating() => (Code::Overloaded, view.log_end()),
             Place::Next | Place::Cut(_) | Place::Anew(_) => {
                 match admit::check_place(place, &run, headers, view) {
                     Ok(()) if run.count > 0 => {
-                        return self.accept((now, connection), run, place, said, view);
+                        return self.accept(connection, run, place, said, state, view);
                     }
                     Ok(()) => return self.again(connection, &run, said, state, view),
                     Err(Code::Diverged) => {
@@ -357,33 +344,33 @@ impl Follower {
 
     fn accept(
         &mut self,
-        (at, connection): (Time, ConnectionId),
+        connection: ConnectionId,
         run: Run,
         place: Place,
         said: &Replicate,
+        state: &mut State,
         view: &dyn LogView,
     ) -> Verdict {
-        let cut = match place {
-            Place::Cut(from) => Some(from),
-            Place::Anew(start) => Some(start.block.min(view.log_end())),
-            _ => None,
+        let (verdict, kept_end) = match place {
+            Place::Cut(from) => (Verdict::Truncate { from }, from),
+            Place::Anew(start) => (Verdict::Reset { start }, state.high_watermark),
+            _ => {
+                self.arrived.push_back(Arrived {
+                    connection,
+                    end: run.end(),
+                    weight: run.weight(),
+                    at: state.clock,
+                });
+                self.verified_end = self.verified_end.max(run.end());
+                self.leader_said(said.committed_end, said.log_start);
+                self.mind_pace(state, view);
+                self.durable(state, view);
+                return Verdict::Write;
+            }
         };
-        self.candidate = Some(Candidate {
-            run,
-            arrived: Arrived {
-                connection,
-                end: run.end(),
-                weight: run.weight(),
-                at,
-            },
-            cut,
-            committed_end: said.committed_end,
-            log_start: said.log_start,
-        });
-        match place {
-            Place::Anew(start) => Verdict::Reset { start },
-            _ => Verdict::Write { cut },
-        }
+        self.gave_way(kept_end);
+        self.refuse(Code::Overloaded, connection, &run, run.first, state, view);
+        verdict
     }
 
     /// All of the run is held, or it has no blocks: `verified_end` rises, and the ack says again
@@ -415,8 +402,14 @@ impl Follower {
         state: &mut State,
         view: &dyn LogView,
     ) {
-        if code == Code::Diverged {
-            self.standstill.part(connection, about);
+        match code {
+            Code::Diverged => self.standstill.part(connection, about),
+            Code::Overloaded => self.owes_grant = true,
+            Code::NoSpace => {
+                self.full = true;
+                self.receiver.hold_back(true);
+            }
+            _ => {}
         }
         let credited = self.credited == Some(connection);
         if credited && !active(Fault::LeakCreditOnNack) {
@@ -442,46 +435,10 @@ impl Follower {
         }
     }
 
-    /// The run of the last `Verdict::Write` is in the log.
-    pub fn run_written(&mut self, state: &mut State, view: &dyn LogView) {
-        let Some(candidate) = self.candidate.take() else {
-            return;
-        };
-        if let Some(from) = candidate.cut {
-            self.forget_arrived(from);
-        }
-        self.arrived.push_back(candidate.arrived);
-        self.verified_end = self.verified_end.max(candidate.run.end());
-        self.leader_said(candidate.committed_end, candidate.log_start);
-        self.mind_pace(state, view);
-        self.durable(state, view);
-    }
-
-    /// The run of the last `Verdict::Write` was not written: a batch of it is not sound
-    /// (`BadCrc`), or the disk is full (`NoSpace`). In the second case nothing more is granted.
-    pub fn run_refused(&mut self, code: Code, state: &mut State, view: &dyn LogView) {
-        if let Some(candidate) = self.candidate.take() {
-            if code == Code::NoSpace {
-                self.full = true;
-                self.receiver.hold_back(true);
-            }
-            let (connection, run) = (candidate.arrived.connection, candidate.run);
-            let about = view.log_end();
-            self.refuse(code, connection, &run, about, state, view);
-        }
-    }
-
-    /// A run that waited for its cut is not in the log after all: the block before it differs from
-    /// the leader's, under the same epoch.
-    pub fn run_dropped(&mut self, first: BlockNo, state: &mut State, view: &dyn LogView) {
-        self.forget_arrived(view.log_end());
-        self.verified_end = self.verified_end.min(state.high_watermark);
-        if let Some(connection) = self.following {
-            let about = first.previous().unwrap_or_default();
-            let code = Code::Diverged;
-            self.standstill.part(connection, about);
-            let nack = self.nack_with_hints(code, connection, (first, about), state, view);
-            state.send(connection, nack);
+    /// Lets the leader resend the run that was refused because of a truncation.
+    pub fn truncated(&mut self, state: &mut State) {
+        if core::mem::take(&mut self.owes_grant) {
+            self.grant(state);
         }
     }
 

@@ -40,6 +40,8 @@ pub enum Mended {
     Taken,
     /// They are not sound, or not wanted any more.
     Useless,
+    /// Nothing proves that they are the blocks that stood here.
+    Unproven,
     /// They do not chain to the sound blocks beside the damage.
     Differ,
 }
@@ -177,12 +179,6 @@ impl Replica {
         self.mending.tried.clear();
     }
 
-    /// Whether blocks for a repair were asked for on this connection.
-    pub fn is_mending_by(&self, connection: ConnectionId) -> bool {
-        let asked = self.mending.asked;
-        asked.is_some_and(|asked| asked.connection == connection)
-    }
-
     /// What the damaged blocks wait for; empty if they are asked for.
     pub fn mends(&self) -> String {
         match (self.mending.asked, self.mending.retry_at) {
@@ -201,8 +197,9 @@ impl Replica {
         connection: ConnectionId,
         body: &Body,
         headers: Option<&[BlockHeader]>,
+        view: &dyn LogView,
     ) -> Option<Verdict> {
-        let Body::FetchOk(_) = body else {
+        let &Body::FetchOk(FetchOk { committed_end, .. }) = body else {
             return None;
         };
         let run = Run::of(body)?;
@@ -211,70 +208,35 @@ impl Replica {
             .filter(|asked| asked.connection == connection && asked.first == run.first)?;
         let sound = admit::agree(&run, headers, self.state.config.log);
         if run.count > 0 && sound.is_ok() {
-            return Some(Verdict::Repair);
+            return Some(Verdict::Repair { committed_end });
         }
-        self.mended(Mended::Useless);
+        self.mended(Mended::Useless, view);
         Some(match sound {
             Ok(_) => Verdict::AckAgain,
             Err(code) => Verdict::Refuse(code),
         })
     }
 
-    /// Whether the blocks of the last [`Verdict::Repair`] are of the log of the leader of this
-    /// epoch, which it had opened when it was asked, and those that they were asked for are not
-    /// committed. Not while a promise is being saved: it would say that the memory is whole.
-    pub fn may_give_way(&self) -> bool {
-        let of_leader = |asked: &Asked| {
-            let follows = self.follower.is_led_by(asked.connection);
-            follows && asked.leads && asked.first >= self.state.high_watermark
-        };
-        !self.state.config.mesh
-            && !self.leads()
-            && self.state.saving.is_none()
-            && self.mending.asked.as_ref().is_some_and(of_leader)
-    }
-
-    /// Up to where the blocks of the last [`Verdict::Repair`] are known to be of the log here,
-    /// without any other proof: to a follower those of the leader whose epoch is open, to a leader
-    /// those that the member holds as it does.
-    pub fn repair_is_vouched_for(&self) -> BlockNo {
-        let Some(asked) = self.mending.asked else {
-            return BlockNo(0);
-        };
-        match &self.leader {
-            Some(leader) if !leader.is_idle(&self.state) => {
-                let mut links = leader.links.iter();
-                let link = links.find(|link| link.data == Some(asked.connection));
-                link.map_or(BlockNo(0), |link| link.matched)
-            }
-            _ if asked.leads && self.follower.is_led_by(asked.connection) => BlockNo(u64::MAX),
-            _ => BlockNo(0),
+    /// Truncates the log before a damaged, uncommitted block that the leader cannot replace: the
+    /// leader has trimmed the block, or may hold another one. This follower may have acknowledged
+    /// what it removes, so it neither votes nor acknowledges until it has caught up.
+    fn gives_up(&mut self, asked: Asked, what: Mended, view: &dyn LogView) -> bool {
+        let (from, state) = (asked.first, &mut self.state);
+        let hopeless = what == Mended::Unproven || from < self.follower.leader_start;let of_leader = asked.leads && self.follower.is_led_by(asked.connection);
+        let may = !state.config.mesh && state.saving.is_none() && view.damaged_from() == Some(from);
+        if !(hopeless && of_leader && may) {
+            return false;
         }
-    }
-
-    /// Blocks that were acknowledged here may go: this member speaks for nothing before its leader,
-    /// which is to ask anew, has brought it up.
-    pub fn lost_memory(&mut self) {
-        self.state.promise.memory = ReplicaMemory::Lost;
-        if let Some(connection) = self.follower.following {
-            self.state.close(connection, Code::Replaced);
-        }
-    }
-
-    /// The connection of the leader that is followed, if it said in this epoch that its log begins
-    /// at `end` or behind it: it has no block before `end` to give.
-    pub fn leader_that_trimmed(&self, end: BlockNo) -> Option<ConnectionId> {
-        let trimmed = self.follower.leader_start >= end;
-        self.follower.following.filter(|_| trimmed)
-    }
-
-    /// What this follower holds from `end` on gives way to its leader's.
-    pub fn gave_way(&mut self, end: BlockNo) {
-        self.follower.gave_way(end);
+        state.promise.memory = ReplicaMemory::Lost;
+        state.save(state.promise);
+        state.out.push_back(Output::CutTail { from });
+        // On a new connection the leader says how far this follower must catch up.
+        self.end_connection(self.state.clock, asked.connection, Code::Replaced);
+        true
     }
 
     /// What came of the run of the last [`Verdict::Repair`].
-    pub fn mended(&mut self, what: Mended) {
+    pub fn mended(&mut self, what: Mended, view: &dyn LogView) {
         let Some(asked) = self.mending.asked.take() else {
             return;
         };
@@ -283,7 +245,8 @@ impl Replica {
                 self.mending.tried.remove(&asked.first);
                 self.mending.told = None;
             }
-            Mended::Useless => self.mending.in_vain(asked),
+            _ if self.gives_up(asked, what, view) => {}
+            Mended::Useless | Mended::Unproven => self.mending.in_vain(asked),
             Mended::Differ => {
                 let text = format!(
                     "{}: node {} holds other blocks at block {}: they do not fit what is sound \
@@ -297,7 +260,12 @@ impl Replica {
     }
 
     /// Whether the frame says that the blocks asked for cannot be given.
-    pub(super) fn cannot_mend(&mut self, connection: ConnectionId, body: &Body) -> bool {
+    pub(super) fn cannot_mend(
+        &mut self,
+        connection: ConnectionId,
+        body: &Body,
+        view: &dyn LogView,
+    ) -> bool {
         let Body::Nack(nack) = body else {
             return false;
         };
@@ -307,7 +275,7 @@ impl Replica {
             .filter(|asked| asked.connection == connection && asked.first == nack.first);
         let code = Code::from_number(nack.code);
         if asked.is_some() && code == Some(Code::BlocksDamaged) {
-            self.mended(Mended::Useless);
+            self.mended(Mended::Useless, view);
             return true;
         }
         // An answer that comes too late; a leader's links know what to make of others.
@@ -339,24 +307,6 @@ impl Replica {
             }
         }
         blocks < before
-    }
-
-    /// The own end was cut, as the opening of an epoch asked for.
-    pub fn tail_cut(&mut self, now: Time, view: &dyn LogView) {
-        self.look(now);
-        if let Some(leader) = &mut self.leader {
-            leader.open(now, &mut self.state, view);
-        }
-    }
-
-    /// `durable_end` moved without a write, because damage before it is none any more: a follower
-    /// acks what waits for it, a leader commits.
-    pub fn sound(&mut self, now: Time, view: &dyn LogView) {
-        self.look(now);
-        self.follower.durable(&mut self.state, view);
-        if let Some(leader) = &mut self.leader {
-            leader.commit(&mut self.state, view);
-        }
     }
 
     /// The copy here was read from end to end: every follower that has all of it is asked whether

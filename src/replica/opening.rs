@@ -76,8 +76,6 @@ pub struct Fetching {
     pub(super) end: BlockNo,
     /// An answer is awaited.
     pub(super) asked: bool,
-    /// The run between `Verdict::Write` and `run_written` ends here.
-    pub(super) writing: Option<BlockNo>,
 }
 
 /// In a mesh a leader may have opened epochs that nobody else heard of, and then lost its disk: it
@@ -429,7 +427,6 @@ impl Leader {
                     start: position.map_or(BlockNo(0), |position| position.log_start),
                     end,
                     asked: false,
-                    writing: None,
                 };
                 state.notice(Message::BlocksCopied, text);
                 Phase::Fetching(fetching)
@@ -446,7 +443,7 @@ impl Leader {
             }
             return;
         }
-        if view.durable_end() < view.log_end() || state.saving.is_some() {
+        if view.durable_end() < view.log_end() || state.saving.is_some() || view.is_truncating() {
             return;
         }
         if state.is_whole() {

@@ -55,8 +55,7 @@ pub enum Output {
         /// The epoch.
         epoch: Epoch,
     },
-    /// Cut the log's own end, from this block on: it is damaged, and was never committed. Then
-    /// `tail_cut`.
+    /// Truncate the log before a damaged block that is not known to be committed.
     CutTail {
         /// The first block that goes.
         from: BlockNo,
@@ -163,22 +162,23 @@ pub fn with_run(mut head: Replicate, headers: &[BlockHeader]) -> Replicate {
 /// What becomes of a run of blocks that a peer sent. All that was to be said is in the outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Check its batches; if they are sound cut the log (nothing at or past `cut` stays), append
-    /// the run, and call `run_written`, else `run_refused`: in this very call, before anything
-    /// else.
-    Write {
-        /// Where to cut first.
-        cut: Option<BlockNo>,
+    /// Append the run to the log before the next call.
+    Write,
+    /// Drop the run and truncate the log; then call `truncated`. The sender sends the run again.
+    Truncate {
+        /// First block to remove.
+        from: BlockNo,
     },
-    /// As `Write`, but the whole log is given up first and begins anew at `start`, where the
-    /// sender's log begins: what it held ends before that, or is another log's.
+    /// As `Truncate`, but remove the whole log and restart it where the sender's log starts.
     Reset {
-        /// Where the log begins from now on.
+        /// The new log start.
         start: LogStart,
     },
-    /// Asked for to repair blocks: check its batches, give it to the log if they are sound, and say
-    /// with `mended` what came of it.
-    Repair,
+    /// Give the run to the log to repair damaged blocks, and report the result with `mended`.
+    Repair {
+        /// The sender's high watermark.
+        committed_end: BlockNo,
+    },
     /// Held already, or holds nothing: the payload is not needed.
     AckAgain,
     /// Refused: the payload is not needed.

@@ -128,7 +128,8 @@ impl Follower {
 
     /// What the leader has committed, or what is held here, changed.
     pub(super) fn mind_pace(&mut self, state: &mut State, view: &dyn LogView) {
-        let behind = self.leader_committed.0.saturating_sub(view.log_end().0);
+        let end = view.log_end().max(self.verified_end);
+        let behind = self.leader_committed.0.saturating_sub(end.0);
         if self.catches_up() {
             if behind <= CLOSE_BLOCKS {
                 self.end_pace(state);

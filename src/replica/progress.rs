@@ -63,6 +63,8 @@ pub enum Cause {
     Credit,
     /// The follower's disk is full: it grants nothing.
     PeerFull,
+    /// The follower truncates blocks of an older epoch: it grants credit when it is done.
+    PeerTruncates,
     /// The follower asked for a pause.
     Peer(PauseReason),
     /// An operator asked for a pause.
@@ -99,6 +101,7 @@ impl Cause {
             Cause::Peer(PauseReason::SlowDisk) => "follower: slow_disk",
             Cause::Peer(PauseReason::HighLoad) => "follower: high_load",
             Cause::Peer(PauseReason::Manual) => "follower: manual",
+            Cause::PeerTruncates => "the follower is truncating its log",
             Cause::Operator => "manual",
             Cause::Damaged => "the next block is damaged here and being fetched from another node",
             Cause::Diverged(at) => return format!("diverged: the logs differ at block {at}"),
@@ -185,8 +188,8 @@ pub struct Link {
     /// Buffers of what was handed to the connection and not yet to its socket.
     pub queued: Lent,
     pub peer_pause: Option<PauseReason>,
-    /// When the follower last refused a run because its disk is full, if it granted nothing since.
-    pub peer_full: Option<Time>,
+    /// When the follower last refused a run for the moment and why, if it granted nothing since.
+    pub peer_full: Option<(Time, Cause)>,
     /// When it was told to take over and had no space to lead.
     pub declined: Option<Time>,
     /// Fetches that it refused since it last gave blocks: they may be damaged there.
@@ -423,7 +426,14 @@ impl Link {
         self.waiting_since = (!self.flights.is_empty()).then_some(now);
         match flight {
             Some(flight) if flight.round == self.round => {}
-            _ if [Code::OutOfSync, Code::BadCrc, Code::NoSpace].contains(&code) => {
+            _ if [
+                Code::OutOfSync,
+                Code::BadCrc,
+                Code::NoSpace,
+                Code::Overloaded,
+            ]
+            .contains(&code) =>
+            {
                 return Refusal::Stale;
             }
             // Logs are compared by frames of blocks alone: without one there is nothing to differ.
@@ -449,9 +459,14 @@ impl Link {
                     Refusal::Hopeless
                 }
             }
-            Code::NoSpace => {
+            Code::NoSpace | Code::Overloaded => {
                 self.probe(nack.first);
-                self.peer_full = Some(now);
+                let cause = if code == Code::NoSpace {
+                    Cause::PeerFull
+                } else {
+                    Cause::PeerTruncates
+                };
+                self.peer_full = Some((now, cause));
                 Refusal::Full
             }
             Code::Diverged => {
@@ -485,6 +500,7 @@ impl Link {
                 Cause::None
                 | Cause::Credit
                 | Cause::PeerFull
+                | Cause::PeerTruncates
                 | Cause::Rebuilding
                 | Cause::Operator
                 | Cause::Peer(_) => Cause::Connecting,
@@ -504,8 +520,8 @@ impl Link {
         if self.damaged {
             return (LinkStatus::Paused, Cause::Damaged);
         }
-        if self.peer_full.is_some() {
-            return (LinkStatus::WaitingForCredit, Cause::PeerFull);
+        if let Some((_, cause)) = self.peer_full {
+            return (LinkStatus::WaitingForCredit, cause);
         }
         if waits_for_credit {
             return (LinkStatus::WaitingForCredit, Cause::Credit);

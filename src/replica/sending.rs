@@ -45,7 +45,9 @@ impl Leader {
         let link = &self.links[index];
         // One that forgot what it refused, because it was restarted, will say nothing.
         let retry_us = state.config.rpc_timeout_us;
-        let full = link.peer_full.is_some_and(|at| now.since_us(at) < retry_us);
+        let full = link
+            .peer_full
+            .is_some_and(|(at, _)| now.since_us(at) < retry_us);
         let quiet = link.stage < Stage::Probing
             || !self.is_open()
             || link.stopped.is_some()

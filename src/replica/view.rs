@@ -1,8 +1,8 @@
 //! What the protocol may know of a log: facts of headers, never a payload byte.
 //!
 //! The WAL's owner implements [`LogView`]; `replica` and `wal` do not know each other. A view shows
-//! the log as it will be once everything asked of it so far has happened: after `Verdict::Write`
-//! the cut and the blocks of the run are in it before the next call. Only `durable_end` waits for
+//! the log as it will be once everything asked of it so far has happened: a truncation shows
+//! from its start, and its blocks come back if damage stops it. Only `durable_end` waits for
 //! the disk, and it falls at once when a cut goes below it. Read `admit.rs` next.
 
 use crate::types::{BlockNo, Epoch, Offset, Tick};
@@ -42,9 +42,14 @@ pub trait LogView {
         None
     }
 
-    /// Whether the log ends where a cut waits for the repair of blocks before it.
-    fn awaits_repair(&self) -> bool {
+    /// Whether a truncation is under way: the log takes no blocks until it ends.
+    fn is_truncating(&self) -> bool {
         false
+    }
+
+    /// Whether the log can be truncated at this block: damage before it must be repaired first.
+    fn can_truncate(&self, _from: BlockNo) -> bool {
+        true
     }
 
     /// Whether all that was accepted is in sealed blocks.

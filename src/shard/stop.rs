@@ -31,7 +31,7 @@ impl Shard {
         let Some(until) = self.leaves_until else {
             return;
         };
-        let view = View::new(&self.log, &self.stash);
+        let view = View(&self.log);
         if now < until && self.replica.leave(now, &view) {
             return;
         }
@@ -71,7 +71,7 @@ impl Shard {
         self.replica.stopped(now);
         self.leaves_until = None;
         self.pending.end_all(Code::Unknown);
-        self.drop_delayed();
+
         self.actions.push_back(Action::Stopped);
     }
 }

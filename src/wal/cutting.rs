@@ -45,6 +45,11 @@ impl Log {
         if from == self.index.tail.next {
             self.say_cut(0);
         } else {
+            let records = self.end_offset_of(from).unwrap_or_default()..self.end_offset();
+            self.outputs.push_back(Output::CutBegins {
+                blocks: from..self.log_end(),
+                records,
+            });
             self.drop_unwritten(from);
             self.cut = Some(Box::new(self.cut_at(from)));
         }

@@ -31,16 +31,15 @@ impl Log {
         self.segments.space.is_full()
     }
 
-    /// Whether these blocks can be written now, as far as is known: none of them begins a segment
-    /// for which there is no file.
-    pub fn has_space_for(&self, blocks: &[BlockHeader]) -> bool {
-        !self.is_full() || blocks.iter().all(|header| !header.first_in_segment)
+    /// Whether a cut at this block can begin now.
+    pub fn can_cut(&self, _from: BlockNo) -> bool {
+        self.cut.is_none()
     }
 
-    /// Whether these blocks continue the log as it is: their numbers, chain and offsets fit.
-    pub fn is_continued_by(&self, blocks: &[BlockHeader]) -> bool {
-        let tail = &self.index.tail;
-        blocks.first().is_none_or(|first| tail.continued_by(first))
+    /// Header CRC of a recent block.
+    pub fn crc_of(&self, block: BlockNo) -> Option<u32> {
+        let last = (block.next() == self.log_end()).then(|| self.last_crc());
+        last.or_else(|| Some(self.held(block)?.header_crc))
     }
 
     /// What the log is doing.

@@ -287,7 +287,7 @@ impl Log {
 fn unproven(comes_to_end: bool, (last, behind): (Epoch, Epoch)) -> RepairRefusal {
     match comes_to_end {
         true if last == behind => RepairRefusal::Differs,
-        true => RepairRefusal::Parts,
+        true => RepairRefusal::Unproven,
         false => RepairRefusal::NotWanted,
     }
 }

@@ -9,6 +9,7 @@ use crate::types::{BlockNo, BufferId, Epoch, NodeId, Offset, Tick, Time, padded}
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::LogStart;
 use core::fmt;
+use core::ops::Range;
 
 /// Names one request to save the checkpoint; they grow by one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,9 +150,8 @@ pub enum RepairRefusal {
     NotWanted,
     /// They do not chain to the sound block before: the sender's log is another one.
     Differs,
-    /// They chain to it, and their last one is not the one that stood here: the logs part among
-    /// the damaged blocks.
-    Parts,
+    /// Nothing proves that they are the blocks that stood here.
+    Unproven,
 }
 
 /// Why recovery refuses a log. Its files are as they were.
@@ -337,6 +337,13 @@ pub enum Output {
     Health(Health),
     /// Every save up to this one is durable, in both copies.
     Saved(SaveId),
+    /// A truncation is about to erase these blocks and records.
+    CutBegins {
+        /// The blocks.
+        blocks: Range<BlockNo>,
+        /// Their records.
+        records: Range<Offset>,
+    },
     /// A cut is done.
     CutDone(CutDone),
     /// A load from disk ended. The buffer belongs to the caller.

@@ -515,7 +515,8 @@ impl Log {
 
     /// Blocks that this node holds durably and sound as far as it knows: what it may vouch for.
     /// Damage below `committed` does not count against it: others vouch for those blocks.
-    pub fn sound_end(&self, committed: BlockNo) -> BlockNo {
+    pub fn sound_end(&self) -> BlockNo {
+        let committed = self.committed_end();
         if self.holes.is_empty() {
             return self.writer.durable_end;
         }
@@ -529,14 +530,15 @@ impl Log {
     /// The first block behind `committed` that is damaged, once that is certain: a range that was
     /// not looked at may hold sound blocks, and so may one that begins with committed ones, as
     /// blocks between two damaged ones are proven by the first of them alone.
-    pub fn damaged_from(&self, committed: BlockNo) -> Option<BlockNo> {
-        if !matches!(self.state, State::Open | State::Stopping) {
+    pub fn damaged_from(&self) -> Option<BlockNo> {
+        let committed = self.committed_end();
+        if self.is_cutting() || !matches!(self.state, State::Open | State::Stopping) {
             return None;
         }
         let mut holes = self.holes.iter();
         let spans = holes.any(|hole| hole.from() < committed && committed < hole.end);
         let is_news = spans || self.holes.unlocated().any(|(_, end)| end > committed);
-        let from = self.sound_end(committed);
+        let from = self.sound_end();
         (!is_news && from < self.writer.durable_end).then_some(from)
     }
 
