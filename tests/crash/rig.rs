@@ -138,7 +138,7 @@ impl Rig {
                 self.check_load_end(result);
             }
             Output::Found { .. } => panic!("nobody searches here"),
-            Output::Space { .. } => {}
+            Output::Space { .. } | Output::CutBegins { .. } => {}
             Output::Health(_) => panic!("nothing rots here"),
             Output::Failed(what) => self.failed = Some(what),
             Output::Release(buffer) => self.buffers.release(buffer),
@@ -411,7 +411,7 @@ impl Rig {
             }
             // Trimmed, cut or failed meanwhile.
             Err(ReadError::NotHeld | ReadError::Disk(_)) => {}
-            Err(error @ (ReadError::Corrupt { .. } | ReadError::Damaged(_))) => {
+            Err(error @ ReadError::Corrupt { .. }) => {
                 verdict!(bytes_differ, "load: {error:?}")
             }
         }
