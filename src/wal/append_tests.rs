@@ -420,7 +420,7 @@ fn blocks_keep_their_bounds_and_offsets_are_dense() {
 #[test]
 fn a_block_that_fills_little_keeps_little() {
     let mut rig = Rig::created(config());
-    let full = crate::wal::open::buffer_len(&config());
+    let full = config().block_bytes();
     let mut sizes = Vec::new();
     for (number, len) in [10, full / 2 - 8000, full / 2, full - 8000]
         .iter()
