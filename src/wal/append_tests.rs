@@ -318,7 +318,8 @@ fn a_follower_writes_the_same_bytes() {
     }
     follower.run();
     assert_eq!(follower.log.durable_end(), leader.log.durable_end());
-    assert_eq!(follower.log.last_crc(), leader.log.last_crc());
+    let last = leader.log.log_end().previous().expect("it has blocks");
+    assert_eq!(follower.log.crc_of(last), leader.log.crc_of(last));
     let segments = leader.disk.segments();
     assert!(segments.len() > 2);
     assert_eq!(follower.disk.segments(), segments);

@@ -70,12 +70,11 @@ fn cut_waits_for_writes_in_flight() {
     assert!(!rig.pending.is_empty());
     rig.log.cut(BlockNo(2));
     rig.drain();
-    assert!(
-        rig.pending
-            .iter()
-            .all(|pending| !matches!(pending.op, DiskOp::Read { .. })),
-        "nothing is searched while a write is in flight"
-    );
+    let writes = rig.writes.len();
+    while rig.pending.len() > 1 {
+        rig.complete(1);
+    }
+    assert_eq!(rig.writes.len(), writes, "nothing is erased meanwhile");
     rig.run();
     assert_eq!(cut_done(&rig).log_end, BlockNo(2));
     let mut rig = rig.restart();

@@ -48,7 +48,10 @@ impl Steps {
         saver: &Saver,
         buffers: &mut dyn Buffers,
     ) -> Option<()> {
-        let (work, step) = *self.0.front()?;
+        // A trimmed file that a load still reads holds up no other step.
+        let is_read = |step: &Step| matches!(step, Step::Free(file) if disk.is_reading(*file));
+        let at = self.0.iter().position(|(_, step)| !is_read(step))?;
+        let (work, step) = self.0[at];
         let purpose = Purpose::Background(work);
         match step {
             Step::Saved(id) if saver.is_saved(id) => {}
@@ -67,12 +70,12 @@ impl Steps {
             Step::Name(file, base) => {
                 disk.submit(purpose, |ticket| DiskOp::Name { ticket, file, base });
             }
-            Step::Free(file) if disk.is_reading(file) => return None,
+
             Step::Free(file) => disk.submit(purpose, |ticket| DiskOp::Free { ticket, file }),
             Step::Sync(file) => disk.submit(purpose, |ticket| DiskOp::Sync { ticket, file }),
             Step::SyncDirectory => disk.submit(purpose, |ticket| DiskOp::SyncDirectory { ticket }),
         }
-        self.0.pop_front().map(drop)
+        self.0.remove(at).map(drop)
     }
 
     pub(super) fn close(&mut self, disk: &mut Disk) {

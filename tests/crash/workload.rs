@@ -186,7 +186,15 @@ impl Run {
         self.cuts += 1;
         let from = self.rng.between(least, end);
         self.rig.cut(from);
-        while self.rig.model.cutting.is_some() && self.io() {}
+        while self.rig.model.cutting.is_some() {
+            if self.rig.log.is_full() {
+                // The truncation waits for a short write, which is retried after a pause.
+                self.rig.tick();
+            }
+            if !self.io() {
+                break;
+            }
+        }
         if self.rig.failed.is_none() {
             assert!(
                 self.rig.model.cutting.is_none(),

@@ -189,7 +189,8 @@ pub fn a_cut_waits_for_trimmed_blocks(seed: u64, trace: Traced) -> Result<Report
     let begins = held.find(|facts| facts.epoch == epoch);
     let begins = begins.expect("it leads").block;
     world.flip_in_block(LEADER, begins - 1);
-    world.cut_off(LEADER, false); while world.observe(LEADER)?.damage.ranges.is_empty() {
+    world.cut_off(LEADER, false);
+    while world.observe(LEADER)?.damage.ranges.is_empty() {
         world.run_for(20)?;
         ensure(world.now_us < 60_000_000, Name::Stuck, || {
             format!("the former leader holds no other block at {begins}")
