@@ -39,7 +39,7 @@ use crate::snapshot::{BUCKET_THREADS, Board};
 use follow::News;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -51,6 +51,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// Answers of readers that wait for the indexer.
 const NEWS: usize = 16;
+
+/// Senders get a tenth of a busy CPU. The indexer keeps its share: HTTP reads wait for it.
+const SENDER_NICENESS: i32 = 10;
+
+/// Time slice of a background thread. From Linux 6.12 on, a thread that wakes preempts a thread
+/// with a longer slice; older kernels ignore it.
+const BACKGROUND_SLICE_NS: u64 = 20_000_000;
 
 /// Whether a record key names an entry: parts of letters, digits, `_` and `-`, with `/` between
 /// them.
@@ -141,7 +148,7 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
     }
     let desk = bucket.clone();
     spawn("desk", move || desk::run(&desk)).map_err(refused)?;
-    spawn("index", move || bucket.keep_open()).map_err(refused)?;
+    spawn("open", move || bucket.keep_open()).map_err(refused)?;
     Ok(())
 }
 
@@ -154,6 +161,33 @@ fn refused(error: std::io::Error) -> ConfigError {
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     let thread = thread::Builder::new().name(format!("{BUCKET_THREADS}{name}"));
     thread.spawn(work).map(|_| ())
+}
+
+/// Keeps this thread from delaying appends: it preempts no thread when it wakes (`SCHED_BATCH`),
+/// and cores and writers preempt it. If the kernel refuses, the thread runs as before.
+fn run_in_background(niceness: i32) {
+    // SAFETY: zeros are a valid `sched_attr`, and the kernel only reads it. Id 0 is this thread.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        attributes.size = size_of_val(&attributes) as u32;
+        attributes.sched_policy = libc::SCHED_BATCH as u32;
+        attributes.sched_nice = libc::getpriority(libc::PRIO_PROCESS, 0).max(niceness);
+        attributes.sched_runtime = BACKGROUND_SLICE_NS;
+        libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+    }
+}
+
+/// Runs the indexer on a thread of its own, so that the readers do not inherit its scheduling.
+fn run_indexer(store: &Store, inbox: Receiver<News>) -> Trouble {
+    let work = move || {
+        run_in_background(0);
+        caught(|| indexer::run(store, &inbox))
+    };
+    let builder = thread::Builder::new().name(format!("{BUCKET_THREADS}index"));
+    thread::scope(|scope| match builder.spawn_scoped(scope, work) {
+        Ok(indexer) => indexer.join().unwrap_or(Trouble::Panic),
+        Err(error) => Trouble::Io(store.base.folder.clone(), error),
+    })
 }
 
 /// The wall clock, microseconds since the Unix epoch.
@@ -212,7 +246,7 @@ impl Bucket {
         *lock(&self.problem) = None;
         let (news, inbox) = mpsc::sync_channel(NEWS);
         let ended = match start_threads(&store, &news) {
-            Ok(()) => caught(|| indexer::run(&store, &inbox)),
+            Ok(()) => run_indexer(&store, inbox),
             Err(trouble) => trouble,
         };
         *write(&self.store) = None;
@@ -256,14 +290,14 @@ fn start_threads(store: &Arc<Store>, news: &SyncSender<News>) -> Result<(), Trou
     }
     let (again, inbox) = (store.clone(), news.clone());
     let work = move || {
-        send::give_way();
+        run_in_background(SENDER_NICENESS);
         keep_on(&again, &inbox, || requeue::run(&again, &inbox));
     };
     spawn("requeue", work).map_err(no_thread)?;
     for place in 0..store.base.tasks.len() {
         let (store, news) = (store.clone(), news.clone());
         let work = move || {
-            send::give_way();
+            run_in_background(SENDER_NICENESS);
             keep_on(&store, &news, || send::run(&store, place, &news));
         };
         spawn(&format!("send-{place}"), work).map_err(no_thread)?;

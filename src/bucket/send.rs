@@ -43,12 +43,6 @@ struct Listing {
     through: u64,
 }
 
-/// Lets everything else on this machine go first.
-pub(super) fn give_way() {
-    // SAFETY: changes the priority of this thread alone, as Linux counts threads.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 10) };
-}
-
 struct Sending<'a> {
     store: &'a Store,
     place: usize,
