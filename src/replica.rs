@@ -1,148 +1,202 @@
-//! The replica protocol of one log on one node: who leads, what may be admitted, what is committed.
+//! The replica protocol of one log on one node: who leads, what is admitted, what is committed.
 //!
-//! It is Raft with a block as the entry and its safety rules. In an electing set every member may
-//! lead (`election.rs`); else configuration places one node as the only candidate. It sees headers
-//! (`wire::block::BlockHeader`) and a [`LogView`], never payload bytes, a clock, a disk or the WAL.
-//! The composition calls an input for what happened, then [`Replica::poll`] until it returns none,
-//! and [`Replica::on_time`] when [`Replica::poll_timeout`] is due.
+//! It is Raft with a block as the entry. Configuration only limits who may be a candidate
+//! (`config.rs`). The protocol sees block headers and a [`LogView`], but no payload, clock or disk.
+//! Its owner reports each event, then calls [`Replica::poll`] until it returns none, and calls
+//! [`Replica::on_time`] when [`Replica::poll_timeout`] is due.
 //!
-//! `follower.rs` and `promises.rs` are the part of every node, `leader.rs`, `heartbeat.rs`,
-//! `sending.rs`, `opening.rs`, `copying.rs` and `handover.rs` that of one that may lead;
-//! `pausing.rs` says when a follower asks for a pause; `admit.rs` holds the rule by which a run of
-//! blocks enters a log, `credit.rs` the two accounts of a link, `progress.rs` what a leader knows
-//! of one follower. Start with `view.rs`, then `output.rs`.
+//! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`.
 
 pub mod admit;
-pub mod credit;
 
 mod config;
 mod copying;
 mod election;
-mod facts;
 mod follower;
-mod following;
 mod handover;
-mod heartbeat;
-mod lag;
 mod leader;
-mod mending;
+mod member;
 mod opening;
 mod output;
-mod pacing;
 mod pausing;
 mod pending;
-mod progress;
 mod promises;
-mod reign;
-mod sending;
+mod repair;
 mod state;
 mod view;
 
-use election::New;
-use follower::Follower;
-use leader::Leader;
-use mending::Mending;
-use state::State;
-
+pub use crate::link::credit::Account;
+pub use crate::link::{LinkView, Refused};
 pub use config::Config;
-pub use credit::Account;
-pub use following::PAUSED_THERE;
-pub use mending::{Damaged, Mended};
+pub use follower::PAUSED_THERE;
 pub use output::{
-    Following, LinkView, Output, Promise, Refused, Role, SaveToken, SendRun, ServeFetch, Verdict,
-    with_run,
+    Following, Output, Promise, Role, SaveToken, SendRun, ServeFetch, Verdict, with_run,
 };
 pub use pending::Pending;
+pub use repair::{Damaged, Mended};
 pub use view::LogView;
 
+use crate::link::Cause;
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, Channel, PauseReason, ReplicaMemory};
+use crate::wire::body::{Body, Channel, Error, PauseReason, ReplicaMemory};
+use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use admit::Run;
+use follower::Follower;
+use leader::Leader;
+use opening::Phase;
+use repair::Repairs;
+use state::State;
 
 /// One log's part in the protocol on this node.
 #[derive(Debug)]
 pub struct Replica {
     state: State,
     follower: Follower,
-    /// On the placed node, or on every member of an electing set.
-    leader: Option<Leader>,
-    mending: Mending,
+    leader: Leader,
+    repairs: Repairs,
+    damaged_blocks: u64,
 }
 
+// Events of the log and the clock.
 impl Replica {
     /// A replica whose log is still being recovered.
     ///
     /// # Panics
-    /// If this node or the placed leader is no member: the configuration's checks see to it.
+    /// If this node or the preferred leader is not a member, or if a mesh or a set of fewer than
+    /// three has several candidates.
     pub fn new(config: Config) -> Replica {
         let members = &config.members;
-        assert!(
-            members.contains(&config.node) && members.contains(&config.leader),
-            "this node and the placed leader are members"
-        );
-        let electing = config.electing;
-        assert!(
-            !electing || !config.mesh && members.len() >= 3,
-            "only sets of at least three elect"
-        );
-        let peers = members.iter().copied().filter(|peer| *peer != config.node);
-        let leader = (electing || config.node == config.leader).then(|| Leader::new(peers));
+        assert!(members.contains(&config.node) && members.contains(&config.leader));
+        assert!(!config.is_contested() || !config.mesh && members.len() >= 3);
         Replica {
-            follower: Follower::new(config.initial_credit, config.catch_up_bytes_per_s),
-            leader,
-            mending: Mending::default(),
+            follower: Follower::new(&config),
+            leader: Leader::new(&config),
+            repairs: Repairs::default(),
+            damaged_blocks: 0,
             state: State::new(config),
         }
     }
 
-    /// Recovery has ended: this was promised, and blocks below `high_watermark` are committed as
-    /// far as the checkpoint and the blocks themselves tell. A log without a checkpoint is `Blank`.
-    pub fn started(
-        &mut self,
-        now: Time,
-        promise: Promise,
-        high_watermark: BlockNo,
-        view: &dyn LogView,
-    ) {
-        assert!(!self.state.started, "a replica starts once");
-        self.look(now);
-        self.state.started = true;
-        self.state.promise = promise;
-        self.state.high_watermark = high_watermark.min(view.durable_end());
-        let new = match promise.memory {
-            ReplicaMemory::Blank if self.state.config.new_member => New::Member,
-            _ if promise.epoch.0 == 0 => New::Log,
-            _ => New::Nothing,
-        };
-        if new == New::Member {
-            self.state.save(Promise {
+    /// Recovery found this promise and high watermark. A log without a checkpoint is `Blank`.
+    pub fn started(&mut self, now: Time, promise: Promise, committed: BlockNo, log: &dyn LogView) {
+        let state = &mut self.state;
+        state.set_time(now);
+        state.start(promise, committed.min(log.durable_end()));
+        if state.config().new_member && promise.memory == ReplicaMemory::Blank {
+            state.save_whole();
+        } else if state.config().new_member && state.is_alone_and_lost() {
+            let end = log.log_end();
+            let text = format!("adopted the blocks below {end} as the complete log (--new-member)");
+            state.notice(Message::LogAdopted, text);
+            state.save(Promise {
+                epoch: promise.epoch.max(log.last_epoch()),
                 memory: ReplicaMemory::Whole,
                 ..promise
             });
         }
-        if self.state.is_alone_and_lost() && self.state.config.new_member {
-            let (log, end) = (self.state.config.log, view.log_end());
-            let text = format!("{log}: adopted as it was found, blocks below {end} (--new-member)");
-            self.state.notice(Message::LogAdopted, text);
-            self.state.save(Promise {
-                epoch: promise.epoch.max(view.last_epoch()),
-                memory: ReplicaMemory::Whole,
-                ..promise
-            });
-        }
-        self.follower.started(now, &self.state);
-        if let Some(leader) = &mut self.leader {
-            leader.started(now, &self.state);
-        }
-        let preferred = self.state.config.leader == self.state.config.node;
-        self.state.election.started(now, preferred, new);
-        self.follower.answer_asked(&mut self.state, view);
+        self.leader.await_turn(state);
+        self.follower.started(state, log);
     }
 
-    /// A connection with a peer is open. A newer data connection of a peer closes the older one; of
-    /// control connections the newest is used.
+    /// This leader sealed a block, which `log` already shows.
+    pub fn sealed(&mut self, _now: Time, header: &BlockHeader, log: &dyn LogView) {
+        self.leader.sealed(header, &mut self.state, log);
+    }
+
+    /// The durable end of the log moved.
+    pub fn durable(&mut self, now: Time, log: &dyn LogView) {
+        self.look(now);
+        self.follower.durable(&mut self.state, log);
+        self.leader.commit(&mut self.state, log);
+    }
+
+    /// An [`Output::Save`] is on disk.
+    pub fn saved(&mut self, now: Time, token: SaveToken, log: &dyn LogView) {
+        self.look(now);
+        let state = &mut self.state;
+        let was_whole = state.is_whole();
+        if state.saved(token) {
+            let became_whole = !was_whole && state.is_whole();
+            self.leader.saved(state);
+            self.follower.saved(became_whole, state, log);
+            self.leader.check_other_leader(state);
+        }
+    }
+
+    /// A truncation has ended, or damage that prevented one is repaired.
+    pub fn truncated(&mut self) {
+        self.follower.truncated(&mut self.state);
+    }
+
+    /// The disk has space again.
+    pub fn has_space(&mut self) {
+        self.follower.set_full(false, &mut self.state);
+    }
+
+    /// The disk stopped answering in time, or answers again.
+    pub fn disk_hangs(&mut self, hangs: bool) {
+        self.leader.set_disk_hangs(hangs);
+    }
+
+    /// A disk error closed the log. Nothing more is admitted, acknowledged or committed. The caller
+    /// answers the pending appends.
+    pub fn latched(&mut self, now: Time) {
+        self.state.set_time(now);
+        self.state.fail();
+        self.leader.latched(&mut self.state);
+    }
+
+    /// Advances the time. Call it before trusting [`Replica::role`]: a leader's lease may have
+    /// expired while the process was stalled.
+    pub fn look(&mut self, now: Time) {
+        self.state.set_time(now);
+        self.leader.check_expiry(&mut self.state);
+    }
+
+    /// Handles the timers that are due.
+    pub fn on_time(&mut self, now: Time, log: &dyn LogView) {
+        self.look(now);
+        self.follower.on_time(&mut self.state, log);
+        self.leader.on_time(&mut self.state, log);
+    }
+
+    /// The next thing to do.
+    pub fn poll(&mut self, now: Time, log: &dyn LogView) -> Option<Output> {
+        self.state.set_time(now);
+        let output = self.state.pop().or_else(|| {
+            self.leader.advance(&mut self.state, log);
+            self.state.pop()
+        });
+        if let Some(Output::CutTail { from }) = output {
+            self.follower.forget_from(from);
+        }
+        output
+    }
+
+    /// When to call [`Replica::on_time`].
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let times = [
+            self.leader.due(&self.state),
+            self.follower.due(&self.state),
+            self.repairs.due(),
+        ];
+        times.into_iter().flatten().min()
+    }
+}
+
+// Events of the network.
+impl Replica {
+    /// A peer announced its capabilities. Call it before each [`Replica::peer_up`].
+    pub fn peer_can(&mut self, peer: NodeId, capabilities: Capabilities) {
+        if let Some(member) = self.leader.member_mut(peer) {
+            member.set_capabilities(capabilities);
+        }
+    }
+
+    /// A connection is open. It replaces the peer's older connection of the same kind.
     pub fn peer_up(
         &mut self,
         now: Time,
@@ -152,351 +206,400 @@ impl Replica {
         dialed: bool,
     ) {
         let state = &mut self.state;
-        let member = peer != state.config.node && state.config.members.contains(&peer);
-        match (channel, &mut self.leader) {
-            _ if !member => state.close(connection, Code::WrongNode),
-            (Channel::Control, leader) => {
+        state.set_time(now);
+        if peer == state.config().node || !state.config().members.contains(&peer) {
+            return state.close(connection, Code::WrongNode);
+        }
+        match channel {
+            Channel::Control => {
                 self.follower.control_up(peer, connection);
-                if let Some(leader) = leader {
-                    leader.control_up(now, peer, connection, &mut self.state);
-                }
+                self.leader.control_up(peer, connection, state);
             }
-            (Channel::Data, Some(leader)) if dialed && leader.is_idle(state) => {
-                leader.no_longer_wanted(peer);
-                state.close(connection, Code::NotLeader);
-            }
-            (Channel::Data, Some(leader)) if dialed => {
-                leader.data_up(now, peer, connection, state);
-            }
-            (Channel::Data, None) if dialed => state.close(connection, Code::NotLeader),
-            (Channel::Data, _) => self.follower.data_up(now, peer, connection, state),
+            Channel::Data if dialed => self.leader.data_up(peer, connection, state),
+            Channel::Data => self.follower.data_up(peer, connection, state),
         }
     }
 
     /// A connection is gone.
     pub fn peer_down(&mut self, now: Time, connection: ConnectionId) {
-        self.mending.down(connection);
-        self.follower.down(connection);
-        if let Some(leader) = &mut self.leader {
-            leader.connection_down(now, connection, &self.state);
-        }
+        self.state.set_time(now);
+        self.repairs.connection_down(connection);
+        self.follower.connection_down(connection);
+        self.leader.connection_down(connection, &self.state);
     }
 
-    /// The owner of the log found a reason to end a connection.
+    /// Closes a connection with an error code.
     pub fn end_connection(&mut self, now: Time, connection: ConnectionId, code: Code) {
         self.state.close(connection, code);
         self.peer_down(now, connection);
     }
 
-    /// A connection asked for with [`Output::Dial`] could not be opened; if the other side refused
-    /// it, why.
+    /// An [`Output::Dial`] failed; `why` is the peer's refusal, if it sent one.
     pub fn dial_failed(&mut self, now: Time, peer: NodeId, why: Option<Refused>) {
-        if let Some(leader) = &mut self.leader {
-            leader.dial_failed(now, peer, why, &self.state);
+        self.state.set_time(now);
+        if let Some(member) = self.leader.member_mut(peer)
+            && member.link().connection().is_none()
+        {
+            member.data_down(why.map_or(Cause::Lost, Cause::Refused), &self.state);
         }
     }
 
-    /// This node and `peer` do not talk: one of the two refused the other's connection.
+    /// This node refused a connection from `peer`, or the other way round.
     pub fn peer_refused(&mut self, peer: NodeId, why: Refused) {
         self.follower.peer_refused(peer, why, &self.state);
     }
 
-    /// A frame without payload came.
-    pub fn on_body(
-        &mut self,
-        now: Time,
-        connection: ConnectionId,
-        body: &Body,
-        view: &dyn LogView,
-    ) {
+    /// A frame without payload arrived.
+    pub fn on_body(&mut self, now: Time, connection: ConnectionId, body: &Body, log: &dyn LogView) {
         self.look(now);
-        if let Body::Where(body) = body
-            && !self.give_way(now, connection, body)
+        let state = &mut self.state;
+        let peer = self.follower.peer_of(connection);
+        let dialed = self.leader.link_on(connection).is_some();
+        if let (Body::Where(request), Some(peer)) = (body, peer)
+            && !self.leader.on_rival(peer, request, state)
         {
             return self.end_connection(now, connection, Code::StaleEpoch);
         }
-        if self.cannot_mend(connection, body, view) {
-            return;
-        }
-        let state = &mut self.state;
-        let taken = match &mut self.leader {
-            Some(leader) => leader.on_body(now, connection, body, state, view),
-            None => false,
-        };
-        if taken || self.follower.on_body(now, connection, body, state, view) {
-            return self.mind_others(now);
-        }
-        if self.take_over(now, connection, body, view) {
-            return;
-        }
-        let mine = self
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.knows(connection))
-            || self.follower.knows(connection);
-        match body {
-            _ if !mine => {}
-            Body::Error(_) => self.peer_down_after_error(now, connection, body),
-            _ => {
-                self.state.close(connection, Code::WrongDirection);
-                self.peer_down(now, connection);
+        if let Body::Nack(nack) = body
+            && nack.code == Code::BlocksDamaged.number()
+        {
+            if self.repairs.awaits(connection, nack.first) {
+                return self.mended(Mended::Useless, log);
+            }
+            if !dialed {
+                // The answer to a repair fetch that has timed out.
+                return;
             }
         }
+        if self.leader.on_body(connection, body, state, log)
+            || self.follower.on_body(connection, body, state, log)
+        {
+            return self.leader.check_other_leader(state);
+        }
+        let is_candidate = state.config().is_candidate(state.config().node);
+        match body {
+            _ if peer.is_none() && !dialed => {}
+            Body::TakeOver(body) if is_candidate && self.follower.follows(connection) => {
+                self.leader.take_over(connection, body.epoch, state, log);
+            }
+            Body::Error(error) => self.on_error(now, connection, error),
+            _ => self.end_connection(now, connection, Code::WrongDirection),
+        }
     }
 
-    /// The peer says that something is wrong: its data connection is of no more use. A `Resume` out
-    /// of range is answered so too, and says nothing against the link.
-    fn peer_down_after_error(&mut self, now: Time, connection: ConnectionId, body: &Body) {
-        let Body::Error(error) = body else {
-            return;
-        };
+    fn on_error(&mut self, now: Time, connection: ConnectionId, error: &Error) {
         let code = Code::from_number(error.code).unwrap_or(Code::Unsupported);
-        let text = format!(
-            "{}: a peer says {code:?} ({}, {})",
-            self.state.config.log, error.detail, error.detail_two
-        );
-        // A candidate or a leader that steps down takes its leave with this: part of a normal life.
+        // `NotLeader` is the normal goodbye of a node that steps down.
         if code != Code::NotLeader {
+            let details = (error.detail, error.detail_two);
+            let text = format!("a peer reported the error {code:?} {details:?}");
             self.state.notice(Message::PeerError, text);
         }
+        // `OutOfRange` answers a `Resume`, and the connection stays usable.
         if code != Code::OutOfRange {
-            self.state.close(connection, code);
-            self.peer_down(now, connection);
+            self.end_connection(now, connection, code);
         }
     }
 
-    /// A `Replicate` or `FetchOk` came. `headers` are those of its blocks in order, or none if one
-    /// of them is damaged or the payload does not hold the blocks that the body promises.
+    /// A `Replicate` or `FetchOk` arrived. `headers` are those of its blocks, or none if a CRC is
+    /// wrong or the payload does not match the body.
     pub fn on_run(
         &mut self,
         now: Time,
         connection: ConnectionId,
         body: &Body,
         headers: Option<&[BlockHeader]>,
-        view: &dyn LogView,
+        log: &dyn LogView,
     ) -> Verdict {
         self.look(now);
-        if let Some(verdict) = self.run_for_repair(connection, body, headers, view) {
-            return verdict;
-        }
         let state = &mut self.state;
-        if let Some(leader) = self
-            .leader
-            .as_mut()
-            .filter(|leader| leader.knows(connection))
-        {
-            return leader.on_run(now, connection, body, headers, state, view);
+        let (run, committed_end) = match body {
+            Body::Replicate(body) => {
+                return self.follower.on_run(connection, body, headers, state, log);
+            }
+            Body::FetchOk(body) => (Run::fetched(body), body.committed_end),
+            _ => return Verdict::Ignore,
+        };
+        if !self.repairs.awaits(connection, run.first) {
+            return self.leader.on_run(connection, &run, headers, state, log);
         }
-        self.follower
-            .on_run(now, connection, body, headers, state, view)
+        let verdict = match admit::agree(&run, headers, state.config().log) {
+            Ok([]) => Verdict::AckAgain,
+            Ok(_) => return Verdict::Repair { committed_end },
+            Err(code) => Verdict::Refuse(code),
+        };
+        self.mended(Mended::Useless, log);
+        verdict
     }
 
-    /// A truncation has ended, or damage that prevented one is repaired.
-    pub fn truncated(&mut self) {
-        self.follower.truncated(&mut self.state);
-    }
-
-    /// The disk has space again after a run was refused with `NoSpace`.
-    pub fn has_space(&mut self) {
-        self.follower.has_space(&mut self.state);
-    }
-
-    /// This leader sealed a block; the view holds it.
-    pub fn sealed(&mut self, _now: Time, header: &BlockHeader, view: &dyn LogView) {
-        if let Some(leader) = &mut self.leader {
-            leader.sealed(header, &mut self.state, view);
-        }
-    }
-
-    /// `durable_end` of the view moved.
-    pub fn durable(&mut self, now: Time, view: &dyn LogView) {
-        self.look(now);
-        self.follower.durable(&mut self.state, view);
-        if let Some(leader) = &mut self.leader {
-            leader.commit(&mut self.state, view);
+    /// Ends an [`Output::SendRun`]. `run` is the headers of the queued blocks and the size of their
+    /// buffer; no headers mean that nothing fitted or could be read.
+    pub fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
+        if let Some(link) = self.leader.link_on(connection) {
+            link.sent(now, run.0, run.1);
         }
     }
 
-    /// A save has ended well. (If it failed the log latches.)
-    pub fn saved(&mut self, now: Time, token: SaveToken, view: &dyn LogView) {
-        let was_whole = self.state.is_whole();
-        if !self.state.saved(token) {
-            return;
-        }
-        self.look(now);
-        let became_whole = !was_whole && self.state.is_whole();
-        if let Some(leader) = &mut self.leader {
-            leader.saved(now, &self.state);
-        }
-        let own = self.state.promise.leader == Some(self.state.config.node);
-        if own && self.state.config.electing {
-            // Whoever was followed leads an epoch below this one.
-            self.follower.let_go(&mut self.state);
-        }
-        self.follower.saved(became_whole, &mut self.state, view);
-        self.mind_others(now);
-    }
-
-    /// What an [`Output::SendRun`] handed to its connection, and the bytes of the buffer that this
-    /// keeps until it has left; no headers if nothing fitted or could be read.
-    pub fn run_sent(
-        &mut self,
-        now: Time,
-        connection: ConnectionId,
-        (headers, buffer_bytes): (&[BlockHeader], usize),
-    ) {
-        if let Some(leader) = &mut self.leader {
-            leader.run_sent(now, connection, (headers, buffer_bytes));
-        }
-    }
-
-    /// So many bytes of payloads left a connection for its socket.
+    /// Payload bytes left a connection's queue for its socket.
     pub fn payload_left(&mut self, connection: ConnectionId, bytes: usize) {
-        if let Some(leader) = &mut self.leader {
-            leader.payload_left(connection, bytes);
+        if let Some(link) = self.leader.link_on(connection) {
+            link.payload_left(bytes);
+        }
+    }
+}
+
+// Damage and repair.
+impl Replica {
+    /// Ends an [`Output::SendRun`] that met a damaged block. The link waits for the repair.
+    pub fn run_damaged(&mut self, now: Time, connection: ConnectionId) {
+        if let Some(link) = self.leader.link_on(connection) {
+            link.sent(now, &[], 0);
+            link.set_damaged(true);
         }
     }
 
-    /// An operator pauses or resumes the link with `peer`, from either side.
-    pub fn pause_link(&mut self, _now: Time, peer: NodeId, pause: bool, view: &dyn LogView) {
-        let leads = self.leads();
-        if let Some(leader) = self.leader.as_mut().filter(|_| leads || !pause) {
-            leader.pause_link(peer, pause);
-        }
-        // A pause that this node asked for lasts over changes of the leader; so its end is heard
-        // whoever leads now.
-        let asked = self.follower.paused == Some(PauseReason::Manual);
-        let ends = self.state.config.electing && asked && !pause;
-        if ends || !leads && Some(peer) == self.leader() {
-            if pause {
-                self.follower
-                    .ask_pause(PauseReason::Manual, &mut self.state);
-            } else {
-                self.follower.ask_resume(&mut self.state, view);
+    /// Reports the number of damaged blocks. Returns whether it fell, which lets links try again.
+    pub fn note_damage(&mut self, blocks: u64) -> bool {
+        let fell = blocks < core::mem::replace(&mut self.damaged_blocks, blocks);
+        if fell {
+            for link in self.leader.links_mut() {
+                link.set_damaged(false);
             }
         }
+        fell
     }
 
-    /// Asks the leader to pause, for a reason of this node.
-    pub fn ask_pause(&mut self, _now: Time, reason: PauseReason) {
-        self.follower.ask_pause(reason, &mut self.state);
-    }
-
-    /// Ends a pause that this node asked for.
-    pub fn ask_resume(&mut self, _now: Time, view: &dyn LogView) {
-        self.follower.ask_resume(&mut self.state, view);
-    }
-
-    /// The log met a disk error: nothing is admitted, acknowledged or committed any more. Who waits
-    /// for an append is answered by the caller.
-    pub fn latched(&mut self, now: Time) {
-        self.state.failed = true;
-        if let Some(leader) = &mut self.leader {
-            leader.latched(now, &mut self.state);
-        }
-    }
-
-    /// The disk does not answer in time, or does again.
-    pub fn disk_hangs(&mut self, hangs: bool) {
-        self.state.hangs = hangs;
-    }
-
-    /// Looks at the clock.
-    pub fn on_time(&mut self, now: Time, view: &dyn LogView) {
+    /// Fetches damaged blocks from another member, unless a fetch is in flight.
+    pub fn mend(&mut self, now: Time, damaged: &[Damaged]) {
         self.look(now);
-        self.look_for_leader(now, view);
-        self.follower.on_time(now, &mut self.state, view);
-        if let Some(leader) = &mut self.leader {
-            leader.on_time(now, &mut self.state);
+        let follows = self.leader.phase() == Phase::Idle;
+        let sources = if follows {
+            Vec::from_iter(self.follower.followed())
+        } else {
+            self.leader.repair_sources()
+        };
+        let to_leader = follows && self.follower.reported().is_open;
+        let state = &mut self.state;
+        if let Some(block) = self.repairs.advance(damaged, &sources, to_leader, state) {
+            self.leader.on_unrepairable(block, state);
         }
     }
 
-    /// The next thing to do, until there is none.
-    pub fn poll(&mut self, now: Time, view: &dyn LogView) -> Option<Output> {
-        if self.state.out.is_empty()
-            && let Some(leader) = &mut self.leader
+    /// Reports the result of the last [`Verdict::Repair`].
+    pub fn mended(&mut self, result: Mended, log: &dyn LogView) {
+        let Some(from) = self.gives_up(result, log) else {
+            return self.repairs.finish(result, &mut self.state);
+        };
+        // This follower may have acknowledged the blocks it removes. Its votes and acks must not
+        // count until it has caught up.
+        self.state.lose_history();
+        self.state.push(Output::CutTail { from });
+        self.follower.unfollow(Code::Replaced, &mut self.state);
+        self.repairs = Repairs::default();
+    }
+
+    /// The damaged, uncommitted block at which this follower must truncate its log, because the
+    /// leader has trimmed the block or may hold a different one.
+    fn gives_up(&self, result: Mended, log: &dyn LogView) -> Option<BlockNo> {
+        let (state, leader) = (&self.state, self.follower.reported());
+        let (_, connection) = self.follower.followed()?;
+        let from = self.repairs.asked_of_leader(connection)?;
+        let hopeless = match result {
+            Mended::Taken => false,
+            Mended::Unproven => true,
+            Mended::Useless | Mended::Differ => from < leader.log_start,
+        };
+        let uncommitted = log.damaged_from() == Some(from) && from >= state.high_watermark();
+        // A save in flight would mark the history as whole again.
+        let busy = state.is_saving() || log.is_truncating();
+        let allowed = state.is_running() && leader.is_open && !state.config().mesh;
+        (hopeless && uncommitted && allowed && !busy).then_some(from)
+    }
+
+    /// Retries failed repairs without the usual delay.
+    pub fn mend_now(&mut self) {
+        self.repairs.new_round();
+    }
+
+    /// What the repair waits for; empty if there is none.
+    pub fn mends(&self) -> String {
+        self.repairs.status()
+    }
+
+    /// After a scrub, a leader asks its idle followers to compare the block before `end`.
+    pub fn compare(&mut self, now: Time, end: BlockNo, log: &dyn LogView) {
+        self.state.set_time(now);
+        self.leader.compare(end, &mut self.state, log);
+    }
+}
+
+// Commands of operators.
+impl Replica {
+    /// Pauses or resumes the link with `peer`, from either side.
+    pub fn pause_link(&mut self, _now: Time, peer: NodeId, pause: bool, log: &dyn LogView) {
+        if self.leads()
+            && let Some(member) = self.leader.member_mut(peer)
         {
-            leader.pump(now, &mut self.state, view);
+            member.link_mut().set_operator_pause(pause);
         }
-        let output = self.state.out.pop_front();
-        if let Some(Output::CutTail { from }) = output {
-            self.follower.gave_way(from);
-        }
-        output
-    }
-
-    /// When [`Replica::on_time`] (and then [`Replica::poll`]) wants to be called.
-    pub fn poll_timeout(&self) -> Option<Time> {
-        let leader = self.leader.as_ref();
-        let leader = leader.and_then(|leader| leader.poll_timeout(&self.state));
-        leader
-            .into_iter()
-            .chain(self.follower.silent_at(&self.state))
-            .chain(self.follower.look_at())
-            .chain(self.election_due())
-            .chain(self.mending.due())
-            .min()
-    }
-
-    /// What this node is for the log.
-    pub fn role(&self) -> Role {
-        match &self.leader {
-            _ if self.state.failed => Role::Failed,
-            _ if !self.state.started => Role::Starting,
-            Some(leader) if leader.is_open() => Role::Leader,
-            Some(leader) if leader.is_following(&self.state) => Role::Follower,
-            Some(_) => Role::Opening,
-            None => Role::Follower,
+        // A follower's pause outlasts a change of leader, so naming any candidate ends it.
+        let paused = self.follower.pause() == Some(PauseReason::Manual);
+        let resumes = paused && !pause && self.state.config().is_candidate(peer);
+        if resumes || !self.leads() && Some(peer) == self.leader() {
+            self.set_pause(pause.then_some(PauseReason::Manual), log);
         }
     }
 
-    /// Its leader: as configured, or in an electing set the one that is heard.
-    pub fn leader(&self) -> Option<NodeId> {
-        let state = &self.state;
-        match state.config.electing {
-            false => Some(state.config.leader),
-            true if self.leads() => Some(state.config.node),
-            true => {
-                let heard = state.heard().map(|heard| heard.node);
-                heard.filter(|node| *node != state.config.node)
-            }
-        }
+    fn set_pause(&mut self, reason: Option<PauseReason>, log: &dyn LogView) {
+        self.follower.set_pause(reason, &mut self.state, log);
     }
 
-    /// The epoch in force here: led, or promised last.
-    pub fn epoch(&self) -> Epoch {
-        match &self.leader {
-            Some(leader) if leader.is_open() => leader.epoch(),
-            _ => self.state.promise.epoch,
-        }
-    }
-
-    /// The epoch in which the leader takes appends, as far as this node knows: its own, or the
-    /// one in which its leader was heard within `rpc_timeout`.
-    pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
-        match &self.leader {
-            Some(leader) if leader.is_open() => Some(leader.epoch()),
-            Some(_) if !self.state.config.electing => None,
-            _ => self.follower.epoch_known_open(now, &self.state),
-        }
-    }
-
-    /// Whether this leader is handing over: it takes no appends meanwhile.
-    pub fn hands_over(&self) -> bool {
-        let leader = self.leader.as_ref();
-        leader.is_some_and(|leader| leader.handing.is_some())
+    /// Sets the rate at which this node catches up; 0 means unlimited.
+    pub fn set_catch_up(&mut self, bytes_per_s: u64) {
+        self.follower.set_pace(bytes_per_s, &mut self.state);
     }
 
     /// Whether a hand-over to `to` could begin now; none if this node does not lead.
-    pub fn can_promote(&self, to: NodeId, view: &dyn LogView) -> Option<bool> {
-        let leader = self.leader.as_ref().filter(|leader| leader.is_open());
-        leader.map(|leader| leader.can_promote(to, &self.state, view))
+    pub fn can_promote(&self, to: NodeId, log: &dyn LogView) -> Option<bool> {
+        let able = self.leader.can_promote(to, &self.state, log);
+        self.leader.is_open().then_some(able)
     }
 
-    /// An operator wants `to` to lead. False if it cannot now.
-    pub fn promote(&mut self, now: Time, to: NodeId, view: &dyn LogView) -> bool {
-        let leader = self.leader.as_mut();
-        leader.is_some_and(|leader| leader.promote(now, to, &mut self.state, view))
+    /// Begins a hand-over to `to`. Returns false if that is not possible now.
+    pub fn promote(&mut self, now: Time, to: NodeId, log: &dyn LogView) -> bool {
+        self.state.set_time(now);
+        self.leader.promote(to, &mut self.state, log)
+    }
+
+    /// This node is about to stop, and hands over if it can. Returns whether it is handing over.
+    pub fn leave(&mut self, now: Time, log: &dyn LogView) -> bool {
+        self.state.set_time(now);
+        self.leader.leave(&mut self.state, log);
+        self.hands_over()
+    }
+
+    /// The log is closed for a stop. Another candidate takes over before the process has ended.
+    pub fn stopped(&mut self, now: Time) {
+        self.state.set_time(now);
+        if self.state.config().is_contested() {
+            self.leader.resign("this node is stopping", &mut self.state);
+        }
+    }
+}
+
+// Queries.
+impl Replica {
+    /// This node's role for the log.
+    pub fn role(&self) -> Role {
+        match self.leader.phase() {
+            _ if self.state.has_failed() => Role::Failed,
+            _ if !self.state.is_started() => Role::Starting,
+            Phase::Open => Role::Leader,
+            Phase::Idle | Phase::Gathering if !self.leads() => Role::Follower,
+            _ => Role::Opening,
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.leader.leads(&self.state)
+    }
+
+    /// The leader, if this node knows one.
+    pub fn leader(&self) -> Option<NodeId> {
+        let own = self.leads().then_some(self.state.config().node);
+        own.or(self.state.known_leader())
+    }
+
+    /// The epoch that this node leads, or else the last one it promised.
+    pub fn epoch(&self) -> Epoch {
+        if self.leader.is_open() {
+            self.leader.epoch()
+        } else {
+            self.state.promise().epoch
+        }
+    }
+
+    /// The open epoch of this node, or of a leader that it heard within `rpc_timeout`.
+    pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
+        let own = self.leader.is_open().then_some(self.leader.epoch());
+        own.or(self.follower.epoch_known_open(now, &self.state))
+    }
+
+    /// Whether this leader is handing over. It takes no appends meanwhile.
+    pub fn hands_over(&self) -> bool {
+        self.leader.hands_over()
+    }
+
+    /// The promise in the checkpoint.
+    pub fn promise(&self) -> Promise {
+        self.state.promise()
+    }
+
+    /// The end of the committed blocks.
+    pub fn high_watermark(&self) -> BlockNo {
+        self.state.high_watermark()
+    }
+
+    /// The end of the blocks that this follower knows to equal its leader's.
+    pub fn verified_end(&self) -> BlockNo {
+        self.follower.verified_end()
+    }
+
+    /// A follower may trim the blocks below this: they are committed, and its leader trimmed them.
+    pub fn leader_start(&self) -> BlockNo {
+        let reported = self.follower.reported();
+        reported.log_start.min(self.high_watermark())
+    }
+
+    /// The high watermark that the leader last reported; none unless this node follows.
+    pub fn leader_committed(&self) -> Option<BlockNo> {
+        let follows = self.state.is_started() && !self.leads();
+        follows.then_some(self.follower.reported().committed_end)
+    }
+
+    /// This follower's credit account.
+    pub fn granted(&self) -> Account {
+        self.follower.account()
+    }
+
+    /// Whether this follower is catching up at a limited rate.
+    pub fn catches_up(&self) -> bool {
+        self.follower.pace().due().is_some()
+    }
+
+    /// The configured catch-up rate; 0 means unlimited.
+    pub fn catch_up_bytes_per_s(&self) -> u64 {
+        self.follower.pace().bytes_per_s()
+    }
+
+    /// Why this node cannot open its epoch yet; empty if it does not wait.
+    pub fn waits_for(&self) -> &str {
+        match self.role() {
+            Role::Opening => self.leader.waits_for(),
+            _ => "",
+        }
+    }
+
+    /// The link from the leader; none if this node leads.
+    pub fn following(&self, now: Time) -> Option<Following> {
+        (!self.leads()).then(|| self.follower.view(now, &self.state))
+    }
+
+    /// Whether an operator has paused the link with `peer`; none if there is no such link.
+    pub fn is_paused(&self, peer: NodeId) -> Option<bool> {
+        if self.leads() {
+            return Some(self.leader.member(peer)?.link().is_paused_by_operator());
+        }
+        (Some(peer) == self.leader()).then(|| self.follower.pause() == Some(PauseReason::Manual))
+    }
+
+    /// The links to the followers; empty unless this node leads.
+    pub fn links(&self, now: Time, log: &dyn LogView) -> Vec<LinkView> {
+        if !self.leads() {
+            return Vec::new();
+        }
+        let members = self.leader.members().iter();
+        members.map(|member| member.view(now, log)).collect()
     }
 }
 

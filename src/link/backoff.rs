@@ -1,13 +1,12 @@
-//! The pauses between attempts: the first soon, each twice as long, up to a bound (S-119).
+//! Exponential backoff between attempts (S-119).
 //!
-//! A node that died is often back at once, and one that stays away must not be dialed all the time.
-//! There is no jitter: attempts of different links fall apart by themselves, and a run of the
-//! simulator stays a function of its seed. Senders to a central store, which many devices may miss
-//! at the same moment, add their own (`forward/sender/queue.rs`).
+//! The first retry comes soon, because a node that died is often back at once. There is no jitter,
+//! so a simulator run stays a function of its seed. Senders to a central store add their own,
+//! because many devices may lose the store at the same moment.
 
 use crate::limits::FIRST_RETRY_MS;
 
-/// Doublings after which the bound is reached whatever it is.
+/// Enough doublings to reach any bound.
 const DOUBLINGS: u32 = 32;
 
 /// Attempts that failed since one succeeded.
@@ -18,7 +17,7 @@ pub struct Backoff {
 }
 
 impl Default for Backoff {
-    /// As between nodes.
+    /// The backoff between nodes.
     fn default() -> Backoff {
         Backoff::new(FIRST_RETRY_MS * 1000)
     }
@@ -41,7 +40,7 @@ impl Backoff {
         pause.min(longest_us)
     }
 
-    /// An attempt led somewhere: the next pause is the shortest again.
+    /// An attempt succeeded: the next pause is the shortest again.
     pub fn succeeded(&mut self) {
         self.failures = 0;
     }

@@ -1,87 +1,60 @@
-//! The rule by which a run of blocks enters a log: one for push, catch-up and an opening leader.
+//! Decides where a run of blocks belongs in a log, for followers and for a leader that copies.
 //!
-//! Order of checks: CRCs, failure latch, link, fence, **place**, headers, space, write. This file
-//! owns place and headers; `follower.rs` and `opening.rs` ask it. Pure functions of the frame's
-//! body, the headers of its blocks and the log. Never silence: what does not go on is a refusal
-//! with a code.
-//!
-//! The table, `next` being the log end; the first row that fits decides:
-//!
-//! | first | block before `first` | blocks of the run that are held | place |
-//! |---|---|---|---|
-//! | above next | - | - | out of sync, about the block before next |
-//! | any | held, other epoch, below the log start | - | diverged there |
-//! | any | held, other epoch | - | out of sync, about the block before first |
-//! | any | held, same epoch, other bytes | - | diverged there |
-//! | any | damaged and unknown, not below the high watermark | - | refused for now |
-//! | next | same, or there is none | none | next |
-//! | below next | same | the run has no blocks | held |
-//! | below next | same | the first under another epoch, at or above the high watermark | cut there
-//! |
-//! | below next | same | the first under another epoch, below it | diverged there |
-//! | below next | same | one of them: same epoch, other bytes | diverged there |
-//! | below next | same | a later one under another epoch, below the high watermark | diverged there
-//! |
-//! | below next | same | a later one under another epoch | out of sync, about that block |
-//! | below next | same | one damaged and unknown, not below the high watermark | refused for now |
-//! | below next | same | all equal, run ends at or below next | held |
-//! | below next | same | all equal, run ends above next | out of sync, about the block before next
-//! |
-//!
-//! Blocks below the log start were committed before they were trimmed: they count as held and
-//! equal. "Other bytes" means another `header_crc`, which by the chain covers every byte up to
-//! there.
+//! The order of checks is: CRCs, failed log, sender, fence, place, header chain, disk space. This
+//! file has the last three, as pure functions. A run that is not admitted always gets an error
+//! code. Start at [`judge`]; [`place`] has the decision table.
 
-use super::view::LogView;
+use super::{LogView, State};
 use crate::faults::{Fault, active};
 use crate::types::{BlockNo, Epoch, LogId, Offset};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, CreditLimits};
+use crate::wire::body::{CreditLimits, FetchOk, Nack, Position, Replicate};
 use crate::wire::checkpoint::LogStart;
 use crate::wire::code::Code;
 
-/// What the body of a frame says of the run of blocks that is its payload.
+/// A run of blocks, as the body of its frame describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Epoch of the sender, or the epoch that the asker is opening.
+    /// The leader's epoch.
     pub epoch: Epoch,
     /// First block.
     pub first: BlockNo,
     /// Epoch of the block before it; 0 if there is none.
     pub prev_epoch: Epoch,
-    /// `header_crc` of the block before it; 0 if not said.
+    /// `header_crc` of the block before it; 0 if unknown.
     pub prev_crc: u32,
     /// Blocks.
     pub count: u32,
-    /// Their records, if said.
+    /// Their records, if the frame states them.
     pub records: Option<u32>,
     /// Their padded bytes.
     pub padded_len: u32,
 }
 
 impl Run {
-    /// The run of a frame, if it is one that carries a run.
-    pub fn of(body: &Body) -> Option<Run> {
-        match body {
-            Body::Replicate(body) => Some(Run {
-                epoch: body.epoch,
-                first: body.first,
-                prev_epoch: body.prev_epoch,
-                prev_crc: body.prev_crc,
-                count: body.count,
-                records: Some(body.records),
-                padded_len: body.padded_len,
-            }),
-            Body::FetchOk(body) => Some(Run {
-                epoch: body.epoch,
-                first: body.first,
-                prev_epoch: body.prev_epoch,
-                prev_crc: 0,
-                count: body.count,
-                records: None,
-                padded_len: body.padded_len,
-            }),
-            _ => None,
+    /// The run of a `Replicate`.
+    pub fn replicated(body: &Replicate) -> Run {
+        Run {
+            epoch: body.epoch,
+            first: body.first,
+            prev_epoch: body.prev_epoch,
+            prev_crc: body.prev_crc,
+            count: body.count,
+            records: Some(body.records),
+            padded_len: body.padded_len,
+        }
+    }
+
+    /// The run of a `FetchOk`.
+    pub fn fetched(body: &FetchOk) -> Run {
+        Run {
+            epoch: body.epoch,
+            first: body.first,
+            prev_epoch: body.prev_epoch,
+            prev_crc: 0,
+            count: body.count,
+            records: None,
+            padded_len: body.padded_len,
         }
     }
 
@@ -90,7 +63,7 @@ impl Run {
         BlockNo(self.first.0.saturating_add(u64::from(self.count)))
     }
 
-    /// What the frame says that its blocks cost.
+    /// The credit that the run uses.
     pub fn weight(&self) -> CreditLimits {
         CreditLimits {
             records: u64::from(self.records.unwrap_or_default()),
@@ -99,11 +72,10 @@ impl Run {
     }
 }
 
-/// Where two logs part, as the side that refuses sees it: it holds the block before `next`, in
-/// `epoch`, and that epoch begins at `first`.
+/// Describes one block of a replica, so that its peer can find where their logs differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hints {
-    /// One past the block that this is about.
+    /// One past the block.
     pub next: BlockNo,
     /// Epoch of the block before `next`; 0 if there is none.
     pub epoch: Epoch,
@@ -111,27 +83,80 @@ pub struct Hints {
     pub first: BlockNo,
 }
 
-/// Where a run belongs. See the table of this file.
+impl Hints {
+    /// The hints of a refusal.
+    pub fn of_nack(nack: &Nack) -> Hints {
+        Hints {
+            next: nack.next,
+            epoch: nack.hint_epoch,
+            first: nack.hint_first,
+        }
+    }
+
+    /// The hints of a position, which does not say where its last epoch starts.
+    pub fn of_position(position: &Position) -> Hints {
+        Hints {
+            next: position.next,
+            epoch: position.last_epoch,
+            first: BlockNo(u64::MAX),
+        }
+    }
+}
+
+/// Where a run belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// It continues the log.
     Next,
-    /// It continues the log once everything from this block on is cut off.
-    Cut(BlockNo),
+    /// It continues the log after a truncation at this block.
+    Truncate(BlockNo),
     /// All of it is held.
     Held,
     /// This block differs, and it is committed or of the same epoch.
     Diverged(BlockNo),
-    /// It begins the log anew.
-    Anew(LogStart),
+    /// It continues the log after a reset to this start.
+    Reset(LogStart),
     /// It neither continues the log nor is it held.
     OutOfSync(Hints),
-    /// Its headers are needed to tell, and they are not sound.
+    /// It is corrupt, or cannot be admitted now.
     Refuse(Code),
 }
 
-/// Whether the headers are those that the frame's body promises; if not, the code of the refusal.
-/// `headers` is none if one of them is damaged or the payload's length does not fit them.
+/// Applies all rules to a run from a sender whose log starts at `sender_start`.
+pub fn judge(
+    run: &Run,
+    headers: Option<&[BlockHeader]>,
+    sender_start: BlockNo,
+    state: &State,
+    log: &dyn LogView,
+) -> Place {
+    if log.is_truncating() {
+        return Place::Refuse(Code::Overloaded);
+    }
+    let headers = agree(run, headers, state.config().log);
+    let (committed, may_truncate) = (state.high_watermark(), !state.config().mesh);
+    let at_start = match headers {
+        _ if run.first != sender_start => None,
+        // The sender cannot step back, so `OutOfSync` would bring the same corrupt run forever.
+        Err(code) => Some(Place::Refuse(code)),
+        Ok(_) => place_at_start(run, headers, log, committed, may_truncate),
+    };
+    let place = at_start.unwrap_or_else(|| place(run, headers, log, committed, may_truncate));
+    let chained = match place {
+        Place::Reset(_) => headers.and_then(|all| check_links(run, all, None)),
+        Place::Next | Place::Truncate(_) => headers.and_then(|all| check_chain(run, all, log)),
+        _ => return place,
+    };
+    let rolls = headers.is_ok_and(|all| all.iter().any(|header| header.first_in_segment));
+    match chained {
+        Err(Code::Diverged) => Place::Diverged(run.first.previous().unwrap_or_default()),
+        Err(code) => Place::Refuse(code),
+        Ok(()) if place == Place::Next && rolls && log.is_full() => Place::Refuse(Code::NoSpace),
+        Ok(()) => place,
+    }
+}
+
+/// Checks that the headers match the frame's body. `headers` is none for a corrupt payload.
 pub fn agree<'a>(
     run: &Run,
     headers: Option<&'a [BlockHeader]>,
@@ -154,7 +179,24 @@ pub fn agree<'a>(
     }
 }
 
-/// Where `run` belongs in `log`: the table of this file.
+/// Where `run` belongs in `log`. The first row that fits decides.
+///
+/// | block | compared with this log | place |
+/// |---|---|---|
+/// | before the run | past the log end | out of sync |
+/// | before the run | other epoch, below the log start | diverged |
+/// | before the run | other epoch | out of sync |
+/// | before or in the run | same epoch, other bytes | diverged |
+/// | before or in the run | hidden by damage, not committed | refused for now |
+/// | in the run | other epoch, committed or in a mesh | diverged |
+/// | first of the run | other epoch | truncate |
+/// | later in the run | other epoch | out of sync |
+/// | first of the run | at the log end | next |
+/// | all of the run | equal | held |
+/// | last of the run | past the log end | out of sync |
+///
+/// Trimmed blocks were committed, and count as equal. "Other bytes" means another `header_crc`,
+/// which through the chain covers every earlier byte.
 pub fn place(
     run: &Run,
     headers: Result<&[BlockHeader], Code>,
@@ -191,7 +233,7 @@ pub fn place(
                 return if !free || !may_truncate {
                     Place::Diverged(at)
                 } else if at == run.first {
-                    Place::Cut(at)
+                    Place::Truncate(at)
                 } else {
                     Place::OutOfSync(hints_at(log, at.next()))
                 };
@@ -205,8 +247,7 @@ pub fn place(
     }
 }
 
-/// Whether the headers chain to the block before the run, and each to the one before it. The run's
-/// place is `Next` or `Cut`.
+/// Checks that the headers chain to the block before the run, and to one another.
 pub fn check_chain(run: &Run, headers: &[BlockHeader], log: &dyn LogView) -> Result<(), Code> {
     let Some(first) = headers.first() else {
         return Ok(());
@@ -216,12 +257,11 @@ pub fn check_chain(run: &Run, headers: &[BlockHeader], log: &dyn LogView) -> Res
     if known.is_some_and(|(_, crc)| crc != first.prev_header_crc) {
         return Err(Code::Diverged);
     }
-    // Below what recovery scanned a log knows neither CRCs nor offsets; the epoch of the block
-    // before, which is the same, vouches for them there.
+    // CRCs and offsets of old blocks are not in memory. There the equal epoch is proof enough.
     check_links(run, headers, log.end_offset_of(run.first))
 }
 
-/// Whether the headers chain to one another, beginning with the first record at `known_offset`.
+/// Checks that the headers chain to one another, starting at `known_offset`.
 pub fn check_links(
     run: &Run,
     headers: &[BlockHeader],
@@ -246,45 +286,9 @@ pub fn check_links(
     Ok(())
 }
 
-/// Where `run` belongs in `log`, the sender's log beginning at `start`: at that start by the rule
-/// of [`place_at_start`], else by that of [`place`].
-pub fn place_from(
-    start: BlockNo,
-    run: &Run,
-    headers: Result<&[BlockHeader], Code>,
-    log: &dyn LogView,
-    (high_watermark, may_truncate): (BlockNo, bool),
-) -> Place {
-    let at_start = (run.first == start)
-        .then(|| place_at_start(run, headers, log, high_watermark, may_truncate));
-    let place = || place(run, headers, log, high_watermark, may_truncate);
-    at_start.flatten().unwrap_or_else(place)
-}
-
-/// Whether the headers of a run that goes on at `place` chain, and the disk has space for it.
-pub fn check_place(
-    place: Place,
-    run: &Run,
-    headers: Result<&[BlockHeader], Code>,
-    log: &dyn LogView,
-) -> Result<(), Code> {
-    match place {
-        Place::Anew(_) => check_links(run, headers?, None),
-        _ => {
-            check_chain(run, headers?, log)?;
-            let rolls = headers?.iter().any(|header| header.first_in_segment);
-            if place == Place::Next && rolls && log.is_full() {
-                return Err(Code::NoSpace);
-            }
-            Ok(())
-        }
-    }
-}
-
-/// Where a run belongs that begins where the sender's log does: what lies before it is committed
-/// and trimmed there. A log that ends before the run, or may differ right there,
-/// is reset: a truncation could need a repair of blocks that the sender no longer has. None:
-/// [`place`] decides.
+/// Places a run at the sender's log start; none leaves the decision to [`place`]. A log that ends
+/// before the run, or may differ right there, is reset. A truncation could need a repair of blocks
+/// that the sender has trimmed.
 pub fn place_at_start(
     run: &Run,
     headers: Result<&[BlockHeader], Code>,
@@ -302,7 +306,8 @@ pub fn place_at_start(
         let parts = previous >= log.log_start() && differs(previous, run.prev_epoch);
         let unknown = previous >= high_watermark && log.epoch_of(previous).is_none();
         let stale = run.first >= high_watermark && differs(run.first, first.epoch);
-        let resets = may_truncate && (unknown || stale);
+        // Blocks after a hidden one may be acknowledged, so a reset must not remove any.
+        let resets = may_truncate && (stale || unknown && run.first == log.log_end());
         if !parts && !resets {
             return None;
         }
@@ -310,7 +315,7 @@ pub fn place_at_start(
             return Some(Place::Diverged(previous));
         }
     }
-    Some(Place::Anew(LogStart {
+    Some(Place::Reset(LogStart {
         block: run.first,
         offset: first.base_offset,
         prev_epoch: run.prev_epoch,
@@ -318,10 +323,9 @@ pub fn place_at_start(
     }))
 }
 
-/// What this log says of the block before `next`.
+/// Describes this log's block before `next`.
 pub fn hints_at(log: &dyn LogView, next: BlockNo) -> Hints {
-    let epoch = next.previous().and_then(|block| log.epoch_of(block));
-    let epoch = epoch.unwrap_or_default();
+    let epoch = log.epoch_before(next);
     Hints {
         next,
         epoch,
@@ -329,10 +333,10 @@ pub fn hints_at(log: &dyn LogView, next: BlockNo) -> Hints {
     }
 }
 
-/// The first block to send to (or to fetch from) a replica that gave these hints: one past the last
-/// block that both logs can have. Epochs never fall along a log, so blocks of a higher epoch than
-/// the hint's cannot be below its `next`; and if this log lacks the hint's epoch, nothing from
-/// `first` on can be shared. Below the own log start if both part there.
+/// One past the last block that this log can share with the replica that gave `hints`. Epochs never
+/// fall along a log, so blocks of a higher epoch than the hint's are not shared. If this log lacks
+/// the hint's epoch, nothing from `hints.first` on is shared. The result may lie below the log
+/// start.
 pub fn step_back(log: &dyn LogView, hints: Hints) -> BlockNo {
     let mut end = hints.next.min(log.log_end());
     while let Some(epoch) = end.previous().and_then(|last| log.epoch_of(last)) {
@@ -350,26 +354,15 @@ pub fn step_back(log: &dyn LogView, hints: Hints) -> BlockNo {
     BlockNo(0)
 }
 
-/// Whether the blocks of the run below `end` are held as they are.
-pub(super) fn same_up_to(
-    view: &dyn LogView,
-    headers: Result<&[BlockHeader], Code>,
-    end: BlockNo,
-) -> bool {
-    let headers = headers.unwrap_or_default();
-    let mut held = headers.iter().filter(|header| header.block < end);
-    held.all(|header| view.epoch_of(header.block) == Some(header.epoch))
-}
-
 enum Same {
     Yes,
-    /// Nothing is known of the block that is held: it is damaged, or below the log start.
+    /// The local block is damaged or trimmed.
     Unknown,
     OtherEpoch,
     OtherBytes,
 }
 
-/// Compares a foreign block's identity with the one held; `header_crc` 0 means "not said".
+/// Compares a peer's block with the local one. A `header_crc` of 0 means unknown.
 fn same(log: &dyn LogView, block: BlockNo, epoch: Epoch, header_crc: u32) -> Same {
     let Some(held_epoch) = log.epoch_of(block) else {
         return Same::Unknown;

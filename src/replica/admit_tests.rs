@@ -165,7 +165,7 @@ fn cases_of_conflicts() -> Vec<Case> {
             &[1, 1, 3, 3],
             (2, 4),
             2,
-            Place::Cut(BlockNo(2)),
+            Place::Truncate(BlockNo(2)),
         ),
         case(
             "first of another epoch, uncommitted, run ends past the log",
@@ -173,7 +173,7 @@ fn cases_of_conflicts() -> Vec<Case> {
             &[1, 1, 3, 3, 3],
             (2, 5),
             2,
-            Place::Cut(BlockNo(2)),
+            Place::Truncate(BlockNo(2)),
         ),
         case(
             "first of another epoch, committed",
@@ -247,8 +247,8 @@ fn mesh_follower_never_truncates() {
             BlockNo(case.high_watermark),
             false,
         );
-        assert!(!matches!(found, Place::Cut(_)), "{}", case.row);
-        if let Place::Cut(at) = case.place {
+        assert!(!matches!(found, Place::Truncate(_)), "{}", case.row);
+        if let Place::Truncate(at) = case.place {
             assert_eq!(found, Place::Diverged(at), "{}", case.row);
         }
     }
@@ -450,8 +450,8 @@ fn converge(leader: &[u32], follower: &[u32], start: u64) {
         let end = (next.0 + 2).min(sender.log_end().0);
         let (run, headers) = run_of(&sender, next.0, end);
         match place(&run, Ok(&headers), &held, BlockNo(0), true) {
-            found @ (Place::Next | Place::Cut(_)) => {
-                if let Place::Cut(from) = found {
+            found @ (Place::Next | Place::Truncate(_)) => {
+                if let Place::Truncate(from) = found {
                     held.cut(from);
                 }
                 assert_eq!(check_chain(&run, &headers, &held), Ok(()));
@@ -507,16 +507,16 @@ fn a_run_at_the_senders_start_begins_a_log_anew() {
         place_at_start(&run, Ok(&headers), log, BlockNo(committed), true)
     };
     let shorter = TestLog::of(&[1]);
-    assert_eq!(at(&shorter, 1), Some(Place::Anew(start)));
-    assert_eq!(at(&TestLog::default(), 0), Some(Place::Anew(start)));
+    assert_eq!(at(&shorter, 1), Some(Place::Reset(start)));
+    assert_eq!(at(&TestLog::default(), 0), Some(Place::Reset(start)));
     let mut same = TestLog::of(&[1, 1]);
     assert_eq!(at(&same, 2), None, "it goes on as usual");
     same.awaits_repair = true;
-    assert_eq!(at(&same, 2), Some(Place::Anew(start)), "in vain");
+    assert_eq!(at(&same, 2), Some(Place::Reset(start)), "in vain");
     // Another epoch right before the run: an uncommitted suffix, or a contradiction.
     let mut other = TestLog::of(&[1]);
     other.seal(Epoch(3), 1, 0, Tick(0));
-    assert_eq!(at(&other, 1), Some(Place::Anew(start)));
+    assert_eq!(at(&other, 1), Some(Place::Reset(start)));
     assert_eq!(at(&other, 2), Some(Place::Diverged(BlockNo(1))));
     let kept = place_at_start(&run, Ok(&headers), &other, BlockNo(1), false);
     assert_eq!(
@@ -546,6 +546,6 @@ fn damaged_blocks_of_an_unknown_epoch_are_not_held() {
     }
     assert_eq!(place(2, 3, 3), Place::Held);
     assert_eq!(place(3, 4, 3), refused);
-    assert_eq!(place(4, 5, 4), Place::Cut(BlockNo(4)));
+    assert_eq!(place(4, 5, 4), Place::Truncate(BlockNo(4)));
     assert_eq!(place(1, 2, 2), Place::Held, "before the damage");
 }

@@ -1,7 +1,12 @@
-//! Settings of one log's part in the protocol, with their defaults.
+//! Settings of a replica, and what follows from them: candidates and majorities.
 //!
-//! Plain data: who the members are, who of them may lead, and how long things take. What a shell
-//! reads from a file comes here through `shard/config.rs`. Read `replica.rs` next.
+//! Either every member is a candidate, or only one is: in a mesh, a set of one or two, or a set
+//! with elections turned off. All candidates open an epoch in the same way. A *sole candidate*
+//! differs only because no other node could lead instead:
+//!
+//! * It counts as leader without being heard, and never waits for an election timeout.
+//! * It never makes way: it has no lease, and takes appends without a majority.
+//! * It gets votes even if its log is behind. It waits briefly for all, and copies the best log.
 
 use crate::limits;
 use crate::types::{LogId, NodeId};
@@ -14,27 +19,25 @@ pub struct Config {
     pub log: LogId,
     /// This node.
     pub node: NodeId,
-    /// The member that configuration places as leader: the only one that opens epochs, or in an
-    /// electing set the preferred one.
+    /// The preferred leader, which is always a candidate.
     pub leader: NodeId,
-    /// Whether every member may lead: a set of at least three.
+    /// Whether the other members are candidates too. Needs a set of at least three.
     pub electing: bool,
     /// Members of the set, this node among them.
     pub members: Vec<NodeId>,
     /// The operator says that a blank disk here is a new member, not a lost one.
     pub new_member: bool,
-    /// Whether the log is one of a mesh: its leader is its origin for ever, so no follower cuts a
-    /// suffix, and what followers hold past the leader's end is copied back.
+    /// Whether the log belongs to a mesh: only its origin leads, and no replica truncates it.
     pub mesh: bool,
     /// Credit that this node grants to its leader.
     pub initial_credit: CreditLimits,
-    /// Bytes a second by which grants to a leader rise while this node is behind; 0 for no bound.
+    /// The rate at which this node catches up; 0 means unlimited.
     pub catch_up_bytes_per_s: u64,
     /// Largest run of blocks in one frame, padded bytes; a larger block goes alone.
     pub run_bytes: u64,
     /// Silence after which a link counts as disconnected.
     pub rpc_timeout_us: u64,
-    /// Time between two attempts to connect.
+    /// Longest time between two attempts to connect.
     pub retry_backoff_us: u64,
     /// Time between two heartbeats.
     pub heartbeat_us: u64,
@@ -44,9 +47,9 @@ pub struct Config {
     pub election_timeout_us: u64,
     /// How long the preferred leader must have been caught up before it is handed the leadership.
     pub handover_us: u64,
-    /// The same at most, however often it lost its leadership.
+    /// Upper bound on that time, which doubles with each lost leadership.
     pub handover_most_us: u64,
-    /// What election timeouts are drawn from, besides the log and the node.
+    /// Seed of the election timeouts.
     pub seed: u64,
 }
 
@@ -76,5 +79,52 @@ impl Config {
             handover_most_us: limits::HANDOVER_MOST_MS * 1000,
             seed: u64::from(node.0),
         }
+    }
+
+    /// The only member that may lead; none if all may.
+    pub(super) fn sole_candidate(&self) -> Option<NodeId> {
+        (!self.electing).then_some(self.leader)
+    }
+
+    /// Whether this member may lead.
+    pub(super) fn is_candidate(&self, member: NodeId) -> bool {
+        self.sole_candidate().is_none_or(|sole| sole == member)
+    }
+
+    /// Whether there are several candidates.
+    pub(super) fn is_contested(&self) -> bool {
+        self.sole_candidate().is_none()
+    }
+
+    /// Whether a candidate may get a vote. Electing a sole candidate that is behind is safe: it
+    /// copies the most up-to-date log among its voters before it opens the epoch.
+    pub(super) fn is_electable(&self, up_to_date: bool) -> bool {
+        up_to_date || !self.is_contested()
+    }
+
+    pub(super) fn majority(&self) -> usize {
+        self.members.len() / 2 + 1
+    }
+
+    /// The quorum without a member that lost its history: it overlaps every earlier majority in
+    /// some other member.
+    pub(super) fn majority_of_others(&self) -> usize {
+        self.members.len() + 1 - self.majority()
+    }
+
+    /// The highest value reached by a majority that includes this node. Absent members count as 0.
+    pub(super) fn reached_by_majority<T: Copy + Default + Ord>(
+        &self,
+        own: T,
+        others: impl Iterator<Item = T>,
+    ) -> T {
+        // This runs for every event, so it must not allocate.
+        let mut values = [T::default(); limits::MAX_NODES];
+        let values = &mut values[..self.members.len()];
+        for (slot, value) in values.iter_mut().zip(others.chain([own])) {
+            *slot = value;
+        }
+        values.sort_unstable();
+        values[values.len() - self.majority()].min(own)
     }
 }

@@ -1,234 +1,168 @@
-//! An opening leader copies what it lacks: the suffix of the most up-to-date member that answered.
+//! A new leader copies the blocks it lacks from the most up-to-date member that voted for it.
 //!
-//! `Fetch` asks for runs of blocks from the first that may differ on; what comes is admitted by the
-//! rule of `admit.rs` and cut, in a set, where the logs part. A conflict with what is committed
-//! here (in a mesh, any conflict) deletes nothing: see `Leader::differs`. Losing the source begins
-//! the opening again: read `opening.rs` first.
+//! It fetches one run at a time, starting at the first block that may differ, and admits each run
+//! by the rules of `admit.rs`. A conflict with a committed block (in a mesh, with any block)
+//! deletes nothing. `opening.rs` chooses the source and acts on the [`Progress`].
 
 use super::admit::{self, Hints, Place, Run};
-use super::leader::Leader;
-use super::opening::{Fetching, Phase};
-use super::output::Verdict;
-use super::progress::Cause;
-use super::state::State;
-use super::view::LogView;
-use crate::types::{BlockNo, ConnectionId, Time};
+use super::member::Member;
+use super::{LogView, State, Verdict};
+use crate::types::{BlockNo, ConnectionId, Epoch};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, Fetch, Nack};
+use crate::wire::body::{Fetch, Nack};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 
-impl Leader {
-    pub(super) fn fetch(
-        &mut self,
-        now: Time,
-        mut fetching: Fetching,
+/// How far a copy has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The next fetch is due.
+    Ready,
+    /// A fetch is in flight.
+    Fetching,
+    Done,
+    /// The source is gone, or no longer holds the blocks.
+    Failed,
+    /// The source's log conflicts with this block, which must not be truncated.
+    Diverged(BlockNo),
+}
+
+/// A copy from one member, on one connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Copying {
+    connection: ConnectionId,
+    epoch: Epoch,
+    /// First block of the next fetch.
+    next: BlockNo,
+    source_start: BlockNo,
+    source_end: BlockNo,
+    progress: Progress,
+}
+
+impl Copying {
+    /// Starts to copy from `source`; none unless its log is ahead.
+    pub fn start(
+        source: &Member,
+        epoch: Epoch,
         state: &mut State,
-        view: &dyn LogView,
-    ) {
-        if fetching.asked || view.is_truncating() {
-            return;
+        log: &dyn LogView,
+    ) -> Option<Copying> {
+        let (position, connection) = source.position().zip(source.link().connection())?;
+        let end = position.next;
+        if (position.last_epoch, end) <= (log.last_epoch(), log.log_end()) {
+            return None;
         }
-        if fetching.first >= fetching.end {
-            self.phase = Phase::Settling;
-            return self.settle(state, view);
-        }
-        let peer = fetching.peer;
-        let found = self.links.iter_mut().find(|link| link.peer == peer);
-        let connection = found.as_ref().and_then(|link| link.data);
-        let (Some(link), Some(connection)) = (found, connection) else {
-            return self.start_over(now, state);
-        };
-        // What the source has trimmed is committed: the own log begins where the source's does.
-        let anew = fetching.first <= fetching.start && fetching.start > view.log_start();
-        fetching.first = fetching.first.max(fetching.start);
-        if fetching.first < view.log_start() {
-            return self.differs(now, fetching.first, state);
-        }
-        let previous = fetching.first.previous();
-        let epoch = previous.and_then(|block| view.epoch_of(block));
-        let epoch = epoch.filter(|_| !anew);
-        link.waiting_since = Some(now);
-        let body = Fetch {
-            epoch: self.epoch,
-            first: fetching.first,
-            prev_epoch: epoch.unwrap_or_default(),
-            max_bytes: state.config.run_bytes.min(u64::from(u32::MAX)) as u32,
-        };
-        state.send(connection, body);
-        self.phase = Phase::Fetching(Fetching {
-            asked: true,
-            ..fetching
-        });
+        let text = format!("copying the blocks below {end} from node {}", source.id());
+        state.notice(Message::BlocksCopied, text);
+        // Fetch at least the last block: the answer shows where the logs differ.
+        let last = end.previous().expect("a log that is ahead is not empty");
+        Some(Copying {
+            connection,
+            epoch,
+            next: admit::step_back(log, Hints::of_position(position)).min(last),
+            source_start: position.log_start,
+            source_end: end,
+            progress: Progress::Ready,
+        })
     }
 
-    /// What is copied contradicts what is committed here: nothing is deleted, operators are told.
-    fn differs(&mut self, now: Time, at: BlockNo, state: &mut State) {
-        if state.config.mesh {
-            return self.differs_in_mesh(now, at, state);
-        }
-        let text = format!(
-            "{}: cannot lead: the most up-to-date member holds other blocks at block {at}",
-            state.config.log
-        );
-        state.notice(Message::CannotLead, text);
-        self.start_over(now, state);
+    /// Whether a fetch to `member` is in flight.
+    pub fn awaits(&self, member: &Member) -> bool {
+        self.progress == Progress::Fetching && member.uses(self.connection)
     }
 
-    /// In a mesh this node leads its log whatever others hold of it: the link stops as diverged,
-    /// what it holds there stays with it, and the opening goes on without it.
-    fn differs_in_mesh(&mut self, now: Time, at: BlockNo, state: &mut State) {
-        if let Phase::Fetching(fetching) = self.phase
-            && let Some(link) = self.links.iter_mut().find(|l| l.peer == fetching.peer)
-        {
-            link.stopped = Some(Cause::Diverged(at));
-            let text = format!(
-                "{}: node {} holds other blocks of this node's log at block {at}; it keeps them",
-                state.config.log, link.peer
-            );
-            state.notice(Message::LogsDiverged, text);
-            self.phase = Phase::Promising {
-                since: now,
-                founding: false,
-            };
-        }
-    }
-
-    /// A `FetchOk` came.
-    pub(super) fn on_run(
+    /// Sends the next fetch if it is due.
+    pub fn advance(
         &mut self,
-        now: Time,
-        connection: ConnectionId,
-        body: &Body,
+        source: &mut Member,
+        state: &mut State,
+        log: &dyn LogView,
+    ) -> Progress {
+        if !source.uses(self.connection) {
+            return Progress::Failed;
+        }
+        if self.progress != Progress::Ready || log.is_truncating() {
+            return self.progress;
+        }
+        if self.next >= self.source_end {
+            return Progress::Done;
+        }
+        // What the source trimmed was committed, so this log may restart at the source's start.
+        let resets = self.next <= self.source_start && self.source_start > log.log_start();
+        self.next = self.next.max(self.source_start);
+        if self.next < log.log_start() {
+            return Progress::Diverged(self.next);
+        }
+        let prev_epoch = log.epoch_before(self.next);
+        let fetch = Fetch {
+            epoch: self.epoch,
+            first: self.next,
+            prev_epoch: if resets { Epoch(0) } else { prev_epoch },
+            max_bytes: u32::try_from(state.config().run_bytes).unwrap_or(u32::MAX),
+        };
+        source.link_mut().await_answer(Some(state.now()));
+        state.send(self.connection, fetch);
+        self.progress = Progress::Fetching;
+        self.progress
+    }
+
+    /// Judges the run of a `FetchOk`. After a truncation or reset the run is fetched again.
+    pub fn on_run(
+        &mut self,
+        source: &mut Member,
+        run: &Run,
         headers: Option<&[BlockHeader]>,
         state: &mut State,
-        view: &dyn LogView,
+        log: &dyn LogView,
     ) -> Verdict {
-        let Phase::Fetching(mut fetching) = self.phase else {
-            return Verdict::Ignore;
-        };
-        let link = self
-            .links
-            .iter_mut()
-            .find(|link| link.peer == fetching.peer);
-        let link = link.filter(|link| link.data == Some(connection));
-        let (Some(link), Some(run), Body::FetchOk(_)) = (link, Run::of(body), body) else {
-            return Verdict::Ignore;
-        };
-        if !fetching.asked || run.epoch != self.epoch || run.first != fetching.first {
+        if !self.awaits(source) || run.epoch != self.epoch || run.first != self.next {
             return Verdict::Ignore;
         }
-        link.heard = now;
-        link.data_heard = now;
-        link.waiting_since = None;
-        link.fetches_refused = 0;
-        fetching.asked = false;
-        self.phase = Phase::Fetching(fetching);
+        source.link_mut().heard(state.now(), self.connection);
+        source.link_mut().await_answer(None);
         if run.count == 0 {
-            self.start_over(now, state);
+            self.progress = Progress::Failed;
             return Verdict::AckAgain;
         }
-        let headers = admit::agree(&run, headers, state.config.log);
-        let (hwm, may_truncate) = (state.high_watermark, !state.config.mesh);
-        let place = admit::place_from(fetching.start, &run, headers, view, (hwm, may_truncate));
-        let code = match place {
-            _ if view.is_truncating() => return Verdict::Ignore,
-            Place::Cut(from) if !view.can_truncate(from) => Code::BlocksDamaged,
-            Place::Next | Place::Cut(_) | Place::Anew(_) => {
-                match admit::check_place(place, &run, headers, view) {
-                    Ok(()) => {
-                        return match place {
-                            Place::Anew(start) => Verdict::Reset { start },
-                            Place::Cut(from) => Verdict::Truncate { from },
-                            _ => {
-                                fetching.first = run.end();
-                                self.phase = Phase::Fetching(fetching);
-                                Verdict::Write
-                            }
-                        };
-                    }
-                    Err(code) => code,
-                }
-            }
-            Place::Held => {
-                fetching.first = run.end();
-                self.phase = Phase::Fetching(fetching);
-                return Verdict::AckAgain;
-            }
+        self.progress = Progress::Ready;
+        let (next, verdict) = match admit::judge(run, headers, self.source_start, state, log) {
+            Place::Refuse(Code::Overloaded) => (run.first, Verdict::Ignore),
+            Place::Next => (run.end(), Verdict::Write),
+            Place::Held => (run.end(), Verdict::AckAgain),
+            Place::Reset(start) => (run.first, Verdict::Reset { start }),
+            Place::Truncate(from) if log.can_truncate(from) => (from, Verdict::Truncate { from }),
+            Place::Truncate(_) => (run.first, Verdict::Refuse(Code::BlocksDamaged)),
             Place::OutOfSync(hints) => {
-                // The run is held in part: go on behind that part, or cut at the first that
-                // differs.
-                let part = hints.next == view.log_end() && hints.next > run.first;
-                let equal = part && admit::same_up_to(view, headers, hints.next);
-                fetching.first = if equal {
-                    hints.next
-                } else {
-                    hints.next.previous().unwrap_or_default()
-                };
-                self.phase = Phase::Fetching(fetching);
-                return Verdict::AckAgain;
+                // Continue after the part that is held, or at the first block that differs.
+                let mut held = headers
+                    .into_iter()
+                    .flatten()
+                    .filter(|h| h.block < hints.next);
+                let equal = hints.next == log.log_end()
+                    && hints.next > run.first
+                    && held.all(|header| log.epoch_of(header.block) == Some(header.epoch));
+                let differs = hints.next.previous().unwrap_or_default();
+                (if equal { hints.next } else { differs }, Verdict::AckAgain)
             }
-            Place::Diverged(_) => Code::Diverged,
-            Place::Refuse(code) => code,
+            Place::Diverged(_) => (run.first, Verdict::Refuse(Code::Diverged)),
+            Place::Refuse(code) => (run.first, Verdict::Refuse(code)),
         };
-        self.fetch_failed(now, code, run.first, state);
-        Verdict::Refuse(code)
+        self.next = next;
+        match verdict {
+            Verdict::Refuse(Code::Diverged) => self.progress = Progress::Diverged(next),
+            Verdict::Refuse(code) => source.fail(code, state),
+            _ => {}
+        }
+        verdict
     }
 
-    fn fetch_failed(&mut self, now: Time, code: Code, at: BlockNo, state: &mut State) {
-        if code == Code::Diverged {
-            return self.differs(now, at, state);
+    /// The source refused the fetch. Returns whether a fetch of earlier blocks can succeed.
+    pub fn step_back(&mut self, nack: &Nack, log: &dyn LogView) -> bool {
+        let next = admit::step_back(log, Hints::of_nack(nack)).max(self.source_start);
+        let retries = nack.code == Code::OutOfSync.number() && next < self.next;
+        if retries {
+            (self.next, self.progress) = (next, Progress::Ready);
         }
-        let Phase::Fetching(fetching) = self.phase else {
-            return;
-        };
-        let found = self
-            .links
-            .iter()
-            .position(|link| link.peer == fetching.peer);
-        match found {
-            Some(index) => self.drop_link(now, index, code, Cause::Refused(code, [0; 2]), state),
-            None => self.start_over(now, state),
-        }
-    }
-
-    /// Whether this leader copies blocks from another member.
-    pub(super) fn is_copying(&self) -> bool {
-        matches!(self.phase, Phase::Fetching(_))
-    }
-
-    /// A `Nack` came; true if it refused the fetch that is out.
-    pub(super) fn on_fetch_refused(
-        &mut self,
-        now: Time,
-        index: usize,
-        nack: &Nack,
-        code: Code,
-        state: &mut State,
-        view: &dyn LogView,
-    ) -> bool {
-        let Phase::Fetching(mut fetching) = self.phase else {
-            return false;
-        };
-        if fetching.peer != self.links[index].peer || !fetching.asked {
-            return false;
-        }
-        self.links[index].waiting_since = None;
-        let hints = Hints {
-            next: nack.next,
-            epoch: nack.hint_epoch,
-            first: nack.hint_first,
-        };
-        // Below its start the source has nothing. It may have trimmed more since it named that.
-        let first = admit::step_back(view, hints).max(fetching.start);
-        if code == Code::OutOfSync && first < fetching.first {
-            fetching.first = first;
-            fetching.asked = false;
-            self.phase = Phase::Fetching(fetching);
-        } else {
-            self.links[index].fetches_refused += 1;
-            self.drop_link(now, index, code, Cause::Refused(code, [0; 2]), state);
-        }
-        true
+        retries
     }
 }

@@ -1,438 +1,302 @@
-//! The follower's part: promises, positions, admission, acks, credit granted.
+//! The follower's part of a replica: admits blocks, acknowledges them and grants credit.
 //!
-//! Owns `verified_end`: one past the last block of which a frame of the current epoch has shown
-//! that this log and the leader's are the same up to there. What is acked and the high watermark
-//! believed are both at most `min(durable_end, verified_end)`; a stale suffix is never acked nor
-//! committed. An epoch is adopted by a `Where` alone, and answered only once its promise is saved.
-//! It must never write: it says `Verdict::Write` and its owner does. Read `admit.rs` for where a
-//! run belongs.
+//! A run passes through [`Follower::on_run`], which judges it once, and [`Follower::durable`],
+//! which acknowledges it. The follower never writes: its owner carries out the [`Verdict`].
+//!
+//! `verified_end` is the end of the blocks that frames of the current epoch have proved equal to
+//! the leader's. Neither acks nor the high watermark pass it, so a stale suffix is never
+//! acknowledged or committed. `admit.rs` has the rules for runs, `promises.rs` those for votes.
 
 use super::admit::{self, Place, Run};
-use super::credit::Receiver;
-use super::following::Standstill;
-use super::output::{Promise, Refused, Verdict};
-use super::pacing::Pace;
-use super::pausing::Load;
-use super::promises::Asked;
-use super::state::State;
-use super::view::LogView;
+use super::member::{STOPPED_BY_OPERATOR, STOPPED_DIVERGED};
+use super::pausing::Pausing;
+use super::promises::Request;
+use super::{Config, Following, LogView, State, Verdict, repair};
 use crate::faults::{Fault, active};
+use crate::link::credit::{Account, NOTHING, Receiver};
+use crate::link::{Cause, LinkStatus, Pace, Refused};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
-    Body, CreditLimits, Limits, Nack, PauseReason, ReplicaMemory, Replicate, ReplicateOk,
+    Body, CreditLimits, Fetch, Limits, Nack, Pause, PauseReason, Ping, Pong, ReplicaMemory,
+    Replicate, ReplicateOk, Resume, Stopped,
 };
 use crate::wire::code::Code;
-use std::collections::VecDeque;
+use crate::wire::message::Message;
+use std::collections::{BTreeMap, VecDeque};
 
-/// A run that was written and is not yet durable.
+/// The cause that a follower shows when an operator paused its link at the leader.
+pub const PAUSED_THERE: &str = "paused at its leader";
+
+/// The follower's part of a replica.
+#[derive(Debug, Default)]
+pub struct Follower {
+    /// The data connections that peers dialed, and the control connections.
+    data: BTreeMap<NodeId, ConnectionId>,
+    control: BTreeMap<NodeId, ConnectionId>,
+    /// Requests that wait for recovery or for a save.
+    requests: VecDeque<Request>,
+    /// The connection on which `epoch` was promised. Only this connection has credit.
+    following: Option<ConnectionId>,
+    epoch: Epoch,
+    leader: Reported,
+    heard_at: Time,
+    verified_end: BlockNo,
+    /// The end last acknowledged on `following`.
+    acked: BlockNo,
+    /// A lost history is whole again once the blocks below this are durable and verified.
+    whole_at: Option<BlockNo>,
+    writing: VecDeque<Writing>,
+    credit: Receiver,
+    pace: Pace,
+    pausing: Pausing,
+    /// A run was refused because of a truncation, and the leader waits for a grant.
+    owes_grant: bool,
+    /// A run was refused because the disk is full, and credit is held back.
+    full: bool,
+    /// Why a connection with a candidate was refused.
+    refused: Option<Refused>,
+    /// Where a run on `following` showed that the logs differ.
+    diverged_at: Option<BlockNo>,
+    /// The leader's last report of why it sends nothing.
+    stopped: Option<Stopped>,
+}
+
+/// What the leader has reported in the current epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reported {
+    pub is_open: bool,
+    pub committed_end: BlockNo,
+    pub log_start: BlockNo,
+}
+
+/// A run that was admitted and is not durable yet.
 #[derive(Clone, Copy, Debug)]
-struct Arrived {
+struct Writing {
     connection: ConnectionId,
     end: BlockNo,
     weight: CreditLimits,
-    at: Time,
+    since: Time,
 }
 
-/// The follower's part of a replica.
-#[derive(Debug)]
-pub struct Follower {
-    /// Data connections dialed by peers, one a peer.
-    pub(super) data: Vec<(ConnectionId, NodeId)>,
-    /// Control connections.
-    pub(super) control: Vec<(ConnectionId, NodeId)>,
-    /// The data connection whose `Where` was answered in the current epoch.
-    pub(super) following: Option<ConnectionId>,
-    pub(super) asked: VecDeque<Asked>,
-    /// The epoch adopted.
-    pub(super) epoch: Epoch,
-    pub(super) verified_end: BlockNo,
-    /// The leader's high watermark and log start, as far as it said in this epoch.
-    pub(super) leader_committed: BlockNo,
-    pub(super) leader_start: BlockNo,
-    /// The newest epoch in which the leader spoke as one that has it open.
-    led: Epoch,
-    /// A replica that lost its memory speaks again once it was brought up to here.
-    pub(super) target: Option<BlockNo>,
-    pub(super) receiver: Receiver,
-    /// The connection that `receiver` keeps its account of.
-    pub(super) credited: Option<ConnectionId>,
-    arrived: VecDeque<Arrived>,
-    /// A run was refused because of a truncation: the leader waits for a grant.
-    owes_grant: bool,
-    /// The end last acknowledged on `following`.
-    pub(super) acked: BlockNo,
-    pub(super) paused: Option<PauseReason>,
-    pub(super) load: Load,
-    pub(super) pace: Pace,
-    /// A run was refused because the disk is full: nothing more is granted until it is not.
-    pub(super) full: bool,
-    /// Why this node and its leader do not talk, if one of the two refused the other.
-    pub(super) refused: Option<Refused>,
-    /// Why no blocks come although the leader is there.
-    pub(super) standstill: Standstill,
-    pub(super) heard: Time,
-}
-
+// Replication.
 impl Follower {
-    pub fn new(window: CreditLimits, catch_up_bytes_per_s: u64) -> Follower {
-        Follower {
-            data: Vec::new(),
-            control: Vec::new(),
-            following: None,
-            asked: VecDeque::new(),
-            epoch: Epoch(0),
-            verified_end: BlockNo(0),
-            leader_committed: BlockNo(0),
-            leader_start: BlockNo(0),
-            led: Epoch(0),
-            target: None,
-            receiver: Receiver::new(window),
-            credited: None,
-            arrived: VecDeque::new(),
-            owes_grant: false,
-            acked: BlockNo(0),
-            paused: None,
-            load: Load::default(),
-            pace: Pace::new(catch_up_bytes_per_s),
-            full: false,
-            refused: None,
-            standstill: Standstill::default(),
-            heard: Time(0),
-        }
-    }
-
-    /// Takes up what recovery found.
-    pub fn started(&mut self, now: Time, state: &State) {
-        self.heard = now;
-        self.epoch = state.promise.epoch;
-        self.verified_end = state.high_watermark;
-    }
-
-    pub fn verified_end(&self) -> BlockNo {
-        self.verified_end
-    }
-
-    /// What the leader said it has trimmed, never past the own high watermark.
-    pub fn leader_start(&self, state: &State) -> BlockNo {
-        self.leader_start.min(state.high_watermark)
-    }
-
-    /// The epoch that the leader has open, if it was heard of lately.
-    pub fn epoch_known_open(&self, now: Time, state: &State) -> Option<Epoch> {
-        let lately = now.since_us(self.heard) < state.config.rpc_timeout_us;
-        let open = self.led == self.epoch && self.epoch.0 > 0;
-        (lately && open).then_some(self.epoch)
-    }
-
-    /// When the leader was last heard of.
-    pub fn heard(&self) -> Time {
-        self.heard
-    }
-
-    /// When silence of the leader ends its connection.
-    pub fn silent_at(&self, state: &State) -> Option<Time> {
-        let connected = self.is_connected(state);
-        connected.then(|| self.heard.plus_us(state.config.rpc_timeout_us))
-    }
-
-    /// Since when the oldest run received waits for the disk.
-    pub(super) fn oldest_waiting(&self) -> Option<Time> {
-        self.arrived.front().map(|arrived| arrived.at)
-    }
-
-    /// Whether a connection is one of its own.
-    pub fn knows(&self, connection: ConnectionId) -> bool {
-        self.peer_of(connection).is_some()
-    }
-
-    pub(super) fn peer_of(&self, connection: ConnectionId) -> Option<NodeId> {
-        let known = self.data.iter().chain(&self.control);
-        known
-            .copied()
-            .find(|(id, _)| *id == connection)
-            .map(|(_, peer)| peer)
-    }
-
-    /// A peer dialed a data connection.
-    pub fn data_up(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        connection: ConnectionId,
-        state: &mut State,
-    ) {
-        if let Some((older, _)) = self.data.iter().find(|(_, known)| *known == peer).copied() {
-            state.close(older, Code::Replaced);
-            self.down(older);
-        }
-        self.data.push((connection, peer));
-        if state.may_lead(peer) && !state.config.electing {
-            self.heard = now;
-            self.refused = None;
-            self.receiver.connect();
-            self.credited = Some(connection);
-            self.watch_load(now, state);
-        }
-    }
-
-    /// A control connection with a peer is there.
-    pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId) {
-        self.control.retain(|(_, known)| *known != peer);
-        self.control.push((connection, peer));
-    }
-
-    /// A connection is gone.
-    pub fn down(&mut self, connection: ConnectionId) {
-        self.data.retain(|(id, _)| *id != connection);
-        self.control.retain(|(id, _)| *id != connection);
-        self.asked.retain(|asked| asked.connection != connection);
-        if self.following == Some(connection) {
-            self.following = None;
-        }
-        if self.credited == Some(connection) {
-            self.credited = None;
-            self.load.look_at = None;
-            self.pace.stop();
-            self.receiver.disconnect();
-        }
-    }
-
-    /// Frames without payload. True if the frame was one for a follower.
-    pub fn on_body(
-        &mut self,
-        now: Time,
-        connection: ConnectionId,
-        body: &Body,
-        state: &mut State,
-        view: &dyn LogView,
-    ) -> bool {
-        let Some(peer) = self.peer_of(connection) else {
-            return false;
-        };
-        if state.may_lead(peer) && !state.config.electing {
-            self.heard = now;
-        }
-        match body {
-            Body::Where(body) => self.on_where(connection, peer, body, state, view),
-            Body::Fetch(body) => self.on_fetch(connection, peer, body, state, view),
-            Body::Ping(body) => self.on_ping(connection, peer, body, state, view),
-            Body::Sealed(body) if body.epoch == self.epoch && state.may_lead(peer) => {
-                self.pace.hear(now, body);
-            }
-            Body::Stopped(body) if state.may_lead(peer) => self.standstill.hear(body),
-            Body::Sealed(_) | Body::Stopped(_) => {}
-            _ => return false,
-        }
-        true
-    }
-
-    pub(super) fn leader_said(&mut self, committed_end: BlockNo, log_start: BlockNo) {
-        self.leader_committed = self.leader_committed.max(committed_end);
-        self.leader_start = self.leader_start.max(log_start);
-        self.led = self.epoch;
-    }
-
-    /// What may be acknowledged.
-    pub(super) fn bound(&self, view: &dyn LogView) -> BlockNo {
-        if active(Fault::AckUnbounded) {
-            return view.durable_end();
-        }
-        view.durable_end().min(self.verified_end)
-    }
-
-    /// Believes the leader's high watermark as far as this log is known to be the leader's.
-    pub(super) fn commit(&mut self, state: &mut State, view: &dyn LogView) {
-        let bound = if active(Fault::CommitUnbounded) {
-            view.durable_end()
-        } else {
-            view.durable_end().min(self.verified_end)
-        };
-        state.commit(self.leader_committed.min(bound));
-    }
-
-    /// A run came. The verdict is final.
+    /// Judges a run. The verdict is final.
     pub fn on_run(
         &mut self,
-        now: Time,
         connection: ConnectionId,
-        body: &Body,
+        body: &Replicate,
         headers: Option<&[BlockHeader]>,
         state: &mut State,
-        view: &dyn LogView,
+        log: &dyn LogView,
     ) -> Verdict {
-        let (Some(peer), Some(run)) = (self.peer_of(connection), Run::of(body)) else {
+        let Some(peer) = self.heard_from(connection, state) else {
             return Verdict::Ignore;
         };
-        let Body::Replicate(said) = body else {
-            return Verdict::Ignore;
+        let run = Run::replicated(body);
+        let place = match self.receive(connection, peer, &run, state) {
+            Ok(()) => admit::judge(&run, headers, body.log_start, state, log),
+            Err(code) => Place::Refuse(code),
         };
-        let leader = state.may_lead(peer) && self.credited == Some(connection);
-        let within_credit = !leader || self.receiver.arrive(run.weight(), run.count);
-        if leader && !state.config.electing {
-            self.heard = now;
-        } else if leader && run.epoch == state.promise.epoch {
-            self.hear_leader(peer, run.epoch, state);
-        }
-        if let Err(code) = self.check_link(connection, leader, within_credit, &run, state) {
-            let about = view.log_end();
-            self.refuse(code, connection, &run, about, state, view);
-            if code == Code::OverCredit {
-                state.close(connection, code);
-                self.down(connection);
-            }
-            return Verdict::Refuse(code);
-        }
-        let headers = admit::agree(&run, headers, state.config.log);
-        let (hwm, may_truncate) = (state.high_watermark, !state.config.mesh);
-        let place = admit::place_from(said.log_start, &run, headers, view, (hwm, may_truncate));
-        let (code, about) = match place {
-            _ if view.is_truncating() => (Code::Overloaded, view.log_end()),
-            Place::Next | Place::Cut(_) | Place::Anew(_) => {
-                match admit::check_place(place, &run, headers, view) {
-                    Ok(()) if run.count > 0 => {
-                        return self.accept(connection, run, place, said, state, view);
-                    }
-                    Ok(()) => return self.again(connection, &run, said, state, view),
-                    Err(Code::Diverged) => {
-                        (Code::Diverged, run.first.previous().unwrap_or_default())
-                    }
-                    Err(code) => (code, view.log_end()),
-                }
-            }
-            Place::Held => return self.again(connection, &run, said, state, view),
-            Place::Diverged(at) => (Code::Diverged, at),
-            Place::OutOfSync(hints) => (Code::OutOfSync, hints.next),
-            Place::Refuse(code) => (code, view.log_end()),
-        };
-        self.refuse(code, connection, &run, about, state, view);
-        Verdict::Refuse(code)
-    }
-
-    /// Latch, link, fence.
-    fn check_link(
-        &self,
-        connection: ConnectionId,
-        leader: bool,
-        within_credit: bool,
-        run: &Run,
-        state: &State,
-    ) -> Result<(), Code> {
-        if state.failed {
-            return Err(Code::LogFailed);
-        }
-        if !leader {
-            return Err(Code::WrongNode);
-        }
-        if !within_credit {
-            return Err(Code::OverCredit);
-        }
-        if run.epoch < state.promise.epoch {
-            let forget = active(Fault::ForgetFence);
-            return if forget {
-                Ok(())
-            } else {
-                Err(Code::StaleEpoch)
-            };
-        }
-        // An epoch is adopted by a Where alone: without one on this connection nothing goes on.
-        if run.epoch != self.epoch || self.following != Some(connection) {
-            return Err(Code::NotReady);
-        }
-        Ok(())
-    }
-
-    fn accept(
-        &mut self,
-        connection: ConnectionId,
-        run: Run,
-        place: Place,
-        said: &Replicate,
-        state: &mut State,
-        view: &dyn LogView,
-    ) -> Verdict {
-        let (verdict, kept_end) = match place {
-            Place::Cut(from) => (Verdict::Truncate { from }, from),
-            Place::Anew(start) => (Verdict::Reset { start }, state.high_watermark),
-            _ => {
-                self.arrived.push_back(Arrived {
+        let (verdict, about) = match place {
+            Place::Next if run.count > 0 => {
+                self.writing.push_back(Writing {
                     connection,
                     end: run.end(),
                     weight: run.weight(),
-                    at: state.clock,
+                    since: state.now(),
                 });
                 self.verified_end = self.verified_end.max(run.end());
-                self.leader_said(said.committed_end, said.log_start);
-                self.mind_pace(state, view);
-                self.durable(state, view);
+                self.on_report(body.committed_end, body.log_start, state, log);
+                self.durable(state, log);
                 return Verdict::Write;
             }
+            Place::Next | Place::Held => {
+                self.release(connection, run.weight());
+                self.verified_end = self.verified_end.max(run.end());
+                self.on_report(body.committed_end, body.log_start, state, log);
+                self.regain_history(state, log);
+                self.ack(state, log);
+                return Verdict::AckAgain;
+            }
+            Place::Truncate(from) => {
+                self.forget_from(from);
+                (Verdict::Truncate { from }, run.first)
+            }
+            Place::Reset(start) => {
+                self.forget_from(state.high_watermark());
+                (Verdict::Reset { start }, run.first)
+            }
+            Place::Diverged(at) => (Verdict::Refuse(Code::Diverged), at),
+            Place::OutOfSync(hints) => (Verdict::Refuse(Code::OutOfSync), hints.next),
+            Place::Refuse(code) => (Verdict::Refuse(code), log.log_end()),
         };
-        self.gave_way(kept_end);
-        self.refuse(Code::Overloaded, connection, &run, run.first, state, view);
+        let code = match verdict {
+            Verdict::Refuse(code) => code,
+            // No run waits for a truncation. The leader resends it after the next grant.
+            _ => Code::Overloaded,
+        };
+        match code {
+            Code::Diverged => self.diverged_at = Some(about),
+            Code::Overloaded => self.owes_grant = true,
+            Code::NoSpace => self.set_full(true, state),
+            _ => {}
+        }
+        if self.follows(connection) && !active(Fault::LeakCreditOnNack) {
+            self.release(connection, run.weight());
+        }
+        self.refuse(connection, state.nack(code, run.first, about), state, log);
+        if code == Code::OverCredit {
+            self.close(connection, code, state);
+        }
         verdict
     }
 
-    /// All of the run is held, or it has no blocks: `verified_end` rises, and the ack says again
-    /// what is durable.
-    fn again(
+    /// Charges a run to the credit, and checks that its sender may send it.
+    fn receive(
         &mut self,
         connection: ConnectionId,
+        peer: NodeId,
         run: &Run,
-        said: &Replicate,
         state: &mut State,
-        view: &dyn LogView,
-    ) -> Verdict {
-        self.dispose(connection, run.weight());
-        self.verified_end = self.verified_end.max(run.end());
-        self.leader_said(said.committed_end, said.log_start);
-        self.mind_pace(state, view);
-        self.commit(state, view);
-        self.remember(state, view);
-        self.ack(state, view);
-        Verdict::AckAgain
+    ) -> Result<(), Code> {
+        let allowed = self.check_sender(connection, peer, run.epoch, state);
+        if !self.follows(connection) {
+            return allowed;
+        }
+        if run.epoch == state.promise().epoch {
+            self.hear_leader(peer, run.epoch, state);
+        }
+        let within_credit = self.credit.arrive(run.weight(), run.count);
+        match allowed {
+            Err(Code::LogFailed) => allowed,
+            _ if !within_credit => Err(Code::OverCredit),
+            Err(Code::StaleEpoch) if active(Fault::ForgetFence) => Ok(()),
+            _ => allowed,
+        }
     }
 
-    fn refuse(
-        &mut self,
-        code: Code,
+    /// The fence: only the leader that holds the current promise may send or fetch blocks.
+    fn check_sender(
+        &self,
         connection: ConnectionId,
-        run: &Run,
-        about: BlockNo,
+        peer: NodeId,
+        epoch: Epoch,
+        state: &State,
+    ) -> Result<(), Code> {
+        if state.has_failed() {
+            Err(Code::LogFailed)
+        } else if !state.config().is_candidate(peer) {
+            Err(Code::WrongNode)
+        } else if epoch < state.promise().epoch {
+            Err(Code::StaleEpoch)
+        } else if epoch != self.epoch || !self.follows(connection) {
+            Err(Code::NotReady)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The durable end moved: frees credit, commits and acknowledges.
+    pub fn durable(&mut self, state: &mut State, log: &dyn LogView) {
+        let limit = self.credit.limit();
+        while let Some(run) = self
+            .writing
+            .pop_front_if(|run| run.end <= log.durable_end())
+        {
+            self.release(run.connection, run.weight);
+        }
+        self.commit(state, log);
+        self.regain_history(state, log);
+        if self.ack_end(log) > self.acked || self.credit.limit() != limit {
+            self.ack(state, log);
+        }
+    }
+
+    fn ack_end(&self, log: &dyn LogView) -> BlockNo {
+        if active(Fault::AckUnbounded) {
+            return log.durable_end();
+        }
+        log.durable_end().min(self.verified_end)
+    }
+
+    fn ack(&mut self, state: &mut State, log: &dyn LogView) {
+        if let Some(connection) = self.following
+            && !state.has_failed()
+        {
+            let durable_end = self.ack_end(log);
+            self.acked = self.acked.max(durable_end);
+            let ack = ReplicateOk {
+                epoch: self.epoch,
+                durable_end,
+                durable_offset: log.end_offset_of(durable_end).unwrap_or_default(),
+                memory: state.promise().memory,
+                limits: self.credit.limit(),
+            };
+            state.send(connection, ack);
+        }
+    }
+
+    /// Sends a refusal with this log's hints and the connection's credit.
+    fn refuse(
+        &self,
+        connection: ConnectionId,
+        mut nack: Nack,
         state: &mut State,
-        view: &dyn LogView,
+        log: &dyn LogView,
     ) {
-        match code {
-            Code::Diverged => self.standstill.part(connection, about),
-            Code::Overloaded => self.owes_grant = true,
-            Code::NoSpace => {
-                self.full = true;
-                self.receiver.hold_back(true);
-            }
-            _ => {}
-        }
-        let credited = self.credited == Some(connection);
-        if credited && !active(Fault::LeakCreditOnNack) {
-            self.dispose(connection, run.weight());
-        }
-        let nack = self.nack_with_hints(code, connection, (run.first, about), state, view);
+        let hints = admit::hints_at(log, nack.next);
+        (nack.hint_epoch, nack.hint_first) = (hints.epoch, hints.first);
+        nack.limits = self.limits_of(connection);
         state.send(connection, nack);
     }
 
-    pub(super) fn nack_with_hints(
-        &self,
-        code: Code,
-        connection: ConnectionId,
-        (first, about): (BlockNo, BlockNo),
-        state: &State,
-        view: &dyn LogView,
-    ) -> Nack {
-        let hints = admit::hints_at(view, about);
-        Nack {
-            hint_epoch: hints.epoch,
-            hint_first: hints.first,
-            ..state.nack(code, first, about, self.limits_of(connection, state))
+    /// The leader of the open epoch reported its high watermark and log start.
+    fn on_report(
+        &mut self,
+        committed_end: BlockNo,
+        log_start: BlockNo,
+        state: &mut State,
+        log: &dyn LogView,
+    ) {
+        self.leader = Reported {
+            is_open: true,
+            committed_end: self.leader.committed_end.max(committed_end),
+            log_start: self.leader.log_start.max(log_start),
+        };
+        let end = log.log_end().max(self.verified_end);
+        let missing = self.leader.committed_end.0.saturating_sub(end.0);
+        if self.following.is_some() && self.pace.update(state.now(), missing, &mut self.credit) {
+            self.grant(state);
         }
+        self.commit(state, log);
+    }
+
+    /// Adopts the leader's high watermark as far as this log is durable and verified.
+    fn commit(&self, state: &mut State, log: &dyn LogView) {
+        let mut end = self.leader.committed_end.min(log.durable_end());
+        if !active(Fault::CommitUnbounded) {
+            end = end.min(self.verified_end);
+        }
+        state.commit(end);
+    }
+
+    /// Saves that the history is whole, once a replica that lost it has caught up.
+    fn regain_history(&mut self, state: &mut State, log: &dyn LogView) {
+        let end = log.durable_end().min(self.verified_end);
+        let caught_up = self.whole_at.is_some_and(|whole_at| end >= whole_at);
+        if caught_up && !state.is_whole() && !state.is_saving() && !state.has_failed() {
+            self.whole_at = None;
+            state.save_whole();
+        }
+    }
+
+    /// The log is about to be truncated at `from`. Runs past it never become durable.
+    pub fn forget_from(&mut self, from: BlockNo) {
+        while let Some(run) = self.writing.pop_back_if(|run| run.end > from) {
+            self.release(run.connection, run.weight);
+        }
+        self.verified_end = self.verified_end.min(from);
     }
 
     /// Lets the leader resend the run that was refused because of a truncation.
@@ -441,117 +305,426 @@ impl Follower {
             self.grant(state);
         }
     }
+}
 
-    /// Whether the leader of this epoch, which is open, is at the other end of a connection.
-    pub(super) fn is_led_by(&self, connection: ConnectionId) -> bool {
-        let open = self.led == self.epoch && self.epoch.0 > 0;
-        open && self.following == Some(connection)
+// Votes, heartbeats and fetches.
+impl Follower {
+    /// Handles a frame without payload. Returns false if it is not meant for a follower.
+    pub fn on_body(
+        &mut self,
+        connection: ConnectionId,
+        body: &Body,
+        state: &mut State,
+        log: &dyn LogView,
+    ) -> bool {
+        let Some(peer) = self.heard_from(connection, state) else {
+            return false;
+        };
+        let may_lead = state.config().is_candidate(peer);
+        match body {
+            Body::Where(body) => {
+                let request = Request {
+                    connection,
+                    peer,
+                    body: body.clone(),
+                };
+                if self.admit_request(&request, state, log) {
+                    self.requests.retain(|older| older.connection != connection);
+                    self.requests.push_back(request);
+                    self.answer_requests(state, log);
+                }
+            }
+            Body::Fetch(fetch) => {
+                let allowed = self.check_sender(connection, peer, fetch.epoch, state);
+                match allowed.and_then(|()| locate(fetch, log)) {
+                    Ok(fetch) => repair::serve(connection, &fetch, state, log),
+                    Err(code) => {
+                        let nack = state.nack(code, fetch.first, fetch.first.min(log.log_end()));
+                        self.refuse(connection, nack, state, log);
+                    }
+                }
+            }
+            Body::Ping(ping) if may_lead && state.is_started() => {
+                let pong = self.on_ping(peer, ping, state, log);
+                state.send(connection, pong);
+            }
+            Body::Sealed(sealed) if may_lead && sealed.epoch == self.epoch => {
+                self.pace.hear(state.now(), sealed);
+            }
+            Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
+            Body::Ping(_) | Body::Sealed(_) | Body::Stopped(_) => {}
+            _ => return false,
+        }
+        true
     }
 
-    /// Everything from `end` on goes, and no run waits for that.
-    pub(super) fn gave_way(&mut self, end: BlockNo) {
-        self.forget_arrived(end);
-        self.verified_end = self.verified_end.min(end);
+    /// Returns whether the request may be granted, and refuses it if not.
+    fn admit_request(&self, request: &Request, state: &mut State, log: &dyn LogView) -> bool {
+        let Err(code) = request.check(state, log) else {
+            return true;
+        };
+        let nack = state.nack(code, BlockNo(0), log.log_end());
+        self.refuse(request.connection, nack, state, log);
+        false
     }
 
-    /// What arrived past `end` will never become durable; its buffers are free with the writes.
-    fn forget_arrived(&mut self, end: BlockNo) {
-        let gone: Vec<Arrived> = self
-            .arrived
-            .iter()
-            .filter(|arrived| arrived.end > end)
-            .copied()
-            .collect();
-        self.arrived.retain(|arrived| arrived.end <= end);
-        for arrived in gone {
-            self.dispose(arrived.connection, arrived.weight);
+    /// Answers requests in order, until one needs a save.
+    fn answer_requests(&mut self, state: &mut State, log: &dyn LogView) {
+        while state.is_started()
+            && !state.is_saving()
+            && let Some(request) = self.requests.pop_front()
+        {
+            // The promise or the log may have changed while the request waited.
+            if !self.admit_request(&request, state, log) {
+                continue;
+            }
+            if let Some(promise) = request.promise_to_save(state, log) {
+                self.requests.push_front(request);
+                return state.save(promise);
+            }
+            if request.body.epoch.0 > 0 {
+                self.follow(&request, state);
+            }
+            let position = request.answer(self.limits_of(request.connection), state, log);
+            state.send(request.connection, position);
+            if self.follows(request.connection) && self.pause().is_some() {
+                self.announce_pause(state, log);
+            }
         }
     }
 
-    /// The disk has space again: the leader may go on.
-    pub fn has_space(&mut self, state: &mut State) {
-        if core::mem::take(&mut self.full) {
-            self.receiver.hold_back(self.paused.is_some());
+    /// The promise is on disk: follows the node that requested it, and no other.
+    fn follow(&mut self, request: &Request, state: &mut State) {
+        self.hear_leader(request.peer, request.body.epoch, state);
+        if !self.follows(request.connection) {
+            self.unfollow(Code::NotLeader, state);
+            self.following = Some(request.connection);
+            self.credit.connect();
+            self.pausing.restart(state);
+        }
+        if self.epoch != request.body.epoch {
+            self.epoch = request.body.epoch;
+            self.leader = Reported::default();
+            self.leader.committed_end = state.high_watermark();
+            self.verified_end = state.high_watermark();
+        }
+        self.acked = BlockNo(0);
+        self.whole_at = (!state.is_whole()).then_some(request.body.log_end);
+    }
+
+    /// Closes the connection to the leader. The next promise sets how far to catch up.
+    pub fn unfollow(&mut self, code: Code, state: &mut State) {
+        self.whole_at = None;
+        if let Some(connection) = self.following {
+            self.close(connection, code, state);
+        }
+    }
+
+    /// A save is on disk.
+    pub fn saved(&mut self, became_whole: bool, state: &mut State, log: &dyn LogView) {
+        if state.promise().leader == Some(state.config().node) {
+            self.unfollow(Code::NotLeader, state);
+        }
+        self.answer_requests(state, log);
+        self.regain_history(state, log);
+        if became_whole {
+            self.ack(state, log);
+        }
+    }
+
+    fn on_ping(&mut self, peer: NodeId, ping: &Ping, state: &mut State, log: &dyn LogView) -> Pong {
+        let promise = state.promise();
+        let is_current = match ping.epoch {
+            // A leader names no epoch until it has opened it.
+            Epoch(0) => promise.leader == Some(peer) && promise.epoch.0 > 0,
+            epoch => epoch >= promise.epoch,
+        };
+        if is_current {
+            self.hear_leader(peer, ping.epoch.max(promise.epoch), state);
+        }
+        let mut durable_end = self.ack_end(log);
+        if state.has_failed() {
+            // The log may have failed during a truncation: only committed blocks are certain.
+            durable_end = state.high_watermark();
+        } else if ping.epoch == self.epoch && self.epoch.0 > 0 {
+            self.on_report(ping.committed_end, ping.log_start, state, log);
+        }
+        Pong {
+            promised: promise.epoch,
+            durable_end,
+            sent_at_us: ping.sent_at_us,
+        }
+    }
+
+    fn hear_leader(&mut self, peer: NodeId, epoch: Epoch, state: &mut State) {
+        self.heard_at = state.now();
+        state.hear(peer, epoch);
+    }
+}
+
+// Credit and pauses.
+impl Follower {
+    fn limits_of(&self, connection: ConnectionId) -> CreditLimits {
+        if self.follows(connection) {
+            self.credit.limit()
+        } else {
+            NOTHING
+        }
+    }
+
+    fn release(&mut self, connection: ConnectionId, weight: CreditLimits) {
+        if self.follows(connection) {
+            self.credit.dispose(weight);
+        } else {
+            self.credit.dispose_older(weight);
+        }
+    }
+
+    fn grant(&self, state: &mut State) {
+        if let Some(connection) = self.following {
+            let limits = self.credit.limit();
+            state.send(connection, Limits { limits });
+        }
+    }
+
+    pub fn account(&self) -> Account {
+        self.credit.account()
+    }
+
+    /// Holds credit back while the disk is full.
+    pub fn set_full(&mut self, full: bool, state: &mut State) {
+        self.credit.hold_back(full || self.pause().is_some());
+        if core::mem::replace(&mut self.full, full) && !full {
             self.grant(state);
         }
     }
 
-    /// Says to the leader, also to one that only asked for the position, what it may send.
-    pub(super) fn grant(&mut self, state: &mut State) -> Option<ConnectionId> {
-        let placed =
-            |(_, peer): &&(ConnectionId, NodeId)| state.may_lead(*peer) && !state.config.electing;
-        let asking = self.data.iter().find(placed);
-        let asking = asking.map(|(connection, _)| *connection);
-        let connection = self.following.or(asking)?;
-        let limits = self.receiver.limit();
-        state.send(connection, Limits { limits });
-        Some(connection)
+    pub fn pause(&self) -> Option<PauseReason> {
+        self.pausing.reason()
     }
 
-    /// `durable_end` moved: dispose of what is durable, commit, ack.
-    pub fn durable(&mut self, state: &mut State, view: &dyn LogView) {
-        let before = self.receiver.limit();
-        while let Some(arrived) = self.arrived.front().copied() {
-            if arrived.end > view.durable_end() {
-                break;
+    pub fn set_pause(&mut self, reason: Option<PauseReason>, state: &mut State, log: &dyn LogView) {
+        self.pausing.set(reason);
+        self.announce_pause(state, log);
+    }
+
+    /// Tells the leader that a pause began or ended.
+    fn announce_pause(&mut self, state: &mut State, log: &dyn LogView) {
+        self.credit.hold_back(self.full || self.pause().is_some());
+        match (self.following, self.pause()) {
+            (Some(connection), Some(reason)) => state.send(connection, Pause { reason }),
+            (Some(connection), None) => {
+                self.grant(state);
+                let next = log.log_end();
+                state.send(connection, Resume { next });
             }
-            self.arrived.pop_front();
-            self.dispose(arrived.connection, arrived.weight);
-        }
-        self.commit(state, view);
-        self.remember(state, view);
-        if self.bound(view) > self.acked || self.receiver.limit() != before {
-            self.ack(state, view);
+            (None, _) => {}
         }
     }
 
-    /// A replica that lost its memory and was brought up to its leader may speak again.
-    pub(super) fn remember(&mut self, state: &mut State, view: &dyn LogView) {
-        let reached = self
-            .target
-            .is_some_and(|target| view.durable_end().min(self.verified_end) >= target);
-        if reached && !state.is_whole() && state.saving.is_none() && !state.failed {
-            self.target = None;
-            state.save(Promise {
-                memory: ReplicaMemory::Whole,
-                ..state.promise
-            });
+    pub fn pace(&self) -> &Pace {
+        &self.pace
+    }
+
+    pub fn set_pace(&mut self, bytes_per_s: u64, state: &mut State) {
+        if self.pace.set(bytes_per_s, &mut self.credit) {
+            self.grant(state);
+        }
+    }
+}
+
+// Connections, timers and status.
+impl Follower {
+    pub fn new(config: &Config) -> Follower {
+        Follower {
+            credit: Receiver::new(config.initial_credit),
+            pace: Pace::new(config.catch_up_bytes_per_s),
+            ..Follower::default()
         }
     }
 
-    /// A save of either part has ended.
-    pub fn saved(&mut self, became_whole: bool, state: &mut State, view: &dyn LogView) {
-        self.answer_asked(state, view);
-        self.remember(state, view);
-        if became_whole {
-            self.ack(state, view);
+    /// Recovery has ended.
+    pub fn started(&mut self, state: &mut State, log: &dyn LogView) {
+        self.heard_at = state.now();
+        self.epoch = state.promise().epoch;
+        self.verified_end = state.high_watermark();
+        self.answer_requests(state, log);
+    }
+
+    pub fn follows(&self, connection: ConnectionId) -> bool {
+        self.following == Some(connection)
+    }
+
+    /// The node that this replica follows, and its connection.
+    pub fn followed(&self) -> Option<(NodeId, ConnectionId)> {
+        self.peer_of(self.following?).zip(self.following)
+    }
+
+    /// The leader and its data connection, even before it has requested a promise.
+    fn connected_leader(&self, state: &State) -> Option<(NodeId, ConnectionId)> {
+        self.followed().or_else(|| {
+            let leader = state.known_leader()?;
+            Some((leader, *self.data.get(&leader)?))
+        })
+    }
+
+    pub fn peer_of(&self, connection: ConnectionId) -> Option<NodeId> {
+        let mut all = self.data.iter().chain(&self.control);
+        all.find_map(|(peer, known)| (*known == connection).then_some(*peer))
+    }
+
+    /// Notes a sign of life on a connection, and returns its peer.
+    fn heard_from(&mut self, connection: ConnectionId, state: &State) -> Option<NodeId> {
+        let peer = self.peer_of(connection)?;
+        if state.known_leader() == Some(peer) {
+            self.heard_at = state.now();
+        }
+        Some(peer)
+    }
+
+    pub fn data_up(&mut self, peer: NodeId, connection: ConnectionId, state: &mut State) {
+        if let Some(older) = self.data.insert(peer, connection) {
+            self.close(older, Code::Replaced, state);
+        }
+        self.heard_from(connection, state);
+        if state.config().is_candidate(peer) {
+            self.refused = None;
         }
     }
 
-    fn ack(&mut self, state: &mut State, view: &dyn LogView) {
-        let Some(connection) = self.following else {
-            return;
+    pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId) {
+        self.control.insert(peer, connection);
+    }
+
+    pub fn peer_refused(&mut self, peer: NodeId, why: Refused, state: &State) {
+        if state.config().is_candidate(peer) && self.connected_leader(state).is_none() {
+            self.refused = Some(why);
+        }
+    }
+
+    fn close(&mut self, connection: ConnectionId, code: Code, state: &mut State) {
+        state.close(connection, code);
+        self.connection_down(connection);
+    }
+
+    pub fn connection_down(&mut self, connection: ConnectionId) {
+        self.data.retain(|_, known| *known != connection);
+        self.control.retain(|_, known| *known != connection);
+        self.requests.retain(|it| it.connection != connection);
+        if self.follows(connection) {
+            (self.following, self.diverged_at) = (None, None);
+            self.credit.disconnect();
+            self.pace.stop(&mut self.credit);
+        }
+    }
+
+    /// Checks load and pace, and closes the connection of a silent leader (S-128).
+    pub fn on_time(&mut self, state: &mut State, log: &dyn LogView) {
+        let oldest = self.writing.front().map(|run| run.since);
+        if self.following.is_some() && self.pausing.check(oldest, state) {
+            self.announce_pause(state, log);
+        }
+        if self.pace.on_time(state.now(), &mut self.credit) {
+            self.grant(state);
+        }
+        let silence_us = state.now().since_us(self.heard_at);
+        if silence_us >= state.config().rpc_timeout_us
+            && let Some((leader, connection)) = self.connected_leader(state)
+        {
+            let silence_ms = silence_us / 1000;
+            let text =
+                format!("no heartbeat from leader {leader} for {silence_ms} ms: disconnected");
+            state.notice(Message::LeaderSilent, text);
+            self.close(connection, Code::Timeout, state);
+        }
+    }
+
+    pub fn due(&self, state: &State) -> Option<Time> {
+        self.connected_leader(state)?;
+        let timeout = Some(self.heard_at.plus_us(state.config().rpc_timeout_us));
+        let check = self.following.map(|_| self.pausing.due());
+        [timeout, check, self.pace.due()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    pub fn verified_end(&self) -> BlockNo {
+        self.verified_end
+    }
+
+    pub fn reported(&self) -> Reported {
+        self.leader
+    }
+
+    /// The leader's epoch, if it is open and the leader was heard within `rpc_timeout`.
+    pub fn epoch_known_open(&self, now: Time, state: &State) -> Option<Epoch> {
+        let recent = now.since_us(self.heard_at) < state.config().rpc_timeout_us;
+        (recent && self.leader.is_open).then_some(self.epoch)
+    }
+
+    /// The follower's side of the link, for operators.
+    pub fn view(&self, now: Time, state: &State) -> Following {
+        let pause = self.pause_cause();
+        let status = match (self.following, &pause) {
+            (None, _) => LinkStatus::Disconnected,
+            (_, Some(_)) => LinkStatus::Paused,
+            (_, None) => LinkStatus::Replicating,
         };
-        if state.failed {
-            return;
-        }
-        let durable_end = self.bound(view);
-        self.acked = self.acked.max(durable_end);
-        let ack = ReplicateOk {
-            epoch: self.epoch,
-            durable_end,
-            durable_offset: view.end_offset_of(durable_end).unwrap_or_default(),
-            memory: state.promise.memory,
-            limits: self.receiver.limit(),
+        let cause = match (self.connected_leader(state), self.refused) {
+            // The role already says that the log is recovering or has failed.
+            _ if !state.is_running() => String::new(),
+            (None, Some(why)) => Cause::Refused(why).text(),
+            (None, None) => "no connection from the leader".to_owned(),
+            (Some(_), _) => pause.unwrap_or_else(|| self.wait_cause(state)),
         };
-        state.send(connection, ack);
+        let silence_us = state.is_started().then(|| now.since_us(self.heard_at));
+        Following {
+            status,
+            cause,
+            silence_us,
+        }
     }
 
-    fn dispose(&mut self, connection: ConnectionId, weight: CreditLimits) {
-        if self.credited == Some(connection) {
-            self.receiver.dispose(weight);
-        } else {
-            self.receiver.dispose_older(weight);
-        }
+    fn pause_cause(&self) -> Option<String> {
+        let stopped = self.stopped.as_ref().filter(|it| it.epoch == self.epoch);
+        let text = match (self.diverged_at, stopped.map(|it| (it.why, it.block))) {
+            (Some(at), _) | (_, Some((STOPPED_DIVERGED, at))) => &Cause::Diverged(at).text(),
+            (_, Some((STOPPED_BY_OPERATOR, _))) => PAUSED_THERE,
+            _ => match self.pause()? {
+                PauseReason::SlowDisk => "slow_disk",
+                PauseReason::HighLoad => "high_load",
+                PauseReason::Manual => "manual",
+            },
+        };
+        Some(text.to_owned())
     }
+
+    fn wait_cause(&self, state: &State) -> String {
+        let text = match (self.following, state.promise().memory, self.whole_at) {
+            (None, ReplicaMemory::Lost, _) => "lost its history; waiting for the leader",
+            (None, ReplicaMemory::Blank, _) => "holds nothing yet; waiting for the leader",
+            (None, ReplicaMemory::Whole, _) => "waiting for the leader to open an epoch",
+            (.., Some(end)) => &format!("lost its history; catching up to block {end}"),
+            _ if self.full => "its disk is full",
+            _ => "",
+        };
+        text.to_owned()
+    }
+}
+
+/// Checks that a leader's fetch fits this log, and fills in the epoch before its first block.
+fn locate(fetch: &Fetch, log: &dyn LogView) -> Result<Fetch, Code> {
+    let previous = fetch.first.previous();
+    let epoch = previous.map_or(Some(Epoch(0)), |block| log.epoch_of(block));
+    let in_range = (log.log_start()..=log.log_end()).contains(&fetch.first);
+    // A leader whose log ends below this log's start cannot know that epoch.
+    let from_start = fetch.first == log.log_start() && fetch.prev_epoch.0 == 0;
+    if !in_range || epoch != Some(fetch.prev_epoch) && !from_start {
+        return Err(Code::OutOfSync);
+    }
+    Ok(Fetch {
+        prev_epoch: epoch.unwrap_or_default(),
+        ..*fetch
+    })
 }

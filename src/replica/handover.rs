@@ -1,276 +1,192 @@
-//! Planned hand-overs: the leadership goes to another member without an append that fails.
+//! Hands the leadership to another candidate without failing an append.
 //!
-//! The leader takes no more appends (its owner holds them back), waits until the other one has all
-//! its blocks and they are committed, and tells it to take over. If nothing has come of it within
-//! an election timeout it goes on as before; at once, if the member says that it cannot lead now. A
-//! member of a version that does not know `TakeOver` is never sent one: it leads only by an
-//! election.
+//! The leader holds back new appends, waits until the successor has all blocks and they are
+//! committed, and sends `TakeOver`. It resumes if the successor declines or does not take over
+//! within an election timeout. A member whose version lacks `TakeOver` is never chosen.
 //!
-//! A leader hands over by itself: to the preferred member once that has been caught up for a while;
-//! to one with room when its own disk is full; to the one that holds most before it stops. One
-//! whose disk hangs or has failed cannot have its last blocks committed: it tells the member that
-//! holds most to take over, and steps down. Read `election.rs` first.
+//! A leader hands over when an operator asks, when the preferred leader has caught up, when its
+//! own disk is full, and before it stops. If its disk hangs or fails, it cannot commit its last
+//! blocks, and sends `TakeOver` at once.
 
-use super::Replica;
-use super::leader::Leader;
-use super::progress::{Link, Stage};
-use super::state::State;
-use super::view::LogView;
-use crate::types::{BlockNo, NodeId, Time};
-use crate::wire::body::{ReplicaMemory, TakeOver};
-use crate::wire::capability::{Capabilities, Capability};
-use crate::wire::code::Code;
+use super::member::Member;
+use super::{LogView, State};
+use crate::types::{BlockNo, Epoch, NodeId, Time};
+use crate::wire::body::TakeOver;
+use crate::wire::capability::Capability;
 use crate::wire::message::Message;
+use std::collections::BTreeMap;
 
 /// Blocks that a member may lack and still count as caught up.
 const CAUGHT_UP_BLOCKS: u64 = 64;
 
-/// A hand-over under way.
+/// The hand-overs of one open epoch.
+#[derive(Debug, Default)]
+pub struct Handover {
+    epoch: Epoch,
+    attempt: Option<Attempt>,
+    /// Since when a better leader has been caught up.
+    caught_up_since: Option<Time>,
+    /// When each member last failed to take over.
+    declined_at: BTreeMap<NodeId, Time>,
+}
+
 #[derive(Clone, Copy, Debug)]
-pub struct Handing {
-    pub(super) to: NodeId,
-    pub(super) until: Time,
-    told: bool,
+struct Attempt {
+    to: NodeId,
+    until: Time,
+    /// `TakeOver` was sent.
+    invited: bool,
 }
 
-impl Replica {
-    /// This node is about to stop: it hands over what it leads, if it can. Whether that goes on.
-    pub fn leave(&mut self, now: Time, view: &dyn LogView) -> bool {
-        self.state.leaves = true;
-        let leader = self.leader.as_mut();
-        leader.is_some_and(|leader| leader.leave(now, &mut self.state, view))
-    }
-
-    /// The log is closed as this node stops, without another leader: the others elect one at once,
-    /// and not only when the process has ended.
-    pub fn stopped(&mut self, now: Time) {
-        let state = &mut self.state;
-        if let Some(leader) = self.leader.as_mut().filter(|_| state.config.electing) {
-            leader.hand_over_failed(state);
-            leader.step_down(now, state, "this node stops");
+impl Handover {
+    pub fn new(epoch: Epoch) -> Handover {
+        Handover {
+            epoch,
+            ..Handover::default()
         }
     }
 
-    /// What a peer said that it can, at each of its connections before `peer_up`.
-    pub fn peer_can(&mut self, peer: NodeId, capabilities: Capabilities) {
-        let links = self.leader.iter_mut().flat_map(|leader| &mut leader.links);
-        for link in links.filter(|link| link.peer == peer) {
-            link.capabilities = capabilities;
-        }
-    }
-}
-
-/// Whether the follower knows the frame that hands a leadership over.
-fn takes_over(link: &Link) -> bool {
-    link.capabilities.has(Capability::TakeOver)
-}
-
-/// Whether a member that has the blocks up to here has nearly all.
-fn has(end: BlockNo, view: &dyn LogView) -> bool {
-    end.0 + CAUGHT_UP_BLOCKS >= view.log_end().0
-}
-
-impl Leader {
-    /// Begins to hand over to `to`. False if this node does not lead, or that one lags, is none
-    /// of the others or does not know the frame.
-    pub(super) fn promote(
-        &mut self,
-        now: Time,
-        to: NodeId,
-        state: &mut State,
-        view: &dyn LogView,
-    ) -> bool {
-        let able = self.can_promote(to, state, view);
-        if able {
-            self.begin_to_hand_over(now, to, state);
-        }
-        able
+    /// The target of the hand-over under way.
+    pub fn successor(&self) -> Option<NodeId> {
+        self.attempt.map(|attempt| attempt.to)
     }
 
-    fn begin_to_hand_over(&mut self, now: Time, to: NodeId, state: &mut State) {
-        self.handing = Some(Handing {
+    pub fn due(&self) -> Option<Time> {
+        self.attempt.map(|attempt| attempt.until)
+    }
+
+    /// Whether a hand-over to `member` can begin now.
+    pub fn can_begin(&self, member: &Member, state: &State, log: &dyn LogView) -> bool {
+        let ready = member.link().is_healthy() && is_near_end(member.link().matched(), log);
+        self.attempt.is_none() && ready && self.can_invite(member, state)
+    }
+
+    pub fn begin(&mut self, to: NodeId, state: &mut State) {
+        let until = state.now().plus_us(state.config().election_timeout_us);
+        self.attempt = Some(Attempt {
             to,
-            until: now.plus_us(state.config.election_timeout_us),
-            told: false,
+            until,
+            invited: false,
         });
-        let text = format!("{}: hands over to node {to}", state.config.log);
+        state.notice(Message::HandOver, format!("handing over to node {to}"));
+    }
+
+    /// Continues the hand-over, or begins one if there is a better leader.
+    pub fn advance(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        let Some(attempt) = self.attempt else {
+            return self.seek_better_leader(members, state, log);
+        };
+        if state.now() >= attempt.until {
+            return self.cancel(attempt.to, "did not take over in time", state);
+        }
+        let end = log.log_end();
+        if attempt.invited || !log.is_sealed() || state.high_watermark() != end {
+            return;
+        }
+        let ready = |m: &&Member| m.link().matched() == end && self.can_invite(m, state);
+        if let Some(successor) = members.iter().filter(ready).find(|m| m.id() == attempt.to) {
+            self.invite(successor, state);
+        }
+    }
+
+    fn invite(&mut self, successor: &Member, state: &mut State) {
+        if let (Some(attempt), Some(data)) = (&mut self.attempt, successor.link().connection()) {
+            attempt.invited = true;
+            state.send(data, TakeOver { epoch: self.epoch });
+        }
+    }
+
+    /// `peer` answered `NoSpace`. Returns whether that declined a `TakeOver`.
+    pub fn declined(&mut self, peer: NodeId, state: &mut State) -> bool {
+        let invited = self.attempt.is_some_and(|it| it.invited && it.to == peer);
+        if invited {
+            let why = "cannot lead now: it is stopping, or its disk is full or hangs";
+            self.cancel(peer, why, state);
+        }
+        invited
+    }
+
+    fn cancel(&mut self, to: NodeId, why: &str, state: &mut State) {
+        (self.attempt, self.caught_up_since) = (None, None);
+        self.declined_at.insert(to, state.now());
+        let text = format!("node {to} {why}; this node remains leader");
         state.notice(Message::HandOver, text);
     }
 
-    /// Whether a hand-over to `to` could begin now.
-    pub(super) fn can_promote(&self, to: NodeId, state: &State, view: &dyn LogView) -> bool {
-        let able = state.config.electing && self.is_open() && self.handing.is_none();
-        let link = self.links.iter().find(|link| link.peer == to);
-        able && link.is_some_and(|link| self.may_take_over(link) && has(link.matched, view))
-    }
-
-    fn may_take_over(&self, link: &Link) -> bool {
-        takes_over(link)
-            && link.stage >= Stage::Probing
-            && link.counts(self.epoch)
-            && link.stopped.is_none()
-            && !link.operator_pause
-            && link.peer_pause.is_none()
-            && link.peer_full.is_none()
-    }
-
-    /// Goes on with a hand-over, or begins one to the preferred member.
-    pub(super) fn hand_over(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        if !state.config.electing || !self.is_open() {
-            return;
-        }
-        let Some(handing) = self.handing else {
-            return self.prefer(now, state, view);
-        };
-        if now >= handing.until {
-            self.handing = None;
-            self.caught_up_since = None;
-            let (log, to) = (state.config.log, handing.to);
-            if let Some(link) = self.links.iter_mut().find(|link| link.peer == to) {
-                link.declined = Some(now);
-            }
-            let text = format!("{log}: node {to} did not take over in time: goes on");
-            return state.notice(Message::HandOver, text);
-        }
-        let end = view.log_end();
-        let link = self.links.iter().find(|link| link.peer == handing.to);
-        let ready = link.filter(|link| {
-            let whole = link.memory == ReplicaMemory::Whole;
-            takes_over(link) && link.matched == end && whole && !handing.told
-        });
-        let all_there = view.is_sealed() && state.high_watermark == end;
-        if let Some(connection) = ready.and_then(|link| link.data).filter(|_| all_there) {
-            self.handing = Some(Handing {
-                told: true,
-                ..handing
-            });
-            state.send(connection, TakeOver { epoch: self.epoch });
-        }
-    }
-
-    /// Hands over before this node stops, unless the others cannot go on without it. Whether a
-    /// hand-over is under way.
-    fn leave(&mut self, now: Time, state: &mut State, view: &dyn LogView) -> bool {
-        if !state.config.electing || !self.is_open() || self.handing.is_some() {
-            return self.handing.is_some();
-        }
-        if self.followers(now, state).count() < state.majority() {
-            return false;
-        }
-        // On a long link many blocks are under way: no more are added to them.
-        let able = |link: &&Link| link.memory == ReplicaMemory::Whole && has(link.next, view);
-        let best = self.willing(state).filter(able);
-        let best = best.max_by_key(|link| link.matched).map(|link| link.peer);
-        if let Some(to) = best {
-            self.begin_to_hand_over(now, to, state);
-        }
-        best.is_some()
-    }
-
-    /// The disk here hangs: ends a candidacy, and a leadership if the others can go on without this
-    /// node. Whether it did.
-    pub(super) fn gives_up(&mut self, now: Time, state: &mut State, view: &dyn LogView) -> bool {
-        let durable = view.durable_end();
-        // Who holds more than this node has a disk that works.
-        let works = |link: &&Link| link.matched > durable || durable == view.log_end();
-        let able = self.followers(now, state).filter(works).count();
-        if !state.config.electing || self.has_won() && able < state.majority() {
-            return false;
-        }
-        self.hand_over_failed(state);
-        self.step_down(now, state, "its disk does not answer");
-        true
-    }
-
-    /// Members that follow this leader now and count for majorities.
-    fn followers(&self, now: Time, state: &State) -> impl Iterator<Item = &Link> {
-        let timeout_us = state.config.election_timeout_us;
-        self.links.iter().filter(move |link| {
-            let heard = now.since_us(link.confirmed_at) < timeout_us;
-            heard && link.counts(self.epoch) && link.data.is_some() && link.stopped.is_none()
-        })
-    }
-
-    /// The log of this leader is closed by an error, or its disk hangs: the member that holds most
-    /// of it is told to take over at once, instead of after an election timeout. Whether it may is
-    /// for its own epoch to show.
-    pub(super) fn hand_over_failed(&mut self, state: &mut State) {
-        if !state.config.electing || !self.is_open() {
-            return;
-        }
-        let able = self.links.iter().filter(|link| {
-            takes_over(link)
-                && link.counts(self.epoch)
-                && link.stopped.is_none()
-                && link.memory == ReplicaMemory::Whole
-                && link.data.is_some()
-        });
-        let Some(best) = able.max_by_key(|link| link.matched) else {
-            return;
-        };
-        let connection = best.data.expect("just seen");
-        let text = format!("{}: hands over to node {}", state.config.log, best.peer);
-        state.send(connection, TakeOver { epoch: self.epoch });
-        state.notice(Message::HandOver, text);
-    }
-
-    fn prefer(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        let Some(to) = self.rather(state, view) else {
-            self.caught_up_since = None;
-            return;
-        };
-        let since = *self.caught_up_since.get_or_insert(now);
-        let pause_us = match to == state.config.leader && !view.is_full() {
-            true => state.reign.pause_us(&state.config),
-            false => state.config.handover_us,
-        };
-        if now >= since.plus_us(pause_us) {
-            self.promote(now, to, state, view);
-        }
-    }
-
-    /// Who should lead rather than this node: the preferred member; or, while the disk here is
-    /// full, one whose disk is not known to be.
-    fn rather(&self, state: &State, view: &dyn LogView) -> Option<NodeId> {
-        let preferred = state.config.leader;
-        let able = self.willing(state).filter(|link| has(link.matched, view));
-        let able = able.filter(|link| view.is_full() || link.peer == preferred);
-        let best = able.max_by_key(|link| (link.peer == preferred, link.matched));
-        best.map(|link| link.peer)
-    }
-
-    /// Members that could take over and did not decline a while ago: they may be able to again. An
-    /// operator's wish is always asked.
-    fn willing(&self, state: &State) -> impl Iterator<Item = &Link> {
-        let again_us = 2 * state.config.handover_us;
-        let declined = move |at: Time| self.clock.since_us(at) < again_us;
-        self.links
+    /// A better leader is the preferred one or, while this node's disk is full, any other.
+    fn seek_better_leader(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        let config = state.config();
+        let best = members
             .iter()
-            .filter(move |link| !link.declined.is_some_and(declined) && self.may_take_over(link))
+            .filter(|member| log.is_full() || member.id() == config.leader)
+            .filter(|m| self.is_willing(m, state) && is_near_end(m.link().matched(), log))
+            .max_by_key(|member| (member.id() == config.leader, member.link().matched()));
+        let Some(best) = best else {
+            self.caught_up_since = None;
+            return;
+        };
+        let since = *self.caught_up_since.get_or_insert(state.now());
+        let wait_us = if log.is_full() {
+            config.handover_us
+        } else {
+            state.election().preferred_wait_us(config)
+        };
+        if state.now().since_us(since) >= wait_us {
+            self.begin(best.id(), state);
+        }
     }
 
-    /// The member that was told to take over cannot: its disk is full or hangs, or it stops. This
-    /// leader goes on at once, and asks it again two hand-over's times later at the earliest. True
-    /// if it was that.
-    pub(super) fn take_over_refused(
-        &mut self,
-        now: Time,
-        index: usize,
-        code: Code,
-        state: &mut State,
-    ) -> bool {
-        let peer = self.links[index].peer;
-        let told = self.handing.is_some_and(|it| it.told && it.to == peer);
-        if code != Code::NoSpace || !told {
-            return false;
+    /// Begins a hand-over before this node stops, if the others can go on without it.
+    pub fn before_stop(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        if self.attempt.is_some() || !can_replace_leader(members.iter(), self.epoch, state) {
+            return;
         }
-        self.handing = None;
-        self.caught_up_since = None;
-        self.links[index].declined = Some(now);
-        let log = state.config.log;
-        let text =
-            format!("{log}: node {peer} cannot lead now, its disk is full or hangs: goes on");
-        state.notice(Message::HandOver, text);
-        true
+        // Blocks in flight count: a link with a long delay has many, and no more will follow.
+        let able = |m: &&Member| self.is_willing(m, state) && is_near_end(m.link().next(), log);
+        let able = members.iter().filter(able);
+        if let Some(best) = able.max_by_key(|member| member.link().matched()) {
+            self.begin(best.id(), state);
+        }
     }
+
+    /// Invites the member with the most blocks at once, which saves an election timeout. This is
+    /// safe: the new leader must still win a majority.
+    pub fn at_once(&mut self, members: &[Member], state: &mut State) {
+        let able = members.iter().filter(|m| self.can_invite(m, state));
+        if let Some(best) = able.max_by_key(|member| member.link().matched()) {
+            self.begin(best.id(), state);
+            self.invite(best, state);
+        }
+    }
+
+    fn can_invite(&self, member: &Member, state: &State) -> bool {
+        member.can(Capability::TakeOver) && could_lead(member, self.epoch, state)
+    }
+
+    /// Unless an operator asks, a member that declined is left alone for twice `handover_us`.
+    fn is_willing(&self, member: &Member, state: &State) -> bool {
+        let recent = |at: &Time| state.now().since_us(*at) < 2 * state.config().handover_us;
+        let declined = self.declined_at.get(&member.id()).is_some_and(recent);
+        !declined && member.link().is_healthy() && self.can_invite(member, state)
+    }
+}
+
+/// Whether these members can elect a leader without the leader of `epoch`.
+pub fn can_replace_leader<'a>(
+    members: impl Iterator<Item = &'a Member>,
+    epoch: Epoch,
+    state: &State,
+) -> bool {
+    let timeout_us = state.config().election_timeout_us;
+    let alive = members.filter(|member| state.now().since_us(member.confirmed_at()) < timeout_us);
+    alive.filter(|m| could_lead(m, epoch, state)).count() >= state.config().majority()
+}
+
+fn could_lead(member: &Member, epoch: Epoch, state: &State) -> bool {
+    let follows = member.link().connection().is_some() && member.link().diverged_at().is_none();
+    follows && member.counts(epoch) && state.config().is_candidate(member.id())
+}
+
+fn is_near_end(block: BlockNo, log: &dyn LogView) -> bool {
+    block.0 + CAUGHT_UP_BLOCKS >= log.log_end().0
 }

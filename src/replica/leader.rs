@@ -1,572 +1,739 @@
-//! The leader's part: its links, what to send to whom, what is committed.
+//! The leader's part of a replica: sends blocks, counts acks and commits.
 //!
-//! Exists on every node that may lead: the placed one, or all of an electing set. `opening.rs`
-//! brings it from a start to an open epoch; this file runs the links in every phase and moves the
-//! high watermark in the last one: by a majority that counts the leader's own durable end, only
-//! over blocks of its own epoch (Raft section 5.4.2). A higher promise heard from anybody ends the
-//! leadership at once. It must never take an append, load a block or touch a socket: it says which
-//! run of blocks is due. Read `progress.rs` first.
+//! An append passes through [`Leader::sealed`], `send`, `on_ack` and [`Leader::commit`]. A block is
+//! committed once it is durable on a majority that includes the leader. The leader only says which
+//! blocks are due: it never loads a block or touches a socket.
+//!
+//! This file also decides when the node starts an election and when it steps down. A higher
+//! promise from any member ends its epoch at once. `opening.rs` has the steps of an election.
 
-use super::credit;
-use super::handover::Handing;
-use super::heartbeat::silent_at;
-use super::opening::Phase;
-use super::output::{Output, Refused};
-use super::progress::{Cause, Link, Refusal, Stage};
-use super::state::State;
-use super::view::LogView;
+use super::admit::{self, Hints, Run};
+use super::handover::{Handover, can_replace_leader};
+use super::member::{Member, Stage};
+use super::opening::{Opening, Phase};
+use super::{Config, LogView, Output, SendRun, State, Verdict, repair};
 use crate::faults::{Fault, active};
 use crate::limits::{HEARTBEATS_TO_COMPARE, HELD_BLOCKS};
-use crate::link::Backoff;
+use crate::link::{Cause, Link, Mode, Refusal, credit};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, CreditLimits, Error, Nack, Position, ReplicateOk, Resume, Where};
+use crate::wire::body::{
+    Body, CreditLimits, Error, Nack, Ping, Position, ReplicaMemory, Replicate, ReplicateOk, Where,
+};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use std::collections::VecDeque;
 
-/// A block that this leadership sealed.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sealed {
-    pub(super) weight: CreditLimits,
-    pub(super) tick: Tick,
-}
-
-/// The leader's part of a replica.
-#[derive(Debug)]
+/// The leader's part of a replica. It is idle while the node follows.
+#[derive(Debug, Default)]
 pub struct Leader {
-    pub(super) links: Vec<Link>,
-    pub(super) phase: Phase,
-    /// The epoch that is being opened or is open.
-    pub(super) epoch: Epoch,
-    /// First block of the epoch, once it is open.
-    pub(super) epoch_block: BlockNo,
-    /// The newest blocks sealed here, one behind the other from `sealed_first` on.
-    pub(super) sealed: VecDeque<Sealed>,
-    pub(super) sealed_first: BlockNo,
-    /// Bytes of all blocks that were sealed here since the start, as padded.
-    pub(super) sealed_bytes: u64,
-    pub(super) ping_at: Time,
-    /// Heartbeats sent, to know when followers are compared.
+    /// The other members; empty if this node is not a candidate.
+    members: Vec<Member>,
+    opening: Opening,
+    handover: Handover,
+    /// First block of the open epoch.
+    epoch_block: BlockNo,
+    /// Weight and tick of the newest blocks sealed here, from `recent_first` on.
+    recent: VecDeque<(CreditLimits, Tick)>,
+    recent_first: BlockNo,
+    /// Padded bytes sealed here since the process started.
+    sealed_bytes: u64,
+    heartbeat_at: Time,
     heartbeats: u32,
-    /// Attempts to open an epoch that led to none.
-    pub(super) backoff: Backoff,
-    /// When everything due was last done.
-    pub(super) clock: Time,
-    /// When the votes of the majority that elected this leader were asked for.
-    pub(super) won_at: Time,
-    /// The leader before this one told it to stand, whoever hears that one.
-    pub(super) forced: bool,
-    /// When a candidate asks for positions again.
-    pub(super) ask_again_at: Time,
-    pub(super) handing: Option<Handing>,
-    /// Since when the preferred member could lead.
-    pub(super) caught_up_since: Option<Time>,
+    /// Either of these keeps the node from starting an election.
+    disk_hangs: bool,
+    stopping: bool,
 }
 
+// Replication.
 impl Leader {
-    pub fn new(peers: impl Iterator<Item = NodeId>) -> Leader {
-        Leader {
-            links: peers.map(Link::new).collect(),
-            phase: Phase::Waiting,
-            epoch: Epoch(0),
-            epoch_block: BlockNo(0),
-            sealed: VecDeque::new(),
-            sealed_first: BlockNo(0),
-            sealed_bytes: 0,
-            ping_at: Time(0),
-            heartbeats: 0,
-            backoff: Backoff::default(),
-            clock: Time(0),
-            won_at: Time(0),
-            forced: false,
-            ask_again_at: Time(0),
-            handing: None,
-            caught_up_since: None,
+    /// This leader sealed a block.
+    pub fn sealed(&mut self, header: &BlockHeader, state: &mut State, log: &dyn LogView) {
+        if header.block.0 != self.recent_first.0 + self.recent.len() as u64 {
+            self.recent.clear();
+            self.recent_first = header.block;
         }
-    }
-
-    pub fn started(&mut self, now: Time, state: &State) {
-        for link in &mut self.links {
-            link.since = now;
+        if self.recent.len() == HELD_BLOCKS {
+            self.recent.pop_front();
+            self.recent_first = self.recent_first.next();
         }
-        if !state.config.electing {
-            self.gather(now, now, state.promise.epoch);
+        let (weight, epoch) = (credit::weight(header), self.epoch());
+        self.sealed_bytes += weight.bytes;
+        self.recent.push_back((weight, header.last_tick));
+        if self.phase() == Phase::Appending && header.epoch == epoch {
+            self.epoch_block = header.block;
+            self.opening.opened();
+            self.handover = Handover::new(epoch);
+            let text = format!("this node leads epoch {epoch}");
+            state.notice(Message::EpochOpened, text);
         }
+        self.commit(state, log);
     }
 
-    pub fn is_open(&self) -> bool {
-        matches!(self.phase, Phase::Open)
-    }
-
-    pub fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
-    /// Whether a connection is one of its links'.
-    pub fn knows(&self, connection: ConnectionId) -> bool {
-        self.links.iter().any(|link| link.data == Some(connection))
-    }
-
-    pub fn data_up(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        connection: ConnectionId,
-        state: &mut State,
-    ) {
-        let Some(link) = self.links.iter_mut().find(|link| link.peer == peer) else {
-            return state.close(connection, Code::WrongNode);
-        };
-        if let Some(older) = link.data.take() {
-            state.close(older, Code::Replaced);
-        }
-        link.up(now, connection);
-        self.lost_source(now, peer, state);
-    }
-
-    pub fn control_up(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        connection: ConnectionId,
-        state: &mut State,
-    ) {
-        let Some(index) = self.links.iter().position(|link| link.peer == peer) else {
+    /// Does everything that is due.
+    pub fn advance(&mut self, state: &mut State, log: &dyn LogView) {
+        if self.phase() == Phase::Idle {
             return;
-        };
-        let link = &mut self.links[index];
-        link.control = Some(connection);
-        link.heard = now;
-        // So that the peer hears of this leader at once.
-        self.ping_at = now;
-        if link.peer_pause.is_some() && link.data.is_some() {
-            // It may have been restarted, and know nothing of the pause nor of the connection on
-            // which nothing may be sent: a new one tells.
-            self.drop_link(now, index, Code::Replaced, Cause::Lost, state);
+        }
+        if self.disk_hangs && self.is_replaceable(state, log) {
+            return self.resign("this node's disk does not answer", state);
+        }
+        let had_won = self.opening.has_won();
+        self.opening.advance(&mut self.members, state, log);
+        for index in 0..self.members.len() {
+            self.connect(index, state, log);
+            self.send(index, state, log);
+            let link = self.members[index].link();
+            let has_more = link.next() < send_end(state, log);
+            let lacks_credit = has_more && !link.has_credit(self.weight(link.next()));
+            self.members[index].update_status(lacks_credit, state);
+        }
+        if state.now() >= self.heartbeat_at || self.opening.has_won() && !had_won {
+            self.heartbeat(state, log);
+        }
+        if self.is_open() {
+            self.handover.advance(&self.members, state, log);
         }
     }
 
-    pub fn connection_down(&mut self, now: Time, connection: ConnectionId, state: &State) {
-        let longest_us = state.config.retry_backoff_us;
-        let mut lost = None;
-        for link in &mut self.links {
-            if link.control == Some(connection) {
-                link.control = None;
+    /// Takes the next step towards a started link: dial, handshake, start.
+    fn connect(&mut self, index: usize, state: &mut State, log: &dyn LogView) {
+        self.opening.ask(&mut self.members, index, state, log);
+        let is_open = self.is_open();
+        let member = &mut self.members[index];
+        if member.link_mut().dial(state.now()) {
+            state.push(Output::Dial { peer: member.id() });
+        }
+        if is_open && member.stage() == Stage::Promised && member.link().mode() == Mode::Idle {
+            member.start_link(state, log);
+            self.commit(state, log);
+        }
+    }
+
+    /// Requests the next run for one follower, if its link allows one.
+    fn send(&mut self, index: usize, state: &mut State, log: &dyn LogView) {
+        let link = self.members[index].link_mut();
+        if !link.may_send(state.now(), state.config().rpc_timeout_us) {
+            return;
+        }
+        let connection = link.connection().expect("a started link is connected");
+        if link.next() < log.log_start() {
+            // The blocks that the follower lacks are trimmed. It will reset its log.
+            link.probe(log.log_start());
+        }
+        let (from, end) = (link.next(), send_end(state, log));
+        let (epoch, weight) = (self.epoch(), self.weight(from));
+        let link = self.members[index].link_mut();
+        if from >= end {
+            if link.mode() == Mode::Probing {
+                link.sent_empty(state.now(), from);
+                state.send(connection, empty_run(epoch, from, state, log));
             }
-            if link.data == Some(connection) {
-                link.failed(now, longest_us, Cause::Lost);
-                lost = Some(link.peer);
-            }
-        }
-        if let Some(peer) = lost {
-            self.lost_source(now, peer, state);
-        }
-    }
-
-    pub fn dial_failed(&mut self, now: Time, peer: NodeId, why: Option<Refused>, state: &State) {
-        let longest_us = state.config.retry_backoff_us;
-        let cause = why.map_or(Cause::Lost, |(code, details)| Cause::Refused(code, details));
-        let found = self.links.iter_mut().find(|link| link.peer == peer);
-        if let Some(link) = found.filter(|link| link.data.is_none()) {
-            link.failed(now, longest_us, cause);
+        } else if let Some(allowance) = link.begin_run(weight) {
+            state.push(Output::SendRun(SendRun {
+                connection,
+                peer: link.peer(),
+                from,
+                end,
+                credit: allowance.credit,
+                max_bytes: allowance.max_bytes.min(state.config().run_bytes),
+                first_max_bytes: allowance.first_max_bytes,
+                oversized: allowance.oversized,
+                head: empty_run(epoch, from, state, log),
+            }));
         }
     }
 
-    /// Ends the connection of a link; it is dialed again after the backoff.
-    pub(super) fn drop_link(
-        &mut self,
-        now: Time,
-        index: usize,
-        code: Code,
-        cause: Cause,
-        state: &mut State,
-    ) {
-        let link = &mut self.links[index];
-        if let Some(connection) = link.data {
-            state.close(connection, code);
-        }
-        link.failed(now, state.config.retry_backoff_us, cause);
-        let peer = link.peer;
-        self.lost_source(now, peer, state);
+    /// The weight of a block that was recently sealed here.
+    fn weight(&self, block: BlockNo) -> Option<CreditLimits> {
+        let index = block.0.checked_sub(self.recent_first.0)?;
+        self.recent.get(index as usize).map(|(weight, _)| *weight)
     }
 
-    /// A frame without payload. True if it was one for a leader.
+    /// Handles a frame without payload. Returns false if it is not meant for a leader.
     pub fn on_body(
         &mut self,
-        now: Time,
         connection: ConnectionId,
         body: &Body,
         state: &mut State,
-        view: &dyn LogView,
+        log: &dyn LogView,
     ) -> bool {
-        let of = |link: &Link| link.data == Some(connection) || link.control == Some(connection);
-        let Some(index) = self.links.iter().position(of) else {
+        let Some(index) = self.members.iter().position(|m| m.uses(connection)) else {
             return false;
         };
-        let link = &mut self.links[index];
-        link.heard = now;
-        if link.data == Some(connection) {
-            link.data_heard = now;
-        }
+        let (epoch, member) = (self.epoch(), &mut self.members[index]);
+        member.link_mut().heard(state.now(), connection);
         match body {
-            Body::Position(body) if !is_plausible(body) => {
-                let cause = Cause::Refused(Code::BadFrame, [0; 2]);
-                self.drop_link(now, index, Code::BadFrame, cause, state);
+            Body::ReplicateOk(ack) => self.on_ack(index, ack, state, log),
+            Body::Nack(nack) => self.on_nack(index, nack, state, log),
+            Body::Limits(grant) => member.link_mut().granted(grant.limits),
+            Body::Pause(pause) => member.link_mut().set_peer_pause(Some(pause.reason)),
+            Body::Resume(resume) => on_resume(member.link_mut(), resume.next, state, log),
+            Body::Position(at) if !is_plausible(at) => member.fail(Code::BadFrame, state),
+            Body::Position(position) => {
+                member.on_position(state.now(), position, epoch);
+                self.on_promised(position.promised, state);
             }
-            Body::Position(body) => self.on_position(now, index, body, state),
-            Body::ReplicateOk(body) => self.on_ack(now, index, body, state, view),
-            Body::Nack(body) => self.on_nack(now, index, body, state, view),
-            Body::Limits(body) => {
-                self.links[index].raise(body.limits);
-                self.links[index].peer_full = None;
+            Body::Pong(pong) => {
+                if self.opening.has_won() && pong.promised <= epoch {
+                    member.on_pong(pong, epoch, state);
+                }
+                self.on_promised(pong.promised, state);
             }
-            Body::Pause(body) => self.links[index].peer_pause = Some(body.reason),
-            Body::Resume(body) => self.on_resume(index, body, state, view),
-            Body::Pong(body) => self.on_pong(now, index, body, state),
-            Body::Fetch(body) => self.on_fetch(index, body, state, view),
+            Body::Fetch(fetch) => {
+                if let Some(data) = member.link().connection() {
+                    repair::serve_follower(data, fetch, state, log);
+                }
+            }
             _ => return false,
         }
         true
     }
 
-    fn on_position(&mut self, now: Time, index: usize, body: &Position, state: &mut State) {
-        let link = &mut self.links[index];
-        link.raise(body.limits);
-        link.memory = body.memory;
-        link.position = Some(body.clone());
-        link.waiting_since = None;
-        match link.stage {
-            Stage::Asking => {
-                link.stage = Stage::Known;
-                link.known_at = now;
-            }
-            Stage::Promising if body.promised == self.epoch => {
-                link.stage = Stage::Promised;
-                link.promised = self.epoch;
-            }
-            Stage::Promising => link.stage = Stage::Known,
-            _ => {}
+    fn on_ack(&mut self, index: usize, ack: &ReplicateOk, state: &mut State, log: &dyn LogView) {
+        let (epoch, member) = (self.epoch(), &mut self.members[index]);
+        let link = member.link_mut();
+        link.raise(ack.limits);
+        if ack.epoch > epoch {
+            return self.on_promised(ack.epoch, state);
         }
-        self.heard_epoch(now, body.promised, state);
-    }
-
-    fn on_ack(
-        &mut self,
-        now: Time,
-        index: usize,
-        body: &ReplicateOk,
-        state: &mut State,
-        view: &dyn LogView,
-    ) {
-        self.links[index].raise(body.limits);
-        if body.epoch > self.epoch {
-            return self.heard_epoch(now, body.epoch, state);
-        }
-        let link = &mut self.links[index];
-        if body.epoch < self.epoch || link.stage < Stage::Probing {
+        if ack.epoch < epoch || link.mode() == Mode::Idle || link.diverged_at().is_some() {
             return;
         }
-        if link.stopped.is_some() {
-            return;
-        }
-        if body.durable_end > view.log_end() {
-            let text = format!(
-                "{}: node {} acks block {} of a log that ends at {}",
-                state.config.log,
-                link.peer,
-                body.durable_end,
-                view.log_end()
-            );
+        let (peer, acked, end) = (link.peer(), ack.durable_end, log.log_end());
+        if acked > end {
+            let text = format!("node {peer} acks block {acked} of a log that ends at {end}");
             state.notice(Message::AckPastEnd, text);
-            let cause = Cause::Refused(Code::BadFrame, [0; 2]);
-            return self.drop_link(now, index, Code::BadFrame, cause, state);
+            return member.fail(Code::BadFrame, state);
         }
-        if link.memory != body.memory {
-            link.memory = body.memory;
-            let text = format!(
-                "{}: the memory of node {} is {:?}",
-                state.config.log, link.peer, body.memory
-            );
-            state.notice(Message::MemoryChanged, text);
+        let slot = |block: BlockNo| block.0.saturating_sub(self.recent_first.0) as usize;
+        let below_ack = self.recent.iter().take(slot(acked));
+        for (_, tick) in below_ack.skip(slot(link.matched())) {
+            link.record_lag(state.now().0.saturating_sub(tick.0));
         }
-        let acked = link.acked(now, body.durable_end);
-        let (from, end) = (acked.start.max(self.sealed_first), acked.end);
-        let skip = from.0.saturating_sub(self.sealed_first.0) as usize;
-        let take = end.0.saturating_sub(from.0) as usize;
-        for sealed in self.sealed.iter().skip(skip).take(take) {
-            let lag_us = now.0.saturating_sub(sealed.tick.0);
-            self.links[index].lag.record(lag_us);
-        }
-        self.commit(state, view);
+        link.acked(state.now(), acked);
+        member.on_history(ack.memory, state);
+        self.commit(state, log);
     }
 
-    fn on_nack(
-        &mut self,
-        now: Time,
-        index: usize,
-        body: &Nack,
-        state: &mut State,
-        view: &dyn LogView,
-    ) {
-        self.links[index].raise(body.limits);
-        let code = Code::from_number(body.code).unwrap_or(Code::Unsupported);
-        let vote = [Code::StaleEpoch, Code::LogBehind].contains(&code);
-        let candidate = matches!(self.phase, Phase::Promising { .. });
-        if vote && candidate && state.config.electing && body.promised <= self.epoch {
-            self.links[index].stage = self.links[index].stage.min(Stage::Known);
-            return self.vote_refused(now, index, state);
-        }
-        if code == Code::StaleEpoch && (!state.config.electing || body.promised > self.epoch) {
-            return self.heard_refusal(now, body.promised, state);
-        }
-        self.heard_epoch(now, body.promised, state);
-        if self.links[index].data.is_none() {
+    /// Raises the high watermark to what is durable here and on a majority.
+    pub fn commit(&self, state: &mut State, log: &dyn LogView) {
+        if !self.is_open() {
             return;
         }
-        if self.on_fetch_refused(now, index, body, code, state, view)
-            || self.take_over_refused(now, index, code, state)
-        {
-            return;
-        }
-        let link = &mut self.links[index];
-        match link.refused(now, body, code, view) {
-            Refusal::Stale | Refusal::SteppedBack | Refusal::Full => {}
-            Refusal::Suspect(block) => state.out.push_back(Output::Suspect { block }),
-            Refusal::Stopped => {
-                let text = format!(
-                    "{}: node {} holds other committed blocks at block {}; nothing is deleted",
-                    state.config.log, link.peer, body.next
-                );
-                state.notice(Message::LogsDiverged, text);
-            }
-            Refusal::Hopeless => {
-                let cause = Cause::Refused(code, [0; 2]);
-                self.drop_link(now, index, code, cause, state);
-            }
-        }
-    }
-
-    fn on_resume(&mut self, index: usize, body: &Resume, state: &mut State, view: &dyn LogView) {
-        let link = &mut self.links[index];
-        link.peer_pause = None;
-        if body.next < view.log_start() || body.next > view.log_end() {
-            // S-62: a clear answer, never a silent skip.
-            if let Some(connection) = link.data {
-                let error = Error {
-                    code: Code::OutOfRange.number(),
-                    detail: view.log_start().0,
-                    detail_two: view.log_end().0,
-                };
-                state.send(connection, error);
-            }
-            return;
-        }
-        if link.stage >= Stage::Probing && link.in_flight() == 0 && link.next != body.next {
-            link.probe(body.next);
-        }
-    }
-
-    /// This leader sealed a block.
-    pub fn sealed(&mut self, header: &BlockHeader, state: &mut State, view: &dyn LogView) {
-        let expected = BlockNo(self.sealed_first.0 + self.sealed.len() as u64);
-        if header.block != expected {
-            self.sealed.clear();
-            self.sealed_first = header.block;
-        }
-        if self.sealed.len() == HELD_BLOCKS {
-            self.sealed.pop_front();
-            self.sealed_first = self.sealed_first.next();
-        }
-        let weight = credit::weight(header);
-        self.sealed_bytes += weight.bytes;
-        self.sealed.push_back(Sealed {
-            weight,
-            tick: header.last_tick,
+        let own = log.durable_end();
+        let voters = self.members.iter().filter(|m| m.counts(self.epoch()));
+        let ends = voters.map(|member| match member.stage() {
+            Stage::Down if active(Fault::StaleMajority) => own,
+            _ => member.link().matched(),
         });
-        if self.phase == Phase::Appending && header.epoch == self.epoch {
-            self.epoch_block = header.block;
-            self.phase = Phase::Open;
-            self.backoff.succeeded();
-            let text = format!("{}: leads epoch {}", state.config.log, self.epoch);
-            state.notice(Message::EpochOpened, text);
-        }
-        self.commit(state, view);
-    }
-
-    /// Moves the high watermark as far as a majority holds it.
-    pub fn commit(&mut self, state: &mut State, view: &dyn LogView) {
-        if !self.is_open() || state.failed {
-            return;
-        }
-        let own = view.durable_end();
-        let mut ends: Vec<BlockNo> = self
-            .links
-            .iter()
-            .filter(|link| link.counts(self.epoch))
-            .map(|link| match link.stage {
-                Stage::Down if active(Fault::StaleMajority) => own,
-                _ => link.matched,
-            })
-            .chain([own])
-            .collect();
-        ends.sort_unstable_by(|a, b| b.cmp(a));
-        let Some(by_majority) = ends.get(state.majority() - 1) else {
-            return;
-        };
-        let end = (*by_majority).min(own);
-        // Blocks of earlier epochs are committed by the first block of the own one, never alone.
+        let end = state.config().reached_by_majority(own, ends);
+        // Blocks of earlier epochs commit only with a block of this epoch (Raft, section 5.4.2).
         if end > self.epoch_block {
             state.commit(end);
         }
     }
 
-    /// Everything that is due now.
-    pub fn pump(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        self.clock = now;
-        if !state.started || state.failed || self.is_idle(state) {
+    fn on_nack(&mut self, index: usize, nack: &Nack, state: &mut State, log: &dyn LogView) {
+        self.members[index].link_mut().raise(nack.limits);
+        let code = Code::from_number(nack.code).unwrap_or(Code::Unsupported);
+        self.on_promised(nack.promised, state);
+        if matches!(code, Code::StaleEpoch | Code::LogBehind) {
+            return self.on_vote_refused(index, code, nack.promised, state);
+        }
+        let member = &mut self.members[index];
+        if member.stage() == Stage::Down
+            || self.opening.on_nack(member, nack, state, log)
+            || code == Code::NoSpace && self.handover.declined(member.id(), state)
+        {
             return;
         }
-        if state.hangs && self.gives_up(now, state, view) {
+        let link = member.link_mut();
+        match link.refused(state.now(), nack, code) {
+            Refusal::Handled => {}
+            Refusal::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
+            Refusal::Suspect => state.push(Output::Suspect { block: nack.first }),
+            Refusal::Diverged => {
+                let (peer, at) = (link.peer(), nack.next);
+                let text = format!(
+                    "node {peer} holds other committed blocks at block {at}; nothing is deleted"
+                );
+                state.notice(Message::LogsDiverged, text);
+            }
+            Refusal::Fatal => member.fail(code, state),
+        }
+    }
+
+    /// Judges the run of a `FetchOk`.
+    pub fn on_run(
+        &mut self,
+        connection: ConnectionId,
+        run: &Run,
+        headers: Option<&[BlockHeader]>,
+        state: &mut State,
+        log: &dyn LogView,
+    ) -> Verdict {
+        let mut members = self.members.iter_mut();
+        match members.find(|member| member.link().connection() == Some(connection)) {
+            Some(member) => self.opening.on_run(member, run, headers, state, log),
+            None => Verdict::Ignore,
+        }
+    }
+
+    fn heartbeat(&mut self, state: &mut State, log: &dyn LogView) {
+        self.heartbeat_at = state.now().plus_us(state.config().heartbeat_us);
+        // Heartbeats suppress elections, so a candidate that may still lose sends none.
+        if !self.leads(state) {
             return;
         }
-        self.open(now, state, view);
-        for index in 0..self.links.len() {
-            self.dial(now, index, state);
-            self.ask(now, index, state, view);
-            self.send(now, index, state, view);
-            self.note_status(now, index, state, view);
-        }
-        if now >= self.ping_at {
-            self.ping_at = now.plus_us(state.config.heartbeat_us);
-            self.ping(now, state, view);
-            self.heartbeats = self.heartbeats.wrapping_add(1);
-            if self.is_open() && self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
-                self.compare(now, state.high_watermark, state, view);
-            }
-        }
-        self.hand_over(now, state, view);
-    }
-
-    /// Whether this member of an electing set neither leads nor stands.
-    pub(super) fn is_idle(&self, state: &State) -> bool {
-        state.config.electing && self.phase == Phase::Waiting
-    }
-
-    /// Whether it is, for others, a follower: a member that only asks whether it may stand is one.
-    pub(super) fn is_following(&self, state: &State) -> bool {
-        state.config.electing && matches!(self.phase, Phase::Waiting | Phase::Gather { .. })
-    }
-
-    fn dial(&mut self, now: Time, index: usize, state: &mut State) {
-        let link = &mut self.links[index];
-        let due = link.retry_at.is_some_and(|at| at <= now);
-        if link.data.is_none() && !link.dialing && due {
-            link.dialing = true;
-            let peer = link.peer;
-            state.out.push_back(Output::Dial { peer });
-        }
-    }
-
-    /// Asks for a position, then for a promise, then begins.
-    fn ask(&mut self, now: Time, index: usize, state: &mut State, view: &dyn LogView) {
-        let Some(connection) = self.links[index].data else {
-            return;
+        let epoch = self.epoch();
+        state.hear(state.config().node, epoch);
+        let ping = Ping {
+            epoch: if self.is_open() { epoch } else { Epoch(0) },
+            committed_end: state.high_watermark(),
+            log_start: log.log_start(),
+            log_end: log.log_end(),
+            sent_at_us: state.now().0,
         };
-        let may_promise = self.may_promise(index, state);
-        let founding = self.is_founding();
-        let (open, won) = (self.is_open(), self.has_won());
-        let epoch = self.epoch;
-        let link = &mut self.links[index];
-        let (epoch, stage) = match link.stage {
-            Stage::Connected => (Epoch(0), Stage::Asking),
-            Stage::Known if may_promise => (epoch, Stage::Promising),
-            Stage::Known if open => {
-                link.cause = Cause::Unconfirmed;
-                return;
-            }
-            Stage::Promised if open => return self.begin(index, state, view),
-            _ => return,
-        };
-        link.stage = stage;
-        link.waiting_since = Some(now);
-        let body = Where {
-            epoch,
-            log_end: view.log_end(),
-            founding: u8::from(founding && epoch.0 > 0),
-            last_epoch: view.last_epoch(),
-            won: u8::from(state.config.electing && won),
-        };
-        state.send(connection, body);
-    }
-
-    fn begin(&mut self, index: usize, state: &mut State, view: &dyn LogView) {
-        let link = &mut self.links[index];
-        let acked_before = link.matched;
-        link.stopped = link.start(view);
-        let lost = link.matched < acked_before && link.stopped.is_none();
-        if lost {
-            let text = format!(
-                "{}: node {} acked up to block {acked_before} and now holds {}: lost state",
-                state.config.log, link.peer, link.matched
-            );
-            state.notice(Message::StateLost, text);
+        for member in &mut self.members {
+            member.heartbeat(&ping, self.sealed_bytes, state);
         }
-        self.commit(state, view);
-    }
-
-    /// When something is due without any input.
-    pub fn poll_timeout(&self, state: &State) -> Option<Time> {
-        if !state.started || state.failed || self.is_idle(state) {
-            return None;
-        }
-        let silence = self.links.iter().filter(|link| link.data.is_some());
-        let silence = silence.map(|link| silent_at(link, state));
-        let retries = self
-            .links
-            .iter()
-            .filter(|link| link.data.is_none() && !link.dialing);
-        let retries = retries.filter_map(|link| link.retry_at);
-        let opening = self.opening_due(state);
-        silence
-            .chain(retries)
-            .chain(opening)
-            .chain([self.ping_at])
-            .min()
-    }
-
-    /// An operator pauses or resumes a link. A resumed link forgets why it had stopped.
-    pub fn pause_link(&mut self, peer: NodeId, pause: bool) {
-        if let Some(link) = self.links.iter_mut().find(|link| link.peer == peer) {
-            link.operator_pause = pause;
-            if !pause {
-                link.stopped = None;
-            }
+        self.heartbeats = self.heartbeats.wrapping_add(1);
+        if self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
+            self.compare(state.high_watermark(), state, log);
         }
     }
 
-    /// Whether an operator has paused the link to `peer`; none if there is no such link.
-    pub fn is_paused(&self, peer: NodeId) -> Option<bool> {
-        let link = self.links.iter().find(|link| link.peer == peer);
-        link.map(|link| link.operator_pause)
-    }
-
-    /// The log met a disk error: this node leads nothing any more.
-    pub fn latched(&mut self, now: Time, state: &mut State) {
-        self.hand_over_failed(state);
-        self.phase = Phase::Waiting;
-        for index in 0..self.links.len() {
-            if self.links[index].data.is_some() {
-                let cause = Cause::Refused(Code::LogFailed, [0; 2]);
-                self.drop_link(now, index, Code::LogFailed, cause, state);
+    /// Asks idle followers to compare the block before `end`. On a busy link every frame does that.
+    pub fn compare(&mut self, end: BlockNo, state: &mut State, log: &dyn LogView) {
+        let (now, epoch) = (state.now(), self.epoch());
+        for link in self.links_mut() {
+            // A new frame would postpone the timeout of a connection that is already silent.
+            let alive = now.since_us(link.data_heard_at()) <= 2 * state.config().heartbeat_us;
+            let idle = link.is_drained() && link.diverged_at().is_none() && link.matched() >= end;
+            if alive
+                && idle
+                && let Some(connection) = link.connection()
+            {
+                link.sent_empty(now, end);
+                state.send(connection, empty_run(epoch, end, state, log));
             }
         }
     }
 }
 
-/// Whether a position can be one at all: who holds no block has none of any epoch, and nothing is
-/// durable, committed or trimmed past the log end.
-fn is_plausible(said: &Position) -> bool {
-    let within = said.log_start.max(said.committed_end).max(said.durable_end) <= said.next;
-    within && (said.next > BlockNo(0) || (said.last_epoch, said.last_crc) == (Epoch(0), 0))
+// Members, connections and timers.
+impl Leader {
+    pub fn new(config: &Config) -> Leader {
+        let mut leader = Leader::default();
+        if config.is_candidate(config.node) {
+            let peers = config.members.iter().filter(|peer| **peer != config.node);
+            leader.members = peers.copied().map(Member::new).collect();
+        }
+        leader
+    }
+
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    pub fn member(&self, peer: NodeId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id() == peer)
+    }
+
+    pub fn member_mut(&mut self, peer: NodeId) -> Option<&mut Member> {
+        self.members.iter_mut().find(|member| member.id() == peer)
+    }
+
+    pub fn links_mut(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.members.iter_mut().map(Member::link_mut)
+    }
+
+    /// The link with this data connection.
+    pub fn link_on(&mut self, connection: ConnectionId) -> Option<&mut Link> {
+        self.links_mut()
+            .find(|link| link.connection() == Some(connection))
+    }
+
+    pub fn data_up(&mut self, peer: NodeId, connection: ConnectionId, state: &mut State) {
+        let is_idle = self.phase() == Phase::Idle;
+        let Some(member) = self.member_mut(peer) else {
+            return state.close(connection, Code::NotLeader);
+        };
+        member.data_up(connection, state);
+        if is_idle {
+            // This node stepped down while it was dialing.
+            member.reset(state);
+        }
+    }
+
+    pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId, state: &mut State) {
+        if let Some(member) = self.member_mut(peer) {
+            member.control_up(connection, state);
+            // The peer should learn of this leader at once.
+            self.heartbeat_at = state.now();
+        }
+    }
+
+    pub fn connection_down(&mut self, connection: ConnectionId, state: &State) {
+        for member in &mut self.members {
+            member.connection_down(connection, state);
+        }
+    }
+
+    /// Starts an election if one is due, and closes silent connections (S-116, S-117).
+    pub fn on_time(&mut self, state: &mut State, log: &dyn LogView) {
+        let (now, timeout_us) = (state.now(), state.config().rpc_timeout_us);
+        if self.election_at(state).is_some_and(|at| at <= now) {
+            self.on_election_timeout(state, log);
+        }
+        for member in &mut self.members {
+            let link = member.link_mut();
+            link.retry_load();
+            if link.timeout_at(timeout_us).is_some_and(|at| at <= now) {
+                member.disconnect(Code::Timeout, Cause::Timeout, state);
+            }
+        }
+    }
+
+    /// When something is due without any input.
+    pub fn due(&self, state: &State) -> Option<Time> {
+        if self.phase() == Phase::Idle {
+            return self.election_at(state);
+        }
+        let timeout_us = state.config().rpc_timeout_us;
+        let links = self.members.iter().map(Member::link);
+        links
+            .filter_map(|link| link.timeout_at(timeout_us).or(link.dial_at()))
+            .chain(self.opening.due(state))
+            .chain(self.expires_at(state))
+            .chain(self.handover.due())
+            .chain([self.heartbeat_at])
+            .min()
+    }
+}
+
+// Gaining and losing the leadership.
+impl Leader {
+    pub fn phase(&self) -> Phase {
+        self.opening.phase()
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.phase() == Phase::Open
+    }
+
+    /// The epoch that is open or being opened.
+    pub fn epoch(&self) -> Epoch {
+        self.opening.epoch()
+    }
+
+    pub fn waits_for(&self) -> &str {
+        self.opening.waits_for()
+    }
+
+    /// Whether this node is the leader, even if its epoch is not open yet.
+    pub fn leads(&self, state: &State) -> bool {
+        self.opening.has_won() || state.known_leader() == Some(state.config().node)
+    }
+
+    /// Follows recovery and every step-down. A sole candidate is still the leader, and opens its
+    /// next epoch at once. Any other node waits for its election timer, and drops its link pauses.
+    pub fn await_turn(&mut self, state: &mut State) {
+        if self.leads(state) && state.is_running() {
+            return self.start_election(false, state);
+        }
+        for link in self.links_mut() {
+            link.set_operator_pause(false);
+        }
+    }
+
+    fn election_at(&self, state: &State) -> Option<Time> {
+        let is_candidate = state.config().is_candidate(state.config().node);
+        let waits = is_candidate && state.is_running() && self.phase() == Phase::Idle;
+        waits.then(|| state.election().due())
+    }
+
+    fn on_election_timeout(&mut self, state: &mut State, log: &dyn LogView) {
+        let (now, timeout_ms) = (state.now(), state.config().election_timeout_us / 1000);
+        state.election_mut().wait(now);
+        let is_new = state.promise().memory == ReplicaMemory::Blank && log.log_end() == BlockNo(0);
+        let able = (state.is_whole() || is_new) && !self.disk_hangs && !self.stopping;
+        if able && state.heard_leader().is_none() {
+            let text = format!("no leader heard in the last {timeout_ms} ms: starting an election");
+            state.notice(Message::ElectionBegins, text);
+            self.start_election(false, state);
+        }
+    }
+
+    fn start_election(&mut self, invited: bool, state: &mut State) {
+        for member in &mut self.members {
+            member.reset(state);
+        }
+        self.opening.start(invited, state);
+    }
+
+    /// A save is on disk.
+    pub fn saved(&mut self, state: &State) {
+        self.opening.saved(state);
+    }
+
+    /// Ends the leadership or candidacy, and closes all links.
+    fn step_down(&mut self, why: &str, state: &mut State) {
+        let (now, node, epoch) = (state.now(), state.config().node, self.epoch());
+        if self.phase() >= Phase::Appending {
+            state.push(Output::Fenced { epoch });
+            state.notice(Message::EpochLost, format!("epoch {epoch} is over: {why}"));
+        }
+        for member in &mut self.members {
+            member.reset(state);
+        }
+        self.opening.stop();
+        self.handover = Handover::default();
+        self.recent.clear();
+        state.election_mut().forget(node);
+        state.election_mut().wait(now);
+        self.await_turn(state);
+    }
+
+    /// Steps down in order to try again soon, with a higher epoch.
+    fn reopen(&mut self, why: &str, state: &mut State) {
+        let now = state.now();
+        self.step_down(why, state);
+        state.election_mut().wait_shortly(now);
+    }
+
+    fn expires_at(&self, state: &State) -> Option<Time> {
+        if self.opening.has_won() && active(Fault::NoStepDown) {
+            return None;
+        }
+        self.opening.expires_at(&self.members, state)
+    }
+
+    /// Steps down if the lease or the election has timed out.
+    pub fn check_expiry(&mut self, state: &mut State) {
+        if self.expires_at(state).is_some_and(|at| at <= state.now()) {
+            if self.opening.has_won() {
+                let text = format!("no majority answers the leader of epoch {}", self.epoch());
+                state.notice(Message::MajorityLost, text);
+            }
+            self.step_down("no majority answers", state);
+        }
+    }
+
+    /// Steps down if the follower's part has heard a leader that takes precedence.
+    pub fn check_other_leader(&mut self, state: &mut State) {
+        if let Some(heard) = state.heard_leader()
+            && self.opening.yields_to(heard.epoch)
+        {
+            let why = format!("node {} leads epoch {}", heard.node, heard.epoch);
+            self.step_down(&why, state);
+        }
+    }
+
+    /// A member reported the highest epoch that it has promised.
+    fn on_promised(&mut self, epoch: Epoch, state: &mut State) {
+        if self.phase() > Phase::Gathering && epoch > self.epoch() {
+            self.reopen(&format!("a member has promised epoch {epoch}"), state);
+        }
+        self.opening.note_epoch(epoch);
+    }
+
+    fn on_vote_refused(&mut self, index: usize, code: Code, promised: Epoch, state: &mut State) {
+        let (epoch, config) = (self.epoch(), state.config());
+        match self.phase() {
+            Phase::Idle | Phase::Gathering => {}
+            // A leader of an earlier configuration used this number. No timeout would end the tie.
+            _ if promised == epoch && !config.is_contested() => {
+                self.reopen("a member promised it to another node", state);
+            }
+            Phase::Voting => {
+                self.members[index].on_vote_refused(epoch);
+                let possible = self.members.iter().filter(|m| !m.has_refused(epoch));
+                if 1 + possible.count() < config.majority() {
+                    self.step_down("a majority refused its vote", state);
+                }
+            }
+            // On the next connection the request says that the election is won.
+            _ => self.members[index].fail(code, state),
+        }
+    }
+
+    /// Another node asks for a promise. A higher epoch ends this node's, whoever gets the vote.
+    /// Returns false if the peer claims to have won the epoch that this node won.
+    pub fn on_rival(&mut self, peer: NodeId, request: &Where, state: &mut State) -> bool {
+        let epoch = request.epoch;
+        let challenges = epoch > self.epoch() || epoch == self.epoch() && request.won != 0;
+        if !challenges || self.phase() <= Phase::Gathering || !state.config().is_candidate(peer) {
+            return true;
+        }
+        if !self.opening.yields_to(epoch) {
+            return false;
+        }
+        let is_successor = self.handover.successor() == Some(peer);
+        self.step_down(&format!("node {peer} opens epoch {epoch}"), state);
+        if is_successor {
+            state.hear(peer, epoch);
+        }
+        true
+    }
+
+    /// The members that can be asked for a repair. A copy uses the same frames, so repairs wait.
+    pub fn repair_sources(&self) -> Vec<(NodeId, ConnectionId)> {
+        if self.phase() == Phase::Copying {
+            return Vec::new();
+        }
+        let voters = self.members.iter().filter(|m| m.stage() == Stage::Promised);
+        voters
+            .filter_map(|member| Some((member.id(), member.link().connection()?)))
+            .collect()
+    }
+
+    /// No reachable member can supply a damaged block. If it is uncommitted, it blocks all commits.
+    pub fn on_unrepairable(&mut self, block: BlockNo, state: &mut State) {
+        if block < state.high_watermark() || !matches!(self.phase(), Phase::Settling | Phase::Open)
+        {
+            return;
+        }
+        let why = format!("block {block} is damaged, and no reachable member has a copy");
+        let mut successors = self.repair_sources();
+        successors.retain(|(peer, _)| state.config().is_candidate(*peer));
+        if self
+            .opening
+            .was_never_committed(block, &self.members, state)
+        {
+            // A leader truncates its log only before it opens an epoch.
+            if self.is_open() {
+                self.reopen(&why, state);
+            }
+        } else if successors.len() >= state.config().majority() {
+            self.step_down(&why, state);
+        }
+    }
+
+    pub fn hands_over(&self) -> bool {
+        self.handover.successor().is_some()
+    }
+
+    pub fn can_promote(&self, to: NodeId, state: &State, log: &dyn LogView) -> bool {
+        let able = |member| self.handover.can_begin(member, state, log);
+        self.is_open() && self.member(to).is_some_and(able)
+    }
+
+    pub fn promote(&mut self, to: NodeId, state: &mut State, log: &dyn LogView) -> bool {
+        let able = self.can_promote(to, state, log);
+        if able {
+            self.handover.begin(to, state);
+        }
+        able
+    }
+
+    /// The leader of `epoch`, which this node follows on `connection`, hands over to it.
+    pub fn take_over(
+        &mut self,
+        connection: ConnectionId,
+        epoch: Epoch,
+        state: &mut State,
+        log: &dyn LogView,
+    ) {
+        let current = epoch == state.promise().epoch;
+        if log.is_full() || self.disk_hangs || self.stopping {
+            let end = log.log_end();
+            state.send(connection, state.nack(Code::NoSpace, end, end));
+        } else if current && state.is_whole() && self.election_at(state).is_some() {
+            state.notice(Message::HandOver, "taking over at the leader's request");
+            self.start_election(true, state);
+        }
+    }
+
+    /// This node is about to stop.
+    pub fn leave(&mut self, state: &mut State, log: &dyn LogView) {
+        self.stopping = true;
+        if self.is_open() {
+            self.handover.before_stop(&self.members, state, log);
+        }
+    }
+
+    pub fn set_disk_hangs(&mut self, hangs: bool) {
+        self.disk_hangs = hangs;
+    }
+
+    /// Whether the others can do without this node, whose disk hangs.
+    fn is_replaceable(&self, state: &State, log: &dyn LogView) -> bool {
+        let durable = log.durable_end();
+        // A member that acknowledged more than is durable here has a working disk.
+        let works =
+            |member: &&Member| member.link().matched() > durable || durable == log.log_end();
+        let working = self.members.iter().filter(works);
+        !self.leads(state) || can_replace_leader(working, self.epoch(), state)
+    }
+
+    /// Invites a successor and steps down without waiting for it.
+    pub fn resign(&mut self, why: &str, state: &mut State) {
+        if self.is_open() {
+            self.handover.at_once(&self.members, state);
+        }
+        self.step_down(why, state);
+    }
+
+    /// A disk error closed the log: this node never leads it again.
+    pub fn latched(&mut self, state: &mut State) {
+        if self.is_open() {
+            self.handover.at_once(&self.members, state);
+        }
+        self.opening.stop();
+        self.handover = Handover::default();
+        for member in &mut self.members {
+            member.fail(Code::LogFailed, state);
+        }
+    }
+}
+
+/// The end of the blocks that may be sent. A mesh leader sends only durable blocks: mesh followers
+/// never truncate, so a follower that is ahead after a crash could diverge for good.
+fn send_end(state: &State, log: &dyn LogView) -> BlockNo {
+    if state.config().mesh {
+        log.durable_end()
+    } else {
+        log.log_end()
+    }
+}
+
+/// The body for a run that starts at `first`, without blocks.
+fn empty_run(epoch: Epoch, first: BlockNo, state: &State, log: &dyn LogView) -> Replicate {
+    Replicate {
+        epoch,
+        first,
+        prev_epoch: log.epoch_before(first),
+        prev_crc: log.crc_before(first),
+        committed_end: state.high_watermark(),
+        log_start: log.log_start(),
+        count: 0,
+        records: 0,
+        padded_len: 0,
+    }
+}
+
+/// A follower ends its pause and asks for the blocks from `next` on.
+fn on_resume(link: &mut Link, next: BlockNo, state: &mut State, log: &dyn LogView) {
+    link.set_peer_pause(None);
+    if (log.log_start()..=log.log_end()).contains(&next) {
+        if !link.has_in_flight() && link.next() != next {
+            link.probe(next);
+        }
+    } else if let Some(connection) = link.connection() {
+        // Blocks are never skipped silently (S-62).
+        let error = Error {
+            code: Code::OutOfRange.number(),
+            detail: log.log_start().0,
+            detail_two: log.log_end().0,
+        };
+        state.send(connection, error);
+    }
+}
+
+/// Whether a position is consistent: nothing lies past its end, and an empty log has no last block.
+fn is_plausible(at: &Position) -> bool {
+    let within = at.log_start.max(at.committed_end).max(at.durable_end) <= at.next;
+    within && (at.next > BlockNo(0) || (at.last_epoch, at.last_crc) == (Epoch(0), 0))
 }

@@ -1,534 +1,512 @@
-//! Opening an epoch: the one way in which a node becomes leader, elected or placed.
+//! Opening an epoch: the one way in which a node becomes leader.
 //!
-//! ```text
-//! Gather    every member says what it promised and holds; after a while a majority is enough
-//! Saving    a number above all of these, in the own checkpoint
-//! Promising a majority, this node included, promises it durably and says what it holds
-//! Fetching  the suffix of the most up-to-date of these, if the own log is behind
-//! Settling  all of it is durable here; a leader that had lost its memory now has one again
-//! Appending the epoch's first block; once it is sealed the epoch is open
-//! ```
+//! A candidate gathers positions (the pre-vote), picks an epoch above all it has heard of, collects
+//! promises (the votes), copies the blocks it lacks, and appends the epoch's first block. [`Phase`]
+//! lists the steps. The vote of a replica that lost its history does not count. A log is new
+//! (*founding*) only if every member answered and none holds a block.
 //!
-//! Replicas without a whole memory give no promise that counts. A log is new (*founding*) only if
-//! every member answered and none holds a block. Losing the source of a fetch, or hearing a higher
-//! promise, begins again at Gather. Read `leader.rs` for what follows.
+//! `promises.rs` has the voter's side, `leader.rs` what follows.
 
-use super::admit::{self, Hints};
-use super::leader::Leader;
-use super::output::{Output, Promise};
-use super::progress::{Cause, Link, Stage};
-use super::state::State;
-use super::view::LogView;
-use crate::limits::EPOCH_MAX;
-use crate::types::{BlockNo, Epoch, NodeId, Time};
-use crate::wire::body::ReplicaMemory;
+use super::admit::Run;
+use super::copying::{Copying, Progress};
+use super::member::{Member, Stage};
+use super::{LogView, Output, Promise, State, Verdict};
+use crate::limits::{EPOCH_MAX, MAX_NODES};
+use crate::link::Backoff;
+use crate::types::{BlockNo, Epoch, Time};
+use crate::wire::block::BlockHeader;
+use crate::wire::body::{Nack, Position, ReplicaMemory, Where};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use core::cmp::Reverse;
 
-/// How far the opening has come. `Leader::epoch` is the number from `Saving` on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A mesh leader may have opened epochs that no other node heard of, and then lost its disk. It
+/// skips this many epochs, so that no number is used twice.
+const UNHEARD_EPOCHS: u32 = 1 << 16;
+
+/// The steps towards an open epoch, in order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Not started, or failed.
-    Waiting,
-    /// Positions are awaited.
-    Gather {
-        /// Since when.
-        since: Time,
-        /// Not to be left before.
-        not_before: Time,
-        /// An epoch heard of.
-        above: Epoch,
-        /// Operators were told what it waits for.
-        told: bool,
-    },
-    /// The own promise is being saved.
-    Saving {
-        /// The log is new.
-        founding: bool,
-    },
-    /// Promises are awaited.
-    Promising {
-        /// Since when.
-        since: Time,
-        /// The log is new.
-        founding: bool,
-    },
-    /// The missing suffix is being copied.
-    Fetching(Fetching),
-    /// What was copied is becoming durable.
+    /// This node neither leads nor tries to.
+    #[default]
+    Idle,
+    /// The members report their positions.
+    Gathering,
+    /// The candidate saves its vote for itself.
+    Saving,
+    /// The members vote.
+    Voting,
+    /// The winner copies the blocks it lacks.
+    Copying,
+    /// Its log becomes durable, and its history whole.
     Settling,
-    /// The own memory is being saved as whole.
-    Remembering,
-    /// The epoch's first block is awaited.
+    /// The epoch's first block is being appended.
     Appending,
-    /// Appends may be taken.
+    /// The leader takes appends.
     Open,
 }
 
-/// State of a fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fetching {
-    pub(super) peer: NodeId,
-    /// First block to ask for.
-    pub(super) first: BlockNo,
-    /// The source's log start and end.
-    pub(super) start: BlockNo,
-    pub(super) end: BlockNo,
-    /// An answer is awaited.
-    pub(super) asked: bool,
+/// This node's attempt to lead.
+#[derive(Debug, Default)]
+pub struct Opening {
+    phase: Phase,
+    /// The epoch being opened, from `Saving` on.
+    epoch: Epoch,
+    /// When the positions were requested; from `Voting` on, when the votes were.
+    since: Time,
+    /// The highest epoch heard of while gathering.
+    highest: Epoch,
+    founding: bool,
+    /// The old leader hands over to this node, so members that still hear it are no obstacle.
+    invited: bool,
+    /// Delays the next attempt after a failed copy.
+    backoff: Backoff,
+    not_before: Time,
+    /// When to request the positions again.
+    refresh_at: Option<Time>,
+    advanced_at: Time,
+    /// The index of the source, and the copy from it.
+    copying: Option<(usize, Copying)>,
+    /// By member: fetches refused since it last delivered. Its blocks may be damaged.
+    refused_fetches: [u32; MAX_NODES],
+    /// What this attempt waits for, once that was logged.
+    waits_for: String,
 }
 
-/// In a mesh a leader may have opened epochs that nobody else heard of, and then lost its disk: it
-/// goes on above as many of them as there may be, so that no number is used twice.
-const UNHEARD_EPOCHS: u32 = 1 << 16;
-
-impl Leader {
-    /// Begins to open an epoch above `above`.
-    pub(super) fn gather(&mut self, now: Time, not_before: Time, above: Epoch) {
-        self.phase = Phase::Gather {
-            since: now,
-            not_before,
-            above,
-            told: false,
-        };
+impl Opening {
+    pub fn phase(&self) -> Phase {
+        self.phase
     }
 
-    pub(super) fn is_founding(&self) -> bool {
-        matches!(
-            self.phase,
-            Phase::Saving { founding: true } | Phase::Promising { founding: true, .. }
-        )
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
     }
 
-    /// Whether a promise may be asked of a link whose position is known.
-    pub(super) fn may_promise(&self, index: usize, state: &State) -> bool {
-        let link = &self.links[index];
-        // Nobody else ever leads a log of a mesh: no promise can be one that was given away.
-        let whole = link.memory == ReplicaMemory::Whole || state.config.mesh;
+    pub fn has_won(&self) -> bool {
+        self.phase > Phase::Voting
+    }
+
+    pub fn waits_for(&self) -> &str {
+        &self.waits_for
+    }
+
+    pub fn start(&mut self, invited: bool, state: &mut State) {
+        self.invited = invited;
+        self.schedule_refresh(state);
+        self.gather(state.now(), 0);
+    }
+
+    pub fn stop(&mut self) {
+        (self.phase, self.copying) = (Phase::Idle, None);
+    }
+
+    fn gather(&mut self, now: Time, delay_us: u64) {
+        self.phase = Phase::Gathering;
+        self.since = now;
+        self.not_before = now.plus_us(delay_us);
+        self.highest = Epoch(0);
+        self.waits_for.clear();
+    }
+
+    /// Positions go stale only if another node can lead meanwhile.
+    fn schedule_refresh(&mut self, state: &mut State) {
+        let at = state.now().plus_us(state.election_mut().draw() / 4);
+        self.refresh_at = state.config().is_contested().then_some(at);
+    }
+
+    /// A member has promised `epoch`, so the next epoch must be higher.
+    pub fn note_epoch(&mut self, epoch: Epoch) {
+        self.highest = self.highest.max(epoch);
+    }
+
+    /// Whether this attempt must end because another node leads `epoch`.
+    pub fn yields_to(&self, epoch: Epoch) -> bool {
         match self.phase {
-            Phase::Waiting | Phase::Gather { .. } | Phase::Saving { .. } => false,
-            Phase::Promising { .. } if link.refused == self.epoch => false,
-            Phase::Promising { founding, .. } => whole || founding,
-            Phase::Open => whole || self.is_confirmed(index, state),
-            _ => whole,
+            Phase::Idle => false,
+            Phase::Gathering => !self.invited,
+            Phase::Saving | Phase::Voting => epoch >= self.epoch,
+            _ => epoch > self.epoch,
         }
     }
 
-    /// Whether the rest of the set has confirmed this leadership after the link's replica, which
-    /// lost its memory, said so. Without this a leader that is one no more could bring it up.
-    fn is_confirmed(&self, index: usize, state: &State) -> bool {
-        let asked_at = self.links[index].known_at;
-        let confirms = |(other, link): &(usize, &Link)| {
-            *other != index && link.counts(self.epoch) && link.confirmed_at >= asked_at
+    /// When this node must make way for other candidates; never if there are none.
+    ///
+    /// A candidate has one election timeout to win. A leader has one from the last heartbeat that
+    /// a majority answered: its *lease*.
+    pub fn expires_at(&self, members: &[Member], state: &State) -> Option<Time> {
+        let config = state.config();
+        let since = match self.phase {
+            _ if !config.is_contested() => return None,
+            Phase::Gathering if self.invited => self.since,
+            Phase::Idle | Phase::Gathering | Phase::Saving => return None,
+            Phase::Voting => self.since,
+            _ => {
+                let voters = members.iter().filter(|member| member.counts(self.epoch));
+                let confirmed = voters.map(Member::confirmed_at);
+                self.since
+                    .max(config.reached_by_majority(state.now(), confirmed))
+            }
         };
-        let others = self.links.iter().enumerate().filter(confirms).count();
-        1 + others >= state.majority_of_others()
+        Some(since.plus_us(config.election_timeout_us))
     }
 
-    /// Somebody promised `epoch`: if it is above the own one, this leadership is over.
-    pub(super) fn heard_epoch(&mut self, now: Time, epoch: Epoch, state: &mut State) {
-        match &mut self.phase {
-            Phase::Waiting => {}
-            Phase::Gather { above, .. } => *above = (*above).max(epoch),
-            _ if epoch > self.epoch && state.config.electing => {
-                let why = format!("epoch {epoch} was promised elsewhere");
-                self.step_down(now, state, &why);
-                state.election.wait_shortly(now);
-            }
-            _ if epoch > self.epoch => {
-                let why = format!("epoch {epoch} was promised elsewhere");
-                self.reopen(now, epoch, state, &why);
-            }
-            _ => {}
-        }
+    /// When [`Opening::advance`] can make progress without any input.
+    pub fn due(&self, state: &State) -> Option<Time> {
+        let gathered_at = Some(self.since.plus_us(state.config().gather_us));
+        let times = match self.phase {
+            Phase::Gathering => [gathered_at, Some(self.not_before), self.refresh_at],
+            Phase::Voting => [gathered_at, None, None],
+            _ => return None,
+        };
+        times
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > self.advanced_at)
+            .min()
     }
 
-    /// Somebody refused this epoch as stale, having promised `promised`, perhaps to another node.
-    pub(super) fn heard_refusal(&mut self, now: Time, promised: Epoch, state: &mut State) {
+    /// Asks a member for its position or for its promise, if either is due.
+    pub fn ask(&self, members: &mut [Member], index: usize, state: &mut State, log: &dyn LogView) {
+        let epoch = match members[index].stage() {
+            Stage::Connected => Epoch(0),
+            Stage::Known if self.may_ask_promise(&members[index], members, state) => self.epoch,
+            Stage::Known if self.phase == Phase::Open => {
+                let why = "the follower lost its history; a majority of the others must confirm \
+                           this leader";
+                return members[index].link_mut().delay(why);
+            }
+            _ => return,
+        };
+        let request = Where {
+            epoch,
+            log_end: log.log_end(),
+            founding: u8::from(self.founding && epoch.0 > 0),
+            last_epoch: log.last_epoch(),
+            won: u8::from(self.has_won()),
+        };
+        members[index].ask(request, state);
+    }
+
+    fn may_ask_promise(&self, member: &Member, members: &[Member], state: &State) -> bool {
         match self.phase {
-            Phase::Waiting | Phase::Gather { .. } => self.heard_epoch(now, promised, state),
-            _ if promised >= self.epoch && !state.config.electing => {
-                let why = format!("epoch {promised} was promised elsewhere");
-                self.reopen(now, promised, state, &why);
+            Phase::Idle | Phase::Gathering | Phase::Saving => false,
+            Phase::Voting if member.has_refused(self.epoch) => false,
+            _ if self.founding || may_vote(member, state) => true,
+            // The member may have forgotten a vote for a newer leader. A deposed leader must not
+            // catch it up, so the others must confirm this epoch after it reported the loss.
+            Phase::Open => {
+                let others = members.iter().filter(|other| other.counts(self.epoch));
+                let confirmed = others.filter(|other| other.confirmed_at() >= member.known_at());
+                1 + confirmed.count() >= state.config().majority_of_others()
             }
-            _ => {}
+            _ => false,
         }
-    }
-
-    /// Gives up this epoch for one above `above`.
-    pub(super) fn reopen(&mut self, now: Time, above: Epoch, state: &mut State, why: &str) {
-        let log = state.config.log;
-        if self.is_open() || self.phase == Phase::Appending {
-            let epoch = self.epoch;
-            state.out.push_back(Output::Fenced { epoch });
-            let text = format!("{log}: epoch {epoch} is over: {why}");
-            state.notice(Message::EpochLost, text);
-        }
-        // Flow control belongs to one connection and one epoch (Q-19).
-        for link in &mut self.links {
-            if let Some(connection) = link.data {
-                state.close(connection, Code::StaleEpoch);
-                link.down(now, Cause::Refused(Code::StaleEpoch, [0; 2]));
-            }
-            link.matched = BlockNo(0);
-        }
-        self.gather(now, now, above);
-    }
-
-    /// The connection of `peer` is gone: a fetch from it begins anew.
-    pub(super) fn lost_source(&mut self, now: Time, peer: NodeId, state: &State) {
-        if matches!(self.phase, Phase::Fetching(fetching) if fetching.peer == peer) {
-            self.start_over(now, state);
-        }
-    }
-
-    pub(super) fn start_over(&mut self, now: Time, state: &State) {
-        for link in &mut self.links {
-            if link.stage > Stage::Known {
-                link.stage = Stage::Known;
-                link.waiting_since = None;
-            }
-        }
-        let not_before = now.plus_us(self.backoff.failed(state.config.retry_backoff_us));
-        self.gather(now, not_before, self.epoch);
     }
 
     /// Goes as far towards an open epoch as is possible now.
-    pub(super) fn open(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        match self.phase {
-            Phase::Gather { .. } => {
-                self.ask_again(now, state);
-                self.choose(now, state, view);
-            }
-            Phase::Promising { since, founding } => {
-                self.count_promises(now, since, founding, state, view);
-            }
-            Phase::Fetching(fetching) => self.fetch(now, fetching, state, view),
-            Phase::Settling => self.settle(state, view),
-            _ => {}
+    pub fn advance(&mut self, members: &mut [Member], state: &mut State, log: &dyn LogView) {
+        self.advanced_at = state.now();
+        if self.phase == Phase::Gathering {
+            self.refresh_positions(members, state);
+            self.count_positions(members, state, log);
+        }
+        if self.phase == Phase::Voting {
+            self.count_votes(members, state, log);
+        }
+        if self.phase == Phase::Copying {
+            self.copy(members, state, log);
+        }
+        if self.phase == Phase::Settling {
+            self.settle(members, state, log);
         }
     }
 
-    fn choose(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        let Phase::Gather {
-            since,
-            not_before,
-            above,
-            told,
-        } = self.phase
-        else {
-            return;
-        };
-        if state.saving.is_some() || now < not_before {
-            return;
-        }
-        let known = |link: &&Link| link.stage == Stage::Known;
-        let (mesh, electing) = (state.config.mesh, state.config.electing);
-        let free = |link: &&Link| !electing || self.has_pre_vote(link, view);
-        let whole = |link: &&Link| link.memory == ReplicaMemory::Whole || mesh;
-        let answered = self.links.iter().filter(known).count();
-        let all = answered == self.links.len();
-        let founding = all && self.is_new(state, view);
-        let others = self.links.iter().filter(known).filter(free).filter(whole);
-        let others = others.count();
-        let waited = now >= since.plus_us(state.config.gather_us);
-        let enough = match electing {
-            // Votes are refused to a log that is behind: nobody need be waited for.
-            true => state.is_whole() && self.enough(others, state),
-            false => self.enough(others, state) && (all || waited),
-        };
-        if !founding && !enough {
-            if (all || waited) && !told {
-                self.phase = Phase::Gather {
-                    since,
-                    not_before,
-                    above,
-                    told: true,
-                };
-                self.say_why(answered, others, state);
+    fn refresh_positions(&mut self, members: &mut [Member], state: &mut State) {
+        if self.refresh_at.is_some_and(|at| at <= state.now()) {
+            self.schedule_refresh(state);
+            for member in members.iter_mut().filter(|m| m.stage() == Stage::Known) {
+                member.rewind(Stage::Connected);
             }
+        }
+    }
+
+    fn has_waited(&self, state: &State) -> bool {
+        state.now().since_us(self.since) >= state.config().gather_us
+    }
+
+    /// Whether to wait for members beyond a majority. A sole candidate copies the best log it can
+    /// find, and only the members that vote for a new log start with a whole history.
+    fn waits_for_all(&self, state: &State) -> bool {
+        (self.founding || !state.config().is_contested()) && !self.has_waited(state)
+    }
+
+    fn count_positions(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        if state.is_saving() || state.now() < self.not_before {
             return;
         }
-        let said = self.links.iter().filter_map(|link| link.position.as_ref());
-        let highest = said
-            .map(|position| position.promised.max(position.last_epoch))
-            .chain([above, state.promise.epoch, view.last_epoch()])
-            .max()
-            .unwrap_or_default();
-        let step = match mesh && !state.is_whole() && !founding {
-            true => UNHEARD_EPOCHS,
-            false => 1,
+        let known = members.iter().filter(|m| m.stage() == Stage::Known);
+        let answered = known.clone().count();
+        let voters = known.filter(|m| self.would_vote(m, state, log)).count();
+        let all = answered == members.len();
+        self.founding = all && is_new_log(members, state, log);
+        if self.founding || is_enough(voters, state) && (all || !self.waits_for_all(state)) {
+            self.choose_epoch(members, state, log);
+        } else if (all || self.has_waited(state)) && self.waits_for.is_empty() {
+            let (message, text) = explain_wait(members, answered, voters, state);
+            self.log_wait(message, text, state);
+        }
+    }
+
+    fn would_vote(&self, member: &Member, state: &State, log: &dyn LogView) -> bool {
+        let agrees = |position: &Position| {
+            let behind = (log.last_epoch(), log.log_end()) < (position.last_epoch, position.next);
+            let free = position.hears_leader == 0 || self.invited;
+            free && state.config().is_electable(state.is_whole() && !behind)
+        };
+        may_vote(member, state) && member.position().is_some_and(agrees)
+    }
+
+    fn log_wait(&mut self, message: Message, text: String, state: &mut State) {
+        if self.waits_for.is_empty() {
+            state.notice(message, &text);
+            self.waits_for = text;
+        }
+    }
+
+    fn choose_epoch(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        let positions = members.iter().filter_map(Member::position);
+        let highest = positions
+            .flat_map(|position| [position.promised, position.last_epoch])
+            .chain([state.promise().epoch, log.last_epoch()])
+            .fold(self.highest, Epoch::max);
+        let (memory, step) = if state.is_whole() || self.founding {
+            (ReplicaMemory::Whole, 1)
+        } else if state.config().mesh {
+            (ReplicaMemory::Lost, UNHEARD_EPOCHS)
+        } else {
+            (ReplicaMemory::Lost, 1)
         };
         if highest.0 > EPOCH_MAX - step {
-            return self.no_epoch_left(highest, state);
+            let text = format!(
+                "cannot open an epoch: a member promised epoch {highest} and none is above it; \
+                 mend: restart that member with an empty data directory"
+            );
+            return self.log_wait(Message::CannotLead, text, state);
         }
         self.epoch = Epoch(highest.0 + step);
-        self.phase = Phase::Saving { founding };
-        let memory = match state.promise.memory {
-            ReplicaMemory::Whole => ReplicaMemory::Whole,
-            _ if founding => ReplicaMemory::Whole,
-            _ => ReplicaMemory::Lost,
-        };
+        self.phase = Phase::Saving;
+        self.waits_for.clear();
         state.save(Promise {
             epoch: self.epoch,
-            leader: Some(state.config.node),
+            leader: Some(state.config().node),
             memory,
         });
     }
 
-    /// Tells operators what the opening waits for.
-    fn say_why(&self, answered: usize, others: usize, state: &mut State) {
-        if state.is_alone_and_lost() {
-            let text = "cannot open an epoch: the checkpoint is lost and no other member knows \
-                what was in the log; mend: restore the log's directory from a copy, or start this \
-                node once with --new-member, which takes what the log holds for all there was";
-            return state.told_to_wait(Message::CheckpointLost, text.to_owned());
-        }
-        let memory = state.promise.memory;
-        let rule = match state.config.mesh {
-            true => "all must answer: any of them may hold what was written here before; if \
-                     nothing was, start this node with --new-member"
-                .to_owned(),
-            false if state.config.electing => {
-                format!("{others} with a whole memory hear no leader and hold no more")
-            }
-            false => format!("{others} with a whole memory"),
-        };
-        // As after a restore to one node.
-        let blank = |link: &Link| link.position.is_some() && link.memory == ReplicaMemory::Blank;
-        let alone = !state.config.mesh && state.is_whole() && self.links.iter().all(blank);
-        let mend = match alone {
-            true => "; mend: if the other nodes are new, restart one of them with --new-member",
-            false => "",
-        };
-        let text = format!(
-            "cannot open an epoch yet: {answered} of {} other members answered, {rule}; the memory \
-             here is {memory:?}{mend}",
-            self.links.len(),
-        );
-        state.told_to_wait(Message::EpochWaits, text);
-    }
-
-    /// Whether the member of a link would vote for this one: it hears no leader, and its log is not
-    /// ahead.
-    fn has_pre_vote(&self, link: &Link, view: &dyn LogView) -> bool {
-        let own = (view.last_epoch(), view.log_end());
-        link.position.as_ref().is_some_and(|said| {
-            let free = said.hears_leader == 0 || self.forced;
-            free && (said.last_epoch, said.next) <= own
-        })
-    }
-
-    /// A member promised the last epoch that there is: nobody can lead. Operators are told, once.
-    fn no_epoch_left(&mut self, highest: Epoch, state: &mut State) {
-        let Phase::Gather { told, .. } = &mut self.phase else {
-            return;
-        };
-        if !core::mem::replace(told, true) {
-            let text = format!(
-                "{}: cannot open an epoch: epoch {highest} was promised and none is above it; \
-                 mend: replace the member that promised it by a blank one",
-                state.config.log
-            );
-            state.notice(Message::CannotLead, text);
+    /// A save is on disk.
+    pub fn saved(&mut self, state: &State) {
+        if self.phase == Phase::Saving && state.promise().epoch == self.epoch {
+            (self.phase, self.since) = (Phase::Voting, state.now());
         }
     }
 
-    /// Whether no member holds a block and none lost its memory, and at least one is blank.
-    fn is_new(&self, state: &State, view: &dyn LogView) -> bool {
-        let empty = |link: &Link| {
-            let position = link.position.as_ref();
-            position.is_some_and(|position| position.next == BlockNo(0))
-        };
-        let memories = || {
-            let links = self.links.iter().map(|link| link.memory);
-            links.chain([state.promise.memory])
-        };
-        view.log_end() == BlockNo(0)
-            && self.links.iter().all(empty)
-            && memories().all(|memory| memory != ReplicaMemory::Lost)
-            && memories().any(|memory| memory == ReplicaMemory::Blank)
-    }
-
-    /// A save has ended.
-    pub(super) fn saved(&mut self, now: Time, state: &State) {
-        match self.phase {
-            Phase::Saving { founding } if state.promise.epoch == self.epoch => {
-                self.phase = Phase::Promising {
-                    since: now,
-                    founding,
-                };
-            }
-            Phase::Remembering if state.is_whole() => self.phase = Phase::Settling,
-            _ => {}
-        }
-    }
-
-    fn count_promises(
-        &mut self,
-        now: Time,
-        since: Time,
-        founding: bool,
-        state: &mut State,
-        view: &dyn LogView,
-    ) {
-        let epoch = self.epoch;
-        let mesh = state.config.mesh;
-        let promised = |link: &&Link| link.stage == Stage::Promised && (mesh || link.counts(epoch));
-        let promises = self.links.iter().filter(promised).count();
-        let awaited = |link: &&Link| match link.stage {
-            _ if link.refused == epoch => false,
-            Stage::Promising => !state.config.electing || founding,
-            Stage::Known if state.config.electing && !founding => false,
-            Stage::Known => founding || mesh || link.memory == ReplicaMemory::Whole,
-            _ => false,
-        };
-        let none_awaited = self.links.iter().find(awaited).is_none();
-        let waited = now >= since.plus_us(state.config.gather_us);
-        if !self.enough(promises, state) || !(none_awaited || waited) {
-            return;
-        }
-        self.won_at = since;
-        self.ping_at = now;
-        let held = |link: &Link| {
-            let position = link
-                .position
-                .as_ref()
-                .expect("a promise comes with a position");
-            (position.last_epoch, position.next)
-        };
-        let may = |link: &&Link| promised(link) && link.stopped.is_none();
-        let best = self.links.iter().filter(may).max_by_key(|link| {
-            let start = link.position.as_ref().map(|position| position.log_start);
-            // Of two that hold the same, one that gives its blocks.
-            let refused = core::cmp::Reverse(link.fetches_refused);
-            (held(link), refused, core::cmp::Reverse(start))
+    fn count_votes(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        let voted = |member: &Member| member.stage() == Stage::Promised && may_vote(member, state);
+        let undecided = members.iter().any(|member| match member.stage() {
+            Stage::Known => self.may_ask_promise(member, members, state),
+            stage => stage == Stage::Promising,
         });
-        let own = (view.last_epoch(), view.log_end());
-        self.phase = match best {
-            Some(link) if held(link) > own => {
-                let (last_epoch, end) = held(link);
-                let hints = Hints {
-                    next: end,
-                    epoch: last_epoch,
-                    first: BlockNo(u64::MAX),
-                };
+        let voters = members.iter().enumerate().filter(|(_, m)| voted(m));
+        if !is_enough(voters.clone().count(), state) || undecided && self.waits_for_all(state) {
+            return;
+        }
+        let sources = voters.filter(|(_, member)| member.link().diverged_at().is_none());
+        let best = sources.max_by_key(|(index, member)| {
+            let at = member.position().expect("a promise carries a position");
+            // Among equal logs, prefer the one that is most likely to deliver all its blocks.
+            let obstacles = (self.refused_fetches[*index], at.log_start);
+            (at.last_epoch, at.next, Reverse(obstacles))
+        });
+        (self.phase, self.founding) = (Phase::Settling, false);
+        if let Some((index, source)) = best
+            && let Some(copying) = Copying::start(source, self.epoch, state, log)
+        {
+            (self.phase, self.copying) = (Phase::Copying, Some((index, copying)));
+        }
+    }
+
+    fn copy(&mut self, members: &mut [Member], state: &mut State, log: &dyn LogView) {
+        let (index, copying) = self.copying.as_mut().expect("set with the phase");
+        let source = &mut members[*index];
+        let peer = source.id();
+        match copying.advance(source, state, log) {
+            Progress::Ready | Progress::Fetching => return,
+            Progress::Done => self.phase = Phase::Settling,
+            Progress::Failed => self.retry(members, state),
+            // A mesh node leads its log whatever the others hold, so it goes on without the source.
+            Progress::Diverged(at) if state.config().mesh => {
+                source.link_mut().diverge(at);
                 let text = format!(
-                    "{}: copies blocks up to {end} from node {}",
-                    state.config.log, link.peer
+                    "node {peer} holds other blocks of this node's log at block {at}; nothing is \
+                     deleted"
                 );
-                // At least its last block is asked for: where the logs part shows in the answer.
-                let first = admit::step_back(view, hints);
-                let last = end.previous().expect("more up to date than any empty log");
-                let position = link.position.as_ref();
-                let fetching = Fetching {
-                    peer: link.peer,
-                    first: first.min(last),
-                    start: position.map_or(BlockNo(0), |position| position.log_start),
-                    end,
-                    asked: false,
-                };
-                state.notice(Message::BlocksCopied, text);
-                Phase::Fetching(fetching)
+                state.notice(Message::LogsDiverged, text);
+                (self.phase, self.since) = (Phase::Voting, state.now());
             }
-            _ => Phase::Settling,
-        };
-        self.open(now, state, view);
-    }
-
-    pub(super) fn settle(&mut self, state: &mut State, view: &dyn LogView) {
-        if let Some(from) = view.damaged_from() {
-            if self.was_never_committed(from, state) {
-                state.out.push_back(Output::CutTail { from });
+            Progress::Diverged(at) => {
+                let text = format!(
+                    "cannot lead: node {peer}, the most up-to-date member, holds other blocks at \
+                     block {at}"
+                );
+                state.notice(Message::CannotLead, text);
+                self.retry(members, state);
             }
-            return;
         }
-        if view.durable_end() < view.log_end() || state.saving.is_some() || view.is_truncating() {
-            return;
-        }
-        if state.is_whole() {
-            self.phase = Phase::Appending;
-            state
-                .out
-                .push_back(Output::AppendEpoch { epoch: self.epoch });
-            return;
-        }
-        self.phase = Phase::Remembering;
-        state.save(Promise {
-            memory: ReplicaMemory::Whole,
-            ..state.promise
-        });
+        self.copying = None;
     }
 
-    /// Whether a block of the own log cannot have been committed, and never will be: with this
-    /// node, those who may hold it are too few. Who promised this epoch with a whole memory and a
-    /// log that ends before it, and was not given it since, never held it, or said so to nobody.
-    fn was_never_committed(&self, block: BlockNo, state: &State) -> bool {
-        let lacks = |link: &&Link| {
-            let ends = link.position.as_ref().map(|position| position.next);
-            let ends = ends.map(|end| end.max(link.matched));
-            let promised = link.stage >= Stage::Promised && link.counts(self.epoch);
-            promised && ends.is_some_and(|end| end <= block)
-        };
-        let lacking = self.links.iter().filter(lacks).count();
-        !state.config.mesh && self.links.len() - lacking + 1 < state.majority()
+    fn retry(&mut self, members: &mut [Member], state: &State) {
+        for member in members {
+            member.rewind(Stage::Known);
+        }
+        let delay_us = self.backoff.failed(state.config().retry_backoff_us);
+        self.gather(state.now(), delay_us);
     }
 
-    /// The own block, which nobody who was asked can give, is damaged. A leader that has not
-    /// committed it commits nothing any more. If enough others lack it, it opens another epoch,
-    /// before which the damaged end is given up; else, if a majority of others was asked, one of
-    /// them may lead.
-    pub(super) fn lead_anew(
+    /// Judges the run of a `FetchOk` from `member`.
+    pub fn on_run(
         &mut self,
-        now: Time,
-        damaged: BlockNo,
-        asked: usize,
+        member: &mut Member,
+        run: &Run,
+        headers: Option<&[BlockHeader]>,
         state: &mut State,
-    ) {
-        let settles = self.phase == Phase::Settling;
-        if damaged < state.high_watermark || !self.is_open() && !settles {
+        log: &dyn LogView,
+    ) -> Verdict {
+        let Some((index, copying)) = &mut self.copying else {
+            return Verdict::Ignore;
+        };
+        if copying.awaits(member) {
+            self.refused_fetches[*index] = 0;
+        }
+        copying.on_run(member, run, headers, state, log)
+    }
+
+    /// Returns whether the `Nack` refused the fetch in flight.
+    pub fn on_nack(
+        &mut self,
+        member: &mut Member,
+        nack: &Nack,
+        state: &mut State,
+        log: &dyn LogView,
+    ) -> bool {
+        let Some((index, copying)) = self.copying.as_mut().filter(|(_, c)| c.awaits(member)) else {
+            return false;
+        };
+        member.link_mut().await_answer(None);
+        if !copying.step_back(nack, log) {
+            self.refused_fetches[*index] += 1;
+            let code = Code::from_number(nack.code).unwrap_or(Code::Unsupported);
+            member.fail(code, state);
+        }
+        true
+    }
+
+    fn settle(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        if log.is_truncating() || state.is_saving() {
             return;
         }
-        let why = format!("its block {damaged} is damaged, and nobody who was asked has it");
-        match (
-            self.was_never_committed(damaged, state),
-            state.config.electing,
-        ) {
-            (true, _) if settles => {}
-            (true, true) => {
-                self.step_down(now, state, &why);
-                state.election.wait_shortly(now);
+        match log.damaged_from() {
+            Some(from) if self.was_never_committed(from, members, state) => {
+                state.push(Output::CutTail { from });
             }
-            (true, false) => self.reopen(now, self.epoch, state, &why),
-            // Those who were asked can lead without this node.
-            (false, true) if asked >= state.majority() => self.step_down(now, state, &why),
-            (false, _) => {}
+            // The damaged block may be committed: wait for its repair.
+            Some(_) => {}
+            None if log.durable_end() < log.log_end() => {}
+            None if !state.is_whole() => state.save_whole(),
+            None => {
+                self.phase = Phase::Appending;
+                state.push(Output::AppendEpoch { epoch: self.epoch });
+            }
         }
     }
 
-    /// Whether so many other members make, with this one, enough to open an epoch: in a set a
-    /// majority with whole memories. In a mesh nobody else ever leads this log, so its own memory
-    /// is enough (S-1, S-138); without one, every member may hold what was lost here.
-    fn enough(&self, others: usize, state: &State) -> bool {
-        match (state.config.mesh, state.is_whole()) {
-            (true, true) => true,
-            (true, false) => others == self.links.len(),
-            (false, true) => others + 1 >= state.majority(),
-            (false, false) => others >= state.majority_of_others(),
-        }
+    /// The epoch's first block is sealed.
+    pub fn opened(&mut self) {
+        self.phase = Phase::Open;
+        self.backoff.succeeded();
     }
 
-    /// When the opening wants to look at the clock.
-    pub(super) fn opening_due(&self, state: &State) -> Option<Time> {
-        let due = match self.phase {
-            Phase::Gather { .. } if state.config.electing => self.ask_again_at,
-            Phase::Gather {
-                since, not_before, ..
-            } if self.clock >= not_before => since.plus_us(state.config.gather_us),
-            Phase::Gather { not_before, .. } => not_before,
-            Phase::Promising { since, .. } => since.plus_us(state.config.gather_us),
-            _ => return None,
+    /// Whether too few members can hold `block` for it to be committed. A voter with a whole
+    /// history whose log ends before the block has never acknowledged it.
+    pub fn was_never_committed(&self, block: BlockNo, members: &[Member], state: &State) -> bool {
+        let lacks = |member: &Member| {
+            member.stage() == Stage::Promised
+                && member.counts(self.epoch)
+                && member.link().matched() <= block
+                && member.position().is_some_and(|at| at.next <= block)
         };
-        Some(due).filter(|due| *due > self.clock)
+        let holders = 1 + members.iter().filter(|member| !lacks(member)).count();
+        !state.config().mesh && holders < state.config().majority()
     }
+}
+
+/// Whether the member's vote counts. In a mesh it cannot have forgotten a vote for another node.
+fn may_vote(member: &Member, state: &State) -> bool {
+    member.is_whole() || state.config().mesh
+}
+
+/// Whether this many votes of other members open an epoch.
+fn is_enough(votes: usize, state: &State) -> bool {
+    let config = state.config();
+    match (config.mesh, state.is_whole()) {
+        // No other node ever writes a mesh log (S-1, S-138).
+        (true, true) => true,
+        // Any member may hold what this node lost.
+        (true, false) => votes + 1 == config.members.len(),
+        (false, true) => votes + 1 >= config.majority(),
+        (false, false) => votes >= config.majority_of_others(),
+    }
+}
+
+/// Whether no member holds a block or lost its history, and at least one is blank.
+fn is_new_log(members: &[Member], state: &State, log: &dyn LogView) -> bool {
+    let positions = members.iter().filter_map(Member::position);
+    let others = positions.map(|position| (position.next, position.memory));
+    let mut all = others.chain([(log.log_end(), state.promise().memory)]);
+    all.clone()
+        .all(|(end, memory)| end == BlockNo(0) && memory != ReplicaMemory::Lost)
+        && all.any(|(_, memory)| memory == ReplicaMemory::Blank)
+}
+
+/// The log line for a candidate with too few voters.
+fn explain_wait(
+    members: &[Member],
+    answered: usize,
+    voters: usize,
+    state: &State,
+) -> (Message, String) {
+    if state.is_alone_and_lost() {
+        let text = "cannot open an epoch: the checkpoint is lost, so records may be missing; \
+            mend: restore the log's directory from a copy, or start this node once with \
+            --new-member to accept the records on disk as the complete log";
+        return (Message::CheckpointLost, text.to_owned());
+    }
+    let blank = |at: &Position| at.memory == ReplicaMemory::Blank;
+    let detail = if state.config().mesh {
+        "all must answer, because any of them may hold earlier records of this node; if it never \
+         wrote any, start this node with --new-member"
+    } else if !state.is_whole() {
+        "this node has no complete history, so its own vote does not count"
+    } else if members.iter().all(|m| m.position().is_some_and(blank)) {
+        // This happens after a backup was restored to one node.
+        "mend: if the other nodes are new, restart one of them with --new-member"
+    } else {
+        "a majority is needed"
+    };
+    let text = format!(
+        "cannot open an epoch yet: {answered} of {} other members answered and {voters} can vote \
+         for this node; {detail}",
+        members.len()
+    );
+    (Message::EpochWaits, text)
 }

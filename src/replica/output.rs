@@ -1,11 +1,10 @@
-//! What a replica says: things to do, verdicts, and views for operators.
+//! What a replica returns: things to do, verdicts on runs, and views for operators.
 //!
-//! Everything here is plain data. An output is carried out in the order in which it was polled;
-//! those of one connection keep their order on the socket. Read `view.rs` next, then `follower.rs`.
+//! Everything here is plain data. The owner carries outputs out in the order it polled them, and
+//! keeps that order on each connection.
 
-use super::credit;
-use crate::link::LinkStatus;
-use crate::types::{BlockNo, Buckets, ConnectionId, Epoch, NodeId};
+use crate::link::{LinkStatus, credit};
+use crate::types::{BlockNo, ConnectionId, Epoch, NodeId};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{Body, CreditLimits, FetchOk, ReplicaMemory, Replicate};
 use crate::wire::checkpoint::LogStart;
@@ -15,12 +14,11 @@ use crate::wire::message::Message;
 /// What the checkpoint must remember for the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
-    /// Highest epoch promised: lower ones are powerless here.
+    /// Highest epoch promised. Lower epochs are fenced.
     pub epoch: Epoch,
     /// Node to which it was promised: nobody else may lead in that epoch.
     pub leader: Option<NodeId>,
-    /// Whether the node may speak for this log. `Blank` means that no checkpoint was ever written;
-    /// it is never saved.
+    /// Whether the replica has its whole history. `Blank` means no checkpoint, and is never saved.
     pub memory: ReplicaMemory,
 }
 
@@ -38,7 +36,7 @@ pub enum Output {
         /// Typed body.
         body: Body,
     },
-    /// Load a run of blocks and send it; say with `run_sent` what went, even if nothing did.
+    /// Load and send a run of blocks. Then call `run_sent`, even if nothing was sent.
     SendRun(SendRun),
     /// Load a run of blocks for an opening leader, or for a member's repair, and send it.
     ServeFetch(ServeFetch),
@@ -57,7 +55,7 @@ pub enum Output {
     },
     /// Truncate the log before a damaged block that is not known to be committed.
     CutTail {
-        /// The first block that goes.
+        /// First block to remove.
         from: BlockNo,
     },
     /// The high watermark rose.
@@ -70,25 +68,24 @@ pub enum Output {
         /// The peer.
         peer: NodeId,
     },
-    /// Say `code` on a connection and close it. It is dead from here on.
+    /// Send `code` and close the connection, which the replica has already forgotten.
     Close {
-        /// Which.
+        /// The connection.
         connection: ConnectionId,
         /// Why.
         code: Code,
     },
-    /// This node lost its leadership of `epoch`: pending appends end as `Unknown`, none are taken.
+    /// This node no longer leads `epoch`. Answer pending appends with `Unknown`.
     Fenced {
         /// The epoch lost.
         epoch: Epoch,
     },
-    /// A follower refused this block for a CRC: check the copy in memory and forget it if it is not
-    /// sound; if the disk's is not sound either, latch the log.
+    /// A follower found a wrong CRC. Drop the copy in memory, so that the resend reads the disk.
     Suspect {
         /// First block of the refused frame.
         block: BlockNo,
     },
-    /// Tell operators.
+    /// Write a log line.
     Notice {
         /// Which entry of the catalogue.
         message: Message,
@@ -106,9 +103,9 @@ pub struct SendRun {
     pub peer: NodeId,
     /// First block. Take whole blocks from here on while [`SendRun::takes`] says so.
     pub from: BlockNo,
-    /// Blocks at or past this one do not go.
+    /// End of the blocks that may be sent.
     pub end: BlockNo,
-    /// What the follower still allows: a bound on the whole run.
+    /// The remaining credit, which bounds the whole run.
     pub credit: CreditLimits,
     /// Most padded bytes of a run of several blocks.
     pub max_bytes: u64,
@@ -136,14 +133,14 @@ impl SendRun {
     }
 }
 
-/// A run of blocks to be loaded and sent to an opening leader, outside of any credit.
+/// A run of blocks that answers a fetch. It needs no credit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServeFetch {
     /// On which connection.
     pub connection: ConnectionId,
     /// First block. Take whole blocks from here on, at least one.
     pub from: BlockNo,
-    /// Blocks at or past this one do not go.
+    /// End of the blocks that may be sent.
     pub end: BlockNo,
     /// Most padded bytes; a first block that is larger goes alone.
     pub max_bytes: u64,
@@ -159,7 +156,7 @@ pub fn with_run(mut head: Replicate, headers: &[BlockHeader]) -> Replicate {
     head
 }
 
-/// What becomes of a run of blocks that a peer sent. All that was to be said is in the outputs.
+/// What to do with a run of blocks from a peer. The replica itself answers the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Append the run to the log before the next call.
@@ -179,11 +176,11 @@ pub enum Verdict {
         /// The sender's high watermark.
         committed_end: BlockNo,
     },
-    /// Held already, or holds nothing: the payload is not needed.
+    /// Drop the run: it is empty or already in the log.
     AckAgain,
-    /// Refused: the payload is not needed.
+    /// Drop the run: it was refused.
     Refuse(Code),
-    /// From a connection that no longer counts, or not asked for.
+    /// Drop the run: its connection is stale, or it was not requested.
     Ignore,
 }
 
@@ -192,7 +189,7 @@ pub enum Verdict {
 pub enum Role {
     /// `started` has not been called.
     Starting,
-    /// The placed leader, its epoch not yet open.
+    /// This node is opening an epoch.
     Opening,
     /// Leader with an open epoch: appends may be taken.
     Leader,
@@ -202,62 +199,13 @@ pub enum Role {
     Failed,
 }
 
-/// Why a connection was refused: the code and the numbers that belong to it.
-pub type Refused = (Code, [u64; 2]);
-
-/// A follower's side of the link that brings it its log.
+/// A follower's side of its link, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Following {
-    /// `Disconnected` until this node has answered its leader on the connection there is.
+    /// `Disconnected` until this node has promised the leader's epoch on the current connection.
     pub status: LinkStatus,
     /// Why, in a few words; empty if nothing is wrong.
     pub cause: String,
-    /// Microseconds since anything was heard of the leader; none if recovery has not ended yet.
+    /// Time since the leader was last heard; none during recovery.
     pub silence_us: Option<u64>,
-}
-
-/// One link of the log that this node leads. Times in microseconds.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkView {
-    /// The follower.
-    pub peer: NodeId,
-    /// Its status.
-    pub status: LinkStatus,
-    /// Why, in a few words.
-    pub cause: String,
-    /// The block at which the logs differ, if they do; they may part before it.
-    pub diverged_at: Option<BlockNo>,
-    /// For how long.
-    pub since_us: u64,
-    /// The last error, even if it is over; empty if there was none.
-    pub last_error: String,
-    /// Records that it lacks.
-    pub lag_records: u64,
-    /// Padded bytes of blocks that it lacks; none if memory does not know.
-    pub lag_bytes: Option<u64>,
-    /// Age of the oldest block that it lacks, by its tick; 0 if it lacks none, none if memory does
-    /// not know.
-    pub lag_us: Option<u64>,
-    /// Records that may still be sent.
-    pub credit_records: u64,
-    /// Bytes that may still be sent.
-    pub credit_bytes: u64,
-    /// What that is the rest of.
-    pub account: credit::Account,
-    /// First block not sent.
-    pub sent: BlockNo,
-    /// First block not acknowledged.
-    pub matched: BlockNo,
-    /// Replication lag seen: p50, p95, p99 since the process started.
-    pub lag_percentiles_us: [u64; 3],
-    /// The same lags, counted by size.
-    pub lag_buckets: Buckets,
-    /// Blocks whose lag that is.
-    pub lag_blocks: u64,
-    /// Data connections since the process started.
-    pub connections: u64,
-    /// Bytes of blocks handed to them, unpadded as they travel, resends included.
-    pub sent_bytes: u64,
-    /// Memory that waits for the socket of the present one, in whole buffers.
-    pub queued_bytes: usize,
 }

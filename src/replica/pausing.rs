@@ -1,139 +1,84 @@
-//! When a follower asks its leader to pause, and when it lets it go on.
+//! Decides when an overloaded follower asks its leader to pause.
 //!
-//! An operator may ask (`manual`). By itself a follower asks by two rules, looked at twenty times
-//! within `rpc_timeout` while its leader is connected:
+//! The follower checks two rules twenty times per `rpc_timeout`:
 //!
-//! * `slow_disk`: the oldest run that it received has waited for the disk for half of
-//!   `rpc_timeout`. It goes on once nothing received waits for the disk.
-//! * `high_load`: two looks in a row came late by a tenth of `rpc_timeout`: the process gets too
-//!   little time. It goes on after a look that came in time.
+//! * `slow_disk`: a run has waited for the disk for half of `rpc_timeout`. The pause ends when no
+//!   run waits any more.
+//! * `high_load`: two checks in a row ran a tenth of `rpc_timeout` late. The pause ends with the
+//!   first punctual check.
 //!
-//! A leader that was told of a pause waits for acks without a time-out, so a slow follower stays
-//! connected. A pause is a grant of nothing more: see `credit.rs` for the account.
+//! During a pause the leader waits for acks without a timeout, so a slow follower stays connected.
 
-use super::follower::Follower;
-use super::state::State;
-use super::view::LogView;
-use crate::types::{ConnectionId, NodeId, Time};
-use crate::wire::body::{Pause, PauseReason, Resume};
-use crate::wire::code::Code;
+use super::State;
+use crate::types::Time;
+use crate::wire::body::PauseReason;
 use crate::wire::message::Message;
 
-/// Looks within `rpc_timeout`.
-const LOOKS: u64 = 20;
-/// Part of `rpc_timeout` by which a look is late.
+/// Checks per `rpc_timeout`.
+const CHECKS: u64 = 20;
+/// A check is late after `rpc_timeout` divided by this.
 const LATE: u64 = 10;
-/// Part of `rpc_timeout` after which a disk is slow.
+/// A disk is slow after `rpc_timeout` divided by this.
 const SLOW: u64 = 2;
-/// Late looks in a row that are a high load: one may be a step of the clock.
-const LATE_LOOKS: u32 = 2;
+/// Late checks in a row that mean high load. A single one may be a clock step.
+const LATE_CHECKS: u32 = 2;
 
-/// What the rules remember.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Load {
-    /// When the next look is due.
-    pub(super) look_at: Option<Time>,
-    late_looks: u32,
-    /// The pause in force was asked for by a rule.
+/// A follower's pause.
+#[derive(Debug, Default)]
+pub struct Pausing {
+    reason: Option<PauseReason>,
+    /// A rule began the pause, so a rule may end it.
     by_rule: bool,
+    check_at: Time,
+    late_checks: u32,
 }
 
-impl Follower {
-    /// When the load or the pace wants to be looked at.
-    pub(super) fn look_at(&self) -> Option<Time> {
-        self.load.look_at.into_iter().chain(self.pace.due()).min()
+impl Pausing {
+    pub fn reason(&self) -> Option<PauseReason> {
+        self.reason
     }
 
-    /// Asks the leader to send nothing more.
-    pub fn ask_pause(&mut self, reason: PauseReason, state: &mut State) {
-        self.paused = Some(reason);
-        self.load.by_rule = false;
-        self.receiver.hold_back(true);
-        if let Some(connection) = self.following {
-            state.send(connection, Pause { reason });
+    /// Begins a pause that no rule ends, or ends any pause.
+    pub fn set(&mut self, reason: Option<PauseReason>) {
+        (self.reason, self.by_rule) = (reason, false);
+    }
+
+    pub fn due(&self) -> Time {
+        self.check_at
+    }
+
+    /// Restarts the checks for a new connection.
+    pub fn restart(&mut self, state: &State) {
+        self.check_at = state.now().plus_us(state.config().rpc_timeout_us / CHECKS);
+        self.late_checks = 0;
+    }
+
+    /// Applies the rules, given when the oldest unwritten run arrived. Returns whether a pause
+    /// began or ended.
+    pub fn check(&mut self, oldest: Option<Time>, state: &mut State) -> bool {
+        let (now, timeout_us) = (state.now(), state.config().rpc_timeout_us);
+        if now < self.check_at {
+            return false;
         }
-    }
-
-    /// Lets it go on.
-    pub fn ask_resume(&mut self, state: &mut State, view: &dyn LogView) {
-        self.paused = None;
-        self.load.by_rule = false;
-        self.receiver.hold_back(self.full);
-        // A leader that only asked for the position was told of the pause as well.
-        if let Some(connection) = self.grant(state) {
-            let next = view.log_end();
-            state.send(connection, Resume { next });
-        }
-    }
-
-    /// Begins to look after the load: the leader is connected.
-    pub(super) fn watch_load(&mut self, now: Time, state: &State) {
-        self.load.look_at = Some(now.plus_us(state.config.rpc_timeout_us / LOOKS));
-        self.load.late_looks = 0;
-    }
-
-    /// The two rules.
-    pub(super) fn look_after_load(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        let Some(due) = self.load.look_at.filter(|due| *due <= now) else {
-            return;
-        };
-        if self.credited.is_none() || state.failed {
-            self.load.look_at = None;
-            return;
-        }
-        let timeout_us = state.config.rpc_timeout_us;
-        self.load.look_at = Some(now.plus_us(timeout_us / LOOKS));
-        let late = now.since_us(due) > timeout_us / LATE;
-        self.load.late_looks = if late { self.load.late_looks + 1 } else { 0 };
-        let oldest = self.oldest_waiting();
+        let late = now.since_us(self.check_at) > timeout_us / LATE;
+        self.late_checks = if late { self.late_checks + 1 } else { 0 };
+        self.check_at = now.plus_us(timeout_us / CHECKS);
         let slow = oldest.is_some_and(|at| now.since_us(at) >= timeout_us / SLOW);
-        let asked = match self.paused {
+        self.reason = match self.reason {
+            _ if state.has_failed() => return false,
             None if slow => Some(PauseReason::SlowDisk),
-            None if self.load.late_looks >= LATE_LOOKS => Some(PauseReason::HighLoad),
-            _ => None,
+            None if self.late_checks >= LATE_CHECKS => Some(PauseReason::HighLoad),
+            Some(PauseReason::SlowDisk) if self.by_rule && oldest.is_none() => None,
+            Some(PauseReason::HighLoad) if self.by_rule && !late => None,
+            _ => return false,
         };
-        if let Some(reason) = asked {
-            self.ask_pause(reason, state);
-            self.load.by_rule = true;
-            let what = match reason {
-                PauseReason::SlowDisk => "slow_disk: what was received waits for the disk too long",
-                _ => "high_load: this process gets too little time",
-            };
-            let text = format!("{}: asks its leader to pause, {what}", state.config.log);
-            return state.notice(Message::PauseAsked, text);
-        }
-        let over = match self.paused {
-            Some(PauseReason::SlowDisk) => oldest.is_none(),
-            Some(PauseReason::HighLoad) => self.load.late_looks == 0,
-            Some(PauseReason::Manual) | None => false,
+        self.by_rule = true;
+        let (message, request) = match self.reason {
+            Some(_) if slow => (Message::PauseAsked, "pause, slow_disk: writes are too slow"),
+            Some(_) => (Message::PauseAsked, "pause, high_load: too little CPU time"),
+            None => (Message::PauseEnded, "resume"),
         };
-        if over && self.load.by_rule {
-            self.ask_resume(state, view);
-            let text = format!("{}: asks its leader to go on", state.config.log);
-            state.notice(Message::PauseEnded, text);
-        }
-    }
-
-    /// Closes the leader's connection after too long a silence (S-128).
-    pub fn on_time(&mut self, now: Time, state: &mut State, view: &dyn LogView) {
-        self.look_after_load(now, state, view);
-        self.step_pace(now, state);
-        if self.silent_at(state).is_none_or(|at| now < at) {
-            return;
-        }
-        let electing = state.config.electing;
-        let silent = |(id, peer): &&(ConnectionId, NodeId)| match electing {
-            true => self.credited == Some(*id),
-            false => *peer == state.config.leader,
-        };
-        let Some((connection, leader)) = self.data.iter().find(silent).copied() else {
-            return;
-        };
-        let (log, silence_ms) = (state.config.log, now.since_us(self.heard) / 1000);
-        let text =
-            format!("{log}: nothing heard of leader {leader} for {silence_ms} ms: disconnected");
-        state.notice(Message::LeaderSilent, text);
-        state.close(connection, Code::Timeout);
-        self.down(connection);
+        state.notice(message, format!("asking the leader to {request}"));
+        true
     }
 }

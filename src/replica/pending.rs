@@ -1,9 +1,8 @@
-//! Appends that were accepted and wait for their level.
+//! Accepted appends that wait for their ack level.
 //!
-//! Owns who waits, for which block, until when. Each append is answered exactly once: its level is
-//! reached, or the outcome is not known (deadline, fence), or the log failed. It never decides
-//! whether a batch is in the log. A retry of a batch waits here on its own, at its own level, for
-//! the block of the first copy. Read `leader.rs` for who moves the two ends.
+//! Each append is answered exactly once: when it reaches its level, when its outcome becomes
+//! unknown (deadline or lost leadership), or when the log fails. A retried batch waits separately,
+//! at its own level, for the block that holds the first copy.
 
 use crate::limits::PENDING_APPENDS;
 use crate::types::{BlockNo, ConnectionId, Level, Time};
@@ -39,7 +38,7 @@ impl<T> Default for Pending<T> {
 }
 
 impl<T> Pending<T> {
-    /// Nobody waits.
+    /// An empty set.
     pub fn new() -> Pending<T> {
         Pending {
             waiting: BTreeMap::new(),
@@ -63,7 +62,7 @@ impl<T> Pending<T> {
         self.waiting.len()
     }
 
-    /// Whether nobody waits.
+    /// Whether no append waits.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -124,14 +123,14 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Answers `Unknown` to everybody whose deadline has come.
+    /// Answers `Unknown` to every append whose deadline has passed.
     pub fn on_time(&mut self, now: Time) {
         while let Some((_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now).copied() {
             self.answer(id, Err(Code::Unknown));
         }
     }
 
-    /// Answers everybody with `code`: `Unknown` at a fence, `LogFailed` at a disk error.
+    /// Answers every append with `code`: `Unknown` at a fence, `LogFailed` at a disk error.
     pub fn end_all(&mut self, code: Code) {
         while let Some((id, _)) = self.waiting.first_key_value() {
             let id = *id;
@@ -139,7 +138,7 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Forgets who waits on a connection that is gone.
+    /// Forgets the appends of a closed connection.
     pub fn drop_connection(&mut self, connection: ConnectionId) {
         let gone: Vec<u64> = self
             .waiting

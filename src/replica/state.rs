@@ -1,149 +1,202 @@
-//! What the follower's and the leader's part of a replica share: the promise, the high watermark,
-//! the queue of outputs.
+//! What all parts of a replica share: settings, time, promise, high watermark and outputs.
 //!
-//! Owns the rule that a promise counts only once it is saved: `promise` is what the disk holds, and
-//! one save is out at a time. Neither part may move the high watermark back. Read `follower.rs`
-//! next.
+//! A promise counts only once it is on disk, and one save runs at a time. Neither the time nor the
+//! high watermark ever moves back.
 
-use super::Config;
-use super::election::Election;
-use super::output::{Output, Promise, SaveToken};
-use super::reign::Reign;
+use super::election::{Election, Heard};
+use super::{Config, Output, Promise, SaveToken};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::body::{Body, CreditLimits, Nack, ReplicaMemory};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use std::collections::VecDeque;
 
-/// State of both parts.
+/// The shared state of a replica.
 #[derive(Debug)]
 pub struct State {
-    pub config: Config,
-    /// What the checkpoint holds.
-    pub promise: Promise,
-    /// The save that is out.
-    pub saving: Option<(SaveToken, Promise)>,
-    pub high_watermark: BlockNo,
-    pub started: bool,
-    pub failed: bool,
-    /// The disk does not answer in time: this node cannot lead.
-    pub hangs: bool,
-    /// This node stops and leads nothing any more.
-    pub leaves: bool,
-    /// What an epoch that cannot be opened waits for; empty if it does not wait.
-    pub waits_for: String,
-    /// The latest time that any input named.
-    pub clock: Time,
-    pub election: Election,
-    pub reign: Reign,
-    pub out: VecDeque<Output>,
+    config: Config,
+    now: Time,
+    promise: Promise,
+    saving: Option<(SaveToken, Promise)>,
     next_token: u64,
+    high_watermark: BlockNo,
+    started: bool,
+    failed: bool,
+    election: Election,
+    outputs: VecDeque<Output>,
 }
 
 impl State {
     pub fn new(config: Config) -> State {
-        let promise = Promise {
-            epoch: Epoch(0),
-            leader: None,
-            memory: ReplicaMemory::Blank,
-        };
-        let election = Election::new(&config);
         State {
+            election: Election::new(&config),
             config,
-            promise,
+            now: Time(0),
+            promise: Promise {
+                epoch: Epoch(0),
+                leader: None,
+                memory: ReplicaMemory::Blank,
+            },
             saving: None,
+            next_token: 0,
             high_watermark: BlockNo(0),
             started: false,
             failed: false,
-            hangs: false,
-            leaves: false,
-            waits_for: String::new(),
-            clock: Time(0),
-            election,
-            reign: Reign::default(),
-            out: VecDeque::new(),
-            next_token: 0,
+            outputs: VecDeque::new(),
         }
     }
 
-    /// Members that make a majority of the set.
-    pub fn majority(&self) -> usize {
-        self.config.members.len() / 2 + 1
+    /// Takes over what recovery found.
+    pub fn start(&mut self, promise: Promise, high_watermark: BlockNo) {
+        assert!(!self.started, "a replica starts once");
+        self.started = true;
+        self.promise = promise;
+        self.high_watermark = high_watermark;
+        self.election.start(self.now, promise, &self.config);
     }
 
-    /// Members with a whole memory that must speak for the set while one that lost its memory is
-    /// left out: enough to meet every majority of the past in a member other than that one.
-    pub fn majority_of_others(&self) -> usize {
-        self.config.members.len() + 1 - self.majority()
+    pub fn is_started(&self) -> bool {
+        self.started
     }
 
-    /// Whether this node is the only member and its memory is gone: nobody can give it back.
-    pub fn is_alone_and_lost(&self) -> bool {
-        self.config.members.len() == 1 && self.promise.memory == ReplicaMemory::Lost
+    /// A disk error closed the log.
+    pub fn fail(&mut self) {
+        self.failed = true;
     }
 
-    /// Whether `peer` may open epochs of this log.
-    pub fn may_lead(&self, peer: NodeId) -> bool {
-        match self.config.electing {
-            true => peer != self.config.node && self.config.members.contains(&peer),
-            false => peer == self.config.leader,
-        }
+    pub fn has_failed(&self) -> bool {
+        self.failed
     }
 
+    pub fn is_running(&self) -> bool {
+        self.started && !self.failed
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The latest time that an input carried.
+    pub fn now(&self) -> Time {
+        self.now
+    }
+
+    pub fn set_time(&mut self, now: Time) {
+        self.now = self.now.max(now);
+    }
+
+    pub fn election(&self) -> &Election {
+        &self.election
+    }
+
+    pub fn election_mut(&mut self) -> &mut Election {
+        &mut self.election
+    }
+
+    /// `node` leads `epoch`, or has this node's vote for it.
+    pub fn hear(&mut self, node: NodeId, epoch: Epoch) {
+        let at = self.now;
+        self.election.hear(Heard { node, epoch, at }, &self.config);
+    }
+
+    /// Another node that was recently heard as leader.
+    pub fn heard_leader(&self) -> Option<Heard> {
+        self.election.heard_except(self.now, self.config.node)
+    }
+
+    /// The leader, unless this node won an election. A sole candidate need not be heard.
+    pub fn known_leader(&self) -> Option<NodeId> {
+        let heard = self.heard_leader().map(|heard| heard.node);
+        self.config.sole_candidate().or(heard)
+    }
+
+    /// The promise on disk.
+    pub fn promise(&self) -> Promise {
+        self.promise
+    }
+
+    /// Whether this replica has its whole history: all its votes and acknowledged blocks.
     pub fn is_whole(&self) -> bool {
         self.promise.memory == ReplicaMemory::Whole
     }
 
-    /// Saves `promise`; counts once `saved` comes with the token. No other save may be out.
+    /// Whether this replica lost its history and has no other member to catch up from.
+    pub fn is_alone_and_lost(&self) -> bool {
+        self.config.members.len() == 1 && self.promise.memory == ReplicaMemory::Lost
+    }
+
+    /// Marks the history as lost. Unlike a promise this counts at once, before it is saved.
+    pub fn lose_history(&mut self) {
+        self.promise.memory = ReplicaMemory::Lost;
+        self.save(self.promise);
+    }
+
+    /// Saves that the history is whole.
+    pub fn save_whole(&mut self) {
+        self.save(Promise {
+            memory: ReplicaMemory::Whole,
+            ..self.promise
+        });
+    }
+
+    pub fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+
+    /// Saves `promise`, which counts after [`State::saved`].
     pub fn save(&mut self, promise: Promise) {
         assert!(self.saving.is_none(), "one save at a time");
         let token = SaveToken(self.next_token);
         self.next_token += 1;
         self.saving = Some((token, promise));
-        self.out.push_back(Output::Save { token, promise });
+        self.push(Output::Save { token, promise });
     }
 
-    /// The save with this token is on the disk. False if it is not the one that is out.
+    /// A save is on disk. Returns false for a stale token.
     pub fn saved(&mut self, token: SaveToken) -> bool {
-        match self.saving {
-            Some((out, promise)) if out == token => {
-                self.promise = promise;
-                self.saving = None;
-                true
-            }
-            _ => false,
-        }
+        let Some((_, promise)) = self.saving.take_if(|(saving, _)| *saving == token) else {
+            return false;
+        };
+        self.promise = promise;
+        true
+    }
+
+    pub fn high_watermark(&self) -> BlockNo {
+        self.high_watermark
     }
 
     /// Raises the high watermark.
     pub fn commit(&mut self, end: BlockNo) {
         if end > self.high_watermark {
             self.high_watermark = end;
-            self.out.push_back(Output::Committed { end });
+            self.push(Output::Committed { end });
         }
+    }
+
+    pub fn push(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+
+    pub fn pop(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
     }
 
     pub fn send(&mut self, connection: ConnectionId, body: impl Into<Body>) {
         let body = body.into();
-        self.out.push_back(Output::Send { connection, body });
+        self.push(Output::Send { connection, body });
     }
 
     pub fn close(&mut self, connection: ConnectionId, code: Code) {
-        self.out.push_back(Output::Close { connection, code });
+        self.push(Output::Close { connection, code });
     }
 
-    /// Tells what an epoch that cannot be opened waits for.
-    pub fn told_to_wait(&mut self, message: Message, text: String) {
-        self.notice(message, format!("{}: {text}", self.config.log));
-        self.waits_for = text;
+    pub fn notice(&mut self, message: Message, text: impl Into<String>) {
+        let text = text.into();
+        self.push(Output::Notice { message, text });
     }
 
-    pub fn notice(&mut self, message: Message, text: String) {
-        self.out.push_back(Output::Notice { message, text });
-    }
-
-    /// A refusal that says no more than its code and the promise.
-    pub fn nack(&self, code: Code, first: BlockNo, next: BlockNo, limits: CreditLimits) -> Nack {
+    /// A refusal without hints or credit.
+    pub fn nack(&self, code: Code, first: BlockNo, next: BlockNo) -> Nack {
         Nack {
             code: code.number(),
             first,
@@ -151,7 +204,7 @@ impl State {
             promised: self.promise.epoch,
             hint_epoch: Epoch(0),
             hint_first: BlockNo(0),
-            limits,
+            limits: CreditLimits::default(),
         }
     }
 }

@@ -1,9 +1,8 @@
-//! What the protocol may know of a log: facts of headers, never a payload byte.
+//! What the protocol may know of a log: facts from block headers, never a payload byte.
 //!
-//! The WAL's owner implements [`LogView`]; `replica` and `wal` do not know each other. A view shows
-//! the log as it will be once everything asked of it so far has happened: a truncation shows
-//! from its start, and its blocks come back if damage stops it. Only `durable_end` waits for
-//! the disk, and it falls at once when a cut goes below it. Read `admit.rs` next.
+//! The WAL's owner implements [`LogView`], so `replica` and `wal` do not know each other. A view
+//! shows writes and truncations as soon as they are requested. If damage stops a truncation, its
+//! blocks reappear. Only `durable_end` waits for the disk, but a truncation lowers it at once.
 
 use crate::types::{BlockNo, Epoch, Offset, Tick};
 
@@ -15,11 +14,11 @@ pub trait LogView {
     /// One past the last block: sealed by this leader, or handed to the disk by this follower.
     fn log_end(&self) -> BlockNo;
 
-    /// One past the last block up to which all are durable and whole; at most `log_end`.
+    /// The end of the blocks that are durable and intact; at most `log_end`.
     fn durable_end(&self) -> BlockNo;
 
-    /// Epoch and `header_crc` of a block held; none if it is not held or no longer remembered (at
-    /// least the newest `limits::HELD_BLOCKS` are). The block before the log start counts as held.
+    /// Epoch and `header_crc` of a block, if they are in memory. They are for the newest
+    /// `limits::HELD_BLOCKS` blocks and for the block before the log start.
     fn held(&self, block: BlockNo) -> Option<(Epoch, u32)>;
 
     /// Epoch of a block held, however old, or of the block before the log start.
@@ -28,16 +27,14 @@ pub trait LogView {
     /// First block that was written in `epoch` and is kept; none if there is none.
     fn first_of_epoch(&self, epoch: Epoch) -> Option<BlockNo>;
 
-    /// Offset behind the last record of the blocks below `end`, which lies within the log; none if
-    /// the block before it is no longer remembered. Always known for the log end.
+    /// End offset of the blocks below `end`, if it is in memory. It always is for the log end.
     fn end_offset_of(&self, end: BlockNo) -> Option<Offset>;
 
-    /// Padded bytes of the blocks from `from` on, which is kept or the log end, and the tick of the
-    /// first of them (the clock's start if there is none); none if that is no longer remembered.
+    /// Padded bytes from `from` to the log end, and the tick of block `from` (0 at the log end), if
+    /// they are in memory.
     fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)>;
 
-    /// The first damaged block that is not known to be committed, if there is one: `durable_end`
-    /// does not pass it until it is repaired or cut.
+    /// The first damaged block that is not known to be committed. `durable_end` stops there.
     fn damaged_from(&self) -> Option<BlockNo> {
         None
     }
@@ -52,20 +49,30 @@ pub trait LogView {
         true
     }
 
-    /// Whether all that was accepted is in sealed blocks.
+    /// Whether all accepted appends are in sealed blocks.
     fn is_sealed(&self) -> bool {
         true
     }
 
-    /// Whether the disk has no room for the next segment file: nothing of clients' is taken.
+    /// Whether the disk has no room for the next segment.
     fn is_full(&self) -> bool {
         false
     }
 
+    /// Epoch of the block before `next`; 0 if there is none or it is unknown.
+    fn epoch_before(&self, next: BlockNo) -> Epoch {
+        let epoch = next.previous().and_then(|block| self.epoch_of(block));
+        epoch.unwrap_or_default()
+    }
+
+    /// `header_crc` of the block before `next`; 0 if there is none or it is unknown.
+    fn crc_before(&self, next: BlockNo) -> u32 {
+        let held = next.previous().and_then(|block| self.held(block));
+        held.map_or(0, |(_, crc)| crc)
+    }
+
     /// Epoch of the last block; 0 if there never was one.
     fn last_epoch(&self) -> Epoch {
-        let last = self.log_end().previous();
-        last.and_then(|block| self.epoch_of(block))
-            .unwrap_or_default()
+        self.epoch_before(self.log_end())
     }
 }

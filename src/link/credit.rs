@@ -1,13 +1,12 @@
 //! Credit: the receiver's account and the sender's account of one link.
 //!
-//! The receiver owns credit. It grants absolute, cumulative limits on a connection, in records and
-//! in bytes as blocks occupy memory. `limit = disposed of on this connection + window - what older
-//! connections of the link still hold`, never lowered on a connection, so a doubled or lost grant
-//! changes nothing (D-S7, D-S8). The sender may send while `sent + block <= limit` in both; with
-//! nothing in flight and both above zero, one larger block may go alone, so that no block can be
-//! too large for a link. A receiver slows its sender by not raising the limit. Neither account ever
-//! looks at positions: see `progress.rs` and `follower.rs` for what is sent and when it is disposed
-//! of.
+//! The receiver grants cumulative limits per connection, in records and in padded bytes:
+//! `limit = disposed of on this connection + window - still held from older connections`.
+//! A limit never falls, so a duplicate or lost grant does no harm (D-S7, D-S8). To slow the sender,
+//! the receiver stops raising it.
+//!
+//! The sender may send while `sent + block <= limit` in both units. With some credit left and
+//! nothing in flight it may send one larger block, so no block is too large for a link.
 
 use crate::wire::block::BlockHeader;
 use crate::wire::body::CreditLimits;
@@ -54,8 +53,8 @@ fn highest(a: CreditLimits, b: CreditLimits) -> CreditLimits {
     }
 }
 
-/// One side's account of a link, on the connection that it has now. With nothing in flight both
-/// sides say the same, and `limit - used` is the whole window.
+/// One side's account on the current connection. With nothing in flight both sides agree, and
+/// `limit - used` is the whole window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Account {
     /// Sent, or arrived, on this connection.
@@ -67,7 +66,7 @@ pub struct Account {
 }
 
 /// The account of the side that grants.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Receiver {
     window: CreditLimits,
     /// Arrived on older connections of the link and not yet disposed of.
@@ -76,23 +75,17 @@ pub struct Receiver {
     disposed: CreditLimits,
     limit: CreditLimits,
     held_back: bool,
-    /// Byte limit that is not passed while the sender is slowed.
+    /// Ceiling on the byte limit during catch-up.
     cap: Option<u64>,
     connected: bool,
 }
 
 impl Receiver {
-    /// An account that may hold so much at any time; nothing is granted before a connection.
+    /// An account that holds at most `window`. It grants nothing until it is connected.
     pub fn new(window: CreditLimits) -> Receiver {
         Receiver {
             window,
-            older: NOTHING,
-            arrived: NOTHING,
-            disposed: NOTHING,
-            limit: NOTHING,
-            held_back: false,
-            cap: None,
-            connected: false,
+            ..Receiver::default()
         }
     }
 
@@ -103,7 +96,7 @@ impl Receiver {
         self.raise();
     }
 
-    /// The connection is gone; what came on it and is still held counts against the next one.
+    /// The connection is gone. Runs that are still held count against the next connection.
     pub fn disconnect(&mut self) {
         self.older = plus(self.older, minus(self.arrived, self.disposed));
         self.arrived = NOTHING;
@@ -113,7 +106,7 @@ impl Receiver {
         self.connected = false;
     }
 
-    /// So much came in one frame of `blocks` blocks. Whether the sender was allowed to send it.
+    /// Charges a frame of `blocks` blocks. Returns whether the credit covered it.
     pub fn arrive(&mut self, run: CreditLimits, blocks: u32) -> bool {
         let room = minus(self.limit, self.arrived);
         let alone = blocks == 1 && self.arrived == self.disposed;
@@ -123,7 +116,7 @@ impl Receiver {
         allowed
     }
 
-    /// So much of what came on this connection is durable, a duplicate, or refused.
+    /// Frees the credit of a run on this connection that is durable, a duplicate, or refused.
     pub fn dispose(&mut self, run: CreditLimits) {
         self.disposed = plus(self.disposed, run);
         assert!(
@@ -133,7 +126,7 @@ impl Receiver {
         self.raise();
     }
 
-    /// So much of what came on an older connection is disposed of.
+    /// Frees the credit of a run from an older connection.
     pub fn dispose_older(&mut self, run: CreditLimits) {
         assert!(
             within(run, self.older),
@@ -143,7 +136,7 @@ impl Receiver {
         self.raise();
     }
 
-    /// Stops (`true`) or goes on with raising the limit: a pause is a grant of nothing more.
+    /// Stops or resumes raising the limit.
     pub fn hold_back(&mut self, held_back: bool) {
         self.held_back = held_back;
         self.raise();
@@ -154,8 +147,8 @@ impl Receiver {
         self.cap = Some(self.limit.bytes);
     }
 
-    /// The byte limit may rise by `more` bytes, but not to more than `ahead` above what came and
-    /// what was granted before. Whether it rose.
+    /// Raises the ceiling by `more` bytes, to at most `ahead` bytes above what has arrived. Returns
+    /// whether the limit rose.
     pub fn raise_cap(&mut self, more: u64, ahead: u64) -> bool {
         let before = self.limit;
         if let Some(cap) = &mut self.cap {
@@ -166,7 +159,7 @@ impl Receiver {
         self.limit != before
     }
 
-    /// The byte limit is free again.
+    /// Removes the ceiling.
     pub fn uncap(&mut self) {
         self.cap = None;
         self.raise();
@@ -209,7 +202,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// A grant came; one that is lower than an earlier one says nothing new.
+    /// Applies a grant, unless an earlier one was higher.
     pub fn raise(&mut self, limit: CreditLimits) {
         self.limit = highest(self.limit, limit);
     }
@@ -240,7 +233,7 @@ impl Sender {
         room.records > 0 && room.bytes > 0
     }
 
-    /// So much was handed to the connection.
+    /// Charges blocks that were sent.
     pub fn spend(&mut self, weight: CreditLimits) {
         self.sent = plus(self.sent, weight);
     }

@@ -1,7 +1,6 @@
 //! A histogram of replication lag: constant memory, relative error below 1/16.
 //!
-//! Values are microseconds. Each power of two is cut into 16 equal buckets, values below 32 are
-//! exact. Only counts and percentiles; who measures what is `leader.rs`'s business.
+//! Values are microseconds. Each power of two has 16 equal buckets, and values below 32 are exact.
 
 use crate::types::Buckets;
 

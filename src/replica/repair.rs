@@ -1,0 +1,213 @@
+//! Fetches good copies of damaged blocks from other members, and serves such fetches.
+//!
+//! A follower asks its leader. A leader asks its followers in turn. One request is in flight at a
+//! time. A member whose copy is damaged or trimmed answers `BlocksDamaged`. Once every member has
+//! failed, the round is repeated after a delay. The log itself checks that the fetched blocks are
+//! the ones it lost.
+
+use super::{LogView, Output, ServeFetch, State};
+use crate::limits::{MAX_BUFFER_BYTES, REPAIR_RETRY_MS};
+use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use crate::wire::body::{Fetch, FetchOk};
+use crate::wire::code::Code;
+use crate::wire::message::Message;
+use std::collections::BTreeSet;
+
+/// A range of damaged blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Damaged {
+    /// First block.
+    pub first: BlockNo,
+    /// Epoch of the block before it; 0 if there is none.
+    pub prev_epoch: Epoch,
+    /// Upper bound on the padded size of the range.
+    pub max_bytes: u64,
+}
+
+/// What the log did with the blocks fetched for a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mended {
+    /// They are being written.
+    Taken,
+    /// They are corrupt, or no longer needed.
+    Useless,
+    /// Nothing proves that they are the blocks that were lost.
+    Unproven,
+    /// They do not chain to the intact blocks next to the damage.
+    Differ,
+}
+
+/// A fetch in flight.
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    connection: ConnectionId,
+    peer: NodeId,
+    first: BlockNo,
+    until: Time,
+    /// The peer led an open epoch when it was asked.
+    to_leader: bool,
+}
+
+/// The repair fetches of one log.
+#[derive(Debug, Default)]
+pub struct Repairs {
+    request: Option<Request>,
+    /// The requests that failed in this round.
+    failed: BTreeSet<(BlockNo, NodeId)>,
+    retry_at: Option<Time>,
+    /// The block that was logged as unavailable.
+    logged: Option<BlockNo>,
+}
+
+impl Repairs {
+    /// Sends the next fetch if one is due. Returns a damaged block if the round has just failed.
+    pub fn advance(
+        &mut self,
+        damaged: &[Damaged],
+        sources: &[(NodeId, ConnectionId)],
+        to_leader: bool,
+        state: &mut State,
+    ) -> Option<BlockNo> {
+        let now = state.now();
+        if damaged.is_empty() || !state.is_running() {
+            *self = Repairs::default();
+            return None;
+        }
+        if self.request.is_some_and(|request| now >= request.until) {
+            self.finish(Mended::Useless, state);
+        }
+        if self.retry_at.is_some_and(|at| now >= at) {
+            self.new_round();
+        }
+        if self.request.is_some() {
+            return None;
+        }
+        for range in damaged {
+            let first = range.first;
+            let untried = |(peer, _): &&(NodeId, _)| !self.failed.contains(&(first, *peer));
+            if let Some(&(peer, connection)) = sources.iter().find(untried) {
+                let fetch = Fetch {
+                    epoch: state.promise().epoch,
+                    first,
+                    prev_epoch: range.prev_epoch,
+                    max_bytes: range.max_bytes.min(MAX_BUFFER_BYTES as u64) as u32,
+                };
+                state.send(connection, fetch);
+                let until = now.plus_us(state.config().rpc_timeout_us);
+                self.request = Some(Request {
+                    connection,
+                    peer,
+                    first,
+                    until,
+                    to_leader,
+                });
+                return None;
+            }
+        }
+        if self.retry_at.is_some() {
+            return None;
+        }
+        self.retry_at = Some(now.plus_us(REPAIR_RETRY_MS * 1000));
+        let first = damaged[0].first;
+        if !sources.is_empty() && self.logged.replace(first) != Some(first) {
+            let text = format!("no reachable node has a good copy of block {first}; will retry");
+            state.notice(Message::DamageStays, text);
+        }
+        Some(first)
+    }
+
+    /// Allows every member to be asked again.
+    pub fn new_round(&mut self) {
+        self.retry_at = None;
+        self.failed.clear();
+    }
+
+    /// Whether a fetch from `first` on is in flight on this connection.
+    pub fn awaits(&self, connection: ConnectionId, first: BlockNo) -> bool {
+        self.request
+            .is_some_and(|request| (request.connection, request.first) == (connection, first))
+    }
+
+    /// The first block of the fetch in flight, if it went to the leader of an open epoch.
+    pub fn asked_of_leader(&self, connection: ConnectionId) -> Option<BlockNo> {
+        let request = self.request?;
+        (request.to_leader && request.connection == connection).then_some(request.first)
+    }
+
+    /// Ends the fetch in flight.
+    pub fn finish(&mut self, result: Mended, state: &mut State) {
+        let Some(Request { peer, first, .. }) = self.request.take() else {
+            return;
+        };
+        if result == Mended::Taken {
+            self.failed.retain(|(block, _)| *block != first);
+            self.logged = None;
+            return;
+        }
+        self.failed.insert((first, peer));
+        if result == Mended::Differ {
+            let text = format!(
+                "node {peer} holds other blocks at block {first}: they do not chain to the intact \
+                 blocks here; nothing is overwritten"
+            );
+            state.notice(Message::LogsDiverged, text);
+        }
+    }
+
+    pub fn connection_down(&mut self, connection: ConnectionId) {
+        self.request.take_if(|it| it.connection == connection);
+    }
+
+    pub fn due(&self) -> Option<Time> {
+        let timeout = self.request.map(|request| request.until);
+        timeout.into_iter().chain(self.retry_at).min()
+    }
+
+    /// What the repair waits for, for operators.
+    pub fn status(&self) -> String {
+        let text = match (self.request, self.retry_at, self.logged) {
+            (Some(request), ..) => &format!("fetching from node {}", request.peer),
+            (_, Some(_), Some(_)) => "no reachable node has a good copy; will retry",
+            (_, Some(_), None) => "waits for a connection to another node",
+            (_, None, _) => "",
+        };
+        text.to_owned()
+    }
+}
+
+/// A leader answers a follower's fetch.
+pub fn serve_follower(
+    connection: ConnectionId,
+    fetch: &Fetch,
+    state: &mut State,
+    log: &dyn LogView,
+) {
+    let first = fetch.first;
+    if (log.log_start()..log.log_end()).contains(&first) {
+        serve(connection, fetch, state, log);
+    } else {
+        state.send(connection, state.nack(Code::BlocksDamaged, first, first));
+    }
+}
+
+/// Answers a fetch that starts within the log or at its end.
+pub fn serve(connection: ConnectionId, fetch: &Fetch, state: &mut State, log: &dyn LogView) {
+    let head = FetchOk {
+        epoch: fetch.epoch,
+        first: fetch.first,
+        prev_epoch: fetch.prev_epoch,
+        committed_end: state.high_watermark(),
+        count: 0,
+        padded_len: 0,
+    };
+    if fetch.first == log.log_end() {
+        return state.send(connection, head);
+    }
+    state.push(Output::ServeFetch(ServeFetch {
+        connection,
+        from: fetch.first,
+        end: log.log_end(),
+        max_bytes: u64::from(fetch.max_bytes).min(MAX_BUFFER_BYTES as u64),
+        head,
+    }));
+}
