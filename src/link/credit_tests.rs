@@ -1,8 +1,11 @@
 //! Both accounts of a link, alone and against each other.
 
-use super::super::test_kit::credit;
 use super::{NOTHING, Receiver, Sender};
 use crate::wire::body::CreditLimits;
+
+fn credit(records: u64, bytes: u64) -> CreditLimits {
+    CreditLimits { records, bytes }
+}
 
 const BLOCK: CreditLimits = CreditLimits {
     records: 10,

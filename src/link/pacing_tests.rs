@@ -1,10 +1,14 @@
 //! The pace of a catch-up: the cap on the limit, the step, the estimate of what is live.
 
 use super::super::credit::Receiver;
-use super::super::test_kit::credit;
-use super::{Pace, STEP_US, TOGETHER_US, WORDS};
+use super::{Pace, REPORTS, STEP_US, TOGETHER_US};
 use crate::types::{Epoch, Time};
+use crate::wire::body::CreditLimits;
 use crate::wire::body::Sealed;
+
+fn credit(records: u64, bytes: u64) -> CreditLimits {
+    CreditLimits { records, bytes }
+}
 
 const WINDOW: u64 = 1 << 20;
 const STEP_BYTES: u64 = 4096;
@@ -85,7 +89,7 @@ fn what_is_live_counts() {
     assert_eq!(pace.step(STEP_US), set);
     let (mut now, mut bytes) = (0, 7 << 40);
     let mut run = |pace: &mut Pace, per_heartbeat: u64| {
-        for _ in 0..20 * WORDS {
+        for _ in 0..20 * REPORTS {
             now += HEARTBEAT_US;
             bytes += per_heartbeat;
             pace.hear(Time(now), &said(3, bytes));
@@ -119,7 +123,7 @@ fn what_cannot_be_compared_is_no_rate() {
     pace.hear(Time(3 * HEARTBEAT_US), &said(4, 1_000_005));
     assert_eq!(pace.rate(), 1, "it came with the word before, not since");
     pace.hear(Time(4 * HEARTBEAT_US), &said(4, 2_000_005));
-    let live = 10_000_000 / WORDS;
+    let live = 10_000_000 / REPORTS;
     assert_eq!(pace.rate(), live + live / 4);
 }
 
@@ -129,7 +133,7 @@ fn what_cannot_be_compared_is_no_rate() {
 fn words_in_pairs_are_no_lower_rate() {
     let mut pace = Pace::new(1);
     let (mut now, mut bytes) = (0, 0);
-    for _ in 0..20 * WORDS {
+    for _ in 0..20 * REPORTS {
         now += 2 * HEARTBEAT_US;
         for late_us in [0, 1_000] {
             bytes += 100_000;
@@ -150,8 +154,8 @@ fn absurd_numbers_end_at_the_bounds() {
     assert_eq!(pace.step(1_000_000), u64::MAX);
     assert_eq!(pace.step(u64::MAX), u64::MAX);
     let mut pace = Pace::new(1);
-    for word in 0..4 * WORDS {
-        let bytes = u64::MAX / (4 * WORDS) * word;
+    for word in 0..4 * REPORTS {
+        let bytes = u64::MAX / (4 * REPORTS) * word;
         pace.hear(Time(word * TOGETHER_US), &said(1, bytes));
     }
     assert!(pace.step(1_000_000) > 1);

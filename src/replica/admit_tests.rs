@@ -511,8 +511,16 @@ fn a_run_at_the_senders_start_begins_a_log_anew() {
     assert_eq!(at(&TestLog::default(), 0), Some(Place::Reset(start)));
     let mut same = TestLog::of(&[1, 1]);
     assert_eq!(at(&same, 2), None, "it goes on as usual");
-    same.awaits_repair = true;
-    assert_eq!(at(&same, 2), Some(Place::Reset(start)), "in vain");
+    same.hidden = Some((1, 2));
+    assert_eq!(
+        at(&same, 1),
+        Some(Place::Reset(start)),
+        "cannot be repaired"
+    );
+    same.seal(Epoch(2), 1, 0, Tick(0));
+    assert_eq!(at(&same, 1), None, "block 2 may be acknowledged");
+    let stale = TestLog::of(&[1, 1, 1]);
+    assert_eq!(at(&stale, 2), Some(Place::Reset(start)));
     // Another epoch right before the run: an uncommitted suffix, or a contradiction.
     let mut other = TestLog::of(&[1]);
     other.seal(Epoch(3), 1, 0, Tick(0));

@@ -81,13 +81,13 @@ fn a_lost_memory_is_a_cause_on_both_sides() {
     net.node(2).hold_durable = true;
     net.advance(2_000_000);
     let cause = followers_cause(&mut net, 2);
-    assert_eq!(
-        cause,
-        "lost its memory; whole again once it holds the blocks below 3"
-    );
+    assert_eq!(cause, "lost its history; catching up to block 3");
     let link = net.link(2);
     assert_eq!(link.status, LinkStatus::Replicating);
-    assert_eq!(link.cause, "lost its memory; is sent what it lacks");
+    assert_eq!(
+        link.cause,
+        "the follower lost its history and is catching up"
+    );
     net.node(2).hold_durable = false;
     let end = net.node(2).log.blocks.len() as u64;
     net.make_durable(2, end);

@@ -1,6 +1,6 @@
 //! Elections by hand: who gets a vote, who stands, who steps down.
 
-use super::election::Election;
+use super::election::{Election, Heard};
 use super::test_kit::{Net, TestLog, config};
 use super::{Config, LogView, Output, Promise, Replica, Role, SaveToken};
 use crate::limits::HANDOVER_MS;
@@ -522,4 +522,31 @@ fn others_wait_longer_at_the_first_start() {
             "{new}: {after}"
         );
     }
+}
+
+/// The preferred member leads for so long, then another one does; the pause after it.
+fn loses(election: &mut Election, now: &mut Time, after_us: u64) -> u64 {
+    let config = config(1, 3);
+    let heard = |node, at| Heard {
+        node: NodeId(node),
+        epoch: Epoch(1),
+        at,
+    };
+    election.hear(heard(1, *now), &config);
+    *now = now.plus_us(after_us);
+    election.hear(heard(2, *now), &config);
+    election.preferred_wait_us(&config) / 1_000_000
+}
+
+#[test]
+fn the_pause_grows_with_each_lost_leadership_and_shrinks_again() {
+    let (mut election, mut now) = (Election::default(), Time(1));
+    let first = loses(&mut election, &mut now, 3_600_000_000);
+    let mut lost = || loses(&mut election, &mut now, 15_000_000);
+    let pauses: Vec<u64> = (0..8).map(|_| lost()).collect();
+    assert_eq!(first, 10, "one loss changes nothing");
+    assert_eq!(pauses, [20, 40, 80, 160, 320, 600, 600, 600]);
+    // An hour forgets six losses, a day all of them.
+    assert_eq!(loses(&mut election, &mut now, 3_600_000_000), 80);
+    assert_eq!(loses(&mut election, &mut now, 86_400_000_000), 10);
 }

@@ -63,8 +63,9 @@ fn a_block_is_sent_written_and_then_acked() {
 #[test]
 fn a_follower_says_pause_and_resume() {
     let mut net = Net::founded(2);
-    let (now, since) = (net.now, net.sent.len());
-    net.node(2).replica.ask_pause(now, PauseReason::HighLoad);
+    let since = net.sent.len();
+    let it = net.node(2);
+    it.replica.set_pause(Some(PauseReason::HighLoad), &it.log);
     net.run();
     net.append(1, &[1, 1]);
     net.run();
@@ -77,7 +78,7 @@ fn a_follower_says_pause_and_resume() {
 
     let since = net.sent.len();
     let it = net.node(2);
-    it.replica.ask_resume(now, &it.log);
+    it.replica.set_pause(None, &it.log);
     net.run();
     let resume = said(&net, 2, since)
         .into_iter()
@@ -131,8 +132,8 @@ fn where_asks_and_position_answers() {
 #[test]
 fn a_follower_can_tell_its_own_lag() {
     let mut net = Net::founded(2);
-    let now = net.now;
-    net.node(2).replica.ask_pause(now, PauseReason::SlowDisk);
+    let it = net.node(2);
+    it.replica.set_pause(Some(PauseReason::SlowDisk), &it.log);
     net.run();
     net.append(1, &[1, 1, 1]);
     let since = net.sent.len();

@@ -119,9 +119,9 @@ fn a_thousand_reconnects_leave_equal_books() {
 fn a_half_open_connection_is_missed() {
     for pause in [false, true] {
         let mut net = Net::founded(2);
-        let now = net.now;
         if pause {
-            net.node(2).replica.ask_pause(now, PauseReason::Manual);
+            let it = net.node(2);
+            it.replica.set_pause(Some(PauseReason::Manual), &it.log);
             net.run();
             assert_eq!(net.link(2).status, LinkStatus::Paused);
         }
@@ -129,7 +129,7 @@ fn a_half_open_connection_is_missed() {
         net.dead.insert(data);
         if pause {
             let it = net.node(2);
-            it.replica.ask_resume(now, &it.log);
+            it.replica.set_pause(None, &it.log);
         }
         net.run();
         net.advance(TIMEOUT_US + 500_000);
@@ -170,7 +170,7 @@ fn a_slow_disk_asks_for_a_pause() {
     net.advance(TIMEOUT_US / 10);
     assert_eq!(net.link(2).status, LinkStatus::Replicating);
     net.assert_converged();
-    let told = |text: &&String| text.contains("slow_disk") || text.contains("to go on");
+    let told = |text: &&String| text.contains("slow_disk") || text.contains("to resume");
     assert_eq!(net.node(2).notices.iter().filter(told).count(), 2);
 }
 
@@ -224,8 +224,8 @@ fn a_high_load_asks_for_a_pause() {
     assert_eq!(link.cause, "follower: high_load");
     net.advance(TIMEOUT_US / 10);
     assert_eq!(net.link(2).status, LinkStatus::Replicating);
-    let now = net.now;
-    net.node(2).replica.ask_pause(now, PauseReason::Manual);
+    let it = net.node(2);
+    it.replica.set_pause(Some(PauseReason::Manual), &it.log);
     late(&mut net);
     late(&mut net);
     net.advance(TIMEOUT_US);

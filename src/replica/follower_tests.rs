@@ -12,6 +12,8 @@ use crate::wire::code::Code;
 
 #[path = "table_tests.rs"]
 mod table;
+#[path = "truncation_tests.rs"]
+mod truncation;
 
 const DATA: ConnectionId = ConnectionId(1);
 const CONTROL: ConnectionId = ConnectionId(2);
@@ -63,6 +65,7 @@ impl Lone {
                 Output::Save { token, promise } => self.saves.push((token, promise)),
                 Output::Close { code, .. } => self.closed.push(code),
                 Output::Notice { text, .. } => self.notices.push(text),
+                Output::CutTail { from } => self.log.cut(from),
                 Output::Committed { .. } | Output::ServeFetch(_) => {}
                 other => panic!("a follower never says {other:?}"),
             }
@@ -119,15 +122,10 @@ impl Lone {
         let verdict = self
             .replica
             .on_run(NOW, connection, &body, headers.as_deref(), &self.log);
-        if let Verdict::Write { cut } = verdict {
-            if let Some(from) = cut {
-                self.log.cut(from);
-            }
-            headers
-                .iter()
-                .flatten()
-                .for_each(|header| self.log.push(header));
-            self.replica.run_written(NOW, &self.log);
+        match verdict {
+            Verdict::Write => headers.iter().flatten().for_each(|h| self.log.push(h)),
+            Verdict::Truncate { from } => self.log.cut(from),
+            _ => {}
         }
         self.act();
         (verdict, core::mem::take(&mut self.sent))
@@ -284,12 +282,10 @@ fn ack_never_passes_verified_end() {
     assert_eq!(lone.replica.verified_end(), BlockNo(3));
     assert!(acks(&lone.durable(5)).is_empty());
     let (verdict, said) = lone.push(&leader, 3, 3, 4);
-    assert_eq!(
-        verdict,
-        Verdict::Write {
-            cut: Some(BlockNo(3))
-        }
-    );
+    assert_eq!(verdict, Verdict::Truncate { from: BlockNo(3) });
+    assert_eq!(nack(&said).0, Code::Overloaded);
+    let (verdict, said) = lone.push(&leader, 3, 3, 4);
+    assert_eq!(verdict, Verdict::Write);
     assert!(acks(&said).is_empty(), "nothing new is durable");
     assert_eq!(acks(&lone.durable(4)), [4]);
 }
@@ -391,11 +387,11 @@ fn checks_come_in_a_fixed_order() {
     assert_eq!(damaged(&mut lone, 2, 2, ConnectionId(77)), Verdict::Ignore);
     assert_eq!(lone.log.list(), [1, 1], "nothing was written");
     let (verdict, _) = lone.push(&leader, 2, 2, 5);
-    assert_eq!(verdict, Verdict::Write { cut: None });
+    assert_eq!(verdict, Verdict::Write);
 }
 
-/// A batch that fails its CRC behind an admitted header: nothing is cut or written, the refusal is
-/// explicit, and the same blocks may come again.
+/// A run with a wrong CRC is refused explicitly. Nothing is truncated or written, and the same
+/// blocks may come again.
 ///
 /// H-54 H-68 S-90 S-89 D-S3 H-28
 #[test]
@@ -405,16 +401,8 @@ fn a_bad_batch_leaves_no_trace() {
     let leader = TestLog::of(&[1, 2, 2]);
     let headers = leader.range(1, 3).to_vec();
     let body = Body::Replicate(frame(&leader, 2, 1, &headers));
-    let verdict = lone
-        .replica
-        .on_run(NOW, DATA, &body, Some(&headers), &lone.log);
-    assert_eq!(
-        verdict,
-        Verdict::Write {
-            cut: Some(BlockNo(1))
-        }
-    );
-    lone.replica.run_refused(NOW, Code::BadCrc, &lone.log);
+    let verdict = lone.replica.on_run(NOW, DATA, &body, None, &lone.log);
+    assert_eq!(verdict, Verdict::Refuse(Code::BadCrc));
     lone.act();
     let said = core::mem::take(&mut lone.sent);
     assert_eq!(nack(&said).0, Code::BadCrc);
@@ -424,12 +412,8 @@ fn a_bad_batch_leaves_no_trace() {
     );
     assert!(lone.notices.is_empty());
     let (verdict, _) = lone.push(&leader, 2, 1, 3);
-    assert_eq!(
-        verdict,
-        Verdict::Write {
-            cut: Some(BlockNo(1))
-        }
-    );
+    assert_eq!(verdict, Verdict::Truncate { from: BlockNo(1) });
+    assert_eq!(lone.push(&leader, 2, 1, 3).0, Verdict::Write);
     assert_eq!(lone.log.list(), [1, 2, 2]);
 }
 
@@ -479,7 +463,7 @@ fn more_than_granted_closes_the_connection() {
     let mut lone = Lone::with(small, TestLog::of(&[1]), promise);
     lone.adopt(1);
     let leader = TestLog::of(&[1, 1, 1, 1, 1]);
-    assert_eq!(lone.push(&leader, 1, 1, 3).0, Verdict::Write { cut: None });
+    assert_eq!(lone.push(&leader, 1, 1, 3).0, Verdict::Write);
     let (verdict, said) = lone.push(&leader, 1, 3, 4);
     assert_eq!(verdict, Verdict::Refuse(Code::OverCredit));
     assert_eq!(nack(&said).0, Code::OverCredit);
@@ -518,7 +502,7 @@ fn a_newer_connection_replaces_the_older() {
     let headers = leader.range(1, 2).to_vec();
     let body = frame(&leader, 1, 1, &headers);
     let (verdict, _) = lone.push_frame(ConnectionId(5), body, Some(headers));
-    assert_eq!(verdict, Verdict::Write { cut: None });
+    assert_eq!(verdict, Verdict::Write);
 }
 
 /// Only the placed leader may ask for anything.

@@ -185,8 +185,8 @@ fn pause_and_resume() {
         net.node(2).hold_durable = true;
         net.append(1, &[1, 1]);
         net.run();
-        let now = net.now;
-        net.node(2).replica.ask_pause(now, reason);
+        let it = net.node(2);
+        it.replica.set_pause(Some(reason), &it.log);
         net.run();
         let sent = net.runs_to(2).len();
         net.append(1, &[1, 1]);
@@ -203,7 +203,7 @@ fn pause_and_resume() {
         assert_eq!(net.node(1).replica.high_watermark(), BlockNo(3));
         for _ in 0..2 {
             let it = net.node(2);
-            it.replica.ask_resume(now, &it.log);
+            it.replica.set_pause(None, &it.log);
             net.run();
             assert_eq!(net.link(2).status, LinkStatus::Replicating);
         }
@@ -216,8 +216,8 @@ fn pause_and_resume() {
 #[test]
 fn a_pause_outlives_its_connection() {
     let mut net = granting(2, 1000, 1 << 20);
-    let now = net.now;
-    net.node(2).replica.ask_pause(now, PauseReason::SlowDisk);
+    let it = net.node(2);
+    it.replica.set_pause(Some(PauseReason::SlowDisk), &it.log);
     net.run();
     net.disconnect(2, Some(Channel::Data));
     net.append(1, &[1]);
@@ -225,7 +225,7 @@ fn a_pause_outlives_its_connection() {
     let link = net.link(2);
     assert_eq!((link.status, link.credit_records), (LinkStatus::Paused, 0));
     let it = net.node(2);
-    it.replica.ask_resume(now, &it.log);
+    it.replica.set_pause(None, &it.log);
     net.run();
     net.assert_converged();
 }
@@ -323,7 +323,7 @@ fn a_follower_notices_silence() {
         net.node(2)
             .notices
             .iter()
-            .any(|text| text.contains("nothing heard of leader 1"))
+            .any(|text| text.contains("no heartbeat from leader 1"))
     );
     assert_eq!(net.node(2).replica.role(), Role::Follower);
     net.restart(1);

@@ -67,35 +67,29 @@ fn space_does_not_end_a_pause() {
     net.node(2).full = true;
     net.append(1, &[1]);
     net.run();
-    let now = net.now;
     let it = net.node(2);
     it.replica
-        .ask_pause(now, crate::wire::body::PauseReason::Manual);
+        .set_pause(Some(crate::wire::body::PauseReason::Manual), &it.log);
     it.full = false;
     it.replica.has_space();
     net.run();
     assert_eq!(net.link(2).status, LinkStatus::Paused);
     let it = net.node(2);
-    it.replica.ask_resume(now, &it.log);
+    it.replica.set_pause(None, &it.log);
     net.run();
     net.assert_converged();
 }
 
-/// A run that was admitted with its cut turns out, once the cut has read the block before it, not
-/// to continue the log: it is refused as a contradiction, and its credit comes back.
+/// A truncation can reveal that the last block differs from the leader's. The next run is then
+/// refused as diverged, and its credit comes back.
 #[test]
 fn a_run_that_does_not_continue_the_cut_log_is_a_contradiction() {
     let mut net = Net::founded(2);
     net.append(1, &[1]);
     net.run();
     let credit = net.link(2).credit_bytes;
-    net.node(2).hold_durable = true;
+    net.node(2).log.blocks[1].header_crc ^= 1;
     net.append(1, &[1]);
-    net.run();
-    let it = net.node(2);
-    let header = it.log.blocks.pop().expect("the run just written");
-    let now = crate::types::Time(0);
-    it.replica.run_dropped(now, &[header], &it.log);
     net.run();
     assert_eq!(net.nacks_of(2), [Code::Diverged]);
     let link = net.link(2);

@@ -2,7 +2,7 @@
 //!
 //! A catch-up comes in the frames of a push and is judged by the same code, so one table is of
 //! both; what an opening leader copies is judged in `copying.rs` and has its own. Columns: the run
-//! as it should be, with a damaged header, and with sound headers over a damaged batch.
+//! as it should be, and with a wrong CRC in a header or batch.
 
 use super::super::test_kit::{Frame, Net};
 use super::{
@@ -25,20 +25,20 @@ const INPUTS: [&str; 6] = [
     "other epoch",
     "other bytes",
 ];
-const COLUMNS: [&str; 3] = ["sound", "header", "batch"];
+const COLUMNS: [&str; 2] = ["sound", "corrupt"];
 
 const TABLE: &str = "\
-state    | input       | sound        | header       | batch
-follows  | gap         | OutOfSync    | OutOfSync    | OutOfSync
-follows  | held        | again        | BadCrc       | again
-follows  | next        | write        | BadCrc       | BadCrc
-follows  | in part     | OutOfSync    | BadCrc       | OutOfSync
-follows  | other epoch | write from 1 | BadCrc       | BadCrc
-follows  | other bytes | Diverged     | BadCrc       | Diverged
-latched  | any         | LogFailed    | LogFailed    | LogFailed
-stranger | any         | WrongNode    | WrongNode    | WrongNode
-fenced   | any         | StaleEpoch   | StaleEpoch   | StaleEpoch
-unasked  | any         | NotReady     | NotReady     | NotReady
+state    | input       | sound        | corrupt
+follows  | gap         | OutOfSync    | OutOfSync
+follows  | held        | again        | BadCrc
+follows  | next        | write        | BadCrc
+follows  | in part     | OutOfSync    | BadCrc
+follows  | other epoch | truncate 1   | BadCrc
+follows  | other bytes | Diverged     | BadCrc
+latched  | any         | LogFailed    | LogFailed
+stranger | any         | WrongNode    | WrongNode
+fenced   | any         | StaleEpoch   | StaleEpoch
+unasked  | any         | NotReady     | NotReady
 ";
 
 /// A replica in this state, with the epoch and the connection of the frames that it gets.
@@ -82,20 +82,16 @@ fn outcome(state: &str, input: &str, column: &str) -> String {
     let (sender, first, end) = run(input);
     let headers = sender.range(first, end).to_vec();
     let body = Body::Replicate(frame(&sender, epoch, first, &headers));
-    let headers = (column != "header").then_some(&headers[..]);
+    let headers = (column != "corrupt").then_some(&headers[..]);
     lone.act();
     lone.sent.clear();
     let verdict = lone
         .replica
         .on_run(NOW, connection, &body, headers, &lone.log);
     let refused = match verdict {
-        Verdict::Write { .. } if column == "batch" => {
-            lone.replica.run_refused(NOW, Code::BadCrc, &lone.log);
-            Code::BadCrc
-        }
         Verdict::Refuse(code) => code,
-        Verdict::Write { cut: None } => return "write".to_owned(),
-        Verdict::Write { cut: Some(from) } => return format!("write from {from}"),
+        Verdict::Write => return "write".to_owned(),
+        Verdict::Truncate { from } => return format!("truncate {from}"),
         Verdict::AckAgain => return "again".to_owned(),
         other => return format!("{other:?}"),
     };
@@ -108,17 +104,17 @@ fn outcome(state: &str, input: &str, column: &str) -> String {
 /// H-27, H-51, H-89
 #[test]
 fn every_state_has_one_outcome_for_every_input() {
-    let mut found = String::from("state    | input       | sound        | header       | batch\n");
+    let mut found = String::from("state    | input       | sound        | corrupt\n");
     for state in STATES {
-        let mut rows: Vec<(&str, [String; 3])> = INPUTS
+        let mut rows: Vec<(&str, [String; 2])> = INPUTS
             .map(|input| (input, COLUMNS.map(|column| outcome(state, input, column))))
             .to_vec();
         // What does not depend on the input is one row.
         if rows.iter().all(|(_, outcomes)| *outcomes == rows[0].1) {
             rows = vec![("any", rows.remove(0).1)];
         }
-        for (input, [sound, header, batch]) in rows {
-            let row = format!("{state:<8} | {input:<11} | {sound:<12} | {header:<12} | {batch}\n");
+        for (input, [sound, corrupt]) in rows {
+            let row = format!("{state:<8} | {input:<11} | {sound:<12} | {corrupt}\n");
             found.push_str(&row);
         }
     }
@@ -151,7 +147,7 @@ fn copying() -> (Net, Frame) {
 /// H-51, H-89
 #[test]
 fn a_copy_is_checked_like_a_push() {
-    let write = Some(Verdict::Write { cut: None });
+    let write = Some(Verdict::Write);
     let (mut net, frame) = copying();
     assert_eq!(net.deliver(frame.clone()), write);
     let copied = net.node(1).log.list();
@@ -172,9 +168,8 @@ fn a_copy_is_checked_like_a_push() {
     };
     let header = spoilt(|_, frame| frame.damaged = true);
     assert_eq!(header, Verdict::Refuse(Code::BadCrc));
-    // Admitted by its headers, then refused in the same call.
     let batch = spoilt(|net, _| net.node(1).damage_next = true);
-    assert_eq!(Some(batch), write);
+    assert_eq!(batch, header);
     let place = spoilt(|_, frame| {
         if let Body::FetchOk(body) = &mut frame.body {
             body.first = BlockNo(body.first.0 + 1);

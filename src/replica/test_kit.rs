@@ -25,6 +25,7 @@ pub struct Node {
     pub promise: Promise,
     pub hold_saves: bool,
     pub hold_durable: bool,
+    pub hold_truncation: bool,
     pub saves: VecDeque<(super::SaveToken, Promise)>,
     pub notices: Vec<String>,
     pub fenced: Vec<Epoch>,
@@ -50,6 +51,7 @@ impl Node {
             },
             hold_saves: false,
             hold_durable: false,
+            hold_truncation: false,
             saves: VecDeque::new(),
             notices: Vec::new(),
             fenced: Vec::new(),
@@ -335,7 +337,7 @@ impl Net {
     pub fn sound(&mut self, node: u32) {
         let now = self.now;
         let it = self.node(node);
-        it.replica.sound(now, &it.log);
+        it.replica.durable(now, &it.log);
     }
 
     pub fn release_saves(&mut self, node: u32) {
@@ -416,7 +418,7 @@ impl Net {
             Output::CutTail { from } => {
                 if from < it.log.log_end() {
                     it.log.cut(from);
-                    it.replica.tail_cut(now, &it.log);
+                    it.replica.truncated();
                 }
             }
             Output::Committed { end } => assert!(end <= it.replica.high_watermark()),
@@ -462,24 +464,34 @@ impl Net {
                 .on_body(now, frame.connection, &frame.body, &it.log);
             return None;
         }
-        let headers = Some(&frame.headers[..]).filter(|_| !frame.damaged);
+        let has_blocks = !frame.headers.is_empty();
+        let damaged = frame.damaged || has_blocks && core::mem::take(&mut it.damage_next);
+        // A full disk refuses only a run that needs a new segment.
+        let mut headers = frame.headers.clone();
+        for header in &mut headers {
+            header.first_in_segment |= it.full;
+        }
+        let was_full = it.log.full;
+        it.log.full |= it.full;
+        let headers = (!damaged).then_some(&headers[..]);
         let (body, connection) = (&frame.body, frame.connection);
         let verdict = it.replica.on_run(now, connection, body, headers, &it.log);
-        if let Verdict::Write { cut } = verdict {
-            let damaged = core::mem::take(&mut it.damage_next);
-            if damaged || it.full {
-                let code = if damaged { Code::BadCrc } else { Code::NoSpace };
-                it.replica.run_refused(now, code, &it.log);
-                return Some(verdict);
+        it.log.full = was_full;
+        match verdict {
+            Verdict::Write => {
+                for header in &frame.headers {
+                    it.log.push(header);
+                }
+                self.settle(frame.to.0);
             }
-            if let Some(from) = cut {
+            Verdict::Truncate { from } => {
                 it.log.cut(from);
+                it.log.truncating = it.hold_truncation;
+                if !it.hold_truncation {
+                    it.replica.truncated();
+                }
             }
-            for header in &frame.headers {
-                it.log.push(header);
-            }
-            it.replica.run_written(now, &it.log);
-            self.settle(frame.to.0);
+            _ => {}
         }
         Some(verdict)
     }

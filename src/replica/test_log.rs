@@ -20,8 +20,8 @@ pub struct TestLog {
     pub damaged_from: Option<BlockNo>,
     /// Blocks of which nothing is known, because of damage: first, end.
     pub hidden: Option<(u64, u64)>,
-    /// It ends where a cut waits for the repair of blocks before it.
-    pub awaits_repair: bool,
+    /// A truncation is under way.
+    pub truncating: bool,
 }
 
 impl TestLog {
@@ -101,8 +101,8 @@ impl LogView for TestLog {
     fn damaged_from(&self) -> Option<BlockNo> {
         self.damaged_from
     }
-    fn awaits_repair(&self) -> bool {
-        self.awaits_repair
+    fn is_truncating(&self) -> bool {
+        self.truncating
     }
     fn is_full(&self) -> bool {
         self.full
