@@ -391,7 +391,7 @@ impl Replica {
             return self.repairs.finish(result, &mut self.state);
         };
         // This follower may have acknowledged the blocks it removes. Its votes and acks must not
-        // count until it has caught up.
+        // count until it has caught up. The log finishes the save before it erases any block.
         self.state.lose_history();
         self.state.push(Output::CutTail { from });
         self.follower.unfollow(Code::Replaced, &mut self.state);

@@ -312,6 +312,8 @@ fn commit_never_passes_verified_end() {
     lone.tell(CONTROL, ping);
     assert_eq!(lone.replica.high_watermark(), BlockNo(3));
     lone.push(&leader, 3, 3, 6);
+    // That run caused a truncation, and the leader resends it.
+    lone.push(&leader, 3, 3, 6);
     assert_eq!(lone.replica.high_watermark(), BlockNo(3), "not durable yet");
     lone.durable(5);
     assert_eq!(lone.replica.high_watermark(), BlockNo(5));

@@ -469,6 +469,9 @@ impl Leader {
     fn start_election(&mut self, invited: bool, state: &mut State) {
         for member in &mut self.members {
             member.reset(state);
+            member
+                .link_mut()
+                .update_status(state.now(), false, Cause::None);
         }
         self.opening.start(invited, state);
     }

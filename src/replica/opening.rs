@@ -416,6 +416,7 @@ impl Opening {
             return;
         }
         match log.damaged_from() {
+            // Earlier damage in the same segment must be repaired first.
             Some(from) if !log.can_truncate(from) => {}
             Some(from) if self.was_never_committed(from, members, state) => {
                 state.push(Output::CutTail { from });

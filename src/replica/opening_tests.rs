@@ -350,7 +350,7 @@ fn a_higher_promise_ends_a_leadership() {
     net.advance(3_000_000);
     assert_eq!(net.node(1).fenced, [Epoch(1)]);
     assert_eq!(net.node(1).replica.epoch(), Epoch(7));
-    assert!(net.closed.contains(&(NodeId(1), Code::StaleEpoch)));
+    assert!(net.closed.contains(&(NodeId(1), Code::NotLeader)));
     net.assert_converged();
 }
 
