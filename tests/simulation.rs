@@ -168,7 +168,7 @@ fn same_epoch_other_bytes_is_diverged() {
 }
 
 #[test]
-fn a_run_that_comes_while_a_damaged_end_is_cut_waits() {
+fn a_run_that_comes_during_a_truncation_is_sent_again() {
     let name = "a_run_comes_while_a_damaged_end_is_cut";
     runs(
         scenarios_damage::a_run_comes_while_a_damaged_end_is_cut,

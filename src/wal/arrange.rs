@@ -1,22 +1,18 @@
-//! Which files are the log's, in which order, and where the scan begins: decided from the
-//! checkpoint and the files' header blocks alone.
+//! Decides from the checkpoint and the segment headers which files make up the log.
 //!
-//! Pure. It refuses what cannot be: a file of another log, a file under another name, a missing or
-//! unreadable file whose blocks are known to have existed. Read `scan.rs` next, which walks what
-//! was arranged here.
+//! It refuses a file of another log, a file under the wrong name, and a missing file whose blocks
+//! are known to have existed. It rebuilds damaged segment headers. Read `scan.rs` next.
 
 use super::config::Config;
-use super::index::Index;
+use super::index::Tail;
 use super::op::{FileEntry, FileName};
-use super::open::buffer_len;
 use super::output::{RecoveredMemory, Refusal};
-use super::producers::Producers;
-use super::recovery::{Past, Ready, Skipped};
+use super::reader::Place;
+use super::recovery::Past;
 use crate::types::{BlockNo, Epoch, FileId};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::{Checkpoint, LogStart, Memory};
 use crate::wire::segment::{SegmentHeader, file_name};
-use std::collections::VecDeque;
 
 /// What mends damage. A member that gave up its log counts for no majority until the others have
 /// brought it up, so one more failure meanwhile may take what only the two of them held.
@@ -37,10 +33,9 @@ pub(super) struct Found {
     pub(super) header: Option<SegmentHeader>,
     /// The header of its first block, if there is a sound one.
     pub(super) first: Option<BlockHeader>,
-    /// Its own header is damaged, and made of what else is known.
+    /// Its header was damaged and is rebuilt.
     pub(super) is_rebuilt: bool,
-    /// Nothing else is known but which block its name says that it begins with: the rest follows
-    /// from the file before.
+    /// Its first block is damaged too: the header must come from the end of the file before.
     pub(super) is_unknown: bool,
 }
 
@@ -64,19 +59,22 @@ impl Found {
         }
     }
 
-    fn refuse(&self, block: BlockNo, position: u64, rule: String) -> Refusal {
+    pub(super) fn place(&self) -> Place {
+        let (file, len) = (self.file, self.entry.len);
+        Place { file, len }
+    }
+
+    pub(super) fn refuse(&self, block: BlockNo, position: u64, rule: impl Into<String>) -> Refusal {
         Refusal {
             file: self.name(),
             position,
-            block,
-            rule,
-            mend: DAMAGE_MEND,
+            ..refuse_file(block, rule)
         }
     }
 }
 
 /// What is to be scanned.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Layout {
     pub(super) past: Past,
     pub(super) checkpoint: Checkpoint,
@@ -90,28 +88,16 @@ pub(super) struct Layout {
     pub(super) suspect: Option<Found>,
     /// Files below the log start, and a `next.seg` that is none of the chain.
     pub(super) frees: Vec<FileId>,
-    pub(super) index: Index,
-}
-
-/// What comes next.
-#[derive(Debug)]
-pub(super) enum Plan {
-    /// A blank log.
-    Ready(Box<Ready>),
-    Scan(Box<Layout>),
 }
 
 /// Arranges the files, which are sorted by name with `next.seg` at the end.
-pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<Plan, Refusal> {
+pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<Layout, Refusal> {
     let (next, named): (Vec<Found>, Vec<Found>) = found
         .into_iter()
         .partition(|one| one.entry.name == FileName::Next);
-    if past.memory == RecoveredMemory::Blank {
-        return Ok(Plan::Ready(Box::new(blank(config, &next))));
-    }
     let known_end = known_end(config, &past);
     let start = past.checkpoint.as_ref().map(|known| known.log_start);
-    let (mut chain, suspect) = sound_segments(config, &named, (known_end, start))?;
+    let (mut chain, suspect) = sound_segments(config, &named, known_end, start)?;
     let checkpoint = checkpoint_for(config, &past, &chain);
     let start = checkpoint.log_start;
     let mut frees = trimmed(&mut chain, start.block);
@@ -124,6 +110,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     check_first(&chain, &start, files_end)?;
     for next in next {
         let continues = suspect.is_none()
+            && past.memory != RecoveredMemory::Blank
             && next.header.is_some_and(|header| {
                 header.log == config.log
                     && chain
@@ -149,8 +136,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     let known = |at: &usize| !chain.get(*at).is_some_and(|(one, _)| one.is_unknown);
     let last = below.count().saturating_sub(1);
     let scan_at = (0..=last).rev().find(known).unwrap_or(0);
-    Ok(Plan::Scan(Box::new(Layout {
-        index: Index::new(start),
+    Ok(Layout {
         past,
         checkpoint,
         chain,
@@ -158,26 +144,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
         known_end,
         suspect,
         frees,
-    })))
-}
-
-/// A log of which nothing is there yet; what was prepared for it goes back.
-fn blank(config: &Config, next: &[Found]) -> Ready {
-    Ready {
-        checkpoint: Checkpoint::default(),
-        first_copy: 0,
-        memory: RecoveredMemory::Blank,
-        index: Index::default(),
-        producers: Producers::new(buffer_len(config)),
-        segments: VecDeque::new(),
-        torn: None,
-        marks: Vec::new(),
-        frees: next.iter().map(|one| one.file).collect(),
-        sweep: None,
-        name: None,
-        syncs: Vec::new(),
-        skipped: Skipped::default(),
-    }
+    })
 }
 
 /// One past the last block that is known to have existed.
@@ -196,7 +163,8 @@ type Chain = Vec<(Found, SegmentHeader)>;
 fn sound_segments(
     config: &Config,
     named: &[Found],
-    (known_end, start): (BlockNo, Option<LogStart>),
+    known_end: BlockNo,
+    start: Option<LogStart>,
 ) -> Result<(Chain, Option<Found>), Refusal> {
     let mut chain = Vec::with_capacity(named.len());
     for (at, one) in named.iter().enumerate() {
@@ -216,7 +184,7 @@ fn sound_segments(
             };
             if rebuilt.is_none() && (at == 0 || one.header.is_some()) {
                 let rule = "the segment's header and its first block are damaged, or another one's";
-                return Err(one.refuse(base, 0, rule.to_owned()));
+                return Err(one.refuse(base, 0, rule));
             }
             let by_name = SegmentHeader {
                 log: config.log,
@@ -232,7 +200,7 @@ fn sound_segments(
                 return Ok((chain, Some(*one)));
             }
             let rule = "the segment's header is damaged and its blocks existed";
-            return Err(one.refuse(base, 0, rule.to_owned()));
+            return Err(one.refuse(base, 0, rule));
         };
         if header.log != config.log {
             let rule = format!("a segment of log {}, not {}", header.log, config.log);
@@ -274,14 +242,8 @@ fn rebuilt(
 /// The checkpoint to go on with: the one that was read, or one made from the segments.
 fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
     let mut checkpoint = past.checkpoint.clone().unwrap_or_else(|| {
-        let start = chain
-            .first()
-            .map_or(LogStart::default(), |(_, first)| LogStart {
-                block: first.base_block,
-                offset: first.base_offset,
-                prev_epoch: first.prev_epoch,
-                prev_crc: first.prev_crc,
-            });
+        let first = chain.first().map(|(_, first)| Tail::before(first));
+        let start = first.unwrap_or_default().log_start();
         Checkpoint {
             log: config.log,
             members: config.members.clone(),
@@ -304,26 +266,26 @@ fn trimmed(chain: &mut Chain, start: BlockNo) -> Vec<FileId> {
 }
 
 fn check_first(chain: &Chain, start: &LogStart, known_end: BlockNo) -> Result<(), Refusal> {
-    let refuse = |rule: &str| Refusal {
-        file: file_name(start.block),
-        position: 0,
-        block: start.block,
-        rule: rule.to_owned(),
-        mend: DAMAGE_MEND,
-    };
-    let Some((_, first)) = chain.first() else {
-        if known_end > start.block {
-            return Err(refuse("the log's first segment file is missing"));
+    let rule = match chain.first() {
+        None if known_end <= start.block => return Ok(()),
+        Some((_, first)) if first.base_block == start.block => {
+            if (first.prev_crc, first.base_offset) == (start.prev_crc, start.offset) {
+                return Ok(());
+            }
+            "the segment does not begin where the checkpoint says"
         }
-        return Ok(());
+        _ => "the log's first segment file is missing",
     };
-    if first.base_block != start.block {
-        return Err(refuse("the log's first segment file is missing"));
+    Err(refuse_file(start.block, rule))
+}
+
+/// Refuses the log because of the file that should start with `block`.
+pub(super) fn refuse_file(block: BlockNo, rule: impl Into<String>) -> Refusal {
+    Refusal {
+        file: file_name(block),
+        position: 0,
+        block,
+        rule: rule.into(),
+        mend: DAMAGE_MEND,
     }
-    if first.prev_crc != start.prev_crc || first.base_offset != start.offset {
-        return Err(refuse(
-            "the segment does not begin where the checkpoint says",
-        ));
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::retention::Retention;
 use crate::limits;
-use crate::types::{LogId, NodeId};
+use crate::types::{LogId, NodeId, padded};
 
 /// Settings of one log's WAL.
 #[derive(Clone, Debug)]
@@ -40,6 +40,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// Bytes of the largest block, padded.
+    pub fn block_bytes(&self) -> usize {
+        let batch = limits::BLOCK_HEADER + self.max_batch_bytes;
+        padded(self.max_block_bytes.max(batch))
+    }
+
     /// A config with every bound at its default.
     pub fn with_defaults(log: LogId, members: Vec<NodeId>) -> Config {
         Config {

@@ -11,17 +11,11 @@ use crate::wire::block;
 /// A start that finds more damage than a checkpoint can hold says so, and does not end the process.
 #[test]
 fn too_much_damage_closes_the_log() {
-    let mut rig = log_of(150);
-    let holes = (0..64).map(|number| (BlockNo(2 * number), BlockNo(2 * number + 1)));
-    let holes: Vec<_> = holes.collect();
-    rig.log.save(|checkpoint| checkpoint.faulty = holes);
+    let mut rig = log_of(600);
     rig.stop();
-    let (base, at, ..) = blocks_of(&rig.disk)[&141].clone();
-    assert!(*rig.disk.segments().last().expect("several") > 141);
-    rig.segment(base)[at + 20] ^= 1;
-    // The file is walked, as it looks shorter than the one beside it.
-    let len = rig.segment(base).len() - 4096;
-    rig.segment(base).truncate(len);
+    for base in &rig.disk.segments()[..65] {
+        rig.segment(*base)[SEGMENT_HEADER + 20] ^= 1;
+    }
     let rig = Rig::recovered(shared(), rig.disk);
     assert_eq!(rig.log.state(), State::Failed);
     let said = rig.outputs.iter().find_map(|output| match output {

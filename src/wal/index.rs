@@ -1,14 +1,12 @@
-//! What a log knows of its blocks without asking the disk. All of it is rebuilt from block headers.
+//! What a log knows of its blocks without reading the disk. It is all rebuilt from block headers.
 //!
-//! The tail (what the next block chains to), the facts of the newest `HELD_BLOCKS` blocks, the
-//! first block of each of the last `EPOCHS_HELD` epochs, spots (positions from which a walk over
-//! headers finds any block, at most about 1 MiB of file away once the region was walked), cursors
-//! (where loads ended, so that the next one walks over nothing), and how late the records of a
-//! segment are. Read `loads.rs` next.
+//! It holds the tail, the facts of the newest `HELD_BLOCKS` blocks, the start of the last
+//! `EPOCHS_HELD` epochs, and the latest record time of each segment. *Spots* are block boundaries
+//! about 1 MiB apart, and *cursors* are the spots where loads ended. Read `loads.rs` next.
 
 use super::output::{Common, Held};
 use crate::limits::{EPOCHS_HELD, HELD_BLOCKS};
-use crate::types::{BlockNo, Epoch, Offset, Tick};
+use crate::types::{BlockNo, Epoch, LogId, Offset, Tick};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::LogStart;
 use crate::wire::segment::SegmentHeader;
@@ -63,6 +61,26 @@ impl Tail {
         }
     }
 
+    /// The header of a segment that starts here.
+    pub(super) fn segment(&self, log: LogId) -> SegmentHeader {
+        SegmentHeader {
+            log,
+            base_block: self.next,
+            base_offset: self.end_offset,
+            prev_epoch: self.epoch,
+            prev_crc: self.crc,
+        }
+    }
+
+    pub(super) fn log_start(&self) -> LogStart {
+        LogStart {
+            block: self.next,
+            offset: self.end_offset,
+            prev_epoch: self.epoch,
+            prev_crc: self.crc,
+        }
+    }
+
     /// Whether `header` is the block that comes next. Header epochs never fall along a chain.
     pub(super) fn continued_by(&self, header: &BlockHeader) -> bool {
         header.block == self.next
@@ -84,8 +102,8 @@ pub(super) struct Spot {
 /// The index of one log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
-    pub(super) start: LogStart,
-    pub(super) tail: Tail,
+    start: LogStart,
+    tail: Tail,
     held: VecDeque<Held>,
     /// Where each epoch begins: its first block that is kept, and the offset there.
     epochs: VecDeque<(Epoch, BlockNo, Offset)>,
@@ -95,22 +113,8 @@ pub(super) struct Index {
     /// By the first block of a segment: no record in it is later than this. Only where every block
     /// of the segment was seen.
     latest: BTreeMap<BlockNo, u64>,
-    blind: Vec<Blind>,
-}
-
-/// Damaged blocks among which an epoch begins, nobody knows where.
-#[derive(Clone, Copy, Debug)]
-struct Blind {
-    from: BlockNo,
-    end: BlockNo,
-    /// Of the first record in them.
-    base_offset: Offset,
-}
-
-impl Blind {
-    fn has(&self, block: BlockNo) -> bool {
-        self.from <= block && block < self.end
-    }
+    /// The tails before and after blocks that recovery skipped, if an epoch starts among them.
+    hidden: Vec<(Tail, Tail)>,
 }
 
 impl Index {
@@ -122,11 +126,21 @@ impl Index {
         }
     }
 
+    pub(super) fn start(&self) -> LogStart {
+        self.start
+    }
+
+    pub(super) fn tail(&self) -> Tail {
+        self.tail
+    }
+
     /// Takes in the next block, which lies at `position` of the segment whose first block is
     /// `segment`.
     pub(super) fn push(&mut self, header: &BlockHeader, segment: BlockNo, position: u64) {
         assert_eq!(header.block, self.tail.next, "blocks come in order");
-        self.note_epoch(header);
+        if header.epoch != self.tail.epoch || self.held.is_empty() {
+            self.note_epoch(header.epoch, header.block, header.base_offset);
+        }
         if header.block == segment {
             self.latest.insert(segment, header.max_timestamp);
         } else if let Some(latest) = self.latest.get_mut(&segment) {
@@ -153,114 +167,38 @@ impl Index {
         self.tail = Tail::behind(header);
     }
 
-    /// Sets where blocks will continue without having seen those before: a trusted part ends here.
-    pub(super) fn skip_to(&mut self, tail: Tail) {
-        assert!(self.held.is_empty(), "a log is trusted from its start on");
-        self.tail = tail;
-    }
-
-    /// Recovery goes on behind damaged blocks, at `tail`: of what lies before, memory knows no
-    /// headers, nor how late their records are. If they may hold the beginning of an epoch it is
-    /// not known which.
-    pub(super) fn skip_damage(&mut self, from: BlockNo, tail: Tail) {
+    /// Goes on at `tail` without seeing the rest of the segment: it is trusted, or damaged.
+    pub(super) fn skip_to(&mut self, segment: BlockNo, tail: Tail) {
         self.held.clear();
-        let base_offset = self.tail.end_offset;
-        let segment = self.latest.range(..=from).next_back();
-        let segment = segment.map_or(from, |(base, _)| *base);
-        self.latest
-            .retain(|base, _| *base < segment || *base >= tail.next);
+        self.latest.remove(&segment);
+        // Epochs count from 1.
+        if self.tail.epoch.max(Epoch(1)) < tail.epoch {
+            self.hidden.push((self.tail, tail));
+        } else {
+            self.note_epoch(tail.epoch, self.tail.next, self.tail.end_offset);
+        }
         self.tail = tail;
-        self.note_blind((from, base_offset), tail.next, tail.epoch);
     }
 
-    /// The blocks of a range, whose first record is the one at the offset, are damaged; the epoch
-    /// of the last of them, or of the block behind, is `behind`. One that was not seen before
-    /// begins among them, or among others that are damaged.
-    pub(super) fn note_blind(
-        &mut self,
-        (from, base_offset): (BlockNo, Offset),
-        end: BlockNo,
-        behind: Epoch,
-    ) {
-        let blind = Blind {
-            from,
-            end,
-            base_offset,
-        };
-        let before = self.epochs.back().map(|(epoch, ..)| *epoch);
-        if before.unwrap_or(self.start.prev_epoch) != behind {
-            self.blind.push(blind);
-        } else if before.is_none() {
-            // All of them go on with the epoch before the log's start.
-            self.epochs.push_back((behind, from, base_offset));
-        }
-    }
-
-    /// Whether the epoch of a block is not known because of damage.
-    pub(super) fn is_hidden(&self, block: BlockNo) -> bool {
-        self.blind.iter().any(|blind| blind.has(block)) && self.epoch_of(block).is_none()
-    }
-
-    /// A damaged block was repaired, or one that seemed so was read: what it says of epochs is
-    /// known now.
+    /// A walk passed this block. If it is the first hidden block, its epoch is known now.
     pub(super) fn learn(&mut self, header: &BlockHeader) {
-        if let Some(at) = self.blind.iter().position(|blind| blind.has(header.block)) {
-            let blind = self.blind.swap_remove(at);
-            let before = Blind {
-                end: header.block,
-                ..blind
-            };
-            let behind = Blind {
-                from: header.block.next(),
-                base_offset: header.end_offset,
-                ..blind
-            };
-            let parts = [before, behind].into_iter();
-            self.blind.extend(parts.filter(|part| part.from < part.end));
+        let mut firsts = self.hidden.iter_mut().map(|(before, _)| before);
+        if let Some(before) = firsts.find(|before| before.next == header.block) {
+            *before = Tail::behind(header);
+            self.hidden
+                .retain(|(before, after)| before.epoch < after.epoch);
+            self.note_epoch(header.epoch, header.block, header.base_offset);
         }
-        let at = self
-            .epochs
-            .partition_point(|(epoch, ..)| *epoch < header.epoch);
-        let room = self.epochs.len() < EPOCHS_HELD;
-        match self.epochs.get_mut(at) {
-            Some((epoch, first, base)) if *epoch == header.epoch => {
-                *base = header.base_offset.min(*base);
-                *first = header.block.min(*first);
-            }
-            _ if room => {
-                let begin = (header.epoch, header.block, header.base_offset);
-                self.epochs.insert(at, begin);
-            }
-            _ => {}
-        }
-        let hides = self.blind.iter().filter(|blind| self.begins_in(blind));
-        self.blind = hides.copied().collect();
     }
 
-    /// Whether an epoch begins among these blocks, as far as is known.
-    fn begins_in(&self, blind: &Blind) -> bool {
-        let before = blind.from.previous().and_then(|block| self.epoch_of(block));
-        let behind = match blind.end >= self.tail.next {
-            true => Some(self.tail.epoch),
-            false => self.epoch_of(blind.end),
-        };
-        before.is_none() || before != behind
-    }
-
-    /// A block of the log, in the order of blocks: it may begin an epoch.
-    pub(super) fn note_epoch(&mut self, header: &BlockHeader) {
-        if self
-            .epochs
-            .back()
-            .is_some_and(|last| last.0 == header.epoch)
-        {
-            return;
+    fn note_epoch(&mut self, epoch: Epoch, block: BlockNo, offset: Offset) {
+        match self.epochs.binary_search_by_key(&epoch, |known| known.0) {
+            Ok(at) => self.epochs[at] = self.epochs[at].min((epoch, block, offset)),
+            Err(at) => self.epochs.insert(at, (epoch, block, offset)),
         }
-        if self.epochs.len() == EPOCHS_HELD {
+        if self.epochs.len() > EPOCHS_HELD {
             self.epochs.pop_front();
         }
-        let begin = (header.epoch, header.block, header.base_offset);
-        self.epochs.push_back(begin);
     }
 
     pub(super) fn note_spot(&mut self, spot: Spot) {
@@ -354,8 +292,9 @@ impl Index {
         if block.next() == self.tail.next {
             return Some(self.tail.epoch);
         }
-        if self.blind.iter().any(|blind| blind.has(block)) {
-            return None;
+        let hides = |(before, after): &&(Tail, Tail)| (before.next..after.next).contains(&block);
+        if let Some((_, after)) = self.hidden.iter().find(hides) {
+            return (block.next() == after.next).then_some(after.epoch);
         }
         if block < self.start.block {
             let before = block.next() == self.start.block;
@@ -379,24 +318,10 @@ impl Index {
         at.checked_sub(1).map(|at| self.epochs[at].0)
     }
 
-    /// The lowest and the highest epoch that the record at an offset below the log end can be of:
-    /// they are one, but for records among damaged blocks in which an epoch begins.
-    fn epochs_at(&self, offset: Offset) -> Option<(Epoch, Epoch)> {
-        let hidden = self.blind.iter().find_map(|blind| {
-            let &Blind { from, end, .. } = blind;
-            let at = self.epochs.partition_point(|(_, first, _)| *first <= end);
-            // The first block behind them that is known begins an epoch, as far as is known.
-            let (most, ends) = match at.checked_sub(1).map(|at| self.epochs[at]) {
-                Some((epoch, first, base)) if first > from => (epoch, base),
-                _ if end >= self.tail.next => (self.tail.epoch, self.tail.end_offset),
-                _ => return None,
-            };
-            let least = from.previous().and_then(|before| self.epoch_of(before));
-            let least = least.unwrap_or_default().max(Epoch(1));
-            let hides = blind.base_offset <= offset && offset < ends;
-            hides.then_some((least, most.max(least)))
-        });
-        hidden.or_else(|| self.epoch_at(offset).map(|epoch| (epoch, epoch)))
+    /// Whether damage hides the epoch of the record at this offset.
+    fn hides(&self, offset: Offset) -> bool {
+        let mut hidden = self.hidden.iter();
+        hidden.any(|(before, after)| (before.end_offset..after.end_offset).contains(&offset))
     }
 
     /// See `Log::common`; `end` is the offset behind the open block.
@@ -407,12 +332,11 @@ impl Index {
             return Common::Same;
         }
         let last = Offset(offset.0 - 1);
-        if last < end {
-            match self.epochs_at(last) {
-                Some((least, most)) if least == epoch && most == epoch => return Common::Same,
-                Some((least, most)) if (least..=most).contains(&epoch) => return Common::Behind,
-                _ => {}
-            }
+        if self.hides(last) {
+            return Common::Behind;
+        }
+        if last < end && self.epoch_at(last) == Some(epoch) {
+            return Common::Same;
         }
         let newest = self.tail.epoch;
         if epoch > newest || epoch == newest && offset > end {
@@ -423,11 +347,12 @@ impl Index {
         let behind = self.epochs.get(both).map_or(end, |(.., base)| *base);
         let known = if both == 0 { start } else { behind };
         let common = known.min(last).max(start);
-        let before = common.0.checked_sub(1).filter(|_| common > start);
-        match before.and_then(|last| self.epochs_at(Offset(last))) {
-            Some((least, most)) if least < most => Common::Behind,
-            epoch => Common::Parted(common, epoch.map_or(Epoch(0), |(epoch, _)| epoch)),
+        let before = (common > start).then(|| Offset(common.0 - 1));
+        if before.is_some_and(|last| self.hides(last)) {
+            return Common::Behind;
         }
+        let epoch = before.and_then(|last| self.epoch_at(last));
+        Common::Parted(common, epoch.unwrap_or_default())
     }
 
     pub(super) fn end_offset_of(&self, block_end: BlockNo) -> Option<Offset> {
@@ -444,31 +369,13 @@ impl Index {
         Some(self.held(block_end.previous()?)?.end_offset)
     }
 
-    /// What a block at `from` would continue, as far as memory knows.
-    pub(super) fn tail_before(&self, from: BlockNo) -> Option<Tail> {
-        if from == self.start.block {
-            return Some(Tail::at_start(&self.start));
-        }
-        let held = self.held(from.previous()?)?;
-        Some(Tail {
-            next: from,
-            end_offset: held.end_offset,
-            epoch: held.epoch,
-            crc: held.header_crc,
-            tick: held.last_tick,
-        })
-    }
-
     /// Forgets every block from `tail.next` on.
     pub(super) fn cut(&mut self, tail: Tail) {
         let kept = tail.next.0.saturating_sub(self.first_held().0);
         self.held
             .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         self.spots.split_off(&tail.next);
-        self.blind.retain(|blind| blind.from < tail.next);
-        for blind in &mut self.blind {
-            blind.end = blind.end.min(tail.next);
-        }
+        self.hidden.retain(|(before, _)| before.next < tail.next);
         // What is known of a segment that was cut is still a bound.
         self.latest.split_off(&tail.next);
         self.cursors.retain(|(spot, _)| spot.block < tail.next);
@@ -484,7 +391,7 @@ impl Index {
             self.held.pop_front();
         }
         self.spots = self.spots.split_off(&start.block);
-        self.blind.retain(|blind| blind.end > start.block);
+        self.hidden.retain(|(_, after)| after.next > start.block);
         self.latest = self.latest.split_off(&start.block);
         self.cursors.retain(|(spot, _)| spot.block >= start.block);
         while self.epochs.len() > 1 && self.epochs[1].1 <= start.block {

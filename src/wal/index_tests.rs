@@ -148,48 +148,36 @@ fn recent_blocks_are_given_back_when_memory_is_short() {
     );
 }
 
-/// After a cut below what recovery read, what comes next is held against the block that stays.
+/// The next run is checked against this CRC.
 #[test]
-fn a_run_that_does_not_continue_a_cut_log_is_told_apart() {
+fn a_truncation_below_the_scan_learns_the_crc_of_the_last_block() {
     let mut rig = cold();
     let own = rig.load(From::Block(BlockNo(40)), 1).expect("held");
-    let mut rig = Rig::start(rig.config, rig.disk);
+    rig.log.save(|saved| saved.high_watermark = BlockNo(0));
     rig.run();
-    // The hint in the checkpoint counts as committed; a follower may know less.
-    rig.log.saver.checkpoint.high_watermark = BlockNo(0);
-    rig.log.committed = BlockNo(0);
+    let mut rig = rig.restart();
     rig.log.cut(BlockNo(40));
     rig.run();
     assert_eq!(rig.log.log_end(), BlockNo(40));
-    let mut other = own[0].0;
-    assert!(rig.log.is_continued_by(&[other]));
-    other.prev_header_crc ^= 1;
-    assert!(!rig.log.is_continued_by(&[other]));
-    assert!(rig.log.is_continued_by(&[]));
+    assert_eq!(rig.log.crc_of(BlockNo(39)), Some(own[0].0.prev_header_crc));
+}
+
+/// Blocks 0 to 3 are of epoch 1, 4 to 8 are skipped, and block 9 is of epoch 3.
+fn skipped() -> Index {
+    let mut index = Index::new(LogStart::default());
+    for block in 0..4 {
+        index.push(&header(1, block), BlockNo(0), 0);
+    }
+    index.skip_to(BlockNo(0), tail(3, 9));
+    index.push(&header(3, 9), BlockNo(9), 0);
+    index
 }
 
 /// A reader whose last record lies among damaged blocks in which an epoch begins is told to wait,
 /// not that its record is gone: which epoch it is of shows once they are repaired.
 #[test]
 fn a_reader_within_damage_is_not_told_that_it_parted() {
-    let mut index = Index::new(LogStart::default());
-    let header = |epoch, block, base_offset| BlockHeader {
-        epoch: Epoch(epoch),
-        block: BlockNo(block),
-        base_offset: Offset(base_offset),
-        end_offset: Offset(base_offset + 10),
-        ..BlockHeader::default()
-    };
-    index.note_epoch(&header(1, 0, 0));
-    index.note_blind((BlockNo(4), Offset(40)), BlockNo(9), Epoch(3));
-    index.skip_to(Tail {
-        next: BlockNo(9),
-        end_offset: Offset(90),
-        epoch: Epoch(3),
-        crc: 0,
-        tick: Tick(0),
-    });
-    index.note_epoch(&header(3, 9, 90));
+    let mut index = skipped();
     let common = |index: &Index, epoch, offset| {
         let end = Offset(90);
         index.common(Epoch(epoch), Offset(offset), end)
@@ -203,10 +191,10 @@ fn a_reader_within_damage_is_not_told_that_it_parted() {
         assert_eq!(common(&index, 1, offset), Common::Same, "{offset}");
     }
     assert_eq!(common(&index, 1, 41), Common::Behind);
-    index.learn(&header(1, 4, 40));
-    index.learn(&header(2, 5, 50));
+    index.learn(&header(1, 4));
+    index.learn(&header(2, 5));
     for block in 6..9 {
-        index.learn(&header(2, block, 10 * block));
+        index.learn(&header(2, block));
     }
     assert_eq!(common(&index, 2, 60), Common::Same);
     let parted = Common::Parted(Offset(50), Epoch(1));
@@ -218,21 +206,7 @@ fn a_reader_within_damage_is_not_told_that_it_parted() {
 #[test]
 fn the_first_epoch_hides_no_other() {
     let mut index = Index::new(LogStart::default());
-    index.note_blind((BlockNo(0), Offset(0)), BlockNo(9), Epoch(1));
-    index.skip_to(Tail {
-        next: BlockNo(9),
-        end_offset: Offset(90),
-        epoch: Epoch(1),
-        crc: 0,
-        tick: Tick(0),
-    });
-    let header = BlockHeader {
-        epoch: Epoch(1),
-        block: BlockNo(9),
-        base_offset: Offset(90),
-        ..BlockHeader::default()
-    };
-    index.note_epoch(&header);
+    index.skip_to(BlockNo(0), tail(1, 9));
     let common = index.common(Epoch(1), Offset(61), Offset(90));
     assert_eq!(common, Common::Same);
 }
@@ -246,9 +220,8 @@ fn damage_at_the_start_is_of_the_epoch_before() {
         prev_epoch: Epoch(2),
         prev_crc: 0,
     });
-    index.skip_damage(BlockNo(5), tail(2, 7));
-    index.note_epoch(&header(2, 7));
-    index.skip_to(tail(2, 9));
+    index.skip_to(BlockNo(5), tail(2, 7));
+    index.push(&header(2, 7), BlockNo(7), 0);
     assert_eq!(index.epoch_of(BlockNo(5)), Some(Epoch(2)));
     let common = index.common(Epoch(2), Offset(53), Offset(90));
     assert_eq!(common, Common::Same);
@@ -257,48 +230,38 @@ fn damage_at_the_start_is_of_the_epoch_before() {
 /// What is read within damage says what it knows of epochs; what is cut hides no later block.
 #[test]
 fn what_is_read_within_damage_is_known() {
-    let mut index = Index::new(LogStart::default());
-    index.note_epoch(&header(1, 0));
-    index.note_blind((BlockNo(4), Offset(40)), BlockNo(9), Epoch(3));
-    index.skip_to(tail(3, 12));
-    index.note_epoch(&header(3, 9));
+    let mut index = skipped();
     let epochs = |index: &Index| -> Vec<u32> {
         let blocks = (3..10).map(|block| index.epoch_of(BlockNo(block)));
         blocks
             .map(|epoch| epoch.map_or(0, |epoch| epoch.0))
             .collect()
     };
-    assert_eq!(epochs(&index), [1, 0, 0, 0, 0, 0, 3]);
-    assert!(index.is_hidden(BlockNo(4)) && !index.is_hidden(BlockNo(3)));
-    index.learn(&header(1, 6));
-    assert_eq!(epochs(&index), [1, 1, 1, 1, 0, 0, 3]);
-    index.cut(tail(1, 8));
-    index.skip_to(tail(4, 12));
-    index.note_epoch(&header(4, 8));
-    assert_eq!(epochs(&index), [1, 1, 1, 1, 0, 4, 4]);
-    index.learn(&header(1, 7));
-    assert!(!index.is_hidden(BlockNo(7)));
+    assert_eq!(epochs(&index), [1, 0, 0, 0, 0, 3, 3]);
+    index.learn(&header(1, 4));
+    index.learn(&header(2, 5));
+    assert_eq!(epochs(&index), [1, 1, 2, 0, 0, 3, 3]);
+    let mut repaired = index.clone();
+    repaired.learn(&header(3, 6));
+    assert_eq!(epochs(&repaired), [1, 1, 2, 3, 3, 3, 3]);
+    index.cut(tail(2, 6));
+    index.push(&header(4, 6), BlockNo(0), 0);
+    index.skip_to(BlockNo(0), tail(4, 12));
+    assert_eq!(epochs(&index), [1, 1, 2, 4, 4, 4, 4]);
 }
 
-/// An epoch that begins in one damaged range hides the blocks of the next one too, as nothing of it
-/// was seen: no block counts as one of an older epoch.
+/// An epoch starts in one damaged segment, and the next segment is damaged from its start.
 #[test]
 fn damage_next_to_damage_is_no_older_epoch() {
     let mut index = Index::new(LogStart::default());
-    index.note_epoch(&header(1, 0));
-    index.skip_to(tail(1, 5));
-    index.skip_damage(BlockNo(5), tail(2, 9));
-    index.skip_damage(BlockNo(9), tail(2, 11));
-    index.note_epoch(&header(2, 11));
-    index.skip_to(tail(2, 14));
-    for block in 5..11 {
-        assert_eq!(index.epoch_of(BlockNo(block)), None, "{block}");
+    index.push(&header(1, 0), BlockNo(0), 0);
+    index.skip_to(BlockNo(0), tail(2, 9));
+    index.skip_to(BlockNo(9), tail(2, 11));
+    index.push(&header(2, 11), BlockNo(11), 0);
+    for block in 1..11 {
+        let known = (block >= 8).then_some(Epoch(2));
+        assert_eq!(index.epoch_of(BlockNo(block)), known, "{block}");
     }
-    assert_eq!(index.epoch_of(BlockNo(4)), Some(Epoch(1)));
-    index.learn(&header(2, 8));
-    index.learn(&header(2, 9));
-    assert_eq!(index.epoch_of(BlockNo(10)), Some(Epoch(2)));
-    assert_eq!(index.epoch_of(BlockNo(7)), None);
 }
 
 /// A block of ten records.

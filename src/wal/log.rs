@@ -1,133 +1,110 @@
-//! The log: appends and runs of blocks become durable blocks in segment files.
+//! The write-ahead log as its owner uses it: calls in, disk operations and outputs out.
 //!
-//! Calls in, operations and outputs out; see `wal.rs` for the contract. After any call that took
-//! `&mut self` the caller polls outputs and operations until there are none of either. What needs a
-//! buffer and gets none waits: the next poll tries again. This file owns the state and hands every
-//! completion to the part that asked. Read `append.rs` for the write path, `start.rs` for what
-//! follows recovery, `op.rs` for the disk.
+//! After every call that takes `&mut self`, the owner polls outputs and operations until none is
+//! left. Work that gets no buffer waits for the next poll.
+//!
+//! The open block is sealed when it is full, when no earlier block is on its way to the disk, or
+//! after `batch_timeout`. So an idle log writes one block for each append, and a busy log fills
+//! its blocks. One background job runs at a time: see `Log::run_job`. Read `open.rs` next.
 
-use super::again::{Again, whole};
+use super::arrange::{ALONE_MEND, DAMAGE_MEND};
 use super::config::Config;
-use super::cut::Cut;
-use super::holes::Holes;
-use super::ids::{Ids, Purpose, Waiting};
-use super::index::Index;
-use super::loads::{Context, Goal, Loads};
-use super::mend::Mend;
+use super::damage::Range;
+use super::disk::{Purpose, Work};
+use super::files::Files;
+use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
-use super::open::{OpenBlock, buffer_len};
-use super::output::{From, Load, Output, SaveId, State};
-use super::pressure::Watched;
-use super::producers::Producers;
-use super::recent::Recent;
-use super::recovery::Recovery;
+use super::open::OpenBlock;
+use super::output::{
+    AppendRefusal, Appended, Common, CutDone, From, Held, Load, Output, RecoveredMemory,
+    RepairRefusal, SaveId, ScrubReport, State, Wanted,
+};
+use super::producers::Sequence;
+use super::recovery::{Halt, Recovery};
 use super::retention::Age;
-use super::saver::Saver;
 use super::scrub::Scrub;
-use super::segments::Segments;
-use super::start::Starting;
-use super::writer::Writer;
+use super::truncate::Truncation;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::limits::{BLOCK_HEADER, SEGMENT_HEADER};
-use crate::types::{BlockNo, FileId, Offset, Tick, Ticket, Time};
-use crate::wire::checkpoint::{Checkpoint, Memory};
-use std::collections::{BTreeMap, VecDeque};
+use crate::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER};
+use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time};
+use crate::wire::batch::{self, ClientHalf};
+use crate::wire::block::BlockHeader;
+use crate::wire::checkpoint::{Checkpoint, LogStart, Memory};
+use crate::wire::producers::{KnownBatch, Producer};
 
-/// Time without appends after which what may lag in the checkpoint is saved.
+/// Time without appends after which the checkpoint's hints are saved.
 const IDLE_US: u64 = 1_000_000;
+
+/// The background job. The scrub runs whenever no other job does.
+#[derive(Debug)]
+enum Job {
+    Recover(Box<Recovery>),
+    Truncate(Box<Truncation>),
+    Scrub,
+}
 
 /// One log on one node.
 #[derive(Debug)]
 pub struct Log {
-    pub(super) config: Config,
-    pub(super) state: State,
-    pub(super) ids: Ids,
-    pub(super) waiting: BTreeMap<Ticket, Waiting>,
-    pub(super) again: Again,
-    pub(super) ops: VecDeque<DiskOp>,
-    pub(super) outputs: VecDeque<Output>,
-    pub(super) recovery: Option<Box<Recovery>>,
-    pub(super) starting: Option<Starting>,
-    pub(super) saver: Saver,
-    /// The save that makes a blank log a log; none while it is blank.
-    pub(super) created: Option<SaveId>,
-    pub(super) segments: Segments,
-    pub(super) index: Index,
-    pub(super) producers: Producers,
-    pub(super) writer: Writer,
-    pub(super) recent: Recent,
-    pub(super) open: Option<OpenBlock>,
-    pub(super) loads: Loads,
-    pub(super) cut: Option<Box<Cut>>,
-    /// Trimmed files that go once the save is durable and no read needs them.
-    pub(super) trims: Option<(SaveId, VecDeque<FileId>)>,
-    pub(super) trim_in_flight: bool,
-    pub(super) holes: Holes,
-    /// The save that holds what was found damaged last.
-    pub(super) guard: Option<SaveId>,
-    pub(super) scrub: Scrub,
-    pub(super) mend: Option<Box<Mend>>,
-    pub(super) committed: BlockNo,
-    pub(super) age: Age,
-    /// The save of a clean stop.
-    pub(super) clean: Option<SaveId>,
-    /// When the durable end moved last, or what may lag was saved last.
-    pub(super) quiet_since: Time,
-    /// The latest time that the owner named.
-    pub(super) clock: Time,
+    state: State,
+    files: Files,
+    open: Option<OpenBlock>,
+    loads: Loads,
+    job: Job,
+    scrub: Scrub,
+    age: Age,
+    /// The save of the first checkpoint; none while the log is blank.
+    created: Option<SaveId>,
+    /// When the durable end last moved, or the hints were last saved.
+    quiet_since: Time,
 }
 
+/// Driving the log.
 impl Log {
-    /// A log whose directory holds `files`. Recovery begins at once.
-    pub fn new(config: Config, files: &[FileEntry], now: Time) -> Log {
-        let block = buffer_len(&config);
+    /// Starts the recovery of a log whose directory holds `entries`.
+    pub fn new(config: Config, entries: &[FileEntry], now: Time) -> Log {
+        let fits = config.segment_bytes >= (SEGMENT_HEADER + config.block_bytes()) as u64;
         assert!(
-            config.segment_bytes >= (SEGMENT_HEADER + block) as u64,
-            "a segment of {} bytes holds no block of {block}",
-            config.segment_bytes
-        );
-        assert!(
-            config.max_block_bytes > BLOCK_HEADER && config.write_depth > 0,
+            fits && config.max_block_bytes > BLOCK_HEADER && config.write_depth > 0,
             "bounds are checked with the configuration"
         );
-        Log {
+        let mut log = Log {
             state: State::Recovering,
-            ids: Ids::new(),
-            waiting: BTreeMap::new(),
-            again: Again::default(),
-            ops: VecDeque::new(),
-            outputs: VecDeque::new(),
-            recovery: Some(Box::new(Recovery::new(&config, files))),
-            starting: None,
-            saver: Saver::default(),
-            created: None,
-            segments: Segments::new(VecDeque::new(), config.segment_bytes),
-            index: Index::default(),
-            producers: Producers::new(block),
-            writer: Writer::new(config.write_depth, BlockNo(0), Offset(0)),
-            recent: Recent::default(),
             open: None,
             loads: Loads::default(),
-            cut: None,
-            trims: None,
-            trim_in_flight: false,
-            holes: Holes::default(),
-            guard: None,
-            scrub: Scrub::new(now, config.scrub_interval_us),
-            mend: None,
-            committed: BlockNo(0),
+            job: Job::Recover(Box::new(Recovery::new(entries))),
+            scrub: Scrub::new(now, &config),
             age: Age::new(now, Tick(0)),
-            clean: None,
+            created: None,
             quiet_since: now,
-            clock: now,
-            config,
-        }
+            files: Files::new(config),
+        };
+        log.look(now);
+        log
     }
 
-    /// Names the time from which operations count that are asked for next.
+    /// Sets the time at which the next operations start.
     pub fn look(&mut self, now: Time) {
-        self.clock = self.clock.max(now);
+        self.files.disk.set_clock(now);
+    }
+
+    /// The next operation for the disk.
+    pub fn poll_op(&mut self, buffers: &mut dyn Buffers) -> Option<DiskOp> {
+        self.files.disk.poll_op().or_else(|| {
+            self.pump(buffers);
+            self.files.disk.poll_op()
+        })
+    }
+
+    /// The next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.files.disk.poll_output()
+    }
+
+    /// Whether [`Log::poll_output`] has an output.
+    pub fn has_output(&self) -> bool {
+        self.files.disk.has_output()
     }
 
     /// A disk operation ended.
@@ -138,423 +115,450 @@ impl Log {
         result: DiskResult,
         buffers: &mut dyn Buffers,
     ) {
-        let Some(waiting) = self.waiting.remove(&ticket) else {
-            let closed = matches!(self.state, State::Failed | State::Refused | State::Stopped);
-            assert!(
-                closed,
-                "a completion for ticket {ticket}, which is not in flight"
-            );
+        if self.is_closed() {
             return;
-        };
-        self.scrub.note_time(now);
-        match (waiting.purpose, whole(&waiting.op, result)) {
-            (Purpose::Load(id), result) => self.on_load(id, result, buffers),
-            // Nothing was written: it can be asked for again, and nothing that counts is lost.
-            (Purpose::Provide | Purpose::Name, Err(DiskError::NoSpace)) => {
-                self.segments.on_full(now);
+        }
+        self.look(now);
+        // A stopping log does not wait for space: nobody was promised the write.
+        let (files, may_retry) = (&mut self.files, self.state != State::Stopping);
+        match files.disk.complete(ticket, result, may_retry) {
+            None => {}
+            Some((Purpose::Load(id), result)) => self.loads.on_read(id, result, files, buffers),
+            Some((Purpose::Provide | Purpose::Name, Err(DiskError::NoSpace))) => {
+                files.segments.on_done(false);
+                files.disk.found_no_space();
             }
-            (_, Err(DiskError::NoSpace)) if self.tries_again(&waiting) => {
-                self.segments.space.missed(now);
-                self.again.add(now, waiting);
+            Some((purpose, Err(error))) => {
+                return self.fail(format!("{}: {}", purpose.text(), error.text()));
             }
-            (purpose, Err(error)) => return self.fail(purpose, &error.text()),
-            (purpose, Ok(count)) => {
-                if self.again.is_over(ticket) {
-                    self.segments.space.found();
+            Some((Purpose::Write(number), Ok(_))) => files.writer.on_written(number),
+            Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
+            Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
+            Some((purpose @ (Purpose::Provide | Purpose::Name), Ok(_))) => {
+                files.segments.on_done(true);
+                files.disk.found_space();
+                if purpose == Purpose::Name {
+                    self.advance();
+                    self.raise_hints();
                 }
-                self.on_done(purpose, count, buffers);
+            }
+            Some((Purpose::Background(work), Ok(count))) => {
+                files.reader.on_done(count, buffers);
+                match work {
+                    Work::Trim => files.disk.retry_now(),
+                    Work::Scrub => self.scrub.on_read(now, count as u64, &files.config),
+                    _ => {}
+                }
             }
         }
-        self.settle_durable(now);
-        self.say_space();
+        self.advance();
         self.pump(buffers);
     }
 
-    /// Says that the disk is full, or is no longer.
-    fn say_space(&mut self) {
-        let change = self.segments.space.take_change();
-        self.outputs
-            .extend(change.map(|full| Output::Space { full }));
-    }
-
-    fn on_done(&mut self, purpose: Purpose, count: usize, buffers: &mut dyn Buffers) {
-        match purpose {
-            Purpose::Recover => {
-                let recovery = self.recovery.as_mut().expect("it asked for it");
-                recovery.on_disk(count, buffers);
-            }
-            Purpose::Settle => self.on_settled(),
-            Purpose::Save => {
-                if let Some((id, buffer)) = self.saver.on_written() {
-                    self.outputs.push_back(Output::Release(buffer));
-                    self.outputs.push_back(Output::Saved(id));
-                }
-            }
-            Purpose::SegmentHeader => {
-                let buffer = self.segments.on_header_written();
-                self.outputs.push_back(Output::Release(buffer));
-            }
-            Purpose::Provide => self.segments.on_provided(),
-            Purpose::Name => {
-                self.segments.on_named();
-                self.advance();
-                self.raise_hints();
-            }
-            Purpose::Write(number) => self.writer.on_written(number),
-            Purpose::Cut => {
-                let cut = self.cut.as_mut().expect("it asked for it");
-                cut.on_disk(count, buffers);
-            }
-            Purpose::Trim => {
-                self.trim_in_flight = false;
-                self.segments.space.ask_again();
-            }
-            Purpose::Scrub | Purpose::Rewrite => self.on_scrubbed(count, buffers),
-            Purpose::Mend => self.on_mended(count, buffers),
-            Purpose::Load(_) => unreachable!("loads take errors too"),
+    fn advance(&mut self) {
+        if self.files.advance() {
+            self.quiet_since = self.files.disk.clock();
         }
     }
 
-    fn on_load(&mut self, id: u64, result: DiskResult, buffers: &mut dyn Buffers) {
-        let mut context = Context {
-            log: self.config.log,
-            index: &mut self.index,
-            segments: &self.segments,
-            holes: &self.holes,
-            outputs: &mut self.outputs,
-        };
-        self.loads.on_read(id, result, buffers, &mut context);
-    }
-
-    /// The next operation for the disk. None as well while the pool has no buffer for it.
-    pub fn poll_op(&mut self, buffers: &mut dyn Buffers) -> Option<DiskOp> {
-        if self.ops.is_empty() {
-            self.pump(buffers);
+    /// Starts every operation that can start.
+    fn pump(&mut self, buffers: &mut dyn Buffers) {
+        if self.is_closed() {
+            return;
         }
-        self.ops.pop_front()
-    }
-
-    /// The next thing the log has to say.
-    pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
-    }
-
-    pub(super) fn pump(&mut self, buffers: &mut dyn Buffers) {
-        let mut watched = Watched {
-            inner: buffers,
-            refused: 0,
-        };
-        while let Some((op, purpose)) = self.next_op(&mut watched) {
-            let waiting = Waiting {
-                op,
-                purpose,
-                since: self.clock,
-            };
-            self.waiting.insert(op.ticket(), waiting);
-            self.ops.push_back(op);
-        }
-        if watched.refused > 0 {
-            self.relieve(watched.refused);
-        }
-        if faults::active(Fault::AckEarly) {
-            self.settle_durable(self.quiet_since);
-        }
-    }
-
-    fn next_op(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        if !self.segments.space.is_waiting()
-            && let Some(again) = self.again.poll(&mut self.ids)
-        {
-            return Some(again);
-        }
-        match self.state {
-            State::Recovering => self.start_op(buffers),
-            State::Open | State::Stopping => self.serve_op(buffers),
-            State::Refused | State::Failed | State::Stopped => None,
-        }
-    }
-
-    pub(super) fn serve_op(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        if let Some(op) = self.save_op(buffers) {
-            return Some(op);
-        }
-        if !self.created.is_some_and(|id| self.saver.is_saved(id)) {
-            self.finish_stop();
-            return None;
-        }
+        self.files.disk.retry_writes();
         if self.state == State::Stopping {
             self.seal_open(buffers);
         }
-        if let Some(op) = self.segments.poll(&mut self.ids, buffers) {
-            return Some(op);
+        self.run_background(buffers);
+        if let Some(reason) = self.files.take_failure() {
+            return self.fail(reason);
         }
-        if let Some(op) = self.writer.poll(&mut self.ids, &self.segments) {
-            return Some(op);
+        if self.state == State::Stopping {
+            self.finish_stop();
         }
-        if let Some(op) = self.mend_op(buffers) {
-            return Some(op);
+        if self.is_closed() {
+            return;
         }
-        if self.cut_waits() {
-            // What it waits for may need the space of a trimmed file.
-            if let Some(op) = self.trim_op() {
-                return Some(op);
+        let files = &mut self.files;
+        files.saver.poll(&mut files.disk, buffers);
+        if self.created.is_some_and(|id| files.saver.is_saved(id)) {
+            files.segments.poll(&mut files.disk, buffers);
+            while files
+                .writer
+                .poll(&mut files.disk, &files.segments)
+                .is_some()
+            {}
+            if let Job::Scrub = self.job {
+                self.loads.poll(files, buffers);
             }
-            if let Some(op) = self.scrub_for_cut(buffers) {
-                return Some(op);
+        }
+        let short_bytes = files.disk.take_shortage();
+        files.relieve(short_bytes);
+        if faults::active(Fault::AckEarly) {
+            self.advance();
+        }
+    }
+
+    /// Queued changes go first. The job goes on when none is left.
+    fn run_background(&mut self, buffers: &mut dyn Buffers) {
+        while !self.is_closed() && !self.files.disk.has_background_op() {
+            let Files {
+                steps, disk, saver, ..
+            } = &mut self.files;
+            if !steps.is_empty() {
+                if steps.start_next(disk, saver, buffers).is_none() {
+                    return;
+                }
+            } else if let Some(work) = self.run_job(buffers)
+                && self.files.steps.is_empty()
+            {
+                return self.files.reader.poll(work, &mut self.files.disk, buffers);
             }
         }
-        if self.cut.is_some() && !self.gives_up_cut() {
-            let op = self.cut_op(buffers);
-            if op.is_some() || self.cut.is_some() {
-                return op;
+    }
+
+    /// Runs the job until it waits, and returns its kind. None if it ended.
+    fn run_job(&mut self, buffers: &dyn Buffers) -> Option<Work> {
+        let (log_start, log_end) = (self.log_start().block, self.log_end());
+        let files = &mut self.files;
+        match &mut self.job {
+            Job::Scrub => {
+                if self.state != State::Open || self.scrub.run(files, buffers).is_some() {
+                    files.reader.release(&mut files.disk);
+                }
+                return Some(Work::Scrub);
+            }
+            Job::Recover(recovery) => match recovery.run(files, buffers) {
+                Err(Halt::Wait) => return Some(Work::Recover),
+                Err(Halt::Refused(mut refusal)) => {
+                    if !files.config.repairs && refusal.mend == DAMAGE_MEND {
+                        refusal.mend = ALONE_MEND;
+                    }
+                    self.close(State::Refused, Output::Refused(refusal));
+                }
+                Ok(recovered) => {
+                    self.state = State::Open;
+                    self.age = Age::new(self.quiet_since, recovered.last_tick);
+                    self.created =
+                        (recovered.memory != RecoveredMemory::Blank).then_some(SaveId(0));
+                    files.disk.say(Output::Recovered(recovered));
+                }
+            },
+            Job::Truncate(truncation) => {
+                match truncation.run(files, buffers) {
+                    None => return Some(Work::Truncate),
+                    Some(Err(block)) if files.config.repairs => files.suspect(block),
+                    Some(Err(block)) => {
+                        files.fail(format!("truncating the log: block {block} is damaged"))
+                    }
+                    Some(Ok(())) => {
+                        let from = truncation
+                            .new_start()
+                            .map_or(truncation.from(), |_| log_start);
+                        self.loads.restart(self.durable_end());
+                        self.say_truncated(log_end.0 - from.0);
+                    }
+                }
+                self.scrub.interrupt();
+                self.files.save_damage();
             }
         }
-        if let Some(op) = self.load_op(buffers) {
-            return Some(op);
-        }
-        if let Some(op) = self.trim_op() {
-            return Some(op);
-        }
-        if let Some(op) = self.scrub_op(buffers) {
-            return Some(op);
-        }
-        self.finish_stop();
-        self.save_op(buffers)
-    }
-
-    pub(super) fn save_op(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        let op = self.saver.poll(&mut self.ids, buffers)?;
-        Some((op, Purpose::Save))
-    }
-
-    fn load_op(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        let mut context = Context {
-            log: self.config.log,
-            index: &mut self.index,
-            segments: &self.segments,
-            holes: &self.holes,
-            outputs: &mut self.outputs,
-        };
-        let piece = buffer_len(&self.config);
-        self.loads.poll(piece, &mut self.ids, buffers, &mut context)
-    }
-
-    fn trim_op(&mut self) -> Option<(DiskOp, Purpose)> {
-        let (id, files) = self.trims.as_mut()?;
-        if self.trim_in_flight || !self.saver.is_saved(*id) {
-            return None;
-        }
-        if files.is_empty() {
-            self.trims = None;
-            return None;
-        }
-        // One that a read still uses waits for it; no new read begins in any of them.
-        let mends = |file| self.mend.as_ref().is_some_and(|mend| mend.is_using(file));
-        let in_use = |file: FileId| {
-            self.loads.is_reading_of(file) || self.scrub.is_reading_of(file) || mends(file)
-        };
-        let at = files.iter().position(|file| !in_use(*file));
-        let file = files.remove(at?).expect("just found");
-        self.trim_in_flight = true;
-        let ticket = self.ids.ticket();
-        Some((DiskOp::Free { ticket, file }, Purpose::Trim))
-    }
-
-    /// Says how far the log is durable now, and gives back what need not be in memory any more.
-    fn settle_durable(&mut self, now: Time) {
-        self.advance();
-        if self.writer.take_moved() {
-            self.quiet_since = now;
-            self.note_came_back();
-            self.outputs.push_back(Output::Durable {
-                end: self.writer.durable_end,
-                offset: self.writer.durable_offset,
-            });
-        }
-        self.evict();
-    }
-
-    fn advance(&mut self) {
-        if !self.is_guarded() {
-            self.writer.advance(&self.segments);
-        }
-    }
-
-    pub(super) fn evict(&mut self) {
-        while let Some(buffer) = self.recent.evict(self.writer.durable_end) {
-            self.outputs.push_back(Output::Release(buffer));
-        }
-    }
-
-    /// Closes the log for good.
-    pub(super) fn fail(&mut self, purpose: Purpose, text: &str) {
-        self.close_failed(format!("{}: {text}", purpose.text()));
-    }
-
-    fn close_failed(&mut self, reason: String) {
-        self.state = State::Failed;
-        self.outputs.push_back(Output::Failed(reason));
-        self.close();
-    }
-
-    /// Gives everything back; no operation follows.
-    pub(super) fn close(&mut self) {
-        self.ops.clear();
-        self.waiting.clear();
-        self.again = Again::default();
-        self.loads.close(&mut self.outputs);
-        self.discard_open();
-        let mut held: Vec<_> = self.saver.release().into_iter().collect();
-        held.extend(self.segments.release());
-        held.extend(core::iter::from_fn(|| self.recent.release()));
-        held.extend(core::iter::from_fn(|| self.scrub.release()));
-        held.extend(self.mend.take().into_iter().flat_map(|mend| mend.buffers()));
-        if let Some(recovery) = &mut self.recovery {
-            held.extend(core::iter::from_fn(|| recovery.release(true)));
-        }
-        if let Some(cut) = &mut self.cut {
-            held.extend(core::iter::from_fn(|| cut.release(true)));
-        }
-        self.outputs.extend(held.into_iter().map(Output::Release));
-        self.recovery = None;
-        self.cut = None;
+        self.job = Job::Scrub;
+        None
     }
 
     /// When [`Log::on_time`] wants to be called.
     pub fn poll_timeout(&self) -> Option<Time> {
-        if matches!(self.state, State::Refused | State::Failed | State::Stopped) {
-            return None;
-        }
-        let retry = self.segments.space.retry_at();
-        if self.state != State::Open || self.cut.is_some() {
+        let retry = self.files.disk.retry_at();
+        if !self.is_ready() {
             return retry;
         }
-        let open = self.open.as_ref().filter(|open| self.may_seal(open));
-        let open = open.map(|open| open.since.plus_us(self.config.batch_timeout_us));
-        let idle = self.quiet_since.plus_us(IDLE_US);
-        let idle = self.hints_lag().then_some(idle);
-        let scrub = self.scrub_timeout();
-        open.into_iter().chain(idle).chain(retry).chain(scrub).min()
+        let open = self.open.as_ref().filter(|open| open.may_seal(&self.files));
+        let seal = open.map(|open| open.due(&self.files.config));
+        let idle = self
+            .files
+            .hints_lag()
+            .then(|| self.quiet_since.plus_us(IDLE_US));
+        let times = [retry, seal, idle, self.scrub.timeout()];
+        times.into_iter().flatten().min()
     }
 
-    /// Time has passed: seals what is due and saves what may be saved lazily.
+    /// Does what is due.
     pub fn on_time(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        self.segments.space.on_time(now);
-        if self.state != State::Open || self.cut.is_some() {
+        self.look(now);
+        if self.files.disk.retry_at() <= Some(now) {
+            self.files.disk.retry_now();
+        }
+        if !self.is_ready() {
             return;
         }
         self.seal_if_due(now, buffers);
-        self.scrub_on_time(now);
-        if self.hints_lag() && now >= self.quiet_since.plus_us(IDLE_US) {
+        self.scrub.on_time(now, &self.files.config);
+        if self.files.hints_lag() && now >= self.quiet_since.plus_us(IDLE_US) {
             self.quiet_since = now;
             self.raise_hints();
         }
     }
 
-    pub(super) fn known_committed(&self) -> BlockNo {
-        self.committed.min(self.writer.durable_end)
-    }
-
-    fn hints_lag(&self) -> bool {
-        let saved = &self.saver.checkpoint;
-        let is_log = self.created.is_some();
-        is_log
-            && (saved.scan_from < self.writer.durable_end
-                || saved.high_watermark < self.known_committed())
-    }
-
-    /// Saves what may lag: where recovery's scan begins, and how far blocks are known committed.
     fn raise_hints(&mut self) {
-        if self.cut.is_some() || !self.hints_lag() {
-            return;
+        if !self.is_cutting() && self.files.hints_lag() {
+            self.files.save_hints();
         }
-        self.set_hints();
-        self.saver.want();
     }
 
-    pub(super) fn set_hints(&mut self) {
-        let committed = self.known_committed();
-        let checkpoint = &mut self.saver.checkpoint;
-        checkpoint.scan_from = checkpoint.scan_from.max(self.writer.durable_end);
-        checkpoint.high_watermark = checkpoint.high_watermark.max(committed);
-    }
-
-    /// Changes the checkpoint: both copies, one after the other. Changes made meanwhile share a
-    /// write. Not while recovery runs, and on a blank log not before `create`. A closed log saves
-    /// nothing.
+    /// Changes the checkpoint; `Saved` follows unless the log is closed. The log must be recovered
+    /// and created.
     pub fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
-        let serves = matches!(self.state, State::Open | State::Stopping);
-        assert!(
-            self.state != State::Recovering && (!serves || self.created.is_some()),
-            "there is no checkpoint to change"
-        );
-        change(&mut self.saver.checkpoint);
-        if self.saver.checkpoint.memory == Memory::Whole && self.holes.forget_missing() {
-            self.note_holes();
+        assert!(self.is_closed() || !self.is_blank(), "it has a checkpoint");
+        let id = self.files.saver.save(change);
+        if self.checkpoint().memory == Memory::Whole {
+            // The replica has caught up, though its log may be shorter than before the damage.
+            self.files.damage.set_missing(None);
+            self.save_damage();
         }
-        self.saver.want()
-    }
-
-    /// Writes the first checkpoint of a blank log: members from the configuration, and what is to
-    /// be believed of its past. Appends and runs may follow at once; none is written before it is
-    /// saved.
-    pub fn create(&mut self, memory: Memory) -> SaveId {
-        assert!(
-            self.state == State::Open && self.created.is_none(),
-            "the log is blank"
-        );
-        self.saver.checkpoint = Checkpoint {
-            log: self.config.log,
-            members: self.config.members.clone(),
-            memory,
-            boot_id: self.config.boot_id,
-            volatile: !self.config.writes_survive,
-            ..Checkpoint::default()
-        };
-        let id = self.saver.want();
-        self.created = Some(id);
         id
     }
 
-    /// Closes the log for a reason found outside of it.
-    pub fn latch(&mut self, reason: String) {
-        if matches!(self.state, State::Open | State::Stopping) {
-            self.close_failed(reason);
+    /// Writes the first checkpoint of a blank log. Blocks may follow at once; they wait for it.
+    pub fn create(&mut self, memory: Memory) -> SaveId {
+        assert!(self.state == State::Open && self.is_blank());
+        let config = &self.files.config;
+        let first = Checkpoint {
+            log: config.log,
+            members: config.members.clone(),
+            memory,
+            boot_id: config.boot_id,
+            volatile: !config.writes_survive,
+            ..Checkpoint::default()
+        };
+        let id = self.files.saver.save(|saved| *saved = first);
+        *self.created.insert(id)
+    }
+
+    /// Refuses further appends, writes what was accepted, then the checkpoint; `Stopped` follows.
+    pub fn stop(&mut self, _now: Time, buffers: &mut dyn Buffers) {
+        if !self.serves() {
+            return self.close(State::Stopped, Output::Stopped);
+        }
+        self.state = State::Stopping;
+        self.pump(buffers);
+    }
+
+    fn finish_stop(&mut self) {
+        if self.is_full() && self.files.writer.in_flight() == 0 {
+            // Nobody was promised the blocks that wait for space.
+            self.discard_open();
+            self.files.writer.drop_waiting();
+            if self.truncation().is_some_and(Truncation::waits) {
+                self.job = Job::Scrub;
+            }
+        }
+        let files = &self.files;
+        let writes = self.open.is_some() || !files.writer.is_idle();
+        let works = self.is_cutting() || !files.steps.is_empty() || files.disk.has_background_op();
+        if writes || works || !self.loads.is_idle() {
+            return;
+        }
+        if !self.is_blank() && !self.checkpoint().clean {
+            self.files.save_hints();
+            self.files.saver.save(|saved| saved.clean = true);
+        } else if files.saver.is_idle() {
+            self.close(State::Stopped, Output::Stopped);
         }
     }
 
-    /// Forgets the copies in memory of durable blocks from `block` on: they are read from disk.
-    pub fn forget_recent(&mut self, block: BlockNo) {
-        let forgotten = self.recent.forget(block, self.writer.durable_end);
-        self.outputs
-            .extend(forgotten.into_iter().map(Output::Release));
+    /// Closes the log until a restart, for a reason that its owner found.
+    pub fn latch(&mut self, reason: String) {
+        if self.serves() {
+            self.fail(reason);
+        }
     }
 
-    /// Blocks below `end` are committed: never cut from now on, and a hint for recovery.
+    fn fail(&mut self, reason: String) {
+        self.close(State::Failed, Output::Failed(reason));
+    }
+
+    fn close(&mut self, state: State, output: Output) {
+        (self.state, self.job) = (state, Job::Scrub);
+        self.loads.close(&mut self.files.disk);
+        self.discard_open();
+        self.files.close();
+        self.files.disk.say(output);
+    }
+
+    fn is_closed(&self) -> bool {
+        matches!(self.state, State::Refused | State::Failed | State::Stopped)
+    }
+
+    fn serves(&self) -> bool {
+        matches!(self.state, State::Open | State::Stopping)
+    }
+
+    /// Whether the log takes blocks now.
+    fn is_ready(&self) -> bool {
+        self.state == State::Open && !self.is_blank() && !self.is_cutting()
+    }
+}
+
+/// Appending.
+impl Log {
+    /// As leader: copies the batch in the first `len` bytes of `from` into the open block. The
+    /// caller has checked the batch, found `half`, and keeps its buffer.
+    pub fn append(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        from: BufferId,
+        len: usize,
+        half: &ClientHalf,
+        buffers: &mut dyn Buffers,
+    ) -> Result<Appended, AppendRefusal> {
+        assert!(len <= self.files.config.max_batch_bytes, "checked before");
+        let (most, records) = (self.files.config.block_bytes(), half.record_count);
+        // Even a new block may be too full, if it starts with a snapshot of the producers.
+        let appended = loop {
+            self.ensure_open(now, epoch, most, records, buffers)?;
+            let open = self.open.as_mut().expect("just opened");
+            if open.takes(len, records, &self.files.config) {
+                break open.add(now, from, len, half, buffers);
+            }
+            if !self.seal_open(buffers) {
+                return Err(AppendRefusal::Full);
+            }
+        };
+        let batch = KnownBatch {
+            base_sequence: half.base_sequence,
+            record_count: records,
+            client_crc: batch::client_crc(buffers.bytes(from)),
+            epoch,
+            base_offset: appended.base_offset,
+            block: appended.block,
+        };
+        self.files.producers.accept(half, batch, appended.tick);
+        Ok(appended)
+    }
+
+    /// As leader: appends and seals the block without records that opens an epoch.
+    pub fn append_local(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        buffers: &mut dyn Buffers,
+    ) -> Result<BlockNo, AppendRefusal> {
+        if self.is_ready()
+            && !(self.seal_open(buffers) && self.files.writer.may_write(DISK_ALIGNMENT))
+        {
+            return Err(AppendRefusal::Full);
+        }
+        self.ensure_open(now, epoch, DISK_ALIGNMENT, 0, buffers)?;
+        let (block, mut open) = (self.log_end(), self.open.take().expect("just opened"));
+        open.add_local(now, &[], buffers);
+        open.seal(&mut self.files, buffers);
+        Ok(block)
+    }
+
+    /// Opens a block of at most `most` bytes unless one is open.
+    fn ensure_open(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        most: usize,
+        records: u32,
+        buffers: &mut dyn Buffers,
+    ) -> Result<(), AppendRefusal> {
+        if self.state == State::Failed {
+            return Err(AppendRefusal::Failed);
+        }
+        if !self.is_ready() {
+            return Err(AppendRefusal::Closed);
+        }
+        if self.open.is_none() {
+            self.open = OpenBlock::new(now, epoch, most, &mut self.files, buffers);
+        }
+        let open = self.open.as_ref().ok_or(AppendRefusal::Full)?;
+        assert_eq!(open.header().epoch, epoch, "an epoch starts a block");
+        if open.has_numbers(records) {
+            return Ok(());
+        }
+        let (tick, offset) = (self.last_tick(), self.open_end_offset());
+        self.fail(format!(
+            "no tick above {tick} or no offset above {offset} is left: a node sent blocks with \
+             impossible numbers; mend: {DAMAGE_MEND}"
+        ));
+        Err(AppendRefusal::Failed)
+    }
+
+    /// What is known of a batch by its producer and sequence, the open block's included.
+    pub fn sequence_of(&self, half: &ClientHalf, client_crc: u32) -> Sequence {
+        self.files.producers.judge(half, client_crc)
+    }
+
+    /// As leader: seals the open block if it is due. Call it after every round of events.
+    pub fn seal_if_due(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let Some(open) = &self.open else { return };
+        let is_full = !open.takes(BATCH_HEADER + 1, 1, &self.files.config);
+        if self.files.writer.is_idle() || now >= open.due(&self.files.config) || is_full {
+            self.seal_open(buffers);
+        }
+    }
+
+    /// Seals the open block if the disk can take it. Whether no block is open now.
+    fn seal_open(&mut self, buffers: &mut dyn Buffers) -> bool {
+        if let Some(open) = self.open.take_if(|open| open.may_seal(&self.files)) {
+            open.seal(&mut self.files, buffers);
+        }
+        self.open.is_none()
+    }
+
+    /// Drops the open block with its batches, for a leader that lost its epoch.
+    pub fn discard_open(&mut self) {
+        self.files.producers.drop_open();
+        let buffer = self.open.take().map(|open| open.buffer());
+        self.files.disk.release(buffer);
+    }
+
+    /// As follower: appends checked blocks verbatim, and takes their buffer. The link's credit
+    /// bounds how many wait for the disk. A log that stops or has failed drops them.
+    pub fn write_run(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
+        if self.state != State::Open {
+            return self.files.disk.release([buffer]);
+        }
+        assert!(self.is_ready() && self.open.is_none(), "it takes blocks");
+        self.files.push(buffer, blocks, buffers);
+    }
+
+    /// Blocks below `end` are committed, and are never truncated.
     pub fn note_committed(&mut self, end: BlockNo) {
-        self.committed = self.committed.max(end);
+        self.files.commit(end);
     }
+}
 
+/// Reading.
+impl Log {
     /// Finds consecutive blocks below `end`, at least one and, beyond that, no more than
     /// `max_bytes` as they lie on the disk.
     pub fn load(&mut self, request: u64, from: From, end: BlockNo, max_bytes: usize) -> Load {
-        let end = end.min(self.index.tail.next);
+        let end = end.min(self.files.index.tail().next);
         let block = match from {
-            From::Block(block) if block < self.index.start.block || block >= end => {
+            From::Block(block) if block < self.files.index.start().block || block >= end => {
                 return Load::NotHeld;
             }
             From::Block(block) => Some(block),
             From::Offset(offset) => {
-                if offset < self.index.start.offset || offset >= self.index.tail.end_offset {
+                if offset < self.files.index.start().offset
+                    || offset >= self.files.index.tail().end_offset
+                {
                     return Load::NotHeld;
                 }
-                self.index.held_at(offset)
+                self.files.index.held_at(offset)
             }
         };
-        if !matches!(self.state, State::Open | State::Stopping) || block >= Some(end) {
+        if !self.serves() || block >= Some(end) {
             return Load::NotHeld;
         }
-        if let Some(loaded) = block.and_then(|block| self.recent.load(block, end, max_bytes)) {
+        if let Some(loaded) = block.and_then(|block| self.files.recent.load(block, end, max_bytes))
+        {
             return Load::Now(loaded);
         }
         let goal = match from {
@@ -562,7 +566,7 @@ impl Log {
             From::Offset(offset) => Goal::Offset(offset),
         };
         // What is not durable is in memory, so the disk is asked only for what is.
-        let end = end.min(self.writer.durable_end);
+        let end = end.min(self.files.writer.durable_end());
         self.loads.push(request, goal, end, max_bytes);
         Load::Later
     }
@@ -571,18 +575,350 @@ impl Log {
     /// `Output::Found` follows. It reads the headers of the first segment that may hold one, and of
     /// those of which nobody knows yet how late their records are.
     pub fn find(&mut self, request: u64, timestamp: u64, end: BlockNo) {
-        let end = end.min(self.writer.durable_end);
+        let end = end.min(self.files.writer.durable_end());
         let may = self
+            .files
             .segments
             .iter()
             .take_while(|one| one.base() < end)
-            .any(|one| self.index.may_be_as_late(one.base(), timestamp));
-        let serves = matches!(self.state, State::Open | State::Stopping);
-        if end <= self.index.start.block || !may || !serves {
+            .any(|one| self.files.index.may_be_as_late(one.base(), timestamp));
+        let serves = self.serves();
+        if end <= self.files.index.start().block || !may || !serves {
             let result = Ok(None);
-            self.outputs.push_back(Output::Found { request, result });
+            self.files.disk.say(Output::Found { request, result });
             return;
         }
         self.loads.push(request, Goal::Time(timestamp), end, 0);
+    }
+
+    /// Drops durable blocks from `block` on from memory, so that they are read from the disk.
+    pub fn forget_recent(&mut self, block: BlockNo) {
+        let forgotten = self.files.recent.forget(block, self.durable_end());
+        self.files.disk.release(forgotten);
+    }
+
+    /// The pool is short of so many bytes: releases the oldest durable blocks.
+    pub fn relieve(&mut self, bytes: usize) {
+        self.files.relieve(bytes);
+    }
+}
+
+/// Removing blocks.
+impl Log {
+    /// Whether a truncation at this block can start. It reads the last segment that stays, so
+    /// damage there must be repaired first.
+    pub fn can_cut(&self, from: BlockNo) -> bool {
+        let stays = self.files.segments.before(from);
+        let damaged = stays.and_then(|one| self.files.damage.first_in(one.base()));
+        self.is_ready() && damaged.is_none_or(|block| block >= from)
+    }
+
+    /// Removes the open block and all blocks from `from` on, if [`Log::can_cut`]. `CutDone`
+    /// follows, unless the truncation finds new damage and changes nothing.
+    pub fn cut(&mut self, from: BlockNo) {
+        if !self.can_cut(from) {
+            return;
+        }
+        let is_held = (self.log_start().block..=self.log_end()).contains(&from);
+        let is_free = !self.files.is_committed(from) || faults::active(Fault::TruncateBelowCommit);
+        assert!(is_held, "a truncation at {from}, outside the log");
+        assert!(is_free, "a truncation at {from}, below the committed end");
+        self.discard_open();
+        if from == self.log_end() {
+            return self.say_truncated(0);
+        }
+        self.job = Job::Truncate(Box::new(Truncation::new(from, None, &mut self.files)));
+    }
+
+    /// As follower: removes all blocks and restarts the log at `start`; `CutDone` follows.
+    pub fn reset(&mut self, start: LogStart) {
+        if !self.is_ready() {
+            return;
+        }
+        assert!(
+            !self.files.is_committed(start.block),
+            "nothing committed lies after the new start"
+        );
+        self.discard_open();
+        // Blocks after the new start would contradict it, so they are erased first.
+        let from = start.block.min(self.log_end());
+        let reset = Truncation::new(from, Some(start), &mut self.files);
+        self.job = Job::Truncate(Box::new(reset));
+    }
+
+    fn say_truncated(&mut self, blocks: u64) {
+        self.files.disk.say(Output::CutDone(CutDone {
+            log_end: self.log_end(),
+            end_offset: self.end_offset(),
+            blocks,
+        }));
+    }
+
+    fn truncation(&self) -> Option<&Truncation> {
+        match &self.job {
+            Job::Truncate(truncation) => Some(truncation),
+            _ => None,
+        }
+    }
+
+    /// Whether a truncation or a reset is under way. The log takes no blocks meanwhile.
+    pub fn is_cutting(&self) -> bool {
+        self.truncation().is_some()
+    }
+
+    /// The first block that the truncation removes. The log's ends show it only when it is done.
+    pub fn cut_from(&self) -> Option<BlockNo> {
+        self.truncation().map(Truncation::from)
+    }
+
+    /// The new log start, during a reset.
+    pub fn begins_anew(&self) -> Option<LogStart> {
+        self.truncation()?.new_start()
+    }
+
+    /// Removes whole committed segments below `to`. A waiting truncation may need their space.
+    pub fn trim(&mut self, to: BlockNo) {
+        if self.state == State::Open && self.truncation().is_none_or(Truncation::waits) {
+            self.files.trim(to);
+        }
+    }
+
+    /// As leader: where retention wants the log to start, for [`Log::trim`].
+    pub fn retention_point(&mut self, now: Time) -> Option<BlockNo> {
+        self.age.trim_point(now, &mut self.files)
+    }
+
+    /// As leader: when the oldest segment becomes too old.
+    pub fn retention_timeout(&self) -> Option<Time> {
+        self.is_ready().then(|| self.age.timeout(&self.files))?
+    }
+
+    /// As leader: bytes held and bytes allowed, if the log takes no more appends until some go.
+    pub fn retention_refuses(&self) -> Option<[u64; 2]> {
+        let most = self.files.config.retention.refuse_bytes?;
+        let open = self
+            .open
+            .as_ref()
+            .map_or(0, |open| open.header().padded_len() as u64);
+        let held = self.files.segments.used_bytes() + open;
+        (held >= most).then_some([held, most])
+    }
+}
+
+/// Damage and repair.
+impl Log {
+    /// Starts a pass of the scrub. False if the log is not open, or has no other member.
+    pub fn scrub(&mut self, now: Time) -> bool {
+        let scrubs = self.files.config.repairs && self.state == State::Open && !self.is_blank();
+        if scrubs {
+            self.scrub.start_pass(now);
+        }
+        scrubs
+    }
+
+    /// The pass under way, and the last finished pass.
+    pub fn scrubs(&self) -> [Option<ScrubReport>; 2] {
+        self.scrub.reports()
+    }
+
+    /// A load found this block damaged: the scrub checks its segment next.
+    pub fn suspect(&mut self, block: BlockNo) {
+        if self.state == State::Open {
+            self.files.suspect(block);
+            self.save_damage();
+        }
+    }
+
+    fn save_damage(&mut self) {
+        if self.serves() && !self.is_cutting() {
+            self.files.save_damage();
+        }
+    }
+
+    /// The damaged blocks to fetch now.
+    pub fn wanted(&self) -> impl Iterator<Item = Wanted> {
+        let sites =
+            (self.is_ready() && self.scrub.takes_repair()).then(|| self.files.damage.sites());
+        sites.into_iter().flatten().map(|site| Wanted {
+            from: site.walk.tail.next,
+            prev_epoch: site.walk.tail.epoch,
+            max_bytes: self.files.config.block_bytes() as u64,
+        })
+    }
+
+    /// Repairs with checked blocks from a member whose high watermark is `committed_end`. Takes
+    /// their buffer unless it refuses them.
+    pub fn repair(
+        &mut self,
+        buffer: BufferId,
+        headers: &[BlockHeader],
+        committed_end: BlockNo,
+    ) -> Result<(), RepairRefusal> {
+        self.wanted().next().ok_or(RepairRefusal::NotWanted)?;
+        self.scrub
+            .repair(&mut self.files, buffer, headers, committed_end)
+    }
+
+    /// How far this node may acknowledge: the durable end, or the first uncommitted damaged block.
+    pub fn sound_end(&self) -> BlockNo {
+        let damaged = self.files.damage.first_from(self.committed_end());
+        damaged.unwrap_or(self.durable_end())
+    }
+
+    /// That block, once the scrub has confirmed the damage and the log can be truncated there.
+    pub fn damaged_from(&self) -> Option<BlockNo> {
+        let from = self.sound_end();
+        (self.files.damage.site(from).is_some() && self.can_cut(from)).then_some(from)
+    }
+
+    /// How many blocks are known or suspected to be damaged.
+    pub fn damaged_blocks(&self) -> u64 {
+        let ranges = self.faulty();
+        ranges.iter().map(|((from, end), _)| end.0 - from.0).sum()
+    }
+
+    /// Ranges of damaged blocks, first and end, each with the time when it was found.
+    pub fn faulty(&self) -> Vec<(Range, Time)> {
+        self.files.damage.ranges(self.durable_end())
+    }
+}
+
+/// Facts from memory. Ends are exclusive.
+impl Log {
+    /// Whether the last attempt to get space failed. Blocks that need a new file wait for it.
+    pub fn is_full(&self) -> bool {
+        self.files.disk.is_full()
+    }
+
+    /// The start of the oldest disk operation that appends, votes or elections wait for.
+    pub fn owed_since(&self) -> Option<Time> {
+        let owed = |(purpose, since): (Purpose, Time)| match purpose {
+            // Files are asked for ahead of need, and many logs may ask at once.
+            Purpose::Provide if !self.files.segments.needs_file() => None,
+            Purpose::Provide => Some(since.max(self.quiet_since)),
+            _ => purpose.is_awaited().then_some(since),
+        };
+        self.files.disk.purposes().filter_map(owed).min()
+    }
+
+    /// The buffer of the open block, and its header so far, without CRCs.
+    pub fn open_block(&self) -> Option<(BufferId, BlockHeader)> {
+        let open = self.open.as_ref()?;
+        Some((open.buffer(), *open.header()))
+    }
+
+    /// Header CRC of a recent block, or of the last block of a segment.
+    pub fn crc_of(&self, block: BlockNo) -> Option<u32> {
+        self.files.crc_of(block)
+    }
+
+    /// Padded bytes of the blocks from `from` on, and the tick of the first (0 if there is none).
+    /// None if the block is neither recent nor the first of a segment.
+    pub fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
+        self.files.rest_from(from)
+    }
+
+    /// What the log is doing.
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    /// Whether nothing was ever created here.
+    pub fn is_blank(&self) -> bool {
+        self.created.is_none()
+    }
+
+    /// Blocks durable here and known to be committed.
+    pub fn committed_end(&self) -> BlockNo {
+        self.files.committed_end()
+    }
+
+    /// Where the log begins.
+    pub fn log_start(&self) -> LogStart {
+        self.files.index.start()
+    }
+
+    /// Blocks sealed here or received; the open block does not count.
+    pub fn log_end(&self) -> BlockNo {
+        self.files.index.tail().next
+    }
+
+    /// Offset behind the last record of the block before `log_end`.
+    pub fn end_offset(&self) -> Offset {
+        self.files.index.tail().end_offset
+    }
+
+    /// Offset behind the last record accepted, the open block's included.
+    pub fn open_end_offset(&self) -> Offset {
+        let open = self.open.as_ref().map(|open| open.header().end_offset);
+        open.unwrap_or(self.files.index.tail().end_offset)
+    }
+
+    /// The producers that the sealed blocks know, ascending by id.
+    pub fn producers(&self) -> impl Iterator<Item = &Producer> {
+        self.files.producers.sealed()
+    }
+
+    /// Whether a reader's last batch, which is of `epoch` and ends at `offset`, is in this log.
+    pub fn common(&self, epoch: Epoch, offset: Offset) -> Common {
+        self.files
+            .index
+            .common(epoch, offset, self.open_end_offset())
+    }
+
+    /// Blocks durable.
+    pub fn durable_end(&self) -> BlockNo {
+        self.files.writer.durable_end()
+    }
+
+    /// Offset behind the last durable record.
+    pub fn durable_offset(&self) -> Offset {
+        self.files.writer.durable_offset()
+    }
+
+    /// Epoch of the block before `log_end`, 0 if there is none.
+    pub fn last_epoch(&self) -> Epoch {
+        self.files.index.tail().epoch
+    }
+
+    /// Tick of the last batch accepted, the open block's included.
+    pub fn last_tick(&self) -> Tick {
+        let open = self.open.as_ref().map(|open| open.header().last_tick);
+        open.unwrap_or(self.files.index.tail().tick)
+    }
+
+    /// Bytes of blocks handed to the disk since the start, padding included.
+    pub fn bytes_written(&self) -> u64 {
+        self.files.writer.bytes_written()
+    }
+
+    /// Bytes of all files, of the newest as far as it is used.
+    pub fn bytes(&self) -> u64 {
+        self.files.segments.used_bytes()
+    }
+
+    /// The checkpoint as it will be after every save asked for so far.
+    pub fn checkpoint(&self) -> &Checkpoint {
+        self.files.saver.checkpoint()
+    }
+
+    /// Facts of a block, if it is among the newest `HELD_BLOCKS`.
+    pub fn held(&self, block: BlockNo) -> Option<Held> {
+        self.files.index.held(block).copied()
+    }
+
+    /// Epoch of a block of the log, or of the block before the log start.
+    pub fn epoch_of(&self, block: BlockNo) -> Option<Epoch> {
+        self.files.index.epoch_of(block)
+    }
+
+    /// First block of this log that was written under `epoch`.
+    pub fn first_of_epoch(&self, epoch: Epoch) -> Option<BlockNo> {
+        self.files.index.first_of_epoch(epoch)
+    }
+
+    /// Offset behind the last record below `block_end`: for recent blocks and the log start.
+    pub fn end_offset_of(&self, block_end: BlockNo) -> Option<Offset> {
+        self.files.index.end_offset_of(block_end)
     }
 }

@@ -1,135 +1,122 @@
-//! The open block: batches that were accepted and not yet closed into a block.
+//! The open block: batches that a leader has accepted and not yet sealed. It is not durable.
 //!
-//! It owns one buffer of the full size of a block and fills it from behind the header on. Batches
-//! are copied in, never changed but for the leader's half of their headers. Not durable, not in the
-//! log. When it is sealed its buffer becomes the block; a block that fills less than half of it
-//! moves into a smaller one. Read `log.rs` for the rules of sealing.
+//! Batches are copied into one buffer, and only the leader's half of their headers is filled in.
+//! Sealing writes the block header and hands the buffer to the disk. `log.rs` says when to seal.
+//! Read `files.rs` next.
 
 use super::config::Config;
-use super::index::Tail;
+use super::files::Files;
+use super::output::{Appended, Output};
 use crate::buffers::Buffers;
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER, POSITION_MAX};
-use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Time, padded};
+use crate::types::{BufferId, Epoch, Offset, Tick, Time};
 use crate::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use crate::wire::block::{self, BatchesCrc, BlockHeader};
 
 /// The open block.
 #[derive(Debug)]
 pub(super) struct OpenBlock {
-    pub(super) buffer: BufferId,
-    pub(super) epoch: Epoch,
-    /// When its first batch came.
-    pub(super) since: Time,
-    pub(super) used: usize,
-    pub(super) end_offset: Offset,
-    pub(super) last_tick: Tick,
-    base_offset: Offset,
-    pub(super) batches: u32,
-    records: u32,
-    max_timestamp: u64,
+    buffer: BufferId,
+    /// The header so far, without CRCs.
+    header: BlockHeader,
     crc: BatchesCrc,
-    pub(super) roll: Roll,
-}
-
-/// Whether the block begins a new segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Roll {
-    /// If it does not fit into the newest one when it is sealed.
-    AtNeed,
-    /// It does: that was known when it was opened, and its first batch says what came before.
-    Ahead,
-    /// It does not, even if the file has to grow.
-    Never,
-}
-
-/// Bytes of the buffer for an open block.
-pub(super) fn buffer_len(config: &Config) -> usize {
-    padded(
-        config
-            .max_block_bytes
-            .max(BLOCK_HEADER + config.max_batch_bytes),
-    )
+    since: Time,
+    /// Whether the block starts a segment. None: only if it does not fit when it is sealed.
+    rolls: Option<bool>,
 }
 
 impl OpenBlock {
+    /// Opens a block that may grow to `most` bytes. None if the pool has no buffer.
     pub(super) fn new(
-        buffer: BufferId,
-        epoch: Epoch,
-        tail: &Tail,
         now: Time,
-        roll: Roll,
-    ) -> OpenBlock {
-        OpenBlock {
-            buffer,
+        epoch: Epoch,
+        most: usize,
+        files: &mut Files,
+        buffers: &mut dyn Buffers,
+    ) -> Option<OpenBlock> {
+        let tail = files.index.tail();
+        assert!(epoch >= tail.epoch, "epochs never fall in a log");
+        let buffer = files.disk.take(files.config.block_bytes(), buffers)?;
+        // A segment starts with a snapshot of the producers, so with producers the roll is decided
+        // now. Each segment gets two blocks at least: the first may hold the snapshot alone.
+        let decides = !files.producers.is_empty() && !files.segments.fits(most);
+        let newest = files.segments.of(tail.next);
+        let rolls = decides.then(|| newest.is_none_or(|one| one.base().next() != tail.next));
+        let header = BlockHeader {
+            log: files.config.log,
             epoch,
-            since: now,
-            used: BLOCK_HEADER,
+            block: tail.next,
+            prev_header_crc: tail.crc,
+            used_len: BLOCK_HEADER as u32,
+            base_offset: tail.end_offset,
             end_offset: tail.end_offset,
             last_tick: tail.tick,
-            base_offset: tail.end_offset,
-            batches: 0,
-            records: 0,
-            max_timestamp: 0,
+            ..BlockHeader::default()
+        };
+        let mut open = OpenBlock {
+            buffer,
+            header,
             crc: BatchesCrc::default(),
-            roll,
+            since: now,
+            rolls,
+        };
+        if rolls == Some(true) {
+            open.add_local(now, &files.producers.snapshot(), buffers);
         }
+        Some(open)
     }
 
-    /// Whether a batch of `len` bytes and so many records may be added. The first one always may.
+    pub(super) fn buffer(&self) -> BufferId {
+        self.buffer
+    }
+
+    pub(super) fn header(&self) -> &BlockHeader {
+        &self.header
+    }
+
+    /// When its oldest batch has waited long enough.
+    pub(super) fn due(&self, config: &Config) -> Time {
+        self.since.plus_us(config.batch_timeout_us)
+    }
+
+    /// Whether a batch of `len` bytes and so many records fits. The first batch always does.
     pub(super) fn takes(&self, len: usize, records: u32, config: &Config) -> bool {
-        self.batches == 0
-            || (self.used + len <= config.max_block_bytes
-                && self.records.saturating_add(records) <= config.max_block_records)
+        self.header.batch_count == 0
+            || (self.header.used_len as usize + len <= config.max_block_bytes
+                && self.header.record_count.saturating_add(records) <= config.max_block_records)
     }
 
-    /// Bytes it would take on the disk.
-    pub(super) fn padded(&self) -> usize {
-        padded(self.used)
-    }
-
-    /// Whether not even a small batch may be added.
-    pub(super) fn is_full(&self, config: &Config) -> bool {
-        !self.takes(BATCH_HEADER + 1, 1, config)
-    }
-
-    /// Whether a batch of so many records still gets a tick and offsets. Only a log that took
-    /// blocks with absurd numbers from another node ever comes to their end.
+    /// Whether a tick and so many offsets are left. Only absurd blocks from a peer use them up.
     pub(super) fn has_numbers(&self, records: u32) -> bool {
-        let fits = |number: u64| number <= POSITION_MAX;
-        fits(self.last_tick.0 + 1) && fits(self.end_offset.0 + u64::from(records))
+        let end_offset = self.header.end_offset.0 + u64::from(records);
+        self.header.last_tick.0 < POSITION_MAX && end_offset <= POSITION_MAX
     }
 
-    /// Adds the batch in the first `len` bytes of `from`; returns its offset and tick.
+    /// Adds the batch in the first `len` bytes of `from`.
     pub(super) fn add(
         &mut self,
         now: Time,
-        (from, len): (BufferId, usize),
+        from: BufferId,
+        len: usize,
         half: &ClientHalf,
-        config: &Config,
         buffers: &mut dyn Buffers,
-    ) -> (Offset, Tick) {
-        buffers.copy(from, 0..len, self.buffer, self.used);
-        self.finish_batch(now, Kind::Data, len, half, config, buffers)
+    ) -> Appended {
+        buffers.copy(from, 0..len, self.buffer, self.header.used_len as usize);
+        self.finish_batch(now, Kind::Data, len, half, buffers)
     }
 
-    /// Adds the node's own batch without records, with this body.
-    pub(super) fn add_local(
-        &mut self,
-        now: Time,
-        body: &[u8],
-        config: &Config,
-        buffers: &mut dyn Buffers,
-    ) {
+    /// Adds a batch of the node itself, with this body and no records.
+    pub(super) fn add_local(&mut self, now: Time, body: &[u8], buffers: &mut dyn Buffers) {
         let half = ClientHalf {
             stored_len: body.len() as u32,
             raw_len: body.len() as u32,
             ..ClientHalf::default()
         };
         let len = BATCH_HEADER + body.len();
-        let bytes = &mut buffers.bytes_mut(self.buffer)[self.used..self.used + len];
+        let bytes = &mut buffers.bytes_mut(self.buffer)[self.header.used_len as usize..][..len];
         bytes[BATCH_HEADER..].copy_from_slice(body);
         batch::write_client_half(bytes, &half);
-        self.finish_batch(now, Kind::Local, len, &half, config, buffers);
+        self.finish_batch(now, Kind::Local, len, &half, buffers);
     }
 
     fn finish_batch(
@@ -138,77 +125,65 @@ impl OpenBlock {
         kind: Kind,
         len: usize,
         half: &ClientHalf,
-        config: &Config,
         buffers: &mut dyn Buffers,
-    ) -> (Offset, Tick) {
-        let base_offset = self.end_offset;
-        let tick = Tick((self.last_tick.0 + 1).max(now.0));
+    ) -> Appended {
+        let header = &mut self.header;
+        let base_offset = header.end_offset;
+        let tick = Tick((header.last_tick.0 + 1).max(now.0));
         let leader = LeaderHalf {
             kind,
-            log: config.log,
+            log: header.log,
             base_offset,
             tick,
             txn_id: 0,
-            origin_epoch: self.epoch,
+            origin_epoch: header.epoch,
         };
-        let header = &mut buffers.bytes_mut(self.buffer)[self.used..self.used + BATCH_HEADER];
-        self.crc.add(batch::write_leader_half(header, &leader));
-        self.used += len;
-        self.batches += 1;
-        self.records += half.record_count;
-        self.end_offset = Offset(base_offset.0 + u64::from(half.record_count));
-        self.last_tick = tick;
-        self.max_timestamp = self.max_timestamp.max(half.max_timestamp);
-        (base_offset, tick)
-    }
-
-    /// The buffer that the sealed block lies in. It is kept until the block is durable, not recent
-    /// any more and sent to everybody: half-empty ones would keep many times what they hold. If the
-    /// pool has no smaller one, this one does.
-    fn fitting(&self, buffers: &mut dyn Buffers) -> BufferId {
-        let len = self.padded();
-        if 2 * len > buffers.bytes(self.buffer).len() {
-            return self.buffer;
+        let bytes = &mut buffers.bytes_mut(self.buffer)[header.used_len as usize..][..BATCH_HEADER];
+        self.crc.add(batch::write_leader_half(bytes, &leader));
+        header.used_len += len as u32;
+        header.batch_count += 1;
+        header.record_count += half.record_count;
+        header.end_offset = Offset(base_offset.0 + u64::from(half.record_count));
+        header.last_tick = tick;
+        header.max_timestamp = header.max_timestamp.max(half.max_timestamp);
+        Appended {
+            block: header.block,
+            base_offset,
+            tick,
         }
-        let Some(smaller) = buffers.take(len) else {
-            return self.buffer;
-        };
-        buffers.copy(self.buffer, 0..self.used, smaller, 0);
-        smaller
     }
 
-    /// Completes the block: its header and its padding. If it moved into another buffer than the
-    /// open block's, that one is the caller's to give back.
-    pub(super) fn seal(
-        self,
-        tail: &Tail,
-        first_in_segment: bool,
-        committed_end: BlockNo,
-        config: &Config,
-        buffers: &mut dyn Buffers,
-    ) -> (BlockHeader, BufferId) {
-        assert!(self.batches > 0, "a block holds at least one batch");
-        let mut header = BlockHeader {
-            log: config.log,
-            epoch: self.epoch,
-            block: tail.next,
-            header_crc: 0,
-            prev_header_crc: tail.crc,
-            batches_crc: self.crc.finish(),
-            used_len: self.used as u32,
-            batch_count: self.batches,
-            record_count: self.records,
-            base_offset: self.base_offset,
-            end_offset: self.end_offset,
-            committed_end,
-            max_timestamp: self.max_timestamp,
-            last_tick: self.last_tick,
-            first_in_segment,
+    /// Whether the disk can take the block now.
+    pub(super) fn may_seal(&self, files: &Files) -> bool {
+        let len = self.header.padded_len();
+        let needed = if self.rolls == Some(true) {
+            files.config.segment_bytes as usize
+        } else {
+            len
         };
-        let buffer = self.fitting(buffers);
+        files.writer.may_write(len) && files.segments.takes_records(needed)
+    }
+
+    /// Completes the block and appends it to the log.
+    pub(super) fn seal(self, files: &mut Files, buffers: &mut dyn Buffers) {
+        let (mut header, mut buffer) = (self.header, self.buffer);
+        let (used, len) = (header.used_len as usize, header.padded_len());
+        assert!(header.batch_count > 0, "a block holds at least one batch");
+        // A slow link keeps the buffer for long, so a small block moves into a small buffer.
+        if 2 * len <= buffers.bytes(buffer).len()
+            && let Some(smaller) = buffers.take(len)
+        {
+            buffers.copy(buffer, 0..used, smaller, 0);
+            files.disk.release([buffer]);
+            buffer = smaller;
+        }
+        header.batches_crc = self.crc.finish();
+        header.committed_end = files.committed_end();
+        header.first_in_segment = self.rolls.unwrap_or(!files.segments.fits(len));
         let bytes = buffers.bytes_mut(buffer);
-        bytes[self.used..padded(self.used)].fill(0);
+        bytes[used..len].fill(0);
         header.header_crc = block::write_header(bytes, &header);
-        (header, buffer)
+        files.disk.say(Output::Sealed(header, buffer));
+        files.push(buffer, &[header], buffers);
     }
 }

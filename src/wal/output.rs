@@ -143,6 +143,17 @@ pub enum Health {
     Scrubbed(ScrubReport),
 }
 
+/// Damaged blocks to fetch from another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// First block.
+    pub from: BlockNo,
+    /// Epoch of the block before; 0 if there is none.
+    pub prev_epoch: Epoch,
+    /// Most bytes to fetch at once.
+    pub max_bytes: u64,
+}
+
 /// Why blocks for a repair were not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairRefusal {
@@ -291,8 +302,6 @@ pub enum ReadError {
         /// Nothing stands there: zeros, or the end of the file.
         blank: bool,
     },
-    /// The block is known to be damaged and not repaired yet.
-    Damaged(BlockNo),
     /// The disk could not read.
     Disk(DiskError),
     /// The block was trimmed or truncated meanwhile, or the log closed.

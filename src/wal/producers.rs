@@ -1,11 +1,8 @@
-//! The producers of a log: which batches it holds of each, so that a retry is never appended twice.
+//! The last batches of each producer, by sequence, so that a retry is never appended twice.
 //!
-//! Of each producer the last batches are known, by sequence (DESIGN, "Idempotence"). The table of
-//! the sealed blocks is a pure function of the log up to its end: each batch with a producer is
-//! noted, one producer more than there is room for makes the one with the oldest tick leave. So
-//! every replica has the same table, and a snapshot of it in the first block of a segment is a
-//! cache. What the open block adds lies over it, because an open block may be dropped. Nothing here
-//! answers anybody: `shard/appends.rs` does. Read `rebuild.rs` for a table after a cut.
+//! The table of the sealed blocks follows from the log alone, so every replica has the same table.
+//! When it is full, the producer with the oldest tick leaves. The first block of a segment holds a
+//! snapshot of it. Batches of the open block are kept apart, because that block may be dropped.
 
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER, PRODUCER_BATCHES, PRODUCERS};
 use crate::types::{Offset, Tick};
@@ -61,6 +58,14 @@ impl Producers {
             sealed: BTreeMap::new(),
             open: BTreeMap::new(),
             most: (room / each).clamp(1, PRODUCERS),
+        }
+    }
+
+    /// An empty table with the same bound.
+    pub(super) fn emptied(&self) -> Producers {
+        Producers {
+            most: self.most,
+            ..Producers::new(0)
         }
     }
 
@@ -125,15 +130,6 @@ impl Producers {
     /// `bytes` begins with its header; its batches were checked.
     pub(super) fn take_in(&mut self, bytes: &[u8], header: &BlockHeader) {
         self.open.clear();
-        self.walk(bytes, header, false);
-    }
-
-    /// Takes over the snapshot in the first batch of a block, if there is one.
-    pub(super) fn take_snapshot(&mut self, bytes: &[u8], header: &BlockHeader) {
-        self.walk(bytes, header, true);
-    }
-
-    fn walk(&mut self, bytes: &[u8], header: &BlockHeader, only_snapshot: bool) {
         for (at, (batch, prefix)) in block::walk(bytes, header).enumerate() {
             if at == 0 && header.first_in_segment && prefix.kind == Kind::Local.number() {
                 let body = usize::from(prefix.header_len)..prefix.total_len();
@@ -142,9 +138,7 @@ impl Producers {
                 }
                 continue;
             }
-            if only_snapshot {
-                break;
-            }
+
             if prefix.version != batch::VERSION || prefix.record_count == 0 {
                 continue;
             }

@@ -1,7 +1,6 @@
 //! Sequences, and the table of producers against every way a log may come about: appends, rolls,
 //! runs from a leader, cuts, crashes, restarts.
 
-use super::open::buffer_len;
 use super::producers::{Producers, Sequence};
 use super::rig::{Disk, EPOCH, Random, Rig, config};
 use super::{From, RecoveredMemory, State};
@@ -120,7 +119,7 @@ impl Rig {
     /// The table as the batches of the log say, from its first block to its last, without any
     /// snapshot but the one before the log start.
     fn table_of_log(&mut self) -> Producers {
-        let mut table = Producers::new(buffer_len(&self.config));
+        let mut table = Producers::new(self.config.block_bytes());
         for (header, bytes) in self.blocks() {
             let begins = header.block == self.log.log_start().block;
             let first_in_segment = header.first_in_segment && begins;
@@ -138,7 +137,7 @@ impl Rig {
         self.seal();
         self.run();
         let expected = self.table_of_log();
-        assert_eq!(self.log.producers, expected, "{what}");
+        assert!(self.log.producers().eq(expected.sealed()), "{what}");
     }
 }
 
@@ -229,13 +228,13 @@ fn a_follower_has_the_table_of_its_leader() {
         follower.write_run(run);
         follower.run();
     }
-    assert_eq!(follower.log.producers, leader.log.producers);
+    assert!(follower.log.producers().eq(leader.log.producers()));
     let cut = BlockNo(blocks.len() as u64 / 2);
     follower.log.cut(cut);
     follower.check_table("a follower that has cut");
     follower.write_run(&blocks[cut.0 as usize..]);
     follower.run();
-    assert_eq!(follower.log.producers, leader.log.producers);
+    assert!(follower.log.producers().eq(leader.log.producers()));
 }
 
 /// The first block that a cut takes begins a segment and is damaged, its snapshot with it: the

@@ -1,10 +1,8 @@
-//! Recent blocks in memory: the buffers they were written from.
+//! Recent blocks in memory, in the buffers that they were written from.
 //!
-//! It owns the buffers of blocks from the moment they enter the log until they are both durable and
-//! beyond `RECENT_BYTES`, counted as buffer capacity; each is given back exactly once. So a block
-//! that is not durable yet is always here, and a link or a reader that keeps up never touches the
-//! disk. It never holds a block that is not in the log. Read `load.rs` for what is not here any
-//! more.
+//! A block stays until it is durable and older than the newest `RECENT_BYTES`, so links and readers
+//! that keep up never touch the disk. When the pool is short of memory, durable blocks go earlier:
+//! readers slow down, and nobody stops. Read `loads.rs` for older blocks.
 
 use super::output::Loaded;
 use crate::limits::RECENT_BYTES;
@@ -49,34 +47,19 @@ impl Recent {
         });
     }
 
-    /// The oldest buffer, if there is too much and its blocks are durable.
-    pub(super) fn evict(&mut self, durable_end: BlockNo) -> Option<BufferId> {
-        let oldest = self.units.front()?;
-        if self.capacity <= RECENT_BYTES || oldest.end() > durable_end {
-            return None;
-        }
-        self.pop_front()
-    }
-
-    /// The oldest buffers whose blocks are durable, until they make up so many bytes.
-    pub(super) fn relieve(&mut self, durable_end: BlockNo, bytes: usize) -> Vec<BufferId> {
-        let mut given = Vec::new();
-        let least = self.capacity.saturating_sub(bytes);
-        while self.capacity > least
-            && self
-                .units
-                .front()
-                .is_some_and(|unit| unit.end() <= durable_end)
-        {
-            given.extend(self.pop_front());
-        }
-        given
-    }
-
-    fn pop_front(&mut self) -> Option<BufferId> {
-        let unit = self.units.pop_front()?;
-        self.capacity -= unit.capacity;
-        Some(unit.buffer)
+    /// Removes the oldest durable buffers: all above the bound, and at least `bytes`.
+    pub(super) fn evict(
+        &mut self,
+        durable_end: BlockNo,
+        bytes: usize,
+    ) -> impl Iterator<Item = BufferId> {
+        let most = self.capacity.saturating_sub(bytes).min(RECENT_BYTES);
+        core::iter::from_fn(move || {
+            let goes = |unit: &mut Unit| self.capacity > most && unit.end() <= durable_end;
+            let unit = self.units.pop_front_if(goes)?;
+            self.capacity -= unit.capacity;
+            Some(unit.buffer)
+        })
     }
 
     /// Blocks from `from` on out of one buffer, below `end`, of at most `max_bytes` padded but at
@@ -123,10 +106,5 @@ impl Recent {
         let gone: VecDeque<Unit> = gone;
         self.capacity -= gone.iter().map(|unit| unit.capacity).sum::<usize>();
         gone.into_iter().map(|unit| unit.buffer).collect()
-    }
-
-    /// Every buffer, for a log that closes.
-    pub(super) fn release(&mut self) -> Option<BufferId> {
-        self.pop_front()
     }
 }

@@ -2,8 +2,8 @@
 //! moment.
 
 use super::op::{DiskOp, FileName};
-use super::recovery::{Head, Later, Sight, Verdict, judge};
 use super::rig::{Disk, Random, Rig, config};
+use super::scan::{Verdict, judge};
 use super::{From, Output, RecoveredMemory, Refusal, State};
 use crate::types::{BlockNo, Epoch, NodeId, ShardId};
 use crate::wire::checkpoint::{self, Memory};
@@ -34,33 +34,16 @@ fn refusal(rig: &Rig) -> Refusal {
 
 #[test]
 fn the_table_is_the_function() {
-    use Verdict::{End, Faulty, Good, Torn};
-    let heads = [Head::Sound, Head::Unsound, Head::Zero];
-    let laters = [Later::None, Later::Within, Later::Beyond];
-    for head in heads {
-        for (batches, chains) in [(true, true), (true, false), (false, true), (false, false)] {
-            for later in laters {
-                for existed in [true, false] {
-                    let sight = Sight {
-                        head,
-                        batches,
-                        chains,
-                        later,
-                        existed,
-                    };
-                    let good = head == Head::Sound && batches && chains;
-                    let expected = match (good, existed, later, head) {
-                        (true, ..) => Good,
-                        (_, true, ..) => Faulty,
-                        (_, _, Later::Beyond, _) => Faulty,
-                        (_, _, Later::None, Head::Zero) => End,
-                        _ => Torn,
-                    };
-                    assert_eq!(judge(&sight), expected, "{sight:?}");
-                }
-            }
+    let window = crate::limits::WRITE_WINDOW;
+    for is_zero in [true, false] {
+        for later in [None, Some(window), Some(window + 1)] {
+            assert_eq!(judge(is_zero, later, true), Verdict::Damaged);
         }
+        assert_eq!(judge(is_zero, Some(window + 1), false), Verdict::Damaged);
+        assert_eq!(judge(is_zero, Some(window), false), Verdict::Torn);
     }
+    assert_eq!(judge(true, None, false), Verdict::End);
+    assert_eq!(judge(false, None, false), Verdict::Torn);
 }
 
 ///

@@ -1,16 +1,11 @@
-//! Which segments a log no longer keeps: by bytes, by age, or, where nothing may go, whether it
-//! takes no more.
+//! Decides which segments a leader trims, by bytes and by age. Followers trim what it trimmed.
 //!
-//! The leader alone decides, as a block number never above what is committed; followers trim to its
-//! log start. Whole sealed segments go. Age is counted by tick and not by record time, so a record
-//! from the future keeps nothing and one from the past deletes nothing; segments that began
-//! in this run count by this node's running time, so a clock that is set back holds nothing up.
-//! A gap of more than an hour between the last tick and the start may be a step of the clock: it
-//! does not count, so what is there stays for that much running time longer. Read `log.rs` for
-//! `trim`, which carries it out.
+//! Only whole, committed segments go. Age counts from the append, not from the record's own time
+//! . Segments of this run age by running time, so setting the clock back delays nothing. A
+//! gap of over an hour between the last append and the start may be a clock step, and is ignored.
 
-use super::log::Log;
-use super::output::State;
+use super::files::Files;
+use super::segments::Segment;
 use crate::types::{BlockNo, Tick, Time};
 
 /// A gap between two ticks that may be a step of the clock, microseconds.
@@ -56,21 +51,17 @@ impl Age {
         };
         begun.map_or_else(found, |begun| begun.plus_us(age_us))
     }
-}
 
-impl Log {
-    /// As leader: where the log should begin now, if not where it does. To be given to `trim`.
-    pub fn retention_point(&mut self, now: Time) -> Option<BlockNo> {
-        self.segments.note_begun(now);
-        let keep = self.config.retention;
-        let mut bytes = self.segments.bytes();
+    /// Where the log should start now, if that is later than it does.
+    pub(super) fn trim_point(&self, now: Time, files: &mut Files) -> Option<BlockNo> {
+        files.segments.note_begun(now);
+        let keep = files.config.retention;
+        let mut bytes = files.segments.bytes();
         let mut point = None;
-        for (one, next) in self.segments.pairs() {
-            let done = next.named && next.base() <= self.trim_end();
+        for (one, next) in trimmable(files) {
             let too_many = keep.trim_bytes.is_some_and(|most| bytes > most);
-            let due = |age_us| self.age.due(next.first_tick, next.begun, age_us);
-            let too_old = keep.age_us.is_some_and(|age_us| due(age_us) <= now);
-            if !done || !(too_many || too_old) {
+            let due = |age_us| self.due(next.first_tick, next.begun, age_us);
+            if !too_many && keep.age_us.is_none_or(|age_us| due(age_us) > now) {
                 break;
             }
             bytes -= one.len;
@@ -79,20 +70,16 @@ impl Log {
         point
     }
 
-    /// As leader: when age will next ask for something.
-    pub fn retention_timeout(&self) -> Option<Time> {
-        let age_us = self.config.retention.age_us?;
-        let busy = self.state != State::Open || self.cut.is_some() || self.trims.is_some();
-        let (_, next) = self.segments.pairs().next().filter(|_| !busy)?;
-        let done = next.named && next.base() <= self.trim_end();
-        done.then(|| self.age.due(next.first_tick, next.begun, age_us))
+    /// When the oldest segment becomes too old.
+    pub(super) fn timeout(&self, files: &Files) -> Option<Time> {
+        let age_us = files.config.retention.age_us?;
+        let (_, next) = trimmable(files).next()?;
+        Some(self.due(next.first_tick, next.begun, age_us))
     }
+}
 
-    /// As leader: bytes held and bytes allowed, if the log takes no more appends until some go.
-    pub fn retention_refuses(&self) -> Option<[u64; 2]> {
-        let most = self.config.retention.refuse_bytes?;
-        let open = self.open.as_ref().map_or(0, |open| open.padded() as u64);
-        let held = self.segments.used_bytes() + open;
-        (held >= most).then_some([held, most])
-    }
+/// Each sealed and committed segment, with the segment after it.
+fn trimmable(files: &Files) -> impl Iterator<Item = (&Segment, &Segment)> {
+    let pairs = files.segments.pairs();
+    pairs.take_while(|(_, next)| next.named && next.base() <= files.trim_end())
 }

@@ -5,20 +5,27 @@
 //! first, so at every moment at least one sound copy holds everything that was ever reported as
 //! saved. It never decides what a checkpoint says. The format is in `wire/checkpoint.rs`.
 
-use super::ids::Ids;
-use super::op::{CHECKPOINT_FILE, DiskOp};
-use super::output::SaveId;
+use super::disk::{Disk, Purpose};
+use super::op::CHECKPOINT_FILE;
+use super::output::{Output, SaveId};
+use super::reader::Place;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::CHECKPOINT_COPY;
-use crate::types::BufferId;
-use crate::wire::checkpoint::{self, Checkpoint};
+use crate::types::{BlockNo, BufferId};
+use crate::wire::checkpoint::{self, Checkpoint, LogStart};
+
+/// Both copies.
+pub(super) const CHECKPOINT: Place = Place {
+    file: CHECKPOINT_FILE,
+    len: 2 * CHECKPOINT_COPY as u64,
+};
 
 /// The saver of one log.
 #[derive(Debug, Default)]
 pub(super) struct Saver {
     /// What the next save will write.
-    pub(super) checkpoint: Checkpoint,
+    checkpoint: Checkpoint,
     wanted: SaveId,
     saved: SaveId,
     /// Which copy is written first: the one worth less.
@@ -43,10 +50,36 @@ impl Saver {
         }
     }
 
-    /// Asks for the checkpoint as it is now to be saved.
-    pub(super) fn want(&mut self) -> SaveId {
+    /// The checkpoint with all changes, saved or not.
+    pub(super) fn checkpoint(&self) -> &Checkpoint {
+        &self.checkpoint
+    }
+
+    pub(super) fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
+        change(&mut self.checkpoint);
         self.wanted.0 += 1;
         self.wanted
+    }
+
+    /// Saves a checkpoint that claims no block from `from` on.
+    pub(super) fn lower(&mut self, from: BlockNo) -> SaveId {
+        self.save(|saved| {
+            saved.scan_from = saved.scan_from.min(from);
+            saved.high_watermark = saved.high_watermark.min(from);
+            saved.faulty.retain(|(first, _)| *first < from);
+            for (_, end) in &mut saved.faulty {
+                *end = from.min(*end);
+            }
+        })
+    }
+
+    /// Saves the checkpoint of an empty log that starts at `start`.
+    pub(super) fn restart_at(&mut self, start: LogStart) -> SaveId {
+        self.save(|saved| {
+            saved.log_start = start;
+            (saved.scan_from, saved.high_watermark) = (start.block, start.block);
+            saved.faulty.clear();
+        })
     }
 
     /// The last save asked for.
@@ -55,7 +88,7 @@ impl Saver {
     }
 
     /// Whether nothing is to be saved or is being saved.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.writing.is_none() && self.wanted == self.saved
     }
 
@@ -63,9 +96,9 @@ impl Saver {
         self.saved >= id
     }
 
-    pub(super) fn poll(&mut self, ids: &mut Ids, buffers: &mut dyn Buffers) -> Option<DiskOp> {
+    pub(super) fn poll(&mut self, disk: &mut Disk, buffers: &mut dyn Buffers) -> Option<()> {
         if self.writing.is_none() && self.wanted > self.saved {
-            let buffer = buffers.take(CHECKPOINT_COPY)?;
+            let buffer = disk.take(CHECKPOINT_COPY, buffers)?;
             self.checkpoint.sequence += 1;
             checkpoint::write(buffers.bytes_mut(buffer), &self.checkpoint);
             self.writing = Some(Writing {
@@ -78,28 +111,22 @@ impl Saver {
         let writing = self.writing.as_mut().filter(|writing| !writing.in_flight)?;
         writing.in_flight = true;
         let copy = (self.first_copy + writing.copies_done) % 2;
-        Some(DiskOp::Write {
-            ticket: ids.ticket(),
-            file: CHECKPOINT_FILE,
-            position: copy * CHECKPOINT_COPY as u64,
-            buffer: writing.buffer,
-            start: 0,
-            len: CHECKPOINT_COPY,
-        })
+        let (position, buffer) = (copy * CHECKPOINT_COPY as u64, writing.buffer);
+        let bytes = 0..CHECKPOINT_COPY;
+        disk.write(Purpose::Save, CHECKPOINT_FILE, position, buffer, bytes);
+        Some(())
     }
 
-    /// A copy is durable. Returns the save that is complete with it, and the buffer to release.
-    pub(super) fn on_written(&mut self) -> Option<(SaveId, BufferId)> {
+    /// One copy is durable.
+    pub(super) fn on_written(&mut self, disk: &mut Disk) {
         let writing = self.writing.as_mut().expect("a copy was being written");
         writing.in_flight = false;
         writing.copies_done += 1;
-        if writing.copies_done < 2 && !faults::active(Fault::OneCheckpointCopy) {
-            return None;
+        if writing.copies_done == 2 || faults::active(Fault::OneCheckpointCopy) {
+            self.saved = writing.id;
+            disk.release(self.release());
+            disk.say(Output::Saved(self.saved));
         }
-        self.saved = writing.id;
-        let done = (writing.id, writing.buffer);
-        self.writing = None;
-        Some(done)
     }
 
     /// The buffer it holds, for a log that closes.

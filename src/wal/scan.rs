@@ -1,177 +1,199 @@
-//! Walks the arranged segments to the end of the log, and looks behind it.
+//! Walks the segments at a start to find the end of the log. It only reads.
 //!
-//! First the trusted segments: where each begins and, if it holds a change of epoch, where. Then
-//! block by block with every check there is. Where the chain ends it goes on in the next segment if
-//! that one continues it, else it searches everything behind and lets the table in `recovery.rs`
-//! judge. It reads and never writes.
+//! Segments below the checkpoint's `scan_from` are trusted: their headers are read only to find
+//! where epochs start, or if a file looks too short. From there on every block is checked whole.
+//! At the first bad block the scan searches the remaining files, and [`judge`] decides:
+//!
+//! | page | sound later block | known to have existed | verdict |
+//! |---|---|---|---|
+//! | any | any | yes | damaged |
+//! | any | beyond `WRITE_WINDOW` | no | damaged |
+//! | zero | none | no | end |
+//! | else | | no | torn |
+//!
+//! A torn tail is erased. Damage refuses a log that has no other member. A replicated log skips
+//! to the next segment, whose header says how the chain goes on. In the newest segment nothing
+//! does: the log ends before the damage, and the replica must catch up before it votes again.
 
-use super::arrange::{DAMAGE_MEND, Found, Layout};
+use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;
-use super::cut::Sweep;
-use super::index::{Spot, Tail};
+use super::index::{Index, Tail};
 use super::op::FileName;
-use super::open::buffer_len;
-use super::output::{Refusal, Torn};
+use super::output::{Damage, RecoveredMemory, Refusal};
 use super::producers::Producers;
 use super::reader::Reader;
-use super::recovery::{Head, Later, Ready, Sight, Skipped, Verdict, judge, refuse_version};
-use super::search::{Mark, Place, Search, sound_header};
-use super::segments::Segment;
+use super::recovery::{Halt, refuse_version};
+use super::search::{Mark, Search, is_zero};
+use super::walk::{Seen, Walk};
 use crate::buffers::Buffers;
-use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW};
-use crate::types::{BlockNo, FileId, Tick};
-use crate::wire::block::{self, BlockHeader};
+use crate::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
+use crate::types::{BlockNo, FileId};
+use crate::wire::checkpoint::Memory;
 use crate::wire::segment::SegmentHeader;
 
-/// A place in the chain: which segment, which position.
-pub(super) type At = (usize, u64);
-
-/// What stands where a block should be.
-#[derive(Clone, Copy, Debug)]
-enum Look {
-    Wait,
-    Good(BlockHeader),
-    Bad { head: Head, chains: bool },
+/// What a bad block means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    End,
+    Torn,
+    Damaged,
 }
 
-#[derive(Debug)]
-pub(super) enum Phase {
-    /// A trusted segment, and how far its headers were walked.
-    Trust(usize, Option<(u64, Tail)>),
-    Walk(At),
-    Search(Box<Search>),
-    /// What lies in a trusted segment behind the place where a block should be and nothing is.
-    Gap(At, Tail, Box<Search>),
+/// The table above. `later` is the distance to the farthest sound block, in bytes.
+pub(super) fn judge(is_zero: bool, later: Option<u64>, existed: bool) -> Verdict {
+    match later {
+        _ if existed || later > Some(WRITE_WINDOW) => Verdict::Damaged,
+        None if is_zero => Verdict::End,
+        _ => Verdict::Torn,
+    }
+}
+
+/// What a scan found.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) index: Index,
+    /// How many segments hold blocks of the log, and the position after its last block.
+    pub(super) kept: usize,
+    pub(super) end: u64,
+    /// The first damaged block of each segment that was skipped.
+    pub(super) damaged: Vec<BlockNo>,
+    /// The damaged end that was dropped.
+    pub(super) missing: Option<Damage>,
+    /// The headers of a torn tail, in the order of the log.
+    pub(super) torn: Vec<(FileId, u64)>,
+    /// The search past the end, if what it found is to be zeroed.
+    pub(super) sweep: Option<Search>,
+}
+
+/// The result of a scan.
+pub(super) type Scanned = (Layout, Findings, Producers);
+
+/// A place where the next block should be and is not.
+#[derive(Clone, Copy, Debug)]
+struct Bad {
+    at: usize,
+    position: u64,
+    is_zero: bool,
 }
 
 /// The scan of one log.
 #[derive(Debug)]
 pub(super) struct Scan {
-    pub(super) config: Config,
-    pub(super) layout: Layout,
-    pub(super) producers: Producers,
-    pub(super) phase: Phase,
-    /// Where the block that is not good should be, and what is there.
-    pub(super) bad: Vec<(At, Head)>,
-    chains: bool,
-    /// Position behind the last good block, and how many segments hold good or trusted blocks.
-    pub(super) end: u64,
-    pub(super) kept: usize,
-    pub(super) skipped: Skipped,
+    config: Config,
+    layout: Layout,
+    found: Findings,
+    producers: Producers,
+    /// The segment that is walked, and the position in it.
+    at: usize,
+    position: u64,
+    /// The end of one segment, and perhaps the start of the next.
+    bad: Vec<Bad>,
+    search: Option<Search>,
 }
 
 impl Scan {
     pub(super) fn new(config: &Config, layout: Layout) -> Scan {
+        let found = Findings {
+            index: Index::new(layout.checkpoint.log_start),
+            kept: layout.scan_at,
+            ..Findings::default()
+        };
         Scan {
             config: config.clone(),
-            producers: Producers::new(buffer_len(config)),
-            kept: layout.scan_at,
             layout,
-            phase: Phase::Trust(0, None),
+            found,
+            producers: Producers::new(config.block_bytes()),
+            at: 0,
+            position: SEGMENT_HEADER as u64,
             bad: Vec::new(),
-            chains: false,
-            end: 0,
-            skipped: Skipped::default(),
+            search: None,
         }
     }
 
-    /// Goes on as far as the reader has bytes. `Some` at the end.
     pub(super) fn run(
         &mut self,
         reader: &mut Reader,
         buffers: &dyn Buffers,
-    ) -> Result<Option<Box<Ready>>, Refusal> {
+    ) -> Result<Scanned, Halt> {
         loop {
-            let goes_on = match &mut self.phase {
-                Phase::Trust(at, walked) => {
-                    let (at, walked) = (*at, *walked);
-                    self.trust(at, walked, reader, buffers)?
-                }
-                Phase::Walk(at) => {
-                    let at = *at;
-                    self.walk(at, reader, buffers)?
-                }
-                Phase::Search(search) => {
-                    let over = search.run(reader, buffers);
-                    if over && let Some(ready) = self.decide()? {
-                        return Ok(Some(ready));
+            if let Some(search) = &mut self.search {
+                search.run(reader, buffers).ok_or(Halt::Wait)?;
+            }
+            let is_trusted = self.at < self.layout.scan_at;
+            match self.search.take() {
+                None if is_trusted => self.trust(reader, buffers)?,
+                None => self.verify(reader, buffers)?,
+                Some(search) if is_trusted => self.skip_damage(&search)?,
+                Some(search) => {
+                    if self.decide(search)? {
+                        let found = core::mem::take(&mut self.found);
+                        return Ok((self.layout.clone(), found, self.producers.clone()));
                     }
-                    over
                 }
-                Phase::Gap(at, tail, search) => {
-                    let over = search.run(reader, buffers);
-                    if over {
-                        let what = (*tail, search.found_nothing());
-                        let (at, marks) = (*at, core::mem::take(&mut search.marks));
-                        self.skip_trusted(at, what, &marks)?;
-                    }
-                    over
-                }
-            };
-            if !goes_on {
-                return Ok(None);
             }
         }
     }
 
-    fn trust(
-        &mut self,
-        at: usize,
-        walked: Option<(u64, Tail)>,
-        reader: &mut Reader,
-        buffers: &dyn Buffers,
-    ) -> Result<bool, Refusal> {
-        if at == self.layout.scan_at {
-            if let Some((_, header)) = self.layout.chain.get(at).filter(|_| at > 0) {
-                self.layout.index.skip_to(Tail::before(header));
-            }
-            self.phase = Phase::Walk((at, SEGMENT_HEADER as u64));
-            return Ok(true);
+    fn walk(&self) -> Walk {
+        Walk {
+            log: self.config.log,
+            place: self.layout.chain[self.at].0.place(),
+            position: self.position,
+            tail: self.found.index.tail(),
         }
-        let (found, segment) = self.layout.chain[at];
-        let next = self.layout.chain[at + 1].1;
-        let (position, tail) = walked.unwrap_or((SEGMENT_HEADER as u64, Tail::before(&segment)));
-        if tail.next == next.base_block {
-            self.complete_header(at + 1, &tail)?;
-            self.phase = Phase::Trust(at + 1, None);
-            return Ok(true);
+    }
+
+    fn go_to(&mut self, at: usize) {
+        (self.at, self.position) = (at, SEGMENT_HEADER as u64);
+    }
+
+    /// Goes on at the next segment without reading the rest of this one.
+    fn skip(&mut self) {
+        let (segment, next) = (
+            self.layout.chain[self.at].1,
+            self.layout.chain[self.at + 1].1,
+        );
+        self.found
+            .index
+            .skip_to(segment.base_block, Tail::before(&next));
+        self.go_to(self.at + 1);
+    }
+
+    /// Looks at the next header of a trusted segment.
+    fn trust(&mut self, reader: &mut Reader, buffers: &dyn Buffers) -> Result<(), Halt> {
+        let ((file, segment), (after, next)) =
+            (self.layout.chain[self.at], self.layout.chain[self.at + 1]);
+        let walk = self.walk();
+        if walk.tail.next == next.base_block {
+            self.complete_next_header()?;
+            self.skip();
+            return Ok(());
         }
-        let header = if tail.next == segment.base_block {
-            found.first
-        } else if position + DISK_ALIGNMENT as u64 > found.entry.len {
+        let header = if walk.tail.next == segment.base_block {
+            file.first.filter(|first| walk.is_next(first))
+        } else if let Seen::Block(header, _) = walk.header(reader, buffers).ok_or(Halt::Wait)? {
+            Some(header)
+        } else {
             None
-        } else if reader.covers(found.file, position, DISK_ALIGNMENT, found.entry.len) {
-            sound_header(reader.bytes(position, buffers), self.config.log)
-        } else {
-            return Ok(false);
         };
-        let header = header.filter(|header| tail.continued_by(header));
-        let end = |header: &BlockHeader| position + header.padded_len() as u64;
-        let Some(header) = header.filter(|header| end(header) <= found.entry.len) else {
-            let place = Place {
-                file: found.file,
-                len: found.entry.len,
-            };
-            let places = [place].into_iter().collect();
-            let search = Search::new(self.config.log, tail.next, places, position);
-            self.phase = Phase::Gap((at, position), tail, Box::new(search));
-            return Ok(true);
+        let Some(header) = header else {
+            let places = [walk.place].into();
+            self.search = Some(Search::new(walk.log, walk.tail.next, places, walk.position));
+            return Ok(());
         };
-        self.note_trusted(&header, segment.base_block, position);
-        let known = !self.layout.chain[at + 1].0.is_rebuilt;
-        self.phase = if header.epoch == next.prev_epoch && known && !self.lacks_blocks(at) {
-            Phase::Trust(at + 1, None)
-        } else {
-            Phase::Trust(at, Some((end(&header), Tail::behind(&header))))
-        };
-        Ok(true)
+        self.found
+            .index
+            .push(&header, segment.base_block, self.position);
+        self.position += header.padded_len() as u64;
+        if header.epoch == next.prev_epoch && !after.is_rebuilt && !self.lacks_blocks(self.at) {
+            self.skip();
+        }
+        Ok(())
     }
 
-    /// Whether a trusted file looks as if it did not hold all blocks up to the next one, so that
-    /// its headers are walked to the last one. It is shorter than a file beside it: files are set
-    /// aside at one length, so something may have cut it off; where `log.segment_bytes` was raised
-    /// the last one before looks so too. Or it cannot hold as many, or would hold many more than
-    /// the files beside it (where none is, who knows): a file behind it may be missing.
+    /// Whether a trusted file may lack blocks, so that all its headers must be read. Files have one
+    /// length, so a shorter file may be cut off. If it would hold many more blocks than its
+    /// neighbours, the file after it may be missing.
     fn lacks_blocks(&self, at: usize) -> bool {
         let chain = &self.layout.chain;
         let len = chain[at].0.entry.len;
@@ -191,338 +213,212 @@ impl Scan {
         beside.any(|(one, _)| one.entry.len > chain[at].0.entry.len)
     }
 
-    /// A trusted segment has no sound block where `tail.next` should be. If something lies behind
-    /// it, or not even the file is whole, it is damaged; else the file that begins with it is gone.
-    pub(super) fn gap(&self, (at, position): At, (block, is_last): (BlockNo, bool)) -> Refusal {
-        let found = &self.layout.chain[at].0;
-        let next = self.layout.chain[at + 1].1.base_block;
-        let len = found.entry.len;
-        if self.is_short(at) && position + DISK_ALIGNMENT as u64 > len {
-            let rule = format!(
-                "the file has {len} bytes and ends before blocks that existed, up to block {}",
-                next.0 - 1
-            );
-            return refuse(found, position, block, &rule);
-        }
-        if is_last && position > SEGMENT_HEADER as u64 {
-            return missing(found, position, block, next);
-        }
-        let rule = "a block below scan_from is damaged or missing";
-        refuse(found, position, block, rule)
-    }
-
-    fn note_trusted(&mut self, header: &BlockHeader, segment: BlockNo, position: u64) {
-        let index = &mut self.layout.index;
-        index.note_epoch(header);
-        index.note_spot(Spot {
-            block: header.block,
-            segment,
-            position,
-            base_offset: header.base_offset,
-        });
-    }
-
-    fn walk(
-        &mut self,
-        (at, position): At,
-        reader: &mut Reader,
-        buffers: &dyn Buffers,
-    ) -> Result<bool, Refusal> {
-        let Some((found, segment)) = self.layout.chain.get(at).copied() else {
-            self.search(0, SEGMENT_HEADER as u64);
-            return Ok(true);
+    /// Checks the next block whole.
+    fn verify(&mut self, reader: &mut Reader, buffers: &dyn Buffers) -> Result<(), Halt> {
+        let (at, position, tail) = (self.at, self.position, self.found.index.tail());
+        let Some((file, segment)) = self.layout.chain.get(at) else {
+            self.search_from(at, position);
+            return Ok(());
         };
-        match self.look(&found, position, reader, buffers)? {
-            Look::Wait => return Ok(false),
-            Look::Good(header) => {
-                self.layout
-                    .index
-                    .push(&header, segment.base_block, position);
-                self.producers
-                    .take_in(reader.bytes(position, buffers), &header);
-                self.end = position + header.padded_len() as u64;
-                self.kept = at + 1;
+        match self.walk().block(reader, buffers).ok_or(Halt::Wait)? {
+            Seen::Block(header, bytes) => {
+                self.found.index.push(&header, segment.base_block, position);
+                self.producers.take_in(bytes, &header);
+                self.position += header.padded_len() as u64;
+                (self.found.kept, self.found.end) = (at + 1, self.position);
                 self.bad.clear();
-                self.phase = Phase::Walk((at, self.end));
             }
-            Look::Bad { head, chains } => {
-                self.bad.push(((at, position), head));
-                self.chains = chains;
-                let tail = self.layout.index.tail;
+            Seen::Bad(page) => {
+                refuse_version(page, b"MRBK", &file.name(), position, tail.next)?;
+                self.bad.push(Bad {
+                    at,
+                    position,
+                    is_zero: is_zero(page),
+                });
                 let next = self.layout.chain.get(at + 1);
-                if next.is_some_and(|(found, next)| continues(found, next, &tail)) {
-                    self.complete_header(at + 1, &tail)?;
-                    self.phase = Phase::Walk((at + 1, SEGMENT_HEADER as u64));
+                if next.is_some_and(|(file, next)| continues(file, next, &tail)) {
+                    self.complete_next_header()?;
+                    self.go_to(at + 1);
                 } else {
-                    let (at, position) = self.bad[0].0;
-                    self.search(at, position);
+                    self.search_from(self.bad[0].at, self.bad[0].position);
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Whether a file may hold blocks that counted. A `next.seg` without a good block never did.
+    fn counts(&self, at: usize) -> bool {
+        at < self.found.kept || self.layout.chain[at].0.entry.name != FileName::Next
+    }
+
+    fn search_from(&mut self, at: usize, position: u64) {
+        let searched = (at..self.layout.chain.len()).filter(|at| self.counts(*at));
+        let searched = searched.map(|at| &self.layout.chain[at].0);
+        let places = searched.chain(&self.layout.suspect).map(Found::place);
+        let (log, from) = (self.config.log, self.found.index.tail().next);
+        self.search = Some(Search::new(log, from, places.collect(), position));
+    }
+
+    /// Judges the place where the chain ends. Whether the scan is over.
+    fn decide(&mut self, search: Search) -> Result<bool, Refusal> {
+        let (tail, marks) = (self.found.index.tail(), search.marks());
+        if let Some(suspect) = self.layout.suspect
+            && let Some(mark) = marks.iter().find(|mark| mark.file == suspect.file)
+        {
+            let rule = "the segment's header is damaged and blocks lie behind it";
+            return Err(suspect.refuse(mark.header.block, 0, rule));
+        }
+        // Epochs never fall along a log, so a block of an older epoch is a leftover.
+        let is_later =
+            |mark: &&Mark| mark.header.block > tail.next && mark.header.epoch >= tail.epoch;
+        let mut later = marks
+            .iter()
+            .filter(is_later)
+            .map(|mark| mark.distance)
+            .max();
+        let mut existed = tail.next < self.layout.known_end;
+        if self.layout.past.unsafe_loss {
+            later = later.min(Some(WRITE_WINDOW));
+        } else if self.config.members.len() == 1 {
+            // Not for a follower: it writes blocks that others committed before they are durable.
+            existed |= marks
+                .iter()
+                .any(|mark| mark.header.committed_end > tail.next);
+        }
+        match judge(self.bad.iter().all(|bad| bad.is_zero), later, existed) {
+            Verdict::Damaged => return self.on_damage(&search),
+            Verdict::End => {}
+            Verdict::Torn => {
+                let bad = self
+                    .bad
+                    .iter()
+                    .filter(|bad| !bad.is_zero && self.counts(bad.at));
+                let bad = bad.map(|bad| (self.layout.chain[bad.at].0.file, bad.position));
+                let marks = marks.iter().map(|mark| (mark.file, mark.position));
+                self.found.torn = bad.chain(marks).collect();
+                // Files were opened, and so numbered, in the order of the log.
+                self.found.torn.sort_unstable();
+                self.found.torn.dedup();
+            }
+        }
+        self.found.sweep = Some(search);
         Ok(true)
     }
 
-    fn look(
-        &self,
-        found: &Found,
-        position: u64,
-        reader: &mut Reader,
-        buffers: &dyn Buffers,
-    ) -> Result<Look, Refusal> {
-        let bad = |head, chains| Ok(Look::Bad { head, chains });
-        let len = found.entry.len;
-        if position + DISK_ALIGNMENT as u64 > len {
-            return bad(Head::Zero, false);
+    /// Skips a damaged segment, or ends the log before the damage. Whether the scan is over.
+    fn on_damage(&mut self, search: &Search) -> Result<bool, Refusal> {
+        let (from, chain) = (self.found.index.tail().next, &self.layout.chain);
+        // An earlier start may have dropped the only segment.
+        let lacks_file = chain.is_empty() && self.layout.past.memory != RecoveredMemory::Lost;
+        if !self.config.repairs || lacks_file {
+            return Err(self.refusal(search));
         }
-        if !reader.covers(found.file, position, DISK_ALIGNMENT, len) {
-            return Ok(Look::Wait);
-        }
-        let bytes = &reader.bytes(position, buffers)[..DISK_ALIGNMENT];
-        let tail = &self.layout.index.tail;
-        refuse_version(bytes, b"MRBK", &found.name(), position, tail.next)?;
-        let Some(header) = sound_header(bytes, self.config.log) else {
-            let zero = bytes.iter().all(|byte| *byte == 0);
-            return bad(if zero { Head::Zero } else { Head::Unsound }, false);
-        };
-        let padded = header.padded_len();
-        if !tail.continued_by(&header) || position + padded as u64 > len {
-            return bad(Head::Sound, false);
-        }
-        if !reader.covers(found.file, position, padded, len) {
-            return Ok(Look::Wait);
-        }
-        let bytes = reader.bytes(position, buffers);
-        let checks = block::check_batches(bytes, &header);
-        if checks
-            .and_then(|()| block::check_padding(bytes, &header))
-            .is_err()
+        if let Some((after, next)) = chain.get(self.at + 1)
+            && next.base_block > from
+            && !(after.is_unknown && self.at + 2 == chain.len())
         {
-            return bad(Head::Sound, true);
+            let len = chain[self.at].0.entry.len;
+            self.skip_damage(search)?;
+            (self.found.kept, self.found.end) = (self.at, len);
+            return Ok(false);
         }
-        Ok(Look::Good(header))
-    }
-
-    /// Searches from a place on through everything that may hold blocks of the log: a `next.seg`
-    /// that holds no good block never had one that counted.
-    fn search(&mut self, at: usize, position: u64) {
-        let chain = self.layout.chain.iter().enumerate().skip(at);
-        let searched = chain
-            .filter(|(index, (one, _))| *index < self.kept || one.entry.name != FileName::Next)
-            .map(|(_, (one, _))| one);
-        let places = searched.chain(&self.layout.suspect).map(|one| Place {
-            file: one.file,
-            len: one.entry.len,
-        });
-        let from = self.layout.index.tail.next;
-        let search = Search::new(self.config.log, from, places.collect(), position);
-        self.phase = Phase::Search(Box::new(search));
-    }
-
-    fn sight(&self, search: &Search) -> Sight {
-        let from = self.layout.index.tail.next;
-        let unsafe_loss = self.layout.past.unsafe_loss;
-        // Epochs never fall along a log: what is of an older one than the last good block was left
-        // behind by a log that ended elsewhere.
-        let epoch = self.layout.index.tail.epoch;
-        let of_this = |mark: &&Mark| mark.header.block > from && mark.header.epoch >= epoch;
-        let later = search.marks.iter().filter(of_this);
-        let beyond = |distance: u64| distance > WRITE_WINDOW && !unsafe_loss;
-        let later = match later.map(|mark| mark.distance).max() {
-            None => Later::None,
-            Some(distance) if beyond(distance) => Later::Beyond,
-            Some(_) => Later::Within,
-        };
-        let alone = self.config.members.len() == 1 && !unsafe_loss;
-        let mut committed = search.marks.iter().map(|mark| mark.header.committed_end);
-        let heads = [Head::Sound, Head::Unsound];
-        let head = heads
-            .into_iter()
-            .find(|head| self.bad.iter().any(|(_, found)| found == head));
-        Sight {
-            head: head.unwrap_or(Head::Zero),
-            // The block is not good: if it chains, its batches are what is wrong.
-            batches: !self.chains,
-            chains: self.chains,
-            later,
-            existed: from < self.layout.known_end || alone && committed.any(|end| end > from),
+        if self.found.end == 0 && self.found.kept > 0 {
+            // The log ends with a trusted segment: read it, for its end and its producers.
+            let at = self.found.kept - 1;
+            self.found.index.cut(Tail::before(&chain[at].1));
+            (self.layout.scan_at, self.found.kept) = (at, at);
+            self.bad.clear();
+            self.go_to(at);
+            return Ok(false);
         }
-    }
-
-    /// What stands where the chain ends. None: it was damage, and the scan goes on behind it.
-    fn decide(&mut self) -> Result<Option<Box<Ready>>, Refusal> {
-        let Phase::Search(search) = core::mem::replace(&mut self.phase, Phase::Trust(0, None))
-        else {
-            unreachable!("only a search decides");
-        };
-        let sight = self.sight(&search);
-        let from = self.layout.index.tail.next;
-        let file = self.layout.suspect.map(|suspect| suspect.file);
-        if let Some(mark) = search.marks.iter().find(|mark| Some(mark.file) == file) {
-            let suspect = self.layout.suspect.expect("a mark is in it");
-            let rule = "the segment's header is damaged and blocks lie behind it";
-            return Err(refuse(&suspect, 0, mark.header.block, rule));
-        }
-        let mut marks: Vec<(FileId, u64)> = self.remnants();
-        match judge(&sight) {
-            Verdict::Good => unreachable!("a good block goes on with the walk"),
-            Verdict::Faulty if self.config.repairs => return self.skip(&sight, &search),
-            Verdict::Faulty => return Err(self.faulty(&sight, &search)),
-            Verdict::End => {}
-            Verdict::Torn => {
-                let found = search.marks.iter();
-                marks.extend(found.map(|mark| (mark.file, mark.position)));
-                marks.sort_by_key(|mark| (self.order(mark.0), mark.1));
-                marks.dedup();
-            }
-        }
-        let torn = (!marks.is_empty()).then_some(Torn {
+        // A record may hold the bytes of a header with any block number.
+        let last = search.marks().iter().map(|mark| mark.header.block).max();
+        let last = last.unwrap_or(from).next().min(BlockNo(POSITION_MAX));
+        let Refusal { file, position, .. } = self.refusal(search);
+        self.found.missing = Some(Damage {
+            file,
+            position,
             from,
-            blocks: marks.len() as u64,
+            end: self.layout.known_end.max(last),
         });
-        Ok(Some(self.ready(marks, torn, &search)))
+        self.layout.past.memory = RecoveredMemory::Lost;
+        self.layout.checkpoint.memory = Memory::Lost;
+        Ok(true)
     }
 
-    fn order(&self, file: FileId) -> usize {
-        let mut files = self.layout.chain.iter().map(|(one, _)| one.file);
-        files.position(|one| one == file).unwrap_or(usize::MAX)
-    }
-
-    /// Where something stands that is not zero and not the block; in a `next.seg` that goes it may
-    /// stay.
-    fn remnants(&self) -> Vec<(FileId, u64)> {
-        let bad = self.bad.iter().filter(|((at, _), head)| {
-            let name = self.layout.chain[*at].0.entry.name;
-            *head != Head::Zero && (*at < self.kept || name != FileName::Next)
-        });
-        let places = bad.map(|((at, position), _)| (self.layout.chain[*at].0.file, *position));
-        places.collect()
-    }
-
-    pub(super) fn faulty(&self, sight: &Sight, search: &Search) -> Refusal {
-        let from = self.layout.index.tail.next;
-        if let [((at, position), _)] = self.bad[..]
-            && position > SEGMENT_HEADER as u64
-            && let Some((_, next)) = self.layout.chain.get(at + 1)
-        {
-            let found = &self.layout.chain[at].0;
-            let mut marks = search.marks.iter();
-            let is_dirty = search.dirty != Some((found.file, position));
-            if !is_dirty && marks.all(|mark| mark.file != found.file) {
-                return missing(found, position, from, next.base_block);
-            }
+    /// Leaves the rest of a damaged, sealed segment to the repair, if that can restore it.
+    fn skip_damage(&mut self, search: &Search) -> Result<(), Refusal> {
+        let (walk, (after, next)) = (self.walk(), self.layout.chain[self.at + 1]);
+        let pages = walk.place.len.saturating_sub(walk.position) / DISK_ALIGNMENT as u64;
+        let lacks_file =
+            search.is_blank(walk.place.file) && next.base_block.0 - walk.tail.next.0 > pages;
+        if !self.config.repairs || pages == 0 || lacks_file {
+            return Err(self.refusal(search));
         }
-        let rule = if sight.existed {
+        if after.is_unknown || after.is_rebuilt && next.prev_epoch != walk.tail.epoch {
+            let rule = "its header is damaged and so are the blocks before it";
+            return Err(after.refuse(next.base_block, 0, rule));
+        }
+        self.found.damaged.push(walk.tail.next);
+        // The next segment starts with a snapshot of the producers, if there are any.
+        self.producers = self.producers.emptied();
+        self.bad.clear();
+        self.skip();
+        Ok(())
+    }
+
+    /// Names what is wrong at the current position: a short file, a missing file, or damage.
+    fn refusal(&self, search: &Search) -> Refusal {
+        let (block, position) = (self.found.index.tail().next, self.position);
+        let rule = if block < self.layout.known_end {
             "a block that existed is damaged or missing"
         } else {
-            "a block is damaged and blocks far behind it are sound"
+            "a block is damaged, and later blocks show that it existed"
         };
-        match self.bad.last() {
-            Some(((at, position), _)) => refuse(&self.layout.chain[*at].0, *position, from, rule),
-            None => Refusal {
-                file: crate::wire::segment::file_name(from),
-                position: 0,
-                block: from,
-                rule: rule.to_owned(),
-                mend: DAMAGE_MEND,
-            },
+        let Some((file, _)) = self.layout.chain.get(self.at) else {
+            return refuse_file(block, rule);
+        };
+        let Some((_, next)) = self.layout.chain.get(self.at + 1) else {
+            return file.refuse(block, position, rule);
+        };
+        let (name, len, next) = (file.name(), file.entry.len, next.base_block);
+        if self.is_short(self.at) && self.walk().is_at_file_end() {
+            let last = next.0 - 1;
+            let rule = format!(
+                "the file has {len} bytes and ends before blocks that existed, up to block {last}"
+            );
+            return file.refuse(block, position, rule);
         }
-    }
-
-    pub(super) fn ready(
-        &mut self,
-        marks: Vec<(FileId, u64)>,
-        torn: Option<Torn>,
-        search: &Search,
-    ) -> Box<Ready> {
-        let layout = &mut self.layout;
-        let (kept, gone) = layout.chain.split_at(self.kept);
-        let mut frees = core::mem::take(&mut layout.frees);
-        frees.extend(gone.iter().map(|(one, _)| one.file));
-        frees.extend(layout.suspect.map(|suspect| suspect.file));
-        // What is damaged stays until the right bytes come.
-        let is_damaged = self.skipped.missing.is_some();
-        let sweep = Sweep::behind(self.end, search, &frees).filter(|_| !is_damaged);
-        let rebuilt = kept.iter().filter(|(one, _)| one.is_rebuilt);
-        let headers = rebuilt.map(|(one, header)| (one.file, *header));
-        self.skipped.headers = headers.collect();
-        self.skipped.copy = layout.past.rotten_copy;
-        let scanned = kept.get(layout.scan_at..).unwrap_or_default();
-        let name = kept
-            .iter()
-            .find(|(one, _)| one.entry.name == FileName::Next)
-            .map(|(one, header)| (one.file, header.base_block));
-        // One that was cut short may grow again: what is missing of it is damage like any other.
-        let len = |one: &Found| one.entry.len.max(self.config.segment_bytes);
-        let mut segments: std::collections::VecDeque<Segment> = kept
-            .iter()
-            .map(|(one, header)| Segment {
-                header: *header,
-                file: Some(one.file),
-                end: one.entry.len,
-                len: len(one),
-                named: true,
-                first_tick: one.first.map_or(Tick(0), |first| first.last_tick),
-                begun: None,
-                rolled: false,
-            })
-            .collect();
-        if let Some(last) = segments.back_mut() {
-            last.end = self.end;
+        if search.is_blank(file.file) && position > SEGMENT_HEADER as u64 {
+            let rule = format!(
+                "the file is missing: {name} ends before this block, at {position}, and the next \
+                 file begins with block {next}"
+            );
+            return refuse_file(block, rule);
         }
-        Box::new(Ready {
-            checkpoint: core::mem::take(&mut layout.checkpoint),
-            first_copy: layout.past.first_copy,
-            memory: layout.past.memory,
-            index: core::mem::take(&mut layout.index),
-            producers: self.producers.clone(),
-            segments,
-            torn,
-            marks,
-            frees,
-            sweep,
-            name,
-            syncs: scanned.iter().map(|(one, _)| one.file).collect(),
-            skipped: core::mem::take(&mut self.skipped),
-        })
+        file.refuse(block, position, rule)
+    }
+
+    /// Completes a rebuilt header of the next segment from the end of this one.
+    fn complete_next_header(&mut self) -> Result<(), Refusal> {
+        let (tail, (file, header)) = (self.found.index.tail(), &mut self.layout.chain[self.at + 1]);
+        if !file.is_rebuilt {
+            return Ok(());
+        }
+        if !continues(file, header, &tail) {
+            let rule =
+                "its header is damaged and its first block does not continue the file before";
+            return Err(file.refuse(header.base_block, 0, rule));
+        }
+        (file.is_unknown, *header) = (false, tail.segment(header.log));
+        Ok(())
     }
 }
 
-/// Whether a segment begins behind `tail`, by all that its header says: a later start trusts it. Of
-/// a rebuilt one the epoch before is not known yet.
-fn continues(found: &Found, segment: &SegmentHeader, tail: &Tail) -> bool {
-    if found.is_unknown {
-        return segment.base_block == tail.next;
-    }
-    let before = Tail::before(segment);
-    let epoch = found.is_rebuilt || before.epoch == tail.epoch;
-    epoch
-        && before.next == tail.next
-        && before.crc == tail.crc
-        && before.end_offset == tail.end_offset
-}
-
-/// The file that begins with `block` is gone: `found` is whole and ends before it.
-pub(super) fn missing(found: &Found, position: u64, block: BlockNo, next: BlockNo) -> Refusal {
-    let rule = format!(
-        "the file is missing: {} ends before this block, at {position}, and the next file begins \
-         with block {next}",
-        found.name()
-    );
-    Refusal {
-        file: crate::wire::segment::file_name(block),
-        position: 0,
-        block,
-        rule,
-        mend: DAMAGE_MEND,
-    }
-}
-
-pub(super) fn refuse(found: &Found, position: u64, block: BlockNo, rule: &str) -> Refusal {
-    Refusal {
-        file: found.name(),
-        position,
-        block,
-        rule: rule.to_owned(),
-        mend: DAMAGE_MEND,
-    }
+/// Whether a segment starts at `tail`, as far as its header is known.
+fn continues(file: &Found, segment: &SegmentHeader, tail: &Tail) -> bool {
+    let chains = (segment.prev_crc, segment.base_offset) == (tail.crc, tail.end_offset);
+    let epoch = file.is_rebuilt || segment.prev_epoch == tail.epoch;
+    segment.base_block == tail.next && (file.is_unknown || chains && epoch)
 }

@@ -1,578 +1,315 @@
-//! The scrub: reads every durable, committed block of the log again, at a pace, and what damage it
-//! or a load meets becomes a hole with its place.
+//! Finds and repairs damage in a replicated log by walking whole segments.
 //!
-//! One read is in flight, only while nothing else wants the disk, and after each the scrub rests as
-//! long as the pace says. A pass goes through the segments in order and ends with both copies of
-//! the checkpoint; a segment in which damage is suspected is looked at before, without a rest. A
-//! segment's header and a checkpoint's copy are written anew from memory, which knows them; blocks
-//! come from another node (`mend.rs`). A log that no other node holds is never scrubbed. Read
-//! `inspect.rs` for what is looked at.
+//! A pass reads all committed blocks at a set pace, then both copies of the checkpoint. A suspected
+//! segment goes first, without pauses. A walk stops at a damaged block until another member has
+//! sent it; the block is written, read back, and the walk goes on. Segment headers and checkpoint
+//! copies are rewritten from memory. Read `repair.rs` for which fetched blocks are accepted.
 
-use super::holes::{Hole, Range};
-use super::ids::{Ids, Purpose};
-use super::inspect::{Anchor, Inspection};
-use super::log::Log;
-use super::op::{CHECKPOINT_FILE, DEVICE_MEND, DiskOp};
-use super::output::{Damage, Health, Output, ScrubReport, State};
-use super::reader::Reader;
-use super::saver::Saver;
-use super::search::Place;
+use super::arrange::DAMAGE_MEND;
+use super::config::Config;
+use super::damage::Site;
+use super::disk::Work;
+use super::files::Files;
+use super::op::DEVICE_MEND;
+use super::output::{Damage, Health, Output, RepairRefusal, ScrubReport};
+use super::reader::Place;
+use super::repair::proven;
+use super::saver::CHECKPOINT;
+use super::search::Search;
+use super::steps::Step;
+use super::walk::{Seen, Walk};
 use crate::buffers::Buffers;
-use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
-use crate::types::{BlockNo, BufferId, FileId, Time};
-use crate::wire::checkpoint::{self, MAX_FAULTY};
-use crate::wire::segment;
-use std::collections::BTreeSet;
+use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
+use crate::types::{BlockNo, BufferId, Time};
+use crate::wire::block::BlockHeader;
+use crate::wire::checkpoint;
+use crate::wire::segment::{self, SegmentHeader, file_name};
+use core::ops::Range;
 
-/// What the scrub reads at the moment.
+/// The walk of one segment.
 #[derive(Debug)]
-enum Target {
-    None,
-    Segment(Box<Inspection>),
-    /// Both copies, as long as this is their number.
-    Checkpoint(u64),
-    /// A segment's header is written anew.
-    Header(FileId, Option<BufferId>, BlockNo),
+struct Inspection {
+    segment: SegmentHeader,
+    walk: Walk,
+    end: BlockNo,
+    stage: Stage,
+    /// It belongs to the pass and keeps its pace.
+    is_paced: bool,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Header,
+    Blocks,
+    /// Checks the blocks that a repair wrote.
+    ReadBack(Range<BlockNo>),
+    /// Collects the sound headers after a damaged block.
+    Locate(Search),
 }
 
 /// The scrub of one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Scrub {
-    target: Target,
-    reader: Reader,
-    in_flight: bool,
-    /// What was read of the target was written anew since: it is looked at from the start.
-    is_stale: bool,
-    /// Segments to be looked at before anything else.
-    urgent: BTreeSet<BlockNo>,
-    /// The pass under way: what it came to so far, and the next block.
+    inspection: Option<Inspection>,
+    /// The pass under way, and the block where it goes on.
     pass: Option<(ScrubReport, BlockNo)>,
-    pub(super) last: Option<ScrubReport>,
-    clock: Time,
-    rest_until: Time,
-    /// When the next pass begins by itself.
-    next_at: Time,
+    last: Option<ScrubReport>,
+    rest_until: Option<Time>,
+    next_pass_at: Option<Time>,
 }
 
 impl Scrub {
-    pub(super) fn new(now: Time, interval_us: u64) -> Scrub {
+    pub(super) fn new(now: Time, config: &Config) -> Scrub {
+        let is_periodic = config.repairs && config.scrub_bytes_per_s > 0;
         Scrub {
-            target: Target::None,
-            reader: Reader::default(),
-            in_flight: false,
-            is_stale: false,
-            urgent: BTreeSet::new(),
-            pass: None,
-            last: None,
-            clock: now,
-            rest_until: now,
-            next_at: now.plus_us(interval_us),
+            next_pass_at: is_periodic.then(|| now.plus_us(config.scrub_interval_us)),
+            ..Scrub::default()
         }
     }
 
-    /// Whether an operation is in flight.
-    pub(super) fn is_busy(&self) -> bool {
-        self.in_flight
-    }
-
-    pub(super) fn is_reading_of(&self, file: FileId) -> bool {
-        self.in_flight
-            && match &self.target {
-                Target::None => false,
-                Target::Segment(inspection) => inspection.file() == file,
-                Target::Checkpoint(_) => file == CHECKPOINT_FILE,
-                Target::Header(written, ..) => *written == file,
-            }
-    }
-
-    pub(super) fn look_at(&mut self, segment: BlockNo) {
-        self.urgent.insert(segment);
-    }
-
-    /// Blocks of a segment were repaired.
-    pub(super) fn repaired(&mut self, segment: BlockNo) {
-        self.is_stale |= matches!(&self.target, Target::Segment(inspection)
-            if inspection.header.base_block == segment);
-    }
-
-    pub(super) fn note_time(&mut self, now: Time) {
-        self.clock = self.clock.max(now);
-    }
-
-    /// What the present pass came to so far.
-    pub(super) fn progress(&self) -> Option<ScrubReport> {
-        self.pass.map(|(report, _)| report)
-    }
-
-    /// Blocks went away: what was being looked at may be another segment now.
-    pub(super) fn begin_anew(&mut self) {
-        if let Target::Segment(inspection) = &self.target {
-            self.urgent.insert(inspection.header.base_block);
-        }
-        if !matches!(self.target, Target::Header(..)) {
-            self.target = Target::None;
-        }
-    }
-
-    /// Buffers, for a log that closes.
-    pub(super) fn release(&mut self) -> Option<BufferId> {
-        if let Target::Header(_, buffer, _) = &mut self.target
-            && buffer.is_some()
-        {
-            return buffer.take();
-        }
-        self.reader.release()
-    }
-
-    fn wants(&self) -> bool {
-        !matches!(self.target, Target::None) || self.pass.is_some() || !self.urgent.is_empty()
-    }
-
-    fn issue(&mut self, ids: &mut Ids, buffers: &mut dyn Buffers) -> Option<DiskOp> {
-        let op = self.reader.poll(ids, buffers)?;
-        self.in_flight = true;
-        Some(op)
-    }
-}
-
-impl Log {
-    /// Begins a pass now, whatever the interval says; nothing if one is under way or nobody else
-    /// holds the log. Whether one is under way.
-    pub fn scrub(&mut self, now: Time) -> bool {
-        if !self.config.repairs || self.state != State::Open || self.created.is_none() {
-            return false;
-        }
-        self.scrub.note_time(now);
-        if self.scrub.pass.is_none() {
+    /// Starts a pass unless one is under way.
+    pub(super) fn start_pass(&mut self, now: Time) {
+        if self.pass.is_none() {
             let report = ScrubReport {
                 began: now,
                 ..ScrubReport::default()
             };
-            self.scrub.pass = Some((report, self.index.start.block));
-            self.scrub.rest_until = now;
-        }
-        true
-    }
-
-    /// When the scrub wants to go on.
-    pub(super) fn scrub_timeout(&self) -> Option<Time> {
-        let paced = self.config.scrub_bytes_per_s > 0;
-        if !self.config.repairs || self.scrub.in_flight {
-            return None;
-        }
-        match self.scrub.wants() {
-            true => Some(self.scrub.rest_until).filter(|at| *at > self.scrub.clock),
-            false => paced.then_some(self.scrub.next_at),
+            (self.pass, self.rest_until) = (Some((report, BlockNo(0))), None);
         }
     }
 
-    pub(super) fn scrub_on_time(&mut self, now: Time) {
-        self.scrub.note_time(now);
-        let paced = self.config.scrub_bytes_per_s > 0;
-        if paced && now >= self.scrub.next_at && self.scrub.pass.is_none() {
-            self.scrub.next_at = now.plus_us(self.config.scrub_interval_us);
-            self.scrub(now);
+    /// The pass under way, and the last finished pass.
+    pub(super) fn reports(&self) -> [Option<ScrubReport>; 2] {
+        [self.pass.map(|(report, _)| report), self.last]
+    }
+
+    pub(super) fn timeout(&self) -> Option<Time> {
+        self.pass.map_or(self.next_pass_at, |_| self.rest_until)
+    }
+
+    pub(super) fn on_time(&mut self, now: Time, config: &Config) {
+        self.rest_until.take_if(|until| *until <= now);
+        if self.pass.is_none() && self.next_pass_at.is_some_and(|at| at <= now) {
+            self.next_pass_at = Some(now.plus_us(config.scrub_interval_us));
+            self.start_pass(now);
         }
     }
 
-    /// The next read, or a write of what memory knows.
-    pub(super) fn scrub_op(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        if self.scrub.in_flight || self.state != State::Open {
-            return None;
+    pub(super) fn on_read(&mut self, now: Time, bytes: u64, config: &Config) {
+        if let Some((report, _)) = &mut self.pass {
+            report.bytes += bytes;
+            let rest_us = (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s);
+            self.rest_until = rest_us.map(|rest_us| now.plus_us(rest_us));
         }
+    }
+
+    /// Drops the current walk; its segment is walked again from the start.
+    pub(super) fn interrupt(&mut self) {
+        self.inspection = None;
+    }
+
+    /// Whether a repair can start now.
+    pub(super) fn takes_repair(&self) -> bool {
+        self.inspection.as_ref().is_none_or(|one| one.is_paced)
+    }
+
+    /// Goes on; none while it waits for a read, a write or the end of a pause.
+    pub(super) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
         loop {
-            if let Some(buffer) = self.scrub.reader.outgrown() {
-                self.outputs.push_back(Output::Release(buffer));
+            let suspected = files.damage.suspected();
+            self.inspection.take_if(|one| {
+                one.segment.base_block < files.index.start().block
+                    || one.is_paced && suspected.is_some()
+            });
+            if self.inspection.is_none() {
+                let next = self.pass.and_then(|(_, next)| {
+                    let mut bases = files.segments.iter().map(|one| one.base());
+                    bases.find(|base| (next..files.committed_end()).contains(base))
+                });
+                let Some(base) = suspected.or(next) else {
+                    return self.end_pass(files, buffers);
+                };
+                files.reader.forget();
+                self.inspection = Some(Inspection::new(base, suspected.is_none(), files));
             }
-            if matches!(self.scrub.target, Target::None) && !self.next_target() {
-                let left = core::iter::from_fn(|| self.scrub.reader.release());
-                self.outputs.extend(left.map(Output::Release));
+            let inspection = self.inspection.as_mut()?;
+            if inspection.is_paced && self.rest_until.is_some() || !files.steps.is_empty() {
                 return None;
             }
-            match &mut self.scrub.target {
-                Target::None => {}
-                Target::Segment(_) if core::mem::take(&mut self.scrub.is_stale) => {
-                    self.scrub.target = Target::None;
-                }
-                Target::Segment(inspection) => {
-                    let base = inspection.header.base_block;
-                    let file = self.segments.starting_at(base).and_then(|one| one.file);
-                    if file != Some(inspection.file()) {
-                        // Trimmed meanwhile.
-                        self.scrub.target = Target::None;
-                        continue;
-                    }
-                    let rests = self.scrub.rest_until > self.scrub.clock;
-                    if rests && !self.scrub.urgent.contains(&base) {
-                        if self.scrub.urgent.is_empty() {
-                            return None;
-                        }
-                        // The pass comes back to this segment.
-                        self.scrub.target = Target::None;
-                        continue;
-                    }
-                    let reader = &mut self.scrub.reader;
-                    if inspection.run(reader, buffers, &self.index) {
-                        self.inspected();
-                        continue;
-                    }
-                    let op = self.scrub.issue(&mut self.ids, buffers)?;
-                    return Some((op, Purpose::Scrub));
-                }
-                Target::Checkpoint(sequence) => {
-                    if self.saver.sequence_at_rest() != Some(*sequence) {
-                        // Both copies were written anew, or are being written.
-                        self.end_pass();
-                        continue;
-                    }
-                    let len = 2 * CHECKPOINT_COPY;
-                    if self.scrub.reader.covers_just(CHECKPOINT_FILE, 0, len) {
-                        self.compare_checkpoint(buffers);
-                        continue;
-                    }
-                    let op = self.scrub.issue(&mut self.ids, buffers)?;
-                    return Some((op, Purpose::Scrub));
-                }
-                Target::Header(..) => return self.header_op(buffers),
+            let mut no_pass = Default::default();
+            let (report, next) = self.pass.as_mut().unwrap_or(&mut no_pass);
+            inspection.run(&mut report.found, files, buffers)?;
+            if inspection.is_paced {
+                *next = inspection.end;
             }
+            self.inspection = None;
+            files.save_damage();
         }
     }
 
-    /// A cut that waits for a repair waits for what is known of the damage too.
-    pub(super) fn scrub_for_cut(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        match self.waits_for_repair() {
-            true => self.scrub_op(buffers),
-            false => None,
-        }
-    }
-
-    /// Chooses what to look at next; false if there is nothing.
-    fn next_target(&mut self) -> bool {
-        // What was read before may have changed.
-        self.scrub.reader.forget();
-        self.scrub.is_stale = false;
-        while let Some(base) = self.scrub.urgent.first().copied() {
-            if self.begin_inspection(base) {
-                return true;
-            }
-            self.scrub.urgent.remove(&base);
-        }
-        let Some((_, next)) = self.scrub.pass else {
-            return false;
+    /// Checks both copies of the checkpoint, unless a save is rewriting them anyway.
+    fn end_pass(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        let Some((mut report, _)) = self.pass else {
+            return Some(());
         };
-        let found = self.segments.iter().find(|one| one.base() >= next);
-        if let Some(base) = found.map(|one| one.base())
-            && self.begin_inspection(base)
-        {
-            return true;
-        }
-        match self.saver.sequence_at_rest() {
-            Some(sequence) => self.scrub.target = Target::Checkpoint(sequence),
-            None => self.end_pass(),
-        }
-        true
-    }
-
-    /// Begins to look at a segment, as far as its blocks are committed or it is suspected.
-    fn begin_inspection(&mut self, base: BlockNo) -> bool {
-        let Some(at) = self.segments.index_of(base) else {
-            return false;
-        };
-        let mut all = self.segments.iter().skip(at);
-        let (Some(one), behind) = (all.next(), all.next()) else {
-            return false;
-        };
-        let (Some(file), true) = (one.file, one.named && one.base() == base) else {
-            return false;
-        };
-        let urgent = self.scrub.urgent.contains(&base);
-        let most = match urgent {
-            true => self.writer.durable_end,
-            false => self.known_committed(),
-        };
-        let tail = &self.index.tail;
-        let anchor = match behind {
-            Some(next) if next.base() <= most => Some(Anchor {
-                end: next.base(),
-                crc: next.header.prev_crc,
-                offset: next.header.base_offset,
-            }),
-            _ if most == tail.next => Some(Anchor {
-                end: most,
-                crc: tail.crc,
-                offset: tail.end_offset,
-            }),
-            _ => self.index.tail_before(most).map(|tail| Anchor {
-                end: most,
-                crc: tail.crc,
-                offset: tail.end_offset,
-            }),
-        };
-        let Some(anchor) = anchor.filter(|anchor| anchor.end > base) else {
-            return false;
-        };
-        let place = Place { file, len: one.len };
-        let (log, now) = (self.config.log, self.scrub.clock);
-        let inspection = Inspection::new(log, one.header, place, anchor, now);
-        self.scrub.target = Target::Segment(Box::new(inspection));
-        true
-    }
-
-    /// A segment was looked at.
-    fn inspected(&mut self) {
-        let Target::Segment(inspection) = core::mem::replace(&mut self.scrub.target, Target::None)
-        else {
-            unreachable!("only a segment is inspected");
-        };
-        let base = inspection.header.base_block;
-        self.scrub.urgent.remove(&base);
-        let end = inspection.anchor.end;
-        if let Some((_, next)) = &mut self.scrub.pass {
-            let due = self.segments.iter().find(|one| one.base() >= *next);
-            if due.is_some_and(|one| one.base() == base) {
-                *next = end;
-            }
-        }
-        if inspection.is_head_damaged {
-            self.scrub.target = Target::Header(inspection.file(), None, base);
-        }
-        let learned = inspection.learned.iter();
-        learned.for_each(|header| self.index.learn(header));
-        let news = self.holes.inspected(base, end, inspection.holes);
-        for hole in &news {
-            self.say_damage(hole);
-        }
-        let found = news.len() as u64 + u64::from(inspection.is_head_damaged);
-        if let Some((report, _)) = &mut self.scrub.pass {
-            report.found += found;
-        }
-        self.note_holes();
-    }
-
-    fn say_damage(&mut self, hole: &Hole) {
-        self.outputs
-            .push_back(Output::Health(Health::Damaged(Damage {
-                file: segment::file_name(hole.segment),
-                position: hole.position,
-                from: hole.from(),
-                end: hole.end,
-            })));
-    }
-
-    /// A read or write of the scrub ended.
-    pub(super) fn on_scrubbed(&mut self, count: usize, buffers: &mut dyn Buffers) {
-        self.scrub.in_flight = false;
-        if let Target::Header(_, buffer, base) = &mut self.scrub.target {
-            let (buffer, base) = (buffer.take(), *base);
-            self.outputs.extend(buffer.map(Output::Release));
-            let what = format!("the header of {}", segment::file_name(base));
-            self.outputs
-                .push_back(Output::Health(Health::Rewritten(what)));
-            // It is read back.
-            self.scrub.target = Target::None;
-            self.scrub.urgent.insert(base);
-            return;
-        }
-        self.scrub.reader.on_read(count, buffers);
-        let rate = self.config.scrub_bytes_per_s;
-        if let Some((report, _)) = &mut self.scrub.pass {
-            report.bytes += count as u64;
-        }
-        if let Some(us) = (count as u64 * 1_000_000).checked_div(rate) {
-            self.scrub.rest_until = self.scrub.clock.plus_us(us);
-        }
-    }
-
-    fn header_op(&mut self, buffers: &mut dyn Buffers) -> Option<(DiskOp, Purpose)> {
-        let Target::Header(file, held, base) = &mut self.scrub.target else {
-            unreachable!("just seen");
-        };
-        let one = self.segments.starting_at(*base);
-        let Some(one) = one.filter(|one| one.file == Some(*file)) else {
-            self.scrub.target = Target::None;
-            return None;
-        };
-        let buffer = buffers.take(SEGMENT_HEADER)?;
-        segment::write(buffers.bytes_mut(buffer), &one.header);
-        *held = Some(buffer);
-        let op = DiskOp::Write {
-            ticket: self.ids.ticket(),
-            file: *file,
-            position: 0,
-            buffer,
-            start: 0,
-            len: SEGMENT_HEADER,
-        };
-        self.scrub.in_flight = true;
-        Some((op, Purpose::Rewrite))
-    }
-
-    /// Both copies of the checkpoint against each other and the number of the last save.
-    fn compare_checkpoint(&mut self, buffers: &dyn Buffers) {
-        let bytes = self.scrub.reader.bytes(0, buffers);
-        let copies = [0, CHECKPOINT_COPY].map(|at| checkpoint::read(&bytes[at..]));
-        let sequence = self.saver.checkpoint.sequence;
-        let rotten = copies.iter().position(|copy| {
-            let copy = copy.as_ref();
-            copy.is_none_or(|copy| copy.sequence != sequence || copy.log != self.config.log)
-        });
-        if let Some(at) = rotten {
-            self.saver.want();
-            let what = format!(
-                "both copies of the checkpoint: the one at {} was damaged",
-                at * CHECKPOINT_COPY
-            );
-            self.outputs
-                .push_back(Output::Health(Health::Rewritten(what)));
-            if let Some((report, _)) = &mut self.scrub.pass {
+        if files.saver.is_idle() {
+            let bytes = files
+                .reader
+                .get(CHECKPOINT, 0, 2 * CHECKPOINT_COPY, buffers)?;
+            let saved = files.saver.checkpoint();
+            let is_damaged = |at: &usize| {
+                let copy = checkpoint::read(&bytes[*at..]);
+                copy.is_none_or(|copy| (copy.sequence, copy.log) != (saved.sequence, saved.log))
+            };
+            if let Some(at) = [0, CHECKPOINT_COPY].into_iter().find(is_damaged) {
+                files.saver.save(|_| {});
+                let what = format!("both copies of the checkpoint: the one at {at} was damaged");
+                files.disk.say(Output::Health(Health::Rewritten(what)));
                 report.found += 1;
             }
         }
-        self.end_pass();
+        report.ended = files.disk.clock();
+        (self.pass, self.last) = (None, Some(report));
+        files.disk.say(Output::Health(Health::Scrubbed(report)));
+        Some(())
     }
 
-    fn end_pass(&mut self) {
-        self.scrub.target = Target::None;
-        if let Some((mut report, _)) = self.scrub.pass.take() {
-            report.ended = self.scrub.clock;
-            self.scrub.last = Some(report);
-            self.outputs
-                .push_back(Output::Health(Health::Scrubbed(report)));
+    /// Writes the proven part of fetched blocks over the damage that they start at.
+    pub(super) fn repair(
+        &mut self,
+        files: &mut Files,
+        buffer: BufferId,
+        headers: &[BlockHeader],
+        committed_end: BlockNo,
+    ) -> Result<(), RepairRefusal> {
+        let site = headers
+            .first()
+            .and_then(|first| files.damage.site(first.block));
+        let site = site.ok_or(RepairRefusal::NotWanted)?;
+        let (walk, from) = (site.walk, site.walk.tail.next);
+        let base = files.segments.of(from).expect("damage is held").base();
+        let mut inspection = Inspection::new(base, false, files);
+        let within = headers.partition_point(|header| header.block < inspection.end);
+        let headers = &headers[..proven(files, site, &headers[..within], committed_end)?];
+        if let Some(header) = headers
+            .iter()
+            .find(|one| one.first_in_segment && one.block != base)
+        {
+            let (name, block) = (file_name(header.block), header.block);
+            files.fail(format!(
+                "{name}: the file is missing: block {block} begins it; mend: {DAMAGE_MEND}"
+            ));
+            return Err(RepairRefusal::NotWanted);
         }
+        let len: usize = headers.iter().map(BlockHeader::padded_len).sum();
+        if walk.position + len as u64 > inspection.walk.place.len {
+            return Err(RepairRefusal::Differs);
+        }
+        // The checkpoint lists the damage first, so a start checks a repair that a crash tore.
+        let saved = Step::Saved(files.saver.last_wanted());
+        let write = Step::Write(walk.place.file, walk.position, buffer, len);
+        files.steps.push(Work::Repair, [saved, write]);
+        files.damage.note(base, from, None, files.disk.clock());
+        (inspection.walk.position, inspection.walk.tail) = (walk.position, walk.tail);
+        inspection.stage = Stage::ReadBack(from..BlockNo(from.0 + headers.len() as u64));
+        self.inspection = Some(inspection);
+        Ok(())
     }
+}
 
-    /// A load met damage at this block: it is noted at once, and looked into.
-    pub fn suspect(&mut self, block: BlockNo) {
-        let here = block >= self.index.start.block && block < self.writer.durable_end;
-        if self.state != State::Open || !here {
-            return;
-        }
-        let Some(segment) = self.segments.of(block).map(|one| one.base()) else {
-            return;
+impl Inspection {
+    fn new(base: BlockNo, is_paced: bool, files: &Files) -> Inspection {
+        let one = files.segments.of(base).expect("the log holds it");
+        let most = if is_paced {
+            files.committed_end()
+        } else {
+            files.writer.durable_end()
         };
-        self.scrub.look_at(segment);
-        if self.holes.suspect(block, self.scrub.clock) {
-            self.note_holes();
+        Inspection {
+            segment: one.header,
+            walk: Walk::new(&one.header, one.place()),
+            end: files.segments.end_of(base).min(most),
+            stage: Stage::Header,
+            is_paced,
         }
     }
 
-    /// The damage of which no more is known than its blocks is looked into.
-    pub(super) fn look_at_unlocated(&mut self) {
-        for (from, end) in self.holes.unlocated() {
-            let first = self.segments.index_of(from).unwrap_or_default();
-            let all = self.segments.iter().skip(first);
-            for one in all.take_while(|one| one.base() < end) {
-                self.scrub.look_at(one.base());
+    /// Goes on to the end or to the first damaged block; none while it waits. Counts new damage.
+    fn run(&mut self, found: &mut u64, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        let base = self.segment.base_block;
+        while self.walk.tail.next < self.end {
+            let walk = self.walk;
+            match &mut self.stage {
+                Stage::Header => {
+                    let bytes = files.reader.get(walk.place, 0, SEGMENT_HEADER, buffers)?;
+                    let mut expected = vec![0; SEGMENT_HEADER];
+                    segment::write(&mut expected, &self.segment);
+                    self.stage = Stage::Blocks;
+                    if bytes != expected {
+                        let step = Step::Header(walk.place.file, self.segment);
+                        files.steps.push(Work::Repair, [step]);
+                        let what = format!("the header of {}", file_name(base));
+                        files.disk.say(Output::Health(Health::Rewritten(what)));
+                        *found += 1;
+                        return None;
+                    }
+                }
+                Stage::Blocks | Stage::ReadBack(_) => self.check_block(files, buffers)?,
+                Stage::Locate(search) => {
+                    search.run(&mut files.reader, buffers)?;
+                    let (from, marks) = (walk.tail.next, search.marks().to_vec());
+                    if files.damage.site(from).is_none() {
+                        *found += 1;
+                        files.disk.say(Output::Health(Health::Damaged(Damage {
+                            file: file_name(base),
+                            position: walk.position,
+                            from,
+                            end: from.next(),
+                        })));
+                    }
+                    let site = Some(Site { walk, marks });
+                    files.damage.note(base, from, site, files.disk.clock());
+                    return Some(());
+                }
             }
         }
+        files.damage.clear(base, self.end);
+        Some(())
     }
 
-    /// The durable end moved: what recovery found missing at the end may be back.
-    pub(super) fn note_came_back(&mut self) {
-        if let Some((from, end)) = self.holes.came_back(self.writer.durable_end) {
-            self.outputs
-                .push_back(Output::Health(Health::Repaired { from, end }));
-            self.note_holes();
+    fn check_block(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        let Walk {
+            log,
+            place,
+            position,
+            tail,
+        } = self.walk;
+        let known = files.crc_of(tail.next);
+        match (self.walk.block(&mut files.reader, buffers)?, &self.stage) {
+            (Seen::Block(header, _), stage) if known.is_none_or(|crc| crc == header.header_crc) => {
+                files.index.learn(&header);
+                self.walk.pass(&header);
+                if let &Stage::ReadBack(Range { start: from, end }) = stage
+                    && end == header.block.next()
+                {
+                    files
+                        .disk
+                        .say(Output::Health(Health::Repaired { from, end }));
+                    self.stage = Stage::Blocks;
+                }
+            }
+            (_, Stage::ReadBack(_)) => {
+                files.fail(format!("block {} was rewritten at {position} and is still damaged; mend: {DEVICE_MEND}", tail.next));
+                return None;
+            }
+            _ => {
+                // As far as one fetch reaches, and the header after it.
+                let reach = files.config.block_bytes() + DISK_ALIGNMENT;
+                let len = place.len.min(position + reach as u64);
+                let places = [Place { len, ..place }].into();
+                self.stage = Stage::Locate(Search::new(log, tail.next, places, position));
+            }
         }
-    }
-
-    /// The checkpoint takes up what is known to be damaged. What is newly found is in both copies
-    /// before anything else counts as durable.
-    pub(super) fn note_holes(&mut self) {
-        let ranges: Vec<Range> = self
-            .holes
-            .ranges()
-            .iter()
-            .map(|(range, _)| *range)
-            .collect();
-        if ranges == self.saver.checkpoint.faulty {
-            return;
-        }
-        if ranges.len() > MAX_FAULTY {
-            return self.latch(too_much_damage());
-        }
-        let known = &self.saver.checkpoint.faulty;
-        let covered = |range: &Range| {
-            known
-                .iter()
-                .any(|(from, end)| *from <= range.0 && range.1 <= *end)
-        };
-        let is_news = !ranges.iter().all(covered);
-        self.saver.checkpoint.faulty = ranges;
-        if self.cut.is_none() {
-            self.set_hints();
-        }
-        let id = self.saver.want();
-        if is_news {
-            self.guard = Some(id);
-        }
-    }
-
-    /// Whether damage was found that is not in the checkpoint yet: nothing becomes durable before.
-    pub(super) fn is_guarded(&self) -> bool {
-        self.guard.is_some_and(|id| !self.saver.is_saved(id))
-    }
-
-    /// Blocks that this node holds durably and sound as far as it knows: what it may vouch for.
-    /// Damage below `committed` does not count against it: others vouch for those blocks.
-    pub fn sound_end(&self) -> BlockNo {
-        let committed = self.committed_end();
-        if self.holes.is_empty() {
-            return self.writer.durable_end;
-        }
-        let ranges = self.holes.ranges();
-        let mut above = ranges.iter().filter(|((_, end), _)| *end > committed);
-        let first = above.next().map(|((from, _), _)| (*from).max(committed));
-        let end = self.writer.durable_end;
-        first.map_or(end, |first| end.min(first))
-    }
-
-    /// The first block behind `committed` that is damaged, once that is certain: a range that was
-    /// not looked at may hold sound blocks, and so may one that begins with committed ones, as
-    /// blocks between two damaged ones are proven by the first of them alone.
-    pub fn damaged_from(&self) -> Option<BlockNo> {
-        let committed = self.committed_end();
-        if self.is_cutting() || !matches!(self.state, State::Open | State::Stopping) {
-            return None;
-        }
-        let mut holes = self.holes.iter();
-        let spans = holes.any(|hole| hole.from() < committed && committed < hole.end);
-        let is_news = spans || self.holes.unlocated().any(|(_, end)| end > committed);
-        let from = self.sound_end();
-        (!is_news && from < self.writer.durable_end).then_some(from)
-    }
-
-    /// How many blocks are damaged, or seem to be.
-    pub fn damaged_blocks(&self) -> u64 {
-        if self.holes.is_empty() {
-            return 0;
-        }
-        let ranges = self.holes.ranges();
-        ranges.iter().map(|((from, end), _)| end.0 - from.0).sum()
-    }
-
-    /// Ranges of damaged blocks, first and end, with the time when each was found.
-    pub fn faulty(&self) -> Vec<(Range, Time)> {
-        self.holes.ranges()
-    }
-
-    /// The pass under way, and the last one that ended.
-    pub fn scrubs(&self) -> [Option<ScrubReport>; 2] {
-        [self.scrub.progress(), self.scrub.last]
-    }
-}
-
-/// Why a log is closed of which the checkpoint cannot hold all damaged ranges.
-pub(super) fn too_much_damage() -> String {
-    format!(
-        "more than {MAX_FAULTY} ranges of blocks are damaged: the device cannot be trusted; mend: \
-         {DEVICE_MEND}"
-    )
-}
-
-impl Saver {
-    /// The number of the last save, if none is wanted or under way.
-    pub(super) fn sequence_at_rest(&self) -> Option<u64> {
-        self.is_at_rest().then_some(self.checkpoint.sequence)
+        Some(())
     }
 }

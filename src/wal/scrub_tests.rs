@@ -66,8 +66,11 @@ pub(super) fn mend(rig: &mut Rig, sound: &Disk) -> usize {
         let Some(wanted) = wanted else {
             return repairs;
         };
-        let range = wanted.from.0..wanted.end.0;
-        let blocks: Vec<_> = range.map(|number| all[&number].clone()).collect();
+        let blocks: Vec<_> = all
+            .range(wanted.from.0..)
+            .take(2)
+            .map(|(_, one)| one)
+            .collect();
         let bytes: Vec<u8> = blocks.iter().flat_map(|one| one.3.clone()).collect();
         let headers: Vec<BlockHeader> = blocks.iter().map(|one| one.2).collect();
         let buffer = rig.pool.take(bytes.len()).expect("no limit");
@@ -182,7 +185,7 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
                     rig.write_run(&[(*header, bytes.clone())]);
                     rig.run();
                     // What is back is vouched for at once.
-                    assert_eq!(rig.log.sound_end(BlockNo(0)), BlockNo(number + 1));
+                    assert_eq!(rig.log.sound_end(), BlockNo(number + 1));
                 }
             } else {
                 assert_eq!(
@@ -226,7 +229,7 @@ fn a_search_by_time_passes_no_segment_with_damage() {
     let mut index = Index::new(LogStart::default());
     for (header, position) in headers.iter().zip((SEGMENT_HEADER as u64..).step_by(4096)) {
         match header.block {
-            BlockNo(1) => index.skip_damage(BlockNo(1), Tail::behind(header)),
+            BlockNo(1) => index.skip_to(BlockNo(0), Tail::behind(header)),
             _ => index.push(header, BlockNo(0), position),
         }
     }
@@ -305,16 +308,13 @@ fn a_load_that_meets_damage_fails_alone() {
     rig.run();
     assert_eq!(rig.log.durable_end(), BlockNo(15));
     assert_eq!(rig.log.checkpoint().faulty, [(BlockNo(2), BlockNo(3))]);
-    assert!(matches!(
-        read(&mut rig, 2),
-        Err(ReadError::Damaged(BlockNo(2)))
-    ));
+    assert!(matches!(read(&mut rig, 2), Err(ReadError::Corrupt { .. })));
     for block in [0, 1, 3, 4, 13] {
         read(&mut rig, block).expect("others are read");
     }
     assert_eq!(rig.log.state(), State::Open);
-    assert_eq!(rig.log.sound_end(BlockNo(1)), BlockNo(2));
-    assert_eq!(rig.log.sound_end(BlockNo(14)), BlockNo(15));
+
+    assert_eq!(rig.log.sound_end(), BlockNo(15));
     mend(&mut rig, &sound);
     read(&mut rig, 2).expect("repaired");
 }
@@ -401,7 +401,7 @@ fn a_block_inside_of_a_record_is_none() {
     rig.log.note_committed(end);
     scrub(&mut rig);
     let wanted: Vec<_> = rig.log.wanted().collect();
-    assert_eq!((wanted[0].from, wanted[0].end), (first, first.next()));
+    assert_eq!(wanted[0].from, first);
     mend(&mut rig, &sound);
     same_blocks(&rig, &sound);
 }

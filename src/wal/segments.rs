@@ -6,12 +6,12 @@
 //! durable before the file is named. At rest every segment holds at least one block. Read
 //! `writer.rs` next.
 
-use super::ids::{Ids, Purpose};
+use super::disk::{Disk, Purpose};
 use super::op::DiskOp;
-use super::space::Space;
+use super::reader::Place;
 use crate::buffers::Buffers;
 use crate::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
-use crate::types::{BlockNo, BufferId, FileId, Tick, Time};
+use crate::types::{BlockNo, FileId, Tick, Time};
 use crate::wire::segment::{self, SegmentHeader};
 use std::collections::VecDeque;
 
@@ -36,6 +36,11 @@ pub(super) struct Segment {
 }
 
 impl Segment {
+    pub(super) fn place(&self) -> Place {
+        let (file, len) = (self.file.expect("durable blocks have a file"), self.len);
+        Place { file, len }
+    }
+
     pub(super) fn base(&self) -> BlockNo {
         self.header.base_block
     }
@@ -57,9 +62,6 @@ enum Next {
 pub(super) struct Segments {
     list: VecDeque<Segment>,
     next: Next,
-    /// Whether the disk has space for the next file.
-    pub(super) space: Space,
-    header_buffer: Option<BufferId>,
     /// Bytes of a new file.
     segment_bytes: u64,
 }
@@ -69,19 +71,26 @@ impl Segments {
         Segments {
             list,
             next: Next::Missing,
-            space: Space::default(),
-            header_buffer: None,
+
             segment_bytes,
         }
     }
 
-    pub(super) fn index_of(&self, block: BlockNo) -> Option<usize> {
+    /// The segment that holds a block, or would hold it.
+    pub(super) fn of(&self, block: BlockNo) -> Option<&Segment> {
         let at = self.list.partition_point(|one| one.base() <= block);
-        at.checked_sub(1)
+        self.list.get(at.checked_sub(1)?)
     }
 
-    pub(super) fn of(&self, block: BlockNo) -> Option<&Segment> {
-        self.index_of(block).map(|at| &self.list[at])
+    /// The segment that holds the block before this one.
+    pub(super) fn before(&self, block: BlockNo) -> Option<&Segment> {
+        self.of(block.previous()?)
+    }
+
+    /// The first block of the next segment; the highest number if there is none.
+    pub(super) fn end_of(&self, block: BlockNo) -> BlockNo {
+        let at = self.list.partition_point(|one| one.base() <= block);
+        self.list.get(at).map_or(BlockNo(u64::MAX), Segment::base)
     }
 
     /// The segment that begins with this very block.
@@ -165,89 +174,52 @@ impl Segments {
         (last.base(), position)
     }
 
-    /// The next operation of a roll, or for the next file.
-    pub(super) fn poll(
-        &mut self,
-        ids: &mut Ids,
-        buffers: &mut dyn Buffers,
-    ) -> Option<(DiskOp, Purpose)> {
-        if self.space.is_waiting() {
-            return None;
-        }
-        match self.next {
+    /// Starts the next operation of a roll, or asks for the next file.
+    pub(super) fn poll(&mut self, disk: &mut Disk, buffers: &mut dyn Buffers) -> Option<()> {
+        self.next = match self.next {
+            _ if disk.retry_at().is_some() => return None,
             Next::Missing => {
-                let file = ids.file();
-                self.next = Next::Providing(file);
-                let ticket = ids.ticket();
-                Some((DiskOp::Provide { ticket, file }, Purpose::Provide))
+                let file = disk.new_file();
+                disk.submit(Purpose::Provide, |ticket| DiskOp::Provide { ticket, file });
+                Next::Providing(file)
             }
-            Next::Ready(file) => {
+            Next::Ready(file) if self.needs_file() => {
                 let waiting = self.list.iter_mut().find(|one| one.file.is_none())?;
-                let buffer = buffers.take(SEGMENT_HEADER)?;
+                let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &waiting.header);
                 waiting.file = Some(file);
-                self.next = Next::WritingHeader(file);
-                self.header_buffer = Some(buffer);
-                let op = DiskOp::Write {
-                    ticket: ids.ticket(),
-                    file,
-                    position: 0,
-                    buffer,
-                    start: 0,
-                    len: SEGMENT_HEADER,
-                };
-                Some((op, Purpose::SegmentHeader))
+                disk.write(Purpose::SegmentHeader, file, 0, buffer, 0..SEGMENT_HEADER);
+                Next::WritingHeader(file)
             }
             Next::HeaderDurable(file) => {
-                let mut all = self.list.iter();
-                let named = all.find(|one| one.file == Some(file));
-                let base = named.expect("cuts wait for rolls").base();
-                self.next = Next::Naming(file);
-                let ticket = ids.ticket();
-                Some((DiskOp::Name { ticket, file, base }, Purpose::Name))
+                let base = self.with_file(file).base();
+                disk.submit(Purpose::Name, |ticket| DiskOp::Name { ticket, file, base });
+                Next::Naming(file)
             }
-            Next::Providing(_) | Next::WritingHeader(_) | Next::Naming(_) => None,
-        }
+            _ => return None,
+        };
+        Some(())
     }
 
-    pub(super) fn on_provided(&mut self) {
-        let Next::Providing(file) = self.next else {
-            panic!("a file was provided that nobody asked for");
-        };
-        self.next = Next::Ready(file);
-        self.space.found();
+    fn with_file(&mut self, file: FileId) -> &mut Segment {
+        let found = self.list.iter_mut().rfind(|one| one.file == Some(file));
+        found.expect("a truncation waits for rolls")
     }
 
-    /// There is no space for the next file, or for its name: it is asked for again later.
-    pub(super) fn on_full(&mut self, now: Time) {
-        self.next = match self.next {
-            Next::Providing(_) => Next::Missing,
-            Next::Naming(file) => Next::HeaderDurable(file),
-            _ => panic!("the disk was full for something that nobody asked for"),
+    /// The operation in flight ended. If it found no space, it is repeated later.
+    pub(super) fn on_done(&mut self, had_space: bool) {
+        self.next = match (self.next, had_space) {
+            (Next::Providing(file), true) => Next::Ready(file),
+            (Next::Providing(_), false) => Next::Missing,
+            (Next::WritingHeader(file), true) | (Next::Naming(file), false) => {
+                Next::HeaderDurable(file)
+            }
+            (Next::Naming(file), true) => {
+                self.with_file(file).named = true;
+                Next::Missing
+            }
+            other => panic!("no operation of a roll ends as {other:?}"),
         };
-        self.space.missed(now);
-    }
-
-    /// The header is durable. Returns its buffer.
-    pub(super) fn on_header_written(&mut self) -> BufferId {
-        let Next::WritingHeader(file) = self.next else {
-            panic!("a header was written that nobody asked for");
-        };
-        self.next = Next::HeaderDurable(file);
-        self.header_buffer
-            .take()
-            .expect("held while it was written")
-    }
-
-    pub(super) fn on_named(&mut self) {
-        let Next::Naming(file) = self.next else {
-            panic!("a file was named that nobody asked for");
-        };
-        let mut all = self.list.iter_mut();
-        let named = all.find(|one| one.file == Some(file));
-        named.expect("cuts wait for rolls").named = true;
-        self.next = Next::Missing;
-        self.space.found();
     }
 
     /// Whether no roll is under way.
@@ -274,30 +246,9 @@ impl Segments {
         }
     }
 
-    /// The segment that a log trimmed below `to` would begin with.
-    pub(super) fn trim_point(&self, to: BlockNo) -> Option<&Segment> {
-        self.of(to).filter(|one| one.named)
-    }
-
-    /// Drops all segments and returns their files, the oldest first. No roll is under way.
-    pub(super) fn clear(&mut self) -> Vec<FileId> {
-        let files = self.list.drain(..).map(|one| one.file);
-        files
-            .map(|file| file.expect("no roll is under way"))
-            .collect()
-    }
-
     /// Drops the segments below `start` and returns their files, the oldest first.
-    pub(super) fn trim(&mut self, start: BlockNo) -> Vec<FileId> {
-        let mut files = Vec::new();
-        while self.list.front().is_some_and(|one| one.base() < start) {
-            let one = self.list.pop_front().expect("just seen");
-            files.push(one.file.expect("named segments have files"));
-        }
-        files
-    }
-
-    pub(super) fn release(&mut self) -> Option<BufferId> {
-        self.header_buffer.take()
+    pub(super) fn trim(&mut self, start: BlockNo) -> impl Iterator<Item = FileId> {
+        let below = self.list.partition_point(|one| one.base() < start);
+        self.list.drain(..below).map(|one| one.place().file)
     }
 }

@@ -230,10 +230,7 @@ fn a_follower_keeps_what_needs_a_file_until_there_is_one() {
     let durable = follower.log.durable_end();
     assert!(durable < follower.log.log_end(), "the second segment waits");
     let next = leader.load(From::Block(durable), 1).expect("held");
-    assert!(
-        !follower.log.has_space_for(&[next[0].0]),
-        "it begins a segment"
-    );
+    assert!(next[0].0.first_in_segment, "it begins a segment");
     until_asked(&mut follower);
     follower.run();
     assert_eq!(follower.log.durable_end(), BlockNo(9));

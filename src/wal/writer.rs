@@ -2,22 +2,22 @@
 //!
 //! At most `write_depth` writes are in flight and none lies further than `WRITE_WINDOW` bytes past
 //! the durable end; recovery depends on the second. Completions come in any order, the durable end
-//! moves in the order of the log. Nothing here knows what a block says. Read `log.rs` next.
+//! moves in the order of the log.
 
-use super::ids::{Ids, Purpose};
-use super::op::DiskOp;
+use super::disk::{Disk, Purpose};
+use super::index::Tail;
 use super::segments::Segments;
 use crate::faults::{self, Fault};
 use crate::limits::WRITE_WINDOW;
 use crate::types::{BlockNo, BufferId, Offset};
+use core::ops::Range;
 use std::collections::VecDeque;
 
 /// One write: consecutive blocks of one segment, lying in one buffer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Job {
     pub(super) buffer: BufferId,
-    pub(super) start: usize,
-    pub(super) len: usize,
+    pub(super) bytes: Range<usize>,
     pub(super) segment: BlockNo,
     pub(super) position: u64,
     /// Block and offset behind its last block.
@@ -32,7 +32,7 @@ struct Tracked {
 }
 
 /// The writes of one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Writer {
     jobs: VecDeque<Tracked>,
     /// Number of the first job in `jobs`.
@@ -43,28 +43,30 @@ pub(super) struct Writer {
     /// Bytes of the jobs handed to the disk and not yet counted as durable.
     window: u64,
     depth: usize,
-    /// Whether the durable end moved since it was last asked.
-    moved: bool,
-    pub(super) durable_end: BlockNo,
-    pub(super) durable_offset: Offset,
+    durable_end: BlockNo,
+    durable_offset: Offset,
     /// Bytes handed to the disk since the start.
-    pub(super) bytes_written: u64,
+    bytes_written: u64,
 }
 
 impl Writer {
-    pub(super) fn new(depth: usize, durable_end: BlockNo, durable_offset: Offset) -> Writer {
+    pub(super) fn new(depth: usize) -> Writer {
         Writer {
-            jobs: VecDeque::new(),
-            first: 0,
-            issued: 0,
-            in_flight: 0,
-            window: 0,
             depth,
-            moved: false,
-            durable_end,
-            durable_offset,
-            bytes_written: 0,
+            ..Writer::default()
         }
+    }
+
+    pub(super) fn durable_end(&self) -> BlockNo {
+        self.durable_end
+    }
+
+    pub(super) fn durable_offset(&self) -> Offset {
+        self.durable_offset
+    }
+
+    pub(super) fn bytes_written(&self) -> u64 {
+        self.bytes_written
     }
 
     /// Whether a write of so many bytes would go to the disk at once.
@@ -109,37 +111,32 @@ impl Writer {
         }
     }
 
-    pub(super) fn push(&mut self, job: Job) {
-        assert!(
-            job.len as u64 <= WRITE_WINDOW,
-            "a write of {} bytes never fits the window",
-            job.len
-        );
+    /// Queues a write. Blocks of one buffer and one segment share a write.
+    pub(super) fn push(&mut self, mut job: Job) {
+        let joins = |last: &mut Tracked| job.bytes.start > 0 && last.job.segment == job.segment;
+        if let Some(Tracked { job: last, .. }) = self.jobs.pop_back_if(joins) {
+            (job.bytes.start, job.position) = (last.bytes.start, last.position);
+        }
+        assert!(job.bytes.len() as u64 <= WRITE_WINDOW, "{job:?} must fit");
         self.jobs.push_back(Tracked { job, done: false });
     }
 
-    /// The next write. It waits for a place, and for the file of its segment.
-    pub(super) fn poll(&mut self, ids: &mut Ids, segments: &Segments) -> Option<(DiskOp, Purpose)> {
-        let job = self.jobs.get(self.issued)?.job;
+    /// Starts the next write. None if it waits for room, or for the file of its segment.
+    pub(super) fn poll(&mut self, disk: &mut Disk, segments: &Segments) -> Option<()> {
+        let job = &self.jobs.get(self.issued)?.job;
         let file = segments.starting_at(job.segment)?.file?;
-        if !self.has_room(job.len) {
+        let len = job.bytes.len();
+        if !self.has_room(len) {
             return None;
         }
+        let purpose = Purpose::Write(self.first + self.issued as u64);
+        disk.write(purpose, file, job.position, job.buffer, job.bytes.clone());
         self.jobs[self.issued].done = faults::active(Fault::AckEarly);
-        let number = self.first + self.issued as u64;
         self.issued += 1;
         self.in_flight += 1;
-        self.window += job.len as u64;
-        self.bytes_written += job.len as u64;
-        let op = DiskOp::Write {
-            ticket: ids.ticket(),
-            file,
-            position: job.position,
-            buffer: job.buffer,
-            start: job.start,
-            len: job.len,
-        };
-        Some((op, Purpose::Write(number)))
+        self.window += len as u64;
+        self.bytes_written += len as u64;
+        Some(())
     }
 
     pub(super) fn on_written(&mut self, number: u64) {
@@ -155,34 +152,24 @@ impl Writer {
         }
     }
 
-    /// Moves the durable end over what is done, in order, up to the first block of a file that is
-    /// not yet named.
-    pub(super) fn advance(&mut self, segments: &Segments) {
-        while let Some(tracked) = self.jobs.front().filter(|tracked| tracked.done) {
-            let job = tracked.job;
-            let segment = segments.starting_at(job.segment);
-            if !segment.expect("cuts wait for writes").named {
-                break;
-            }
-            self.jobs.pop_front();
+    /// Moves the durable end over finished writes, in order, as far as their files have durable
+    /// names. Whether it moved.
+    pub(super) fn advance(&mut self, segments: &Segments) -> bool {
+        let before = self.first;
+        let is_named = |base| segments.starting_at(base).is_some_and(|one| one.named);
+        let is_durable = |one: &mut Tracked| one.done && is_named(one.job.segment);
+        while let Some(Tracked { job, .. }) = self.jobs.pop_front_if(is_durable) {
             self.first += 1;
             self.issued -= 1;
-            self.window -= job.len as u64;
-            self.durable_end = job.end;
-            self.durable_offset = job.end_offset;
-            self.moved = true;
+            self.window -= job.bytes.len() as u64;
+            (self.durable_end, self.durable_offset) = (job.end, job.end_offset);
         }
+        self.first > before
     }
 
-    /// Whether the durable end moved since the last call.
-    pub(super) fn take_moved(&mut self) -> bool {
-        core::mem::take(&mut self.moved)
-    }
-
-    /// The log ends here now, all of it durable.
-    pub(super) fn cut(&mut self, end: BlockNo, offset: Offset) {
-        assert!(self.is_idle(), "a cut waits for writes in flight");
-        self.durable_end = end;
-        self.durable_offset = offset;
+    /// The log now ends at `tail`, and all of it is durable.
+    pub(super) fn restart_at(&mut self, tail: &Tail) {
+        assert!(self.is_idle(), "a truncation waits for writes in flight");
+        (self.durable_end, self.durable_offset) = (tail.next, tail.end_offset);
     }
 }

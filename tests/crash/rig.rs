@@ -138,7 +138,7 @@ impl Rig {
                 self.check_load_end(result);
             }
             Output::Found { .. } => panic!("nobody searches here"),
-            Output::Space { .. } => {}
+            Output::Space { .. } | Output::CutBegins { .. } => {}
             Output::Health(_) => panic!("nothing rots here"),
             Output::Failed(what) => self.failed = Some(what),
             Output::Release(buffer) => self.buffers.release(buffer),

@@ -58,7 +58,7 @@ fn start_leader(world: &mut World) -> Checked {
 }
 
 /// While a leader that was elected gives up a damaged end, another one is elected and sends blocks
-/// for the same places: they wait for the cut.
+/// for the same places: they are refused until the truncation is done.
 pub fn a_run_comes_while_a_damaged_end_is_cut(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, electing(seed, 3), trace)?;
     let alone = leader_goes_on_alone(&mut world)?;
@@ -189,8 +189,7 @@ pub fn a_cut_waits_for_trimmed_blocks(seed: u64, trace: Traced) -> Result<Report
     let begins = held.find(|facts| facts.epoch == epoch);
     let begins = begins.expect("it leads").block;
     world.flip_in_block(LEADER, begins - 1);
-    world.cut_off(LEADER, false);
-    while world.observe(LEADER)?.counters.blocks_cut == 0 {
+    world.cut_off(LEADER, false); while world.observe(LEADER)?.damage.ranges.is_empty() {
         world.run_for(20)?;
         ensure(world.now_us < 60_000_000, Name::Stuck, || {
             format!("the former leader holds no other block at {begins}")

@@ -114,6 +114,7 @@ impl Rig {
             | Output::Space { .. }
             | Output::Health(_)
             | Output::Saved(_)
+            | Output::CutBegins { .. }
             | Output::CutDone(_)
             | Output::Found { .. }
             | Output::Stopped => {}

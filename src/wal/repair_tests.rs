@@ -1,5 +1,4 @@
-//! A cut beside damage: what is given up was looked at, what stays is known, and a stop waits for
-//! nobody.
+//! Which fetched blocks a repair accepts, and how a truncation behaves beside damage.
 
 use super::rig::{Disk, Random, Rig, config};
 use super::{Config, RecoveredMemory, RepairRefusal, State};
@@ -71,17 +70,18 @@ fn what_was_not_looked_at_is_not_given_up() {
         let mut rig = damaged(&sound, blocks);
         rig.log.suspect(BlockNo(1));
         rig.log.suspect(BlockNo(3));
-        assert_eq!(rig.log.sound_end(COMMITTED), BlockNo(3));
-        assert_eq!(rig.log.damaged_from(COMMITTED), None);
+
+        assert_eq!(rig.log.damaged_from(), None);
         rig.run();
         if blocks == [1, 4] {
-            // What lies between the two is proven by the first of them alone, which others have.
-            assert_eq!(rig.log.damaged_from(COMMITTED), None);
+            // The walk finds the second block once the first is repaired.
+            assert_eq!(rig.log.damaged_from(), None);
             repair(&mut rig, &sound, 1..2);
         }
         let first = blocks.iter().find(|block| **block >= COMMITTED.0);
         let first = first.map(|block| BlockNo(*block));
-        assert_eq!(rig.log.damaged_from(COMMITTED), first, "{blocks:?}");
+        assert_eq!(rig.log.damaged_from(), first, "{blocks:?}");
+        assert_eq!(rig.log.sound_end(), first.unwrap_or(BlockNo(BLOCKS)));
     }
 }
 
@@ -142,11 +142,11 @@ fn what_is_committed_is_not_taken_from_a_stale_member() {
     rig.log.note_committed(BlockNo(BLOCKS));
     rig.log.suspect(BlockNo(1));
     rig.run();
-    assert_eq!(rig.log.wanted().next().expect("it asks").end, BlockNo(4));
+    assert_eq!(rig.log.wanted().next().expect("it asks").from, BlockNo(1));
     let stale = [(1, NEXT_EPOCH), (2, NEXT_EPOCH)];
     for vouched in [BlockNo(0), BlockNo(1)] {
         let why = refused(&mut rig, &sound, &stale, vouched);
-        assert_eq!(why, Some(RepairRefusal::NotWanted), "below {vouched}");
+        assert_eq!(why, Some(RepairRefusal::Unproven), "below {vouched}");
     }
     // A part of the right ones comes from one that holds the log up to there.
     assert_eq!(refused(&mut rig, &sound, &[(1, SAME)], BlockNo(2)), None);
@@ -168,9 +168,12 @@ fn what_is_not_committed_is_proven_from_both_sides() {
     let others = [(1, SAME), (2, NEXT_EPOCH), (3, NEXT_EPOCH), (4, NEXT_EPOCH)];
     assert_eq!(refused(&mut rig, &others), None);
     assert_eq!(rig.log.wanted().next().expect("more").from, BlockNo(2));
-    let not_wanted = Some(RepairRefusal::NotWanted);
-    assert_eq!(refused(&mut rig, &others[1..3]), not_wanted);
-    assert_eq!(refused(&mut rig, &others[1..]), Some(RepairRefusal::Parts));
+    for end in [3, 4] {
+        assert_eq!(
+            refused(&mut rig, &others[1..end]),
+            Some(RepairRefusal::Unproven)
+        );
+    }
     let bytes = [(2, OTHER_BYTES), (3, SAME), (4, SAME)];
     assert_eq!(refused(&mut rig, &bytes), Some(RepairRefusal::Differs));
     // One leader made it and what stands behind the damage.
@@ -179,29 +182,29 @@ fn what_is_not_committed_is_proven_from_both_sides() {
     assert_eq!(refused(&mut rig, &[(3, SAME), (4, SAME)]), None);
     assert!(rig.log.faulty().is_empty());
     rig.log.note_committed(BlockNo(BLOCKS));
-    assert_eq!(rig.log.sound_end(COMMITTED), BlockNo(BLOCKS));
+    assert_eq!(rig.log.sound_end(), BlockNo(BLOCKS));
 }
 
-/// A log with damage at 3 and 4 that is to be cut at 4: the block that would be its last is none
-/// that can be read.
+/// A log whose truncation at 4 met damage at 3, and changed nothing.
 fn cut_within_damage(sound: &Disk) -> Rig {
     let mut rig = damaged(sound, &[3, 4]);
-    rig.log.suspect(BlockNo(3));
-    rig.run();
-    assert_eq!(rig.log.damaged_from(COMMITTED), Some(BlockNo(3)));
+    let before = rig.segment(0).clone();
     rig.log.cut(BlockNo(4));
     rig.run();
-    assert_eq!(rig.log.state(), State::Open);
-    assert!(rig.log.is_cutting(), "it waits for the repair");
+    assert_eq!(rig.log.damaged_from(), Some(BlockNo(3)));
+    assert!(!rig.log.is_cutting() && !rig.log.can_cut(BlockNo(4)));
+    assert!(*rig.segment(0) == before);
+    assert_eq!(rig.log.log_end(), BlockNo(BLOCKS));
     rig
 }
 
 #[test]
-fn a_cut_within_damage_waits_for_the_block_before_it() {
+fn a_truncation_after_damage_needs_the_repair_first() {
     let sound = stopped();
     let mut rig = cut_within_damage(&sound);
     repair(&mut rig, &sound, 3..5);
-    assert!(!rig.log.is_cutting());
+    rig.log.cut(BlockNo(4));
+    rig.run();
     assert_eq!(rig.log.log_end(), BlockNo(4));
     assert!(rig.log.faulty().is_empty());
     rig.stop();
@@ -217,13 +220,13 @@ fn a_cut_within_damage_takes_what_its_leader_has_before_it() {
     let mut rig = cut_within_damage(&sound);
     let theirs = [(3, SAME), (4, NEXT_EPOCH)];
     assert_eq!(refused(&mut rig, &sound, &theirs, ALL), None);
-    assert!(!rig.log.is_cutting());
+    rig.log.cut(BlockNo(4));
+    rig.run();
     assert_eq!(rig.log.log_end(), BlockNo(4));
     assert!(rig.log.faulty().is_empty());
 }
 
-/// A scrub that rests in another segment is no reason to leave the damage alone that a cut waits
-/// for: nobody wakes it before the cut is done.
+/// A pass that pauses in another segment does not delay a repair.
 #[test]
 fn a_cut_does_not_wait_for_a_scrub_that_rests() {
     let sound = stopped();
@@ -247,10 +250,10 @@ fn a_cut_does_not_wait_for_a_scrub_that_rests() {
     assert_eq!(wanted.from, BlockNo(damaged));
 }
 
-/// A log whose cut at 4 waits, and that is to begin anew at `block` instead.
-fn begun_anew_while_cutting(sound: &Disk, block: u64) -> (Rig, LogStart) {
+/// A log that cannot truncate at 4, and is reset to `block` instead.
+fn reset_beside_damage(sound: &Disk, block: u64) -> (Rig, LogStart) {
     let mut rig = cut_within_damage(sound);
-    assert_eq!(rig.log.cut_awaiting_repair(), Some(BlockNo(4)));
+
     rig.log.note_committed(BlockNo(4));
     let start = LogStart {
         block: BlockNo(block),
@@ -259,19 +262,19 @@ fn begun_anew_while_cutting(sound: &Disk, block: u64) -> (Rig, LogStart) {
         prev_crc: 77,
     };
     rig.log.reset(start);
-    assert_eq!(rig.log.cut_awaiting_repair(), None);
+
     (rig, start)
 }
 
 /// Where the cut is, among the blocks that it takes, behind all.
 const STARTS: [u64; 3] = [4, 20, BLOCKS + 5];
 
-/// The leader has trimmed the blocks that a cut waits for.
+/// The leader has trimmed the blocks that the repair needs.
 #[test]
-fn a_log_begins_anew_in_place_of_a_cut_that_waits() {
+fn a_reset_needs_no_repair() {
     let sound = stopped();
     for block in STARTS {
-        let (mut rig, start) = begun_anew_while_cutting(&sound, block);
+        let (mut rig, start) = reset_beside_damage(&sound, block);
         rig.run();
         assert!(!rig.log.is_cutting());
         assert_eq!(
@@ -288,12 +291,12 @@ fn a_log_begins_anew_in_place_of_a_cut_that_waits() {
 /// A crash leaves the old log, shorter or not, or the new one; a log that lost a committed block
 /// says that its memory is lost.
 #[test]
-fn a_crash_while_a_log_begins_anew_in_place_of_a_cut_boots() {
+fn a_crash_during_the_reset_of_a_damaged_log_boots() {
     let sound = stopped();
     for seed in 0..150 {
         let mut random = Random(seed);
         let block = STARTS[random.below(STARTS.len())];
-        let (mut rig, start) = begun_anew_while_cutting(&sound, block);
+        let (mut rig, start) = reset_beside_damage(&sound, block);
         rig.drain();
         for _ in 0..random.below(120) {
             if rig.pending.is_empty() {
@@ -312,15 +315,47 @@ fn a_crash_while_a_log_begins_anew_in_place_of_a_cut_boots() {
     }
 }
 
-/// The repair cannot come any more once the log stops: the cut, which has taken nothing away, is
-/// given up.
 #[test]
-fn a_stop_does_not_wait_for_a_cut_that_waits_for_a_repair() {
+fn a_stop_does_not_wait_for_a_repair() {
     let sound = stopped();
     let mut rig = cut_within_damage(&sound);
     rig.stop();
     assert_eq!(rig.log.state(), State::Stopped);
-    assert_eq!(rig.log.damaged_from(COMMITTED), None, "nothing is given up");
+    assert_eq!(rig.log.damaged_from(), None, "nothing is given up");
     let again = Rig::recovered(shared(), rig.disk);
     assert_eq!(again.log.log_end(), BlockNo(BLOCKS), "nothing went");
+}
+
+/// The fetched blocks reach past the damage, and the sound blocks are not written again.
+#[test]
+fn a_repair_writes_only_damaged_blocks() {
+    let sound = stopped();
+    let mut rig = damaged(&sound, &[3, 4]);
+    rig.log.suspect(BlockNo(3));
+    rig.run();
+    rig.writes.clear();
+    repair(&mut rig, &sound, 3..8);
+    let blocks = rig.writes.iter().filter(|(file, ..)| file.0 > 0);
+    let written: Vec<_> = blocks.map(|(_, at, len)| (*at, *len)).collect();
+    assert_eq!(written, [(4 * 4096, 2 * 4096)]);
+}
+
+#[test]
+fn a_repair_that_the_device_loses_closes_the_log() {
+    let mut sound = stopped();
+    let mut rig = damaged(&sound, &[3]);
+    rig.log.suspect(BlockNo(3));
+    rig.run();
+    let (at, header) = first_segment(&sound)[3];
+    let buffer = rig.pool.take(4096).expect("no limit");
+    rig.pool
+        .bytes_mut(buffer)
+        .copy_from_slice(&sound.segment(0)[at..at + 4096]);
+    rig.log
+        .repair(buffer, &[header], ALL)
+        .expect("it is proven");
+    rig.drain();
+    rig.complete_with(0, Ok(4096));
+    rig.run();
+    assert_eq!((rig.log.state(), rig.pool.out()), (State::Failed, 0));
 }

@@ -1,0 +1,303 @@
+//! The sealed blocks of a log: the parts that hold them, kept in step with each other.
+//!
+//! Blocks enter by [`Files::push`], and leave by a trim, a truncation or a reset. `log.rs` decides
+//! when; its background jobs work on these parts. Read `writer.rs` for how blocks become durable.
+
+use super::config::Config;
+use super::damage::Damages;
+use super::disk::{Disk, Purpose, Work};
+use super::index::{Index, Tail};
+use super::op::DEVICE_MEND;
+use super::output::{Health, Output, SaveId};
+use super::producers::Producers;
+use super::reader::Reader;
+use super::recent::Recent;
+use super::saver::Saver;
+use super::segments::Segments;
+use super::steps::{Step, Steps};
+use super::writer::{Job, Writer};
+use crate::buffers::Buffers;
+use crate::limits::SEGMENT_HEADER;
+use crate::types::{BlockNo, BufferId, Tick};
+use crate::wire::block::BlockHeader;
+use crate::wire::checkpoint::{LogStart, MAX_FAULTY};
+
+/// The parts of one log. Each part keeps its own state private.
+#[derive(Debug)]
+pub(super) struct Files {
+    pub(super) config: Config,
+    pub(super) disk: Disk,
+    pub(super) saver: Saver,
+    pub(super) segments: Segments,
+    pub(super) index: Index,
+    pub(super) producers: Producers,
+    pub(super) writer: Writer,
+    pub(super) recent: Recent,
+    pub(super) damage: Damages,
+    pub(super) steps: Steps,
+    pub(super) reader: Reader,
+    committed: BlockNo,
+    /// The save that lists the newest damage. The durable end waits for it.
+    damage_save: SaveId,
+    failure: Option<String>,
+}
+
+impl Files {
+    pub(super) fn new(config: Config) -> Files {
+        Files {
+            disk: Disk::default(),
+            saver: Saver::default(),
+            segments: Segments::new([].into(), config.segment_bytes),
+            index: Index::default(),
+            producers: Producers::new(config.block_bytes()),
+            writer: Writer::new(config.write_depth),
+            recent: Recent::default(),
+            damage: Damages::default(),
+            steps: Steps::default(),
+            reader: Reader::default(),
+            committed: BlockNo(0),
+            damage_save: SaveId(0),
+            failure: None,
+            config,
+        }
+    }
+
+    /// Appends blocks that lie one after the other in `buffer`, with one write for each segment.
+    pub(super) fn push(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
+        let bytes = buffers.bytes(buffer);
+        let (mut placed, mut start) = (Vec::with_capacity(blocks.len()), 0);
+        for header in blocks {
+            let tail = self.index.tail();
+            assert!(tail.continued_by(header), "{header:?} continues {tail:?}");
+            if header.first_in_segment || self.segments.is_empty() {
+                self.segments
+                    .roll(tail.segment(self.config.log), header.last_tick);
+            }
+            let len = header.padded_len();
+            let (segment, position) = self.segments.place(len);
+            self.index.push(header, segment, position);
+            self.producers.take_in(&bytes[start..], header);
+            self.writer.push(Job {
+                buffer,
+                bytes: start..start + len,
+                segment,
+                position,
+                end: header.block.next(),
+                end_offset: header.end_offset,
+            });
+            placed.push((*header, start));
+            start += len;
+        }
+        self.recent.push(buffer, bytes.len(), placed);
+        self.relieve(0);
+    }
+
+    /// Moves the durable end over the finished writes. Whether it moved.
+    pub(super) fn advance(&mut self) -> bool {
+        if !self.saver.is_saved(self.damage_save) || !self.writer.advance(&self.segments) {
+            return false;
+        }
+        if let Some((from, end)) = self.damage.refilled(self.writer.durable_end()) {
+            self.disk
+                .say(Output::Health(Health::Repaired { from, end }));
+            self.save_damage();
+        }
+        self.say_durable();
+        self.relieve(0);
+        true
+    }
+
+    fn say_durable(&mut self) {
+        let (end, offset) = (self.writer.durable_end(), self.writer.durable_offset());
+        self.disk.say(Output::Durable { end, offset });
+    }
+
+    /// Releases the buffers of durable blocks: all above the bound, and at least `bytes`.
+    pub(super) fn relieve(&mut self, bytes: usize) {
+        self.disk
+            .release(self.recent.evict(self.writer.durable_end(), bytes));
+    }
+
+    pub(super) fn commit(&mut self, end: BlockNo) {
+        self.committed = self.committed.max(end);
+    }
+
+    pub(super) fn is_committed(&self, block: BlockNo) -> bool {
+        block < self.committed
+    }
+
+    /// Blocks below it are committed and durable here.
+    pub(super) fn committed_end(&self) -> BlockNo {
+        self.committed.min(self.writer.durable_end())
+    }
+
+    /// Header CRC of a recent block, or of the last block of a segment.
+    pub(super) fn crc_of(&self, block: BlockNo) -> Option<u32> {
+        let tail = self.index.tail();
+        if block.next() == tail.next {
+            return Some(tail.crc);
+        }
+        let held = self.index.held(block).map(|held| held.header_crc);
+        held.or_else(|| Some(self.segments.starting_at(block.next())?.header.prev_crc))
+    }
+
+    /// See `Log::rest_from`.
+    pub(super) fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
+        if from >= self.index.tail().next {
+            return Some((0, Tick(0)));
+        }
+        let (first, header) = (self.segments.of(from)?, SEGMENT_HEADER as u64);
+        let (position, tick) = match self.index.held(from) {
+            Some(held) => (held.position, held.last_tick),
+            None if first.base() == from && first.first_tick > Tick(0) => {
+                (header, first.first_tick)
+            }
+            None => return None,
+        };
+        let mut bytes = header;
+        for one in self
+            .segments
+            .iter()
+            .filter(|one| one.base() >= first.base())
+        {
+            // The unused end of a sealed file holds no block.
+            let last = self
+                .index
+                .held(self.segments.end_of(one.base()).previous()?);
+            bytes += last.map_or(one.end, |held| held.position + held.padded_len() as u64) - header;
+        }
+        Some((bytes - position, tick))
+    }
+
+    /// Whether the checkpoint's hints are behind: where recovery scans, and what is committed.
+    pub(super) fn hints_lag(&self) -> bool {
+        let saved = self.saver.checkpoint();
+        saved.scan_from < self.writer.durable_end() || saved.high_watermark < self.committed_end()
+    }
+
+    /// Saves the hints and the list of damage. Not while a truncation erases blocks.
+    pub(super) fn save_hints(&mut self) -> SaveId {
+        let (durable_end, committed_end) = (self.writer.durable_end(), self.committed_end());
+        let mut faulty = self.faulty();
+        if faulty.len() > MAX_FAULTY {
+            faulty.truncate(MAX_FAULTY);
+            self.fail(format!(
+                "more than {MAX_FAULTY} ranges of blocks are damaged: the device cannot be \
+                 trusted; mend: {DEVICE_MEND}"
+            ));
+        }
+        self.saver.save(|saved| {
+            saved.scan_from = saved.scan_from.max(durable_end);
+            saved.high_watermark = saved.high_watermark.max(committed_end);
+            saved.faulty = faulty;
+        })
+    }
+
+    fn faulty(&self) -> Vec<(BlockNo, BlockNo)> {
+        let ranges = self.damage.ranges(self.writer.durable_end());
+        ranges.into_iter().map(|(range, _)| range).collect()
+    }
+
+    /// Saves the list of damage if it changed.
+    pub(super) fn save_damage(&mut self) {
+        let faulty = self.faulty();
+        if faulty != self.saver.checkpoint().faulty {
+            let id = self.save_hints();
+            if !faulty.is_empty() {
+                self.damage_save = id;
+            }
+        }
+    }
+
+    /// Notes that a durable block seems to be damaged.
+    pub(super) fn suspect(&mut self, block: BlockNo) {
+        if let Some(one) = self.segments.of(block)
+            && block < self.writer.durable_end()
+        {
+            self.damage.suspect(one.base(), block, self.disk.clock());
+        }
+    }
+
+    /// Segments below this block may be trimmed. A log with producers keeps its last committed
+    /// block: a truncation could otherwise remove its last segment, and the producers with it.
+    pub(super) fn trim_end(&self) -> BlockNo {
+        let kept = u64::from(!self.producers.is_empty());
+        BlockNo(self.committed_end().0.saturating_sub(kept))
+    }
+
+    /// Removes whole segments below `to`. The new log start is saved before the first file goes.
+    pub(super) fn trim(&mut self, to: BlockNo) {
+        let first = self.segments.of(to.min(self.trim_end()));
+        let Some(first) = first.filter(|one| one.named && one.base() > self.index.start().block)
+        else {
+            return;
+        };
+        let start = Tail::before(&first.header).log_start();
+        self.index.trim(start);
+        self.damage.keep(start.block..self.index.tail().next);
+        self.saver.save(|saved| saved.log_start = start);
+        let saved = Step::Saved(self.save_hints());
+        self.steps.push(Work::Trim, [saved]);
+        self.free_below(start.block);
+    }
+
+    fn free_below(&mut self, start: BlockNo) {
+        self.steps
+            .push(Work::Trim, self.segments.trim(start).map(Step::Free));
+    }
+
+    /// Drops the writes and rolls from `from` on that have not started: they may lack space.
+    pub(super) fn drop_unwritten(&mut self, from: BlockNo) {
+        self.writer.drop_from(from);
+        self.segments.drop_waiting(from);
+    }
+
+    /// Whether no write, roll or load is under way.
+    pub(super) fn is_quiet(&self) -> bool {
+        let loads = self
+            .disk
+            .purposes()
+            .any(|(purpose, _)| matches!(purpose, Purpose::Load(_)));
+        self.writer.is_idle() && self.segments.is_quiet() && !loads
+    }
+
+    /// The blocks after `tail` are erased, and the newest file ends at position `end`.
+    pub(super) fn truncate(&mut self, tail: Tail, end: u64) {
+        self.index.cut(tail);
+        self.segments.cut(tail.next, end);
+        self.writer.restart_at(&tail);
+        self.disk.release(self.recent.cut(tail.next));
+        self.committed = self.committed.min(tail.next);
+        self.damage.keep(self.index.start().block..tail.next);
+        self.damage.set_missing(None);
+    }
+
+    /// The blocks from `erased` on are erased and `start` is saved: the log is empty.
+    pub(super) fn reset(&mut self, erased: BlockNo, start: LogStart) {
+        self.segments.cut(erased, SEGMENT_HEADER as u64);
+        self.free_below(erased);
+        self.disk.release(self.recent.cut(BlockNo(0)));
+        (self.index, self.committed) = (Index::new(start), start.block);
+        self.producers = self.producers.emptied();
+        self.truncate(self.index.tail(), SEGMENT_HEADER as u64);
+        self.say_durable();
+    }
+
+    /// Asks the log to close, with a text for operators.
+    pub(super) fn fail(&mut self, reason: String) {
+        self.failure.get_or_insert(reason);
+    }
+
+    pub(super) fn take_failure(&mut self) -> Option<String> {
+        self.failure.take()
+    }
+
+    /// Releases every buffer; no operation follows.
+    pub(super) fn close(&mut self) {
+        self.disk.close();
+        self.disk.release(self.saver.release());
+        self.disk.release(self.recent.cut(BlockNo(0)));
+        self.steps.close(&mut self.disk);
+        self.reader.release(&mut self.disk);
+    }
+}

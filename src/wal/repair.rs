@@ -1,0 +1,67 @@
+//! Decides which fetched blocks may be written over damage.
+//!
+//! The blocks must continue the sound block before the damage. That alone is not enough: a member
+//! with a stale suffix sends such blocks too. The first rule that applies decides:
+//!
+//! 1. A fetched block has a CRC that this log knows, from memory, from the next segment's header or
+//!    from a sound header on the disk. The chain then proves every block up to it.
+//! 2. A fetched block contradicts such a CRC: nothing is written.
+//! 3. The damage reaches past the fetched blocks. Blocks that both members hold committed are
+//!    written, and so are blocks of the known epoch: one epoch has one block of each number.
+
+use super::damage::Site;
+use super::files::Files;
+use super::output::RepairRefusal;
+use super::search::Mark;
+use crate::types::BlockNo;
+use crate::wire::block::BlockHeader;
+
+/// How many of the blocks to write at `site`. The sender holds blocks below `committed_end`
+/// committed.
+pub(super) fn proven(
+    files: &Files,
+    site: &Site,
+    headers: &[BlockHeader],
+    committed_end: BlockNo,
+) -> Result<usize, RepairRefusal> {
+    let committed_end = committed_end.min(files.committed_end());
+    let is_trusted = |header: &BlockHeader| {
+        header.block < committed_end || files.index.epoch_of(header.block) == Some(header.epoch)
+    };
+    let (mut walk, mut trusted, mut contradicts) = (site.walk, 0, false);
+    for (at, header) in headers.iter().enumerate() {
+        let known = files.crc_of(header.block);
+        if !walk.tail.continued_by(header) || known.is_some_and(|crc| crc != header.header_crc) {
+            contradicts |= is_trusted(header);
+            break;
+        }
+        let start = walk.position;
+        walk.pass(header);
+        let own = |mark: &&Mark| mark.header.block == header.block;
+        let next = |mark: &&Mark| mark.header.block == header.block.next();
+        let own = site
+            .marks
+            .iter()
+            .filter(own)
+            .map(|mark| (mark.header.header_crc, mark.position == start));
+        let next = site
+            .marks
+            .iter()
+            .filter(next)
+            .map(|mark| (mark.header.prev_header_crc, mark.position == walk.position));
+        for (crc, in_place) in own.chain(next).chain(known.map(|crc| (crc, true))) {
+            if crc == header.header_crc && in_place {
+                return Ok(at + 1);
+            }
+            contradicts |= crc != header.header_crc && is_trusted(header);
+        }
+        if is_trusted(header) {
+            trusted = at + 1;
+        }
+    }
+    match trusted {
+        _ if contradicts => Err(RepairRefusal::Differs),
+        0 => Err(RepairRefusal::Unproven),
+        count => Ok(count),
+    }
+}

@@ -1,0 +1,211 @@
+//! Removes a suffix of the log, or the whole log for a reset.
+//!
+//! 1. Walk the last segment that stays, for the new tail and its table of producers. Damage found
+//!    here ends the truncation with nothing changed: the block must be repaired first.
+//! 2. Wait for the writes, rolls and reads in flight, then find the headers of the blocks that go.
+//! 3. Lower the checkpoint's hints, zero those headers from the last to the first, zero the rest of
+//!    the file that stays, and free the files after it.
+//!
+//! So a crash leaves a shorter suffix of the same blocks, and never a gap before a sound block.
+//! Recovery removes a torn tail with step 3 ([`erase`]). A reset then saves the new log start.
+
+use super::disk::Work;
+use super::files::Files;
+use super::index::Tail;
+use super::output::Output;
+use super::producers::Producers;
+use super::reader::Place;
+use super::search::Search;
+use super::steps::Step;
+use super::walk::{Seen, Walk};
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
+use crate::types::{BlockNo, FileId};
+use crate::wire::checkpoint::LogStart;
+
+/// Bytes zeroed by one write.
+const SWEEP_BYTES: usize = 256 << 10;
+
+#[derive(Debug)]
+enum Stage {
+    /// Waits until the blocks that stay are durable.
+    Wait,
+    Walk(Walk),
+    Drain,
+    Search(Search),
+    Erase,
+    SaveStart(LogStart),
+}
+
+/// A truncation or a reset under way.
+#[derive(Debug)]
+pub(super) struct Truncation {
+    from: BlockNo,
+    new_start: Option<LogStart>,
+    stage: Stage,
+    /// The walk, once it has passed the last block that stays.
+    kept: Option<Walk>,
+    producers: Producers,
+}
+
+impl Truncation {
+    pub(super) fn new(from: BlockNo, new_start: Option<LogStart>, files: &mut Files) -> Self {
+        let stage = if new_start.is_some() {
+            files.drop_unwritten(from);
+            Stage::Drain
+        } else {
+            Stage::Wait
+        };
+        Truncation {
+            from,
+            new_start,
+            stage,
+            kept: None,
+            producers: files.producers.emptied(),
+        }
+    }
+
+    pub(super) fn from(&self) -> BlockNo {
+        self.from
+    }
+
+    pub(super) fn new_start(&self) -> Option<LogStart> {
+        self.new_start
+    }
+
+    /// Whether it waits for writes, which may in turn wait for space. It has erased nothing yet.
+    pub(super) fn waits(&self) -> bool {
+        matches!(self.stage, Stage::Wait | Stage::Drain)
+    }
+
+    /// Goes on; none until it ends. The error is a damaged block that would have to stay.
+    pub(super) fn run(
+        &mut self,
+        files: &mut Files,
+        buffers: &dyn Buffers,
+    ) -> Option<Result<(), BlockNo>> {
+        while files.steps.is_empty() {
+            self.stage = match &mut self.stage {
+                Stage::Wait if files.writer.durable_end() < self.from => return None,
+                Stage::Wait => {
+                    files.reader.forget();
+                    match files.segments.before(self.from) {
+                        Some(one) => Stage::Walk(Walk::new(&one.header, one.place())),
+                        None => self.announce(files),
+                    }
+                }
+                Stage::Walk(walk) => {
+                    while walk.tail.next < self.from {
+                        let Seen::Block(header, bytes) = walk.block(&mut files.reader, buffers)?
+                        else {
+                            return Some(Err(walk.tail.next));
+                        };
+                        self.producers.take_in(bytes, &header);
+                        files.index.learn(&header);
+                        walk.pass(&header);
+                    }
+                    self.kept = Some(*walk);
+                    self.announce(files)
+                }
+                Stage::Drain if !files.is_quiet() => return None,
+                Stage::Drain => Stage::Search(self.search(files)),
+                Stage::Search(search) => {
+                    search.run(&mut files.reader, buffers)?;
+                    let marks = search.marks().iter().map(|mark| (mark.file, mark.position));
+                    let gone = files.segments.iter().filter(|one| one.base() >= self.from);
+                    let frees: Vec<_> = gone.filter_map(|one| one.file).collect();
+                    let sweep = self.kept.is_some().then_some(&*search);
+                    let steps = erase(marks.collect(), sweep, &frees);
+                    let saved = Step::Saved(files.saver.lower(self.from));
+                    files.steps.push(Work::Truncate, [saved]);
+                    files.steps.push(Work::Truncate, steps);
+                    Stage::Erase
+                }
+                Stage::Erase => {
+                    let Some(start) = self.new_start else {
+                        self.finish(files);
+                        return Some(Ok(()));
+                    };
+                    let saved = Step::Saved(files.saver.restart_at(start));
+                    files.steps.push(Work::Truncate, [saved]);
+                    Stage::SaveStart(start)
+                }
+                Stage::SaveStart(start) => {
+                    files.reset(self.from, *start);
+                    return Some(Ok(()));
+                }
+            };
+        }
+        None
+    }
+
+    fn tail(&self, files: &Files) -> Tail {
+        self.kept
+            .map_or(Tail::at_start(&files.index.start()), |walk| walk.tail)
+    }
+
+    /// From here on only a crash or a stop on a full disk ends the truncation early.
+    fn announce(&self, files: &mut Files) -> Stage {
+        let (new, old) = (self.tail(files), files.index.tail());
+        files.disk.say(Output::CutBegins {
+            blocks: new.next..old.next,
+            records: new.end_offset..old.end_offset,
+        });
+        files.drop_unwritten(self.from);
+        Stage::Drain
+    }
+
+    fn search(&self, files: &mut Files) -> Search {
+        files.reader.forget();
+        // The walked segment may have been trimmed meanwhile.
+        let stays = files.segments.before(self.from).map(|one| one.base());
+        let position = stays
+            .and(self.kept)
+            .map_or(SEGMENT_HEADER as u64, |walk| walk.position);
+        let any = self.from < files.index.tail().next;
+        let searched = files
+            .segments
+            .iter()
+            .filter(|one| any && Some(one.base()) >= stays);
+        let places = searched.map(|one| Place {
+            len: one.end,
+            ..one.place()
+        });
+        Search::new(files.config.log, self.from, places.collect(), position)
+    }
+
+    fn finish(&mut self, files: &mut Files) {
+        if !faults::active(Fault::KeepCutProducers) {
+            core::mem::swap(&mut files.producers, &mut self.producers);
+        }
+        let end = self
+            .kept
+            .map_or(SEGMENT_HEADER as u64, |walk| walk.position);
+        files.truncate(self.tail(files), end);
+    }
+}
+
+/// The steps that zero the pages at `marks`, zero what else `sweep` found, and free files. Both
+/// lists are in the order of the log.
+pub(super) fn erase(
+    mut marks: Vec<(FileId, u64)>,
+    sweep: Option<&Search>,
+    frees: &[FileId],
+) -> Vec<Step> {
+    if !faults::active(Fault::EraseFirstFirst) {
+        marks.reverse();
+    }
+    let zero = |(file, position)| Step::Zero(file, position, DISK_ALIGNMENT);
+    let mut steps: Vec<Step> = marks.into_iter().map(zero).collect();
+    if let Some((file, dirty)) = sweep.and_then(Search::dirty)
+        && !frees.contains(&file)
+    {
+        for position in dirty.clone().step_by(SWEEP_BYTES) {
+            let len = SWEEP_BYTES.min((dirty.end - position) as usize);
+            steps.push(Step::Zero(file, position, len));
+        }
+    }
+    steps.extend(frees.iter().rev().copied().map(Step::Free));
+    steps
+}
