@@ -411,7 +411,7 @@ impl Rig {
             }
             // Trimmed, cut or failed meanwhile.
             Err(ReadError::NotHeld | ReadError::Disk(_)) => {}
-            Err(error @ (ReadError::Corrupt { .. } | ReadError::Damaged(_))) => {
+            Err(error @ ReadError::Corrupt { .. }) => {
                 verdict!(bytes_differ, "load: {error:?}")
             }
         }
