@@ -1,8 +1,7 @@
-//! Drivers: sockets and time for the sessions of `client.rs`, and nothing that decides.
+//! Connects the sessions of `client.rs` to sockets and a clock. It makes no decisions.
 //!
-//! [`blocking`] uses threads and the sockets of std, [`tokio`] tasks and the sockets of tokio. Both
-//! take the same configuration (`setup.rs`), end with the same errors (`error.rs`) and cut bytes
-//! into frames by the same code (`frames.rs`).
+//! [`tokio`] is the driver. [`blocking`] runs it on a thread, for programs without an async
+//! runtime. Both take the settings of `setup.rs` and return the errors of `error.rs`.
 
 #[cfg(feature = "client")]
 pub mod blocking;
@@ -12,7 +11,7 @@ mod error;
 mod frames;
 #[cfg(feature = "client")]
 mod setup;
-#[cfg(feature = "client-tokio")]
+#[cfg(feature = "client")]
 pub mod tokio;
 
 #[cfg(feature = "client")]

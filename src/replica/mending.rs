@@ -222,7 +222,8 @@ impl Replica {
     /// what it removes, so it neither votes nor acknowledges until it has caught up.
     fn gives_up(&mut self, asked: Asked, what: Mended, view: &dyn LogView) -> bool {
         let (from, state) = (asked.first, &mut self.state);
-        let hopeless = what == Mended::Unproven || from < self.follower.leader_start;let of_leader = asked.leads && self.follower.is_led_by(asked.connection);
+        let hopeless = what == Mended::Unproven || from < self.follower.leader_start;
+        let of_leader = asked.leads && self.follower.is_led_by(asked.connection);
         let may = !state.config.mesh && state.saving.is_none() && view.damaged_from() == Some(from);
         if !(hopeless && of_leader && may) {
             return false;

@@ -1,9 +1,8 @@
-//! The driver for applications on tokio: tasks and the sockets of tokio.
+//! The client driver: it runs a session on the tasks and sockets of tokio.
 //!
-//! Every connection has a task that reads and one that writes, every session one that keeps time.
-//! The session is under a lock that nobody holds across an await. Must be used within a runtime
-//! whose I/O and time drivers are on. A [`Producer`] and a [`Reader`] are shells over the session;
-//! what decides is in `producing.rs` and `reading.rs`.
+//! Each connection has a reading and a writing task, and each session has a timer task. They share
+//! the session under a lock that is never held across an await. Connect inside a runtime with I/O
+//! and time enabled. `producing.rs` and `reading.rs` make all decisions.
 
 use super::frames::{Frames, READ_BYTES};
 use super::setup::{CONNECT_TIMEOUT, Clock, Push, check_update, messages, seeds};
@@ -18,11 +17,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
@@ -85,6 +85,8 @@ struct Engine<S> {
     /// What to wake at may have come nearer, or all is over.
     timer: Notify,
     clock: Clock,
+    /// Where tasks run. The blocking client calls from threads outside this runtime.
+    runtime: Handle,
 }
 
 impl<S: Machine> Engine<S> {
@@ -106,6 +108,7 @@ impl<S: Machine> Engine<S> {
             changed: Notify::new(),
             timer: Notify::new(),
             clock: Clock::new(),
+            runtime: Handle::current(),
         });
         engine.event(Event::Tick);
         tokio::spawn(Arc::clone(&engine).keep_time());
@@ -131,7 +134,13 @@ impl<S: Machine> Engine<S> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Core<S>> {
-        self.core.lock().expect("nobody panics under the lock")
+        // `drop` takes the lock too, and a second panic there would abort the process.
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn cluster(&self) -> MetadataOk {
+        let cluster = self.lock().session.cluster().cloned();
+        cluster.expect("connect waits for it")
     }
 
     /// Waits until `there` finds something; it is asked after every event.
@@ -165,7 +174,7 @@ impl<S: Machine> Engine<S> {
                 } => {
                     let (out, queue) = mpsc::unbounded_channel();
                     let carry = Arc::clone(self).carry(connection, address, queue);
-                    let tasks = vec![tokio::spawn(carry).abort_handle()];
+                    let tasks = vec![self.runtime.spawn(carry).abort_handle()];
                     core.links.insert(connection, Link { out, tasks });
                 }
                 Action::Send {
@@ -365,23 +374,19 @@ impl Producer {
         Ok(Producer { engine })
     }
 
-    /// What the cluster said of itself.
+    /// The cluster's metadata.
     pub fn cluster(&self) -> MetadataOk {
-        let core = self.engine.lock();
-        core.session
-            .cluster()
-            .expect("connect waits for it")
-            .clone()
+        self.engine.cluster()
     }
 
-    /// Gives a record to its batch; waits while there is no room. An error means that it was not
-    /// taken at all. What is returned tells how the record ended.
+    /// Adds a record to its batch, and waits while there is no room. An error means that the
+    /// record was not sent.
     pub async fn send(&self, record: NewRecord) -> Result<Pending, ClientError> {
         self.give(&record, Producing::push).await
     }
 
-    /// Changes labels of the record that has this key and time: those named here, of which an empty
-    /// value removes one. Otherwise as [`Producer::send`].
+    /// Sets labels of the record with this key and time; an empty value removes a label.
+    /// Otherwise as [`Producer::send`].
     pub async fn update(&self, labels: NewRecord) -> Result<Pending, ClientError> {
         check_update(&labels)?;
         self.give(&labels, Producing::push_update).await
@@ -405,8 +410,8 @@ impl Producer {
         Ok(Pending(outcome))
     }
 
-    /// Sends what there is without lingering, and waits until every record given so far has its
-    /// outcome, good or bad: at most for the time-out.
+    /// Sends all open batches now. Waits until every record so far has its outcome, good or bad,
+    /// at most for the timeout.
     pub async fn flush(&self) {
         let flush = {
             let mut core = self.engine.lock();
@@ -419,7 +424,7 @@ impl Producer {
         self.engine.until(flushed).await;
     }
 
-    /// Flushes and ends the connections.
+    /// Flushes and closes the connections.
     pub async fn close(self) {
         self.flush().await;
     }
@@ -431,7 +436,7 @@ impl Drop for Producer {
         core.dropped = true;
         if core.session.is_idle() {
             self.engine.shut(&mut core);
-        } else if tokio::runtime::Handle::try_current().is_ok() {
+        } else {
             core.session.flush(self.engine.clock.now());
             self.engine.act(&mut core);
         }
@@ -460,13 +465,9 @@ impl Reader {
         })
     }
 
-    /// What the cluster said of itself.
+    /// The cluster's metadata.
     pub fn cluster(&self) -> MetadataOk {
-        let core = self.engine.lock();
-        core.session
-            .cluster()
-            .expect("connect waits for it")
-            .clone()
+        self.engine.cluster()
     }
 
     /// The next records that were appended together; none if the log ends here, unless the reader
@@ -493,7 +494,7 @@ impl Reader {
         }
     }
 
-    /// The next record; none if the log ends here, unless the reader follows.
+    /// The next record. None at the end of the log, unless the reader follows.
     pub async fn next_record(&mut self) -> Result<Option<Message>, ClientError> {
         while self.messages.is_empty() {
             match self.next_batch().await? {
@@ -504,13 +505,13 @@ impl Reader {
         Ok(self.messages.pop_front())
     }
 
-    /// Where the log ended when there was last nothing more to read. None before that, and of a
-    /// node that does not say.
+    /// Where the log ended when the reader last reached its end. None before that, or if the node
+    /// does not report it.
     pub fn ends(&self) -> Option<Ends> {
         self.engine.lock().session.ends()
     }
 
-    /// Goes on from another place; the way on after `Truncated` and `OutOfRange`.
+    /// Continues from another position. Call it after `Truncated` and `OutOfRange`.
     pub fn seek(&mut self, start: Start) {
         self.messages.clear();
         self.engine.lock().session.seek(start);

@@ -1,22 +1,24 @@
-//! One node, asked for what it is and how it is, without a session. `blocks.rs` asks it for blocks.
+//! Sends single requests to one node: metadata, status, and blocks for a backup.
+//!
+//! It needs no session and no thread: it uses one socket and never retries.
 
-use super::{CONNECT_TIMEOUT, connect};
 use crate::client::Failure;
 use crate::client::driver::frames::{Frames, READ_BYTES};
+use crate::client::driver::setup::CONNECT_TIMEOUT;
 use crate::client::driver::{ClientError, in_time};
-use crate::types::LogId;
-use crate::wire::body::{Body, Metadata, MetadataOk, PROTOCOL, Status};
+use crate::types::{BlockNo, LogId};
+use crate::wire::body::{Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Status};
 use bytes::Bytes;
 use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 
-/// One node, asked for what it is and how it is.
+/// A connection to one node, for single requests.
 #[derive(Debug)]
 pub struct Client {
-    pub(super) stream: TcpStream,
-    pub(super) address: String,
+    stream: TcpStream,
+    address: String,
     cluster: MetadataOk,
-    pub(super) asked: u64,
+    asked: u64,
 }
 
 impl Client {
@@ -30,8 +32,8 @@ impl Client {
         stream
             .set_write_timeout(Some(CONNECT_TIMEOUT))
             .map_err(fail)?;
-        let protocol = PROTOCOL;
-        let (body, _) = ask(&mut stream, address, 1, &Metadata { protocol }.into())?;
+        let question = Body::from(Metadata { protocol: PROTOCOL });
+        let (body, _) = ask(&mut stream, address, 1, LogId::default(), &question)?;
         let Body::MetadataOk(cluster) = body else {
             let what = "no answer to Metadata";
             return Err(ClientError::Protocol(address.to_owned(), what));
@@ -54,13 +56,56 @@ impl Client {
         self.asked += 1;
         let question = Body::from(Status {});
         let bad = |what| ClientError::Protocol(self.address.clone(), what);
-        match ask(&mut self.stream, &self.address, self.asked, &question)? {
+        match ask(
+            &mut self.stream,
+            &self.address,
+            self.asked,
+            LogId::default(),
+            &question,
+        )? {
             (Body::StatusOk(_), payload) => {
                 String::from_utf8(payload.into()).map_err(|_| bad("status is no text"))
             }
             _ => Err(bad("no answer to Status")),
         }
     }
+
+    /// Committed blocks of a log from `first` on, each padded to 4096 bytes: as many as fit into
+    /// `max_bytes`, at least one. Empty if `first` is trimmed or not committed yet. The caller must
+    /// check the blocks. An older node refuses the request with `Unsupported`.
+    pub fn blocks(
+        &mut self,
+        log: LogId,
+        first: BlockNo,
+        max_bytes: u32,
+    ) -> Result<(BlocksOk, Bytes), ClientError> {
+        self.asked += 1;
+        let question = Body::from(Blocks { first, max_bytes });
+        match ask(&mut self.stream, &self.address, self.asked, log, &question)? {
+            (Body::BlocksOk(ok), payload) => Ok((ok, payload)),
+            _ => Err(ClientError::Protocol(
+                self.address.clone(),
+                "no answer to Blocks",
+            )),
+        }
+    }
+}
+
+/// Connects to the first address of a name that answers; they share the time.
+fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut last = io::Error::from(io::ErrorKind::NotFound);
+    let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    let each = CONNECT_TIMEOUT / addresses.len().max(1) as u32;
+    for found in addresses {
+        match TcpStream::connect_timeout(&found, each) {
+            Ok(stream) => {
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
 }
 
 /// Asks and waits for the answer; a refusal is an error.
@@ -68,10 +113,11 @@ fn ask(
     stream: &mut TcpStream,
     address: &str,
     number: u64,
+    log: LogId,
     question: &Body,
 ) -> Result<(Body, Bytes), ClientError> {
     let fail = |error| ClientError::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
-    let head = question.encode(number, LogId::default(), 0);
+    let head = question.encode(number, log, 0);
     stream.write_all(&head).map_err(fail)?;
     let (mut frames, mut bytes) = (Frames::default(), vec![0; READ_BYTES]);
     loop {
