@@ -11,6 +11,7 @@ use crate::buffers::Buffers;
 use crate::limits;
 use crate::types::BufferId;
 use glommio::io::DmaBuffer;
+use rustix::mm::{Advice, madvise};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::task::Waker;
@@ -263,8 +264,7 @@ impl Buffers for Pool {
 /// pages that belong to this buffer alone.
 fn give_back(mut buffer: DmaBuffer) {
     let bytes = buffer.as_bytes_mut();
-    // SAFETY: takes an integer. Every Linux knows its page size.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let page = rustix::param::page_size();
     let whole = whole_pages(bytes.as_ptr() as usize, bytes.len(), page);
     if whole.is_empty() {
         return;
@@ -272,9 +272,14 @@ fn give_back(mut buffer: DmaBuffer) {
     let bytes = &mut bytes[whole];
     // SAFETY: the range is whole pages of memory that belongs to this buffer alone, and nobody
     // reads it again before it is dropped. Zeros in their place are as good as what was there.
-    let result =
-        unsafe { libc::madvise(bytes.as_mut_ptr().cast(), bytes.len(), libc::MADV_DONTNEED) };
-    debug_assert_eq!(result, 0, "pages of our own can be given back");
+    let result = unsafe {
+        madvise(
+            bytes.as_mut_ptr().cast(),
+            bytes.len(),
+            Advice::LinuxDontNeed,
+        )
+    };
+    debug_assert_eq!(result, Ok(()), "pages of our own can be given back");
 }
 
 /// The whole pages within `len` bytes at an address: a page may be larger than a buffer, and then

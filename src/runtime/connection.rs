@@ -17,12 +17,13 @@ use crate::wire::body::{Body, Channel, Error};
 use crate::wire::code::Code;
 use futures_lite::AsyncWrite;
 use glommio::net::TcpStream;
+use rustix::net::{SendAncillaryBuffer, SendFlags, Shutdown, sendmsg, shutdown};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, RawFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -253,8 +254,8 @@ impl Connection {
     /// and dropped for a while, because a close with unread bytes would take back what was just
     /// sent.
     fn end_sending(&self, now: Time) {
-        // SAFETY: as in `kill`; a dead connection does not come here.
-        unsafe { libc::shutdown(self.fd, libc::SHUT_WR) };
+        // It fails only if the connection has ended already.
+        let _ = shutdown(self.socket(), Shutdown::Write);
         self.due_by.set(Some(now.plus_us(LINGER_US)));
     }
 
@@ -263,11 +264,15 @@ impl Connection {
         if self.dead.replace(true) {
             return;
         }
-        // SAFETY: the descriptor is open: the reading task owns it and removes this connection from
-        // the core, after which nobody calls this, before it closes it.
-        unsafe { libc::shutdown(self.fd, libc::SHUT_RDWR) };
+        let _ = shutdown(self.socket(), Shutdown::Both);
         self.writable.notify();
         self.progress.notify();
+    }
+
+    /// The socket. Do not use it after `kill` has returned.
+    fn socket(&self) -> BorrowedFd<'_> {
+        // SAFETY: the reading task owns the descriptor, and kills the connection before closing.
+        unsafe { BorrowedFd::borrow_raw(self.fd) }
     }
 
     /// A frame is done or dropped.
@@ -373,7 +378,7 @@ async fn wait_for_work(connection: &Connection) {
 fn gather(core: &Core, connection: &Connection) -> io::Result<usize> {
     let pool = core.pool.borrow();
     let queue = connection.queue.borrow();
-    let mut pieces: Vec<libc::iovec> = Vec::with_capacity(PIECES);
+    let mut pieces = Vec::with_capacity(PIECES);
     let mut bytes = 0;
     'frames: for frame in queue.iter() {
         for piece in frame.rest(&pool) {
@@ -381,25 +386,12 @@ fn gather(core: &Core, connection: &Connection) -> io::Result<usize> {
                 break 'frames;
             }
             bytes += piece.len();
-            pieces.push(libc::iovec {
-                iov_base: piece.as_ptr() as *mut libc::c_void,
-                iov_len: piece.len(),
-            });
+            pieces.push(IoSlice::new(piece));
         }
     }
-    // SAFETY: a msghdr is integers and pointers; all zeros is a message without anything.
-    let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = pieces.as_mut_ptr();
-    message.msg_iovlen = pieces.len() as _;
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // SAFETY: the pieces are borrowed from `queue` and `pool` until the end of this function, and
-    // sendmsg only reads them.
-    let sent = unsafe { libc::sendmsg(connection.fd, &message, flags) };
-    if sent < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(sent as usize)
-    }
+    let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+    let control = &mut SendAncillaryBuffer::default();
+    Ok(sendmsg(connection.socket(), &pieces, control, flags)?)
 }
 
 /// Waits until the socket takes the first piece of the queue, in whole or in part.
@@ -447,13 +439,15 @@ fn advance(core: &Core, connection: &Connection, count: usize) {
     }
 }
 
+/// The descriptor of a stream; glommio does not implement `AsFd`.
+pub(super) fn socket_of(stream: &TcpStream) -> BorrowedFd<'_> {
+    // SAFETY: the stream keeps its descriptor open while it is borrowed.
+    unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }
+}
+
 /// A second descriptor of a stream's socket, for the other task.
 pub(super) fn second_stream(stream: &TcpStream) -> io::Result<TcpStream> {
-    // SAFETY: the descriptor is open for the length of the call.
-    let fd = unsafe { libc::fcntl(stream.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 0) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let fd = socket_of(stream).try_clone_to_owned()?.into_raw_fd();
     // SAFETY: the new descriptor belongs to nobody else.
     Ok(unsafe { TcpStream::from_raw_fd(fd) })
 }

@@ -7,11 +7,9 @@
 
 use super::files::{AlignedBytes, allocate, open_direct};
 use io_uring::{IoUring, opcode, types};
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
@@ -70,14 +68,7 @@ pub fn measure(directory: &Path, seconds: u64) -> io::Result<DiskSpeed> {
 
 /// The name of a file system that is memory and no disk, if `directory` lies on one.
 pub fn memory_file_system(directory: &Path) -> io::Result<Option<&'static str>> {
-    let path = CString::new(directory.as_os_str().as_bytes())?;
-    // SAFETY: a statfs is integers; all zeros is a value of it.
-    let mut found: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the path ends with a zero byte, and the call fills in the struct that it is given.
-    if unsafe { libc::statfs(path.as_ptr(), &mut found) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(match found.f_type {
+    Ok(match rustix::fs::statfs(directory)?.f_type {
         libc::TMPFS_MAGIC => Some("tmpfs"),
         RAMFS_MAGIC => Some("ramfs"),
         _ => None,

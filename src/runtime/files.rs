@@ -14,12 +14,11 @@ use crate::config::ConfigError;
 use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use crate::shard::{DiskError, FileEntry, FileName};
 use crate::types::BlockNo;
+use crate::wire::segment;
+use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::ffi::CString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -215,7 +214,7 @@ pub(super) fn file_name(name: FileName) -> String {
     match name {
         FileName::Checkpoint => "checkpoint".to_owned(),
         FileName::Next => "next.seg".to_owned(),
-        FileName::Segment(base) => format!("{:020}.seg", base.0),
+        FileName::Segment(base) => segment::file_name(base),
     }
 }
 
@@ -223,10 +222,7 @@ pub(super) fn parse_name(name: &str) -> Option<FileName> {
     match name {
         "checkpoint" => Some(FileName::Checkpoint),
         "next.seg" => Some(FileName::Next),
-        _ => {
-            let base = name.strip_suffix(".seg").filter(|base| base.len() == 20)?;
-            Some(FileName::Segment(BlockNo(base.parse().ok()?)))
-        }
+        _ => segment::base_of(name).map(FileName::Segment),
     }
 }
 
@@ -237,8 +233,7 @@ pub(super) const OWNER_MEND: &str =
 /// That a file may not be used, with its name and the user, if that is what the error says.
 pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
     let is_denied = matches!(error.raw_os_error(), Some(libc::EACCES | libc::EPERM));
-    // SAFETY: the call takes nothing and cannot fail.
-    let user = unsafe { libc::geteuid() };
+    let user = rustix::process::geteuid().as_raw();
     let path = path.display();
     is_denied.then(|| format!("user {user}, as which the node runs, may not use {path} ({error})"))
 }
@@ -311,13 +306,7 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
 
 /// Bytes that may still be taken of the file system that holds `path`, by those who are not root.
 pub(super) fn available(path: &Path) -> io::Result<u64> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the struct is integers, and the call fills it in.
-    let mut found: libc::statvfs64 = unsafe { std::mem::zeroed() };
-    // SAFETY: the string ends with a zero, and both live through the call.
-    if unsafe { libc::statvfs64(path.as_ptr(), &mut found) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let found = rustix::fs::statvfs(path)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
@@ -328,53 +317,28 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Renames a file to a name that does not exist.
 pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
-    let from = CString::new(from.as_os_str().as_bytes())?;
-    let to = CString::new(to.as_os_str().as_bytes())?;
-    // SAFETY: both are strings that end with a zero and live through the call.
-    let result = unsafe {
-        libc::renameat2(
-            libc::AT_FDCWD,
-            from.as_ptr(),
-            libc::AT_FDCWD,
-            to.as_ptr(),
-            libc::RENAME_NOREPLACE,
-        )
-    };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }
 
 /// Gives a file its length and its space.
 pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
-    fallocate(file, 0, bytes)
+    fallocate(file, FallocateFlags::empty(), bytes)
 }
 
 /// The same, and all of it reads as zeros without being written.
 pub(super) fn allocate_zero_range(file: &File, bytes: u64) -> io::Result<()> {
-    match fallocate(file, libc::FALLOC_FL_ZERO_RANGE, bytes) {
+    match fallocate(file, FallocateFlags::ZERO_RANGE, bytes) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
             file.set_len(0)?;
-            fallocate(file, 0, bytes)
+            fallocate(file, FallocateFlags::empty(), bytes)
         }
         done => done,
     }
 }
 
-fn fallocate(file: &File, mode: i32, bytes: u64) -> io::Result<()> {
-    loop {
-        // SAFETY: takes integers only.
-        let result = unsafe { libc::fallocate64(file.as_raw_fd(), mode, 0, bytes as i64) };
-        if result == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
-        }
-    }
+fn fallocate(file: &File, mode: FallocateFlags, bytes: u64) -> io::Result<()> {
+    let call = || rustix::fs::fallocate(file, mode, 0, bytes);
+    Ok(rustix::io::retry_on_intr(call)?)
 }
 
 /// Memory at a 4096-aligned address, outside every pool: for zeros and probes.

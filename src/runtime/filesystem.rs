@@ -6,11 +6,12 @@
 //! one to the other. Nothing here writes to a file. Read `files.rs` next.
 
 use super::disk_check::memory_file_system;
-use std::ffi::CString;
+use rustix::fs::{
+    AtFlags, CWD, IFlags, StatxFlags, fstatfs, ioctl_getflags, ioctl_setflags, statx,
+};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// `FS_IOC_FIEMAP`, `FIEMAP_EXTENT_*`: the kernel's `linux/fiemap.h`.
@@ -19,8 +20,6 @@ const FIEMAP: libc::c_ulong = 0xC020_660B;
 /// there changes more than bytes of the file.
 const UNSETTLED: u32 = 0x2 | 0x4 | 0x8 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800 | 0x2000;
 const LAST: u32 = 0x1;
-/// `FS_NOCOW_FL`: the kernel's `linux/fs.h`.
-const NOCOW: libc::c_int = 0x0080_0000;
 const EXTENTS: usize = 32;
 
 #[repr(C)]
@@ -58,13 +57,7 @@ pub(super) fn warn_of_memory(directory: &Path) {
 }
 
 fn kind(file: &File) -> io::Result<i64> {
-    // SAFETY: a statfs is integers; all zeros is a value of it.
-    let mut found: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the call fills in the struct that it is given.
-    match unsafe { libc::fstatfs(file.as_raw_fd(), &mut found) } {
-        0 => Ok(found.f_type),
-        _ => Err(io::Error::last_os_error()),
-    }
+    Ok(fstatfs(file)?.f_type)
 }
 
 /// Bytes from the start of a file in which a write changes nothing but bytes of the file: no
@@ -108,16 +101,8 @@ pub(super) fn write_in_place(directory: &Path) -> io::Result<()> {
     if kind(&directory)? != libc::BTRFS_SUPER_MAGIC {
         return Ok(());
     }
-    let mut flags: libc::c_int = 0;
-    // SAFETY: the call fills in the integer that it is given.
-    let known = unsafe { libc::ioctl(directory.as_raw_fd(), libc::FS_IOC_GETFLAGS, &mut flags) };
-    flags |= NOCOW;
-    // SAFETY: the call reads the integer that it is given.
-    let set = || unsafe { libc::ioctl(directory.as_raw_fd(), libc::FS_IOC_SETFLAGS, &flags) };
-    if known != 0 || set() != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+    let flags = ioctl_getflags(&directory)? | IFlags::NOCOW;
+    Ok(ioctl_setflags(&directory, flags)?)
 }
 
 /// Refuses a directory into which no file can be renamed from beside it: on a disk of its own, by a
@@ -135,16 +120,9 @@ pub(super) fn check_with_neighbours(directory: &Path) -> io::Result<()> {
 
 /// Device and mount of a directory: a rename must leave neither.
 fn mount_of(path: &Path) -> io::Result<(u32, u32, u64)> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: a statx is integers; all zeros is a value of it.
-    let mut found: libc::statx = unsafe { std::mem::zeroed() };
-    let wanted = libc::STATX_BASIC_STATS | libc::STATX_MNT_ID;
-    // SAFETY: the path ends with a zero byte, and the call fills in the struct that it is given.
-    let result = unsafe { libc::statx(libc::AT_FDCWD, path.as_ptr(), 0, wanted, &mut found) };
-    match result {
-        0 => Ok((found.stx_dev_major, found.stx_dev_minor, found.stx_mnt_id)),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let wanted = StatxFlags::BASIC_STATS | StatxFlags::MNT_ID;
+    let found = statx(CWD, path, AtFlags::empty(), wanted)?;
+    Ok((found.stx_dev_major, found.stx_dev_minor, found.stx_mnt_id))
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ use crate::config::{Config, ConfigError, Kind};
 use crate::types::NodeId;
 use crate::wire::capability::Capabilities;
 use crate::wire::disks::{Member, Membership, Standing};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -99,8 +99,7 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
     };
     let until = Instant::now() + LAST_WRITES;
     loop {
-        // SAFETY: takes integers only; the descriptor is open.
-        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(file);
         }
         if Instant::now() >= until {

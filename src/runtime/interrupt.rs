@@ -6,8 +6,7 @@
 //! has run. Calls that the system can restart are restarted, so other code notices nothing.
 
 use std::io;
-use std::mem::zeroed;
-use std::ptr::null_mut;
+use std::sync::Arc;
 
 /// Its default is to be ignored, so it harms no process that it reaches by mistake.
 const SIGNAL: libc::c_int = libc::SIGURG;
@@ -18,24 +17,13 @@ pub(super) struct Sleeper(libc::pid_t);
 
 /// Makes the signal interrupt waits. Call it once, before the first `interrupt`.
 pub(super) fn prepare() -> io::Result<()> {
-    extern "C" fn nothing(_: libc::c_int) {}
-    // SAFETY: zeros are a valid sigaction; the handler does nothing, which is allowed at any time.
-    let set = unsafe {
-        let mut action: libc::sigaction = zeroed();
-        action.sa_sigaction = nothing as extern "C" fn(libc::c_int) as libc::sighandler_t;
-        action.sa_flags = libc::SA_RESTART;
-        libc::sigaction(SIGNAL, &action, null_mut())
-    };
-    match set {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    // Any handler will do, so the flag is never read.
+    signal_hook::flag::register(SIGNAL, Arc::default()).map(drop)
 }
 
 impl Sleeper {
     pub(super) fn this_thread() -> Sleeper {
-        // SAFETY: takes nothing and cannot fail.
-        Sleeper(unsafe { libc::gettid() })
+        Sleeper(rustix::thread::gettid().as_raw_pid())
     }
 
     /// Ends the wait that the thread is in. One that it is only about to begin is not ended: call

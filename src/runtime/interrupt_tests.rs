@@ -12,7 +12,7 @@ fn a_wait_for_nothing_ends() {
     let thread = thread::spawn(move || {
         tell.send(Sleeper::this_thread()).unwrap();
         // SAFETY: no descriptors, no timeout: only a signal ends it.
-        let ended = unsafe { libc::poll(null_mut(), 0, -1) };
+        let ended = unsafe { libc::poll(std::ptr::null_mut(), 0, -1) };
         (ended, io::Error::last_os_error().kind())
     });
     let sleeper = told.recv().unwrap();

@@ -1,7 +1,6 @@
 //! What the running kernel says of itself: whether the machine was restarted, and whether this
 //! version is known to stall writes.
 
-use std::ffi::CStr;
 use std::fs;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -44,14 +43,9 @@ type Version = (u32, u32, u32);
 
 /// Warns if writes through io_uring may stall on this kernel.
 pub(super) fn warn_of_stalls() {
-    // SAFETY: a utsname is arrays of characters; the call fills them in and ends each with a zero.
-    let (release, build) = unsafe {
-        let mut names: libc::utsname = std::mem::zeroed();
-        libc::uname(&mut names);
-        let text =
-            |name: &[libc::c_char]| CStr::from_ptr(name.as_ptr()).to_string_lossy().into_owned();
-        (text(&names.release), text(&names.version))
-    };
+    let names = rustix::system::uname();
+    let release = names.release().to_string_lossy().into_owned();
+    let build = names.version().to_string_lossy();
     let signature = fs::read_to_string("/proc/version_signature").unwrap_or_default();
     if let Some(version) = upstream(&release, &build, &signature)
         && stalls_writes(version)

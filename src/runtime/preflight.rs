@@ -11,6 +11,7 @@ use crate::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
 use crate::types::LogId;
 use crate::wire::message::Message;
 use io_uring::opcode;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -113,21 +114,15 @@ pub fn ring_mend(error: &io::Error) -> &'static str {
 
 /// Whether the process may lock as much memory as its executors need.
 pub fn memlock(cores: usize) -> Result<(), ConfigError> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
+    let limit = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
+    let needed = if may_lock_all() {
+        // glommio checks the limit even then.
+        MEMLOCK_LEAST
+    } else {
+        memlock_needed(cores, rustix::param::page_size() as u64)
     };
-    // SAFETY: the call fills in the struct that it is given.
-    let result = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
-    // SAFETY: the call takes an integer and answers with one.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    let needed = match may_lock_all() {
-        // The executors look at the limit all the same.
-        true => MEMLOCK_LEAST,
-        false => memlock_needed(cores, u64::try_from(page).unwrap_or(4096)),
-    };
-    if result == 0 && limit.rlim_cur < needed {
-        let value = format!("{} bytes", limit.rlim_cur);
+    if limit < needed {
+        let value = format!("{limit} bytes");
         let rule = format!("io_uring needs {needed} bytes of locked memory for {cores} cores here");
         let kib = needed.div_ceil(1024);
         let mend = format!(
@@ -180,16 +175,10 @@ const PROCESS_DESCRIPTORS: usize = 16;
 
 /// Lets this process open as many files as it may: that many. None if that cannot be done.
 pub fn raise_open_files() -> Option<usize> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the call fills in the struct that it is given.
-    let known = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } == 0;
-    limit.rlim_cur = limit.rlim_max;
-    // SAFETY: the call reads the struct that it is given.
-    let raised = known && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } == 0;
-    raised.then(|| usize::try_from(limit.rlim_max).unwrap_or(usize::MAX))
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).ok()?;
+    Some(limit.maximum.map_or(usize::MAX, |most| most as usize))
 }
 
 /// Raises the soft limit of open files to the hard one, and shares it out: each log has a

@@ -12,6 +12,7 @@ use crate::snapshot::{CoreReport, LinkUsage, Order, ShardUsage, Wish};
 use crate::types::NodeId;
 use crate::wire::body::Channel;
 use crate::wire::frame::FrameHeader;
+use rustix::time::{ClockId, clock_gettime};
 use std::time::Instant;
 
 impl Core {
@@ -138,11 +139,6 @@ fn elapsed_ns(began: Instant) -> u64 {
 
 /// CPU time of the calling thread.
 fn thread_cpu_ns() -> u64 {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: the call fills in the struct that it is given.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+    let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }

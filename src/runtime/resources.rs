@@ -6,9 +6,8 @@
 
 use crate::snapshot::Resources;
 use crate::wire::message::Message;
-use std::ffi::CString;
+use rustix::process::{Resource, getrlimit};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
@@ -106,26 +105,12 @@ fn warn_of_files(found: &Resources) {
 }
 
 fn measure(directory: &Path) -> io::Result<Resources> {
-    let path = CString::new(directory.as_os_str().as_bytes())?;
-    // SAFETY: the struct is integers, and the call fills it in.
-    let mut disk: libc::statvfs64 = unsafe { std::mem::zeroed() };
-    // SAFETY: the string ends with a zero, and both live through the call.
-    if unsafe { libc::statvfs64(path.as_ptr(), &mut disk) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the call fills in the struct that it is given.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let disk = rustix::fs::statvfs(directory)?;
     Ok(Resources {
         disk_free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
         disk_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
         open_files: open_files()?,
-        open_files_limit: limit.rlim_cur,
+        open_files_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         data_gone: false,
     })
 }

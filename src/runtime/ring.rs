@@ -7,9 +7,10 @@
 //! an operation keeps both alive until its completion was taken (see `disk.rs`, the only user).
 
 use io_uring::{IoUring, opcode, squeue, types};
+use rustix::event::{EventfdFlags, eventfd};
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 /// The ring of one core.
 pub(super) struct Ring {
@@ -63,14 +64,7 @@ impl Ring {
     pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<(Ring, OwnedFd)> {
         let quiet = IoUring::builder().setup_coop_taskrun().build(depth);
         let ring = quiet.or_else(|_| IoUring::new(depth))?;
-        // SAFETY: eventfd takes two integers; the descriptor it returns belongs to nobody else.
-        let eventfd = unsafe {
-            let fd = libc::eventfd(0, libc::EFD_CLOEXEC);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
         ring.submitter().register_eventfd(eventfd.as_raw_fd())?;
         ring.submitter().register_files(&[lock])?;
         // SAFETY: a cpu_set_t is a bit set of integers; all zeros is the empty set.

@@ -48,8 +48,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
         return Err(refused("it is none".to_owned(), "must be a file", mend));
     }
     let mode = facts.mode() & 0o7777;
-    // SAFETY: the call takes nothing and cannot fail.
-    let group = unsafe { libc::getegid() };
+    let group = rustix::process::getegid().as_raw();
     // systemd gives the files of its credentials the mode 0440 and the group of root.
     let allowed = match facts.gid() {
         gid if gid == 0 || gid == group => 0o040,
@@ -60,8 +59,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
         let mend = format!("chmod 600 {}", path.display());
         return Err(refused(format!("mode {mode:04o}"), rule, mend));
     }
-    // SAFETY: the call takes nothing and cannot fail.
-    let user = unsafe { libc::geteuid() };
+    let user = rustix::process::geteuid().as_raw();
     if facts.uid() != user && facts.uid() != 0 {
         let rule = "must belong to the user of the node or to root";
         let mend = format!("chown {user} {}", path.display());

@@ -56,8 +56,7 @@ fn a_file_that_others_may_read_is_refused() {
 
 #[test]
 fn a_file_of_another_user_is_refused() {
-    // SAFETY: the call takes nothing and cannot fail.
-    if unsafe { libc::geteuid() } != 0 {
+    if rustix::process::geteuid().as_raw() != 0 {
         println!("skipped: only root can give a file away");
         return;
     }

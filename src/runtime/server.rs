@@ -5,7 +5,7 @@
 //! if that can still be sent, and the connection closes. A watch ends connections that never say
 //! anything. Read `client.rs` and `peer.rs`.
 
-use super::connection::{Connection, Kind};
+use super::connection::{Connection, Kind, socket_of};
 use super::dial::open;
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
@@ -148,8 +148,7 @@ fn note_full(core: &Core) {
 pub(super) fn tune(core: &Core, stream: &TcpStream) {
     let rpc_timeout = Duration::from_millis(core.node.config.link.rpc_timeout_ms);
     let user_timeout = USER_TIMEOUT.max(rpc_timeout);
-    // SAFETY: the descriptor is open for as long as `stream` is borrowed.
-    let fd = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+    let fd = socket_of(stream);
     let socket = SockRef::from(&fd);
     let keepalive = TcpKeepalive::new()
         .with_time(user_timeout)

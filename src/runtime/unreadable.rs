@@ -8,9 +8,9 @@
 //! I/O itself: read `disk.rs`, which asks it for the next read, or [`read_at`], which waits.
 
 use crate::limits::DISK_ALIGNMENT;
+use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
 const PAGE: usize = DISK_ALIGNMENT;
@@ -174,9 +174,8 @@ pub(super) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Resul
         return Err(error);
     };
     // What the kernel reads ahead fails as a whole, and it keeps that.
-    for advice in [libc::POSIX_FADV_DONTNEED, libc::POSIX_FADV_RANDOM] {
-        // SAFETY: takes integers only.
-        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, advice) };
+    for advice in [Advice::DontNeed, Advice::Random] {
+        let _ = fadvise(file, 0, None, advice);
     }
     let mut around = Around::new(position, bytes.len(), file.metadata()?.len(), errno);
     while let Some(span) = around.next() {
