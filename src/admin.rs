@@ -21,7 +21,7 @@
 mod bucket;
 mod caller;
 mod http;
-mod listen;
+pub(crate) mod listen;
 mod metrics;
 mod page;
 

@@ -4,7 +4,7 @@
 //! is answered when all of them have carried it out, or with a refusal that says what to do.
 
 use super::caller::Names;
-use super::listen::Listener;
+use super::listen::{self, Limits};
 use super::{Admin, bucket, metrics, page};
 use crate::snapshot::{Board, Order, Wish, health};
 use crate::types::{LogId, NodeId, ShardId};
@@ -22,6 +22,12 @@ use tokio::time::timeout;
 
 /// How long the cores may take for an order: they look ten times a second.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Tools hold one connection each, briefly. The timeout is twice what an order may take.
+const LIMITS: Limits = Limits {
+    connections: 64,
+    timeout: Duration::from_secs(10),
+    traffic_renews: false,
+};
 
 pub(super) const ONLY_SHOWS: &str =
     "this port only shows; mend: set node.admin_control = true and restart";
@@ -67,11 +73,7 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .merge(orders)
         .fallback(nothing)
         .with_state(desk);
-    let served = match tokio::net::TcpListener::from_std(admin.listener) {
-        Ok(listener) => axum::serve(Listener::new(listener), pages).await,
-        Err(error) => Err(error),
-    };
-    if let Err(error) = served {
+    if let Err(error) = listen::serve(admin.listener, LIMITS, router).await {
         tracing::error!(%error, "the HTTP port is closed; restart the node to open it again");
     }
 }

@@ -1,41 +1,87 @@
-//! The connections of the HTTP port: bounded in number and in time.
+//! Serves an HTTP port with limits on the number and the lifetime of its connections.
 //!
-//! They share the process's descriptors with the connections that carry records, so whoever opens
-//! them by the thousand, or sends a request byte by byte, must not keep more than a few. Each has a
-//! fixed time from its first byte to its last; past the bound the oldest gives way to the newest,
-//! so that those who wait on purpose shut nobody out. Read `http.rs` for what is answered.
+//! The admin port and the bucket's API both use it. They share file descriptors with the logs, so
+//! idle or slow clients must not hold many. Every connection has a deadline. At the limit, a new
+//! connection replaces the connection whose deadline is nearest, so idle clients lock nobody out.
 
-use std::collections::VecDeque;
+use axum::Router;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
-/// Connections at one time. Tools hold one each, for a moment.
-const CONNECTIONS: usize = 64;
-/// How long one may live: twice what an order may take.
-const LIFE: Duration = Duration::from_secs(10);
 /// Pause after a connection that could not be accepted: the descriptors are used up.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
-/// The port.
-pub(super) struct Listener {
+/// The limits of a port.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// Most connections at one time.
+    pub(crate) connections: usize,
+    /// A connection is closed after this time.
+    pub(crate) timeout: Duration,
+    /// Whether every read and write restarts the timeout.
+    pub(crate) traffic_renews: bool,
+}
+
+/// Serves requests until the process ends.
+pub(crate) async fn serve(
+    port: std::net::TcpListener,
+    limits: Limits,
+    router: Router,
+) -> io::Result<()> {
+    axum::serve(Listener::new(TcpListener::from_std(port)?, limits), router).await
+}
+
+/// When a connection's timeout last started: milliseconds since the port was opened.
+type Renewed = Arc<AtomicU64>;
+
+struct Listener {
     inner: TcpListener,
-    /// The newest connections, oldest first: one ends when its entry goes.
-    newest: VecDeque<oneshot::Sender<()>>,
+    limits: Limits,
+    since: Instant,
+    /// Oldest first. Dropping a sender closes its connection.
+    open: Vec<(Renewed, oneshot::Sender<()>)>,
 }
 
 impl Listener {
-    pub(super) fn new(inner: TcpListener) -> Listener {
+    fn new(inner: TcpListener, limits: Limits) -> Listener {
         Listener {
             inner,
-            newest: VecDeque::with_capacity(CONNECTIONS),
+            limits,
+            since: Instant::now(),
+            open: Vec::new(),
+        }
+    }
+
+    /// Adds a connection, and evicts another one at the limit.
+    fn take_in(&mut self, stream: TcpStream) -> Bounded {
+        self.open.retain(|(_, end)| !end.is_closed());
+        if self.open.len() >= self.limits.connections {
+            let all = self.open.iter().enumerate();
+            let nearest = all.min_by_key(|(_, (last, _))| last.load(Ordering::Relaxed));
+            if let Some(place) = nearest.map(|(place, _)| place) {
+                self.open.remove(place);
+            }
+        }
+        let (end, evicted) = oneshot::channel();
+        let last = Arc::new(AtomicU64::new(self.since.elapsed().as_millis() as u64));
+        self.open.push((last.clone(), end));
+        Bounded {
+            stream,
+            limits: self.limits,
+            since: self.since,
+            last,
+            timer: Box::pin(sleep(self.limits.timeout)),
+            evicted,
         }
     }
 }
@@ -48,21 +94,12 @@ impl axum::serve::Listener for Listener {
         loop {
             match self.inner.accept().await {
                 Ok((stream, address)) => {
-                    let (sender, gives_way) = oneshot::channel();
-                    if self.newest.len() == CONNECTIONS {
-                        self.newest.pop_front();
-                    }
-                    self.newest.push_back(sender);
-                    let life = Box::pin(sleep(LIFE));
-                    let bounded = Bounded {
-                        stream,
-                        life,
-                        gives_way,
-                    };
-                    return (bounded, address);
+                    // Without it answers come late, and nothing else is wrong.
+                    let _ = stream.set_nodelay(true);
+                    return (self.take_in(stream), address);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "no connection could be accepted on the HTTP port");
+                    tracing::debug!(%error, "cannot accept an HTTP connection");
                     sleep(PAUSE_AFTER_ERROR).await;
                 }
             }
@@ -74,22 +111,37 @@ impl axum::serve::Listener for Listener {
     }
 }
 
-/// A connection that ends by itself.
-pub(super) struct Bounded {
+/// A connection that fails once it has timed out or is evicted.
+struct Bounded {
     stream: TcpStream,
-    life: Pin<Box<Sleep>>,
-    gives_way: oneshot::Receiver<()>,
+    limits: Limits,
+    since: Instant,
+    last: Renewed,
+    timer: Pin<Box<Sleep>>,
+    evicted: oneshot::Receiver<()>,
 }
 
 impl Bounded {
-    /// An error once its time is over or a newer one needs its place.
-    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        let over = self.life.as_mut().poll(context).is_ready()
-            || Pin::new(&mut self.gives_way).poll(context).is_ready();
-        match over {
-            true => Err(io::ErrorKind::TimedOut.into()),
-            false => Ok(()),
+    fn renew(&mut self) {
+        if self.limits.traffic_renews {
+            let now = self.since.elapsed().as_millis() as u64;
+            self.last.store(now, Ordering::Relaxed);
         }
+    }
+
+    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let mut is_over =
+            self.evicted.is_terminated() || Pin::new(&mut self.evicted).poll(context).is_ready();
+        while !is_over && self.timer.as_mut().poll(context).is_ready() {
+            let last = Duration::from_millis(self.last.load(Ordering::Relaxed));
+            let until = self.since + last + self.limits.timeout;
+            is_over = until <= Instant::now();
+            self.timer.as_mut().reset(until);
+        }
+        if is_over {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        Ok(())
     }
 }
 
@@ -100,7 +152,11 @@ impl AsyncRead for Bounded {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check(context)?;
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if read.is_ready() {
+            self.renew();
+        }
+        read
     }
 }
 
@@ -111,7 +167,11 @@ impl AsyncWrite for Bounded {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.check(context)?;
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if written.is_ready() {
+            self.renew();
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -124,3 +184,7 @@ impl AsyncWrite for Bounded {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
+
+#[cfg(test)]
+#[path = "listen_tests.rs"]
+mod tests;

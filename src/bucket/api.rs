@@ -21,7 +21,6 @@ mod access;
 mod answer;
 mod incoming;
 mod info;
-mod listen;
 mod path;
 mod query;
 mod read;
@@ -30,10 +29,11 @@ mod write;
 use super::records::Records;
 use super::store::{Store, lock};
 use super::{Bucket, desk, target};
+use crate::admin::listen::{self, Limits};
 use crate::client::driver::ProducerConfig;
 use crate::client::driver::tokio::Producer;
 use crate::config::{Config, ConfigError, open_port};
-use crate::limits::BUCKET_READERS;
+use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS};
 use crate::snapshot::BUCKET_THREADS;
 use access::Access;
 use answer::{Refusal, done};
@@ -54,6 +54,13 @@ use tokio::sync::OnceCell;
 
 /// How long an append may take. Clients that wait for 30 s then hear what came of it.
 const APPEND: Duration = Duration::from_secs(10);
+/// Senders keep a connection for days, so only silence closes it. Clients close idle connections
+/// within 90 s and must be first: a replicating ReductStore drops what it sends at that moment.
+const LIMITS: Limits = Limits {
+    connections: BUCKET_CONNECTIONS,
+    timeout: Duration::from_secs(300),
+    traffic_renews: true,
+};
 /// Bytes of a query.
 const QUERY_BYTES: usize = 17 << 10;
 
@@ -133,11 +140,7 @@ impl Api {
 
 async fn serve(listener: TcpListener, server: Arc<Server>) {
     let router = Router::new().fallback(answer_to).with_state(server);
-    let served = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => axum::serve(listen::Listener::new(listener), router).await,
-        Err(error) => Err(error),
-    };
-    if let Err(error) = served {
+    if let Err(error) = listen::serve(listener, LIMITS, router).await {
         tracing::error!(id = "BucketApi", %error,
             "the HTTP API of the bucket is closed; restart the node to open it again");
     }

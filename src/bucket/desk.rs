@@ -43,18 +43,20 @@ struct Pace {
 pub(super) fn run(bucket: &Bucket) {
     let (orders, inbox) = mpsc::channel();
     bucket.base.board.bucket().open(orders);
-    let mut paces = BTreeMap::new();
+    let mut paces = vec![Pace::default(); bucket.base.tasks.len()];
+    let mut publish = |passed: Duration| {
+        let report = AssertUnwindSafe(|| report(bucket, &mut paces, passed.as_secs_f64()));
+        if let Ok(report) = catch_unwind(report) {
+            bucket.base.board.bucket().report.put(Some(report));
+        }
+    };
     let mut looked = Instant::now();
+    publish(EVERY);
     loop {
         let passed = looked.elapsed();
-        if passed >= EVERY || paces.is_empty() {
+        if passed >= EVERY {
             looked = Instant::now();
-            let passed_s = passed.as_secs_f64().max(0.001);
-            let report = AssertUnwindSafe(|| report(bucket, &mut paces, passed_s));
-            if let Ok(report) = catch_unwind(report) {
-                bucket.base.board.bucket().report.put(Some(report));
-            }
-            paces.entry(String::new()).or_default();
+            publish(passed);
         }
         match inbox.recv_timeout(EVERY.saturating_sub(looked.elapsed())) {
             Ok(BucketOrder { wish, answer }) => {
@@ -69,7 +71,7 @@ pub(super) fn run(bucket: &Bucket) {
     }
 }
 
-fn report(bucket: &Bucket, paces: &mut BTreeMap<String, Pace>, passed_s: f64) -> BucketReport {
+fn report(bucket: &Bucket, paces: &mut [Pace], passed_s: f64) -> BucketReport {
     let base = &bucket.base;
     let store = bucket.store();
     let logs = base.logs();
@@ -81,12 +83,10 @@ fn report(bucket: &Bucket, paces: &mut BTreeMap<String, Pace>, passed_s: f64) ->
     };
     let starts = logs.iter().map(|(shard, (start, _))| (*shard, *start));
     let starts: BTreeMap<u16, u64> = starts.collect();
-    let tasks = (0..base.tasks.len()).map(|place| {
-        let pace = paces
-            .entry(base.tasks[place].config.name.clone())
-            .or_default();
-        task_report(bucket, store.as_deref(), place, &starts, (pace, passed_s))
-    });
+    let tasks = paces
+        .iter_mut()
+        .enumerate()
+        .map(|(place, pace)| task_report(bucket, store.as_deref(), place, &starts, pace, passed_s));
     BucketReport {
         name: base.name.clone(),
         listen: base.listen.clone(),
@@ -107,7 +107,8 @@ fn task_report(
     store: Option<&Store>,
     place: usize,
     starts: &BTreeMap<u16, u64>,
-    (pace, passed_s): (&mut Pace, f64),
+    pace: &mut Pace,
+    passed_s: f64,
 ) -> TaskReport {
     let task = &bucket.base.tasks[place];
     let told = lock(&task.told).clone();
@@ -369,16 +370,7 @@ fn catch_up(store: &Store, shard: u16) {
 }
 
 fn rows(store: &Store, entry: &str, (from, to): (u64, u64)) -> Result<Value, Trouble> {
-    let rows = store.index(|index| {
-        let look = index.look()?;
-        let mut rows = look.rows(entry, from, to, ROWS)?;
-        if let Some(last) = rows.last().copied().filter(|_| rows.len() == ROWS) {
-            // A record comes with all its updates.
-            let time = (last.time, last.time);
-            rows.extend(look.page(entry, Some(&last), time, usize::MAX)?);
-        }
-        Ok(rows)
-    })?;
+    let rows = store.index(|index| index.look()?.records(entry, None, (from, to), ROWS))?;
     let row = |row: &Row| {
         let is_update = row.operation == Operation::Update;
         json!([row.time, row.place.shard, row.place.offset, is_update])

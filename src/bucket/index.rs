@@ -303,6 +303,23 @@ impl Look {
             .collect()
     }
 
+    /// As `page`, but the last record comes with all its updates, even past `most` rows.
+    pub(super) fn records(
+        &self,
+        entry: &str,
+        behind: Option<&Row>,
+        times: (u64, u64),
+        most: usize,
+    ) -> Result<Vec<Row>> {
+        let mut rows = self.page(entry, behind, times, most)?;
+        if rows.len() == most
+            && let Some(last) = rows.last().copied()
+        {
+            rows.extend(self.page(entry, Some(&last), (last.time, last.time), usize::MAX)?);
+        }
+        Ok(rows)
+    }
+
     /// The first and the last row of an entry.
     pub(super) fn ends(&self, entry: &str) -> Result<Option<(Row, Row)>> {
         let range = (entry, 0, 0, 0)..=(entry, u64::MAX, u16::MAX, u64::MAX);

@@ -279,15 +279,8 @@ impl Query {
 
     /// The next rows; those of one record are never apart.
     fn rows(&self, store: &Store, behind: Option<&Row>) -> Result<Vec<Row>, Trouble> {
-        store.index(|index| {
-            let look = index.look()?;
-            let mut rows = look.page(&self.entry, behind, self.wanted.times, ROWS)?;
-            if let Some(last) = rows.last().copied().filter(|_| rows.len() == ROWS) {
-                let time = (last.time, last.time);
-                rows.extend(look.page(&self.entry, Some(&last), time, usize::MAX)?);
-            }
-            Ok(rows)
-        })
+        let times = self.wanted.times;
+        store.index(|index| index.look()?.records(&self.entry, behind, times, ROWS))
     }
 
     fn wants(&self, labels: &Labels) -> bool {

@@ -6,6 +6,12 @@ use std::future::poll_fn;
 use std::io::Write;
 use std::net::TcpStream as Client;
 
+const LIMITS: Limits = Limits {
+    connections: 64,
+    timeout: Duration::from_secs(300),
+    traffic_renews: true,
+};
+
 async fn byte(connection: &mut Bounded) -> io::Result<u8> {
     let mut bytes = [0];
     let mut buffer = ReadBuf::new(&mut bytes);
@@ -21,16 +27,16 @@ fn the_most_silent_connection_gives_way_to_the_newest() {
         .build();
     runtime.expect("a runtime").block_on(async {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let mut listener = Listener::new(port);
+        let mut listener = Listener::new(port, LIMITS);
         let address = listener.local_addr().expect("an address");
         let (mut clients, mut served) = (Vec::new(), Vec::new());
-        for _ in 0..BUCKET_CONNECTIONS {
+        for _ in 0..LIMITS.connections {
             clients.push(Client::connect(address).expect("a connection"));
             served.push(listener.accept().await.0);
         }
         // The second one is the most silent when the first one has sent something.
         sleep(Duration::from_millis(20)).await;
-        for place in (0..BUCKET_CONNECTIONS).filter(|place| *place != 1) {
+        for place in (0..LIMITS.connections).filter(|place| *place != 1) {
             clients[place].write_all(b"x").expect("sent");
             assert_eq!(byte(&mut served[place]).await.expect("a byte"), b'x');
         }
