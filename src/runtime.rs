@@ -35,7 +35,6 @@ pub mod preflight;
 mod reader;
 mod refusals;
 pub mod replace;
-mod report;
 mod resources;
 pub mod restore;
 mod ring;
@@ -48,6 +47,7 @@ mod status;
 mod trust;
 mod twins;
 mod unreadable;
+mod usage;
 
 use crate::config::{Config, ConfigError};
 use crate::snapshot::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};

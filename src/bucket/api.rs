@@ -11,7 +11,7 @@
 //! | `POST /b/BUCKET` | 409 for the bucket of this node, 403 for any other |
 //! | `POST /b/BUCKET/ENTRY?ts=T`, `.../ENTRY/batch` | writes records (`write.rs`) |
 //! | `PATCH .../ENTRY?ts=T`, `.../ENTRY/batch` | changes labels; an empty value removes one |
-//! | `GET .../ENTRY?ts=T`, `.../ENTRY` | a record, or the latest one (`read.rs`) |
+//! | `GET .../ENTRY?ts=T`, `.../ENTRY` | a record, or the latest one (`source.rs`) |
 //! | `POST .../ENTRY/q`, then `GET .../ENTRY/batch?q=ID` until 204 | records by time (`query.rs`) |
 //! | `DELETE` | 405: a log forgets by retention only |
 //!
@@ -23,15 +23,11 @@ mod incoming;
 mod info;
 mod path;
 mod query;
-mod read;
+mod source;
 mod write;
 
-use super::records::Records;
-use super::store::{Store, lock};
-use super::{Bucket, desk, target};
+use super::{Bucket, target};
 use crate::admin::listen::{self, Limits};
-use crate::client::driver::ProducerConfig;
-use crate::client::driver::tokio::Producer;
 use crate::config::{Config, ConfigError, open_port};
 use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS};
 use crate::snapshot::BUCKET_THREADS;
@@ -42,18 +38,16 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::Response;
-use incoming::{Incoming, Room};
-use info::Settings;
+use incoming::Incoming;
+use info::Info;
 use path::{Address, Entry, Part, number};
 use query::Queries;
-use std::collections::BTreeMap;
+use source::Source;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-use tokio::sync::OnceCell;
+use std::time::Duration;
+use write::Writer;
 
-/// How long an append may take. Clients that wait for 30 s then hear what came of it.
-const APPEND: Duration = Duration::from_secs(10);
 /// Senders keep a connection for days, so only silence closes it. Clients close idle connections
 /// within 90 s and must be first: a replicating ReductStore drops what it sends at that moment.
 const LIMITS: Limits = Limits {
@@ -68,7 +62,8 @@ const QUERY_BYTES: usize = 17 << 10;
 pub(super) struct Api {
     listener: TcpListener,
     access: Access,
-    settings: Settings,
+    info: Info,
+    max_batch_bytes: usize,
 }
 
 /// Binds the port and reads the token; none if the configuration wants no API.
@@ -84,7 +79,8 @@ pub(super) fn bind(config: &Config) -> Result<Option<Api>, ConfigError> {
     Ok(Some(Api {
         listener,
         access: Access(token),
-        settings: Settings::of(config),
+        info: Info::of(config),
+        max_batch_bytes: config.log.max_batch_bytes,
     }))
 }
 
@@ -120,18 +116,13 @@ impl Api {
         if let Ok(address) = self.listener.local_addr() {
             tracing::info!(%address, has_token, "serving the bucket over HTTP");
         }
+        let source = Arc::new(Source::new(bucket));
         let server = Arc::new(Server {
-            bucket,
             access: self.access,
-            settings: self.settings,
-            producer: OnceCell::new(),
+            info: self.info,
+            writer: Writer::new(source.clone(), self.max_batch_bytes),
             queries: Mutex::new(Queries::new()),
-            readers: Mutex::default(),
-            starts: Mutex::default(),
-            room: Room::new(),
-            room_out: Room::new(),
-            late: Mutex::default(),
-            since: Instant::now(),
+            source,
         });
         let listener = self.listener;
         super::spawn("api", move || runtime.block_on(serve(listener, server))).map_err(refused)
@@ -146,23 +137,13 @@ async fn serve(listener: TcpListener, server: Arc<Server>) {
     }
 }
 
-/// What the requests share.
+/// Routes each request to its handler.
 struct Server {
-    bucket: Arc<Bucket>,
     access: Access,
-    settings: Settings,
-    /// Connected when it is first needed: the node may still be starting.
-    producer: OnceCell<Producer>,
+    source: Arc<Source>,
+    info: Info,
+    writer: Writer,
     queries: Mutex<Queries>,
-    /// Readers of the log that nobody uses now.
-    readers: Mutex<Vec<Records>>,
-    starts: Mutex<read::Starts>,
-    /// For values that come, and for values that go: readers do not stop writers.
-    room: Room,
-    room_out: Room,
-    /// The last offset of each shard that the index did not have in time.
-    late: Mutex<BTreeMap<u16, u64>>,
-    since: Instant,
 }
 
 async fn answer_to(State(server): State<Arc<Server>>, request: Request) -> Response {
@@ -179,11 +160,7 @@ async fn answer_to(State(server): State<Arc<Server>>, request: Request) -> Respo
 }
 
 impl Server {
-    async fn carry_out(
-        self: &Arc<Server>,
-        head: &Parts,
-        body: &mut Incoming,
-    ) -> Result<Response, Refusal> {
+    async fn carry_out(&self, head: &Parts, body: &mut Incoming) -> Result<Response, Refusal> {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let address = Address::read(head.uri.path());
         if reads && address == Some(Address::Alive) {
@@ -201,20 +178,20 @@ impl Server {
                 404,
                 "Not found; the API is described in docs/forward.md",
             )),
-            Some(Address::Info) if reads => self.info().await,
-            Some(Address::List) if reads => self.list().await,
+            Some(Address::Info) if reads => self.info.info(&self.source).await,
+            Some(Address::List) if reads => self.info.list(&self.source).await,
             Some(Address::Bucket(name)) if reads => {
-                self.check_bucket(&name)?;
+                self.source.check_bucket(&name)?;
                 match head.method {
                     Method::HEAD => Ok(done()),
-                    _ => self.describe().await,
+                    _ => self.info.describe(&self.source).await,
                 }
             }
             Some(Address::Bucket(name)) if head.method == Method::POST => {
-                Err(self.refuse_bucket(&name))
+                Err(self.source.refuse_bucket(&name))
             }
             Some(Address::Entry(entry, part)) => {
-                self.check_index(&entry.name)?;
+                self.source.check_index(&entry.name)?;
                 self.carry_out_entry(&entry, part, head, body).await
             }
             _ => Err(refuse_method(&head.method)),
@@ -222,7 +199,7 @@ impl Server {
     }
 
     async fn carry_out_entry(
-        self: &Arc<Server>,
+        &self,
         entry: &Entry,
         part: Part,
         head: &Parts,
@@ -232,15 +209,17 @@ impl Server {
         match (&head.method, part) {
             (&Method::POST, Part::Query) => {
                 let wanted = body.all(QUERY_BYTES).await?;
-                self.open_query(entry, &wanted).await
+                query::open(&self.source, &self.queries, entry, &wanted).await
             }
-            (&Method::POST, _) => self.write(entry, part, head, body).await,
-            (&Method::PATCH, Part::Record | Part::Batch) => self.update(entry, part, head).await,
+            (&Method::POST, _) => self.writer.write(entry, part, head, body).await,
+            (&Method::PATCH, Part::Record | Part::Batch) => {
+                self.writer.update(entry, part, head).await
+            }
             (&Method::GET | &Method::HEAD, Part::Record) => {
-                self.read_one(entry, number(query, "ts")?).await
+                self.source.read_one(entry, number(query, "ts")?).await
             }
             (&Method::GET | &Method::HEAD, Part::Batch) => match number(query, "q")? {
-                Some(id) => self.read_page(entry, id).await,
+                Some(id) => query::read_page(&self.source, &self.queries, entry, id).await,
                 None => Err(Refusal::new(
                     422,
                     "'q' parameter is required for batched reads",
@@ -252,76 +231,6 @@ impl Server {
             )),
             (method, _) => Err(refuse_method(method)),
         }
-    }
-
-    /// An error if this node has another bucket.
-    fn check_bucket(&self, name: &str) -> Result<(), Refusal> {
-        let own = &self.bucket.base.name;
-        if name == own {
-            return Ok(());
-        }
-        let text = format!("Bucket '{name}' is not found; this node has the bucket '{own}'");
-        Err(Refusal::new(404, text))
-    }
-
-    /// The answer to whoever wants to create a bucket.
-    fn refuse_bucket(&self, name: &str) -> Refusal {
-        let own = &self.bucket.base.name;
-        if name == own {
-            return Refusal::new(409, format!("Bucket '{name}' already exists"));
-        }
-        let text = format!(
-            "a node of millrace has one bucket, here '{own}'; mend: use it, or set bucket.name to \
-             '{name}' and restart the node"
-        );
-        Refusal::new(403, text)
-    }
-
-    /// The index, if it is complete: what it does not know would be taken for missing.
-    fn store(&self) -> Result<Arc<Store>, Refusal> {
-        desk::open(&self.bucket).map_err(|why| Refusal::new(503, why))
-    }
-
-    /// An error while the index may lack records of an entry that the log has.
-    fn check_index(&self, entry: &str) -> Result<(), Refusal> {
-        let store = self.store()?;
-        if store.progress.has_reached(store.shard_of(entry)) {
-            return Ok(());
-        }
-        let text = "the index reads what the log got since it was last saved; mend: try again in a \
-                    moment, and see `millrace status` if it takes longer";
-        Err(Refusal::new(503, text))
-    }
-
-    async fn producer(&self) -> Result<&Producer, Refusal> {
-        let node = [self.bucket.base.node.clone()];
-        let config = ProducerConfig::new()
-            .timeout(APPEND)
-            .connect_timeout(APPEND);
-        let connect = || Producer::connect(node, &config);
-        Ok(self.producer.get_or_try_init(connect).await?)
-    }
-
-    /// Does something that may wait for the disk or the log, on another thread.
-    async fn apart<T: Send + 'static>(
-        self: &Arc<Server>,
-        work: impl FnOnce(&Server, &Store) -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let (server, store) = (self.clone(), self.store()?);
-        let done = tokio::task::spawn_blocking(move || work(&server, &store)).await;
-        done.unwrap_or_else(|_| Err(Refusal::new(500, "a thread failed; see the node's log")))
-    }
-
-    /// Reads the log with a reader that is connected already, if there is one.
-    fn with_reader<T>(
-        &self,
-        work: impl FnOnce(&mut Records) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        let reader = lock(&self.readers).pop();
-        let mut reader = reader.unwrap_or_else(|| Records::new(&self.bucket.base.node));
-        let done = work(&mut reader)?;
-        lock(&self.readers).push(reader);
-        Ok(done)
     }
 }
 

@@ -342,7 +342,7 @@ pub(super) async fn write_all(core: Rc<Core>, connection: Rc<Connection>, mut st
         }
         let began = Instant::now();
         let gathered = gather(&core, &connection);
-        core.note_handed_over(&connection, began);
+        core.usage.note_handed_over(&connection, began);
         let count = match gathered {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 wait_for_room(&core, &connection, &mut stream).await

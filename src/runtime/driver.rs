@@ -6,26 +6,29 @@
 //! decides nothing. Nothing is borrowed across an await. Follow an append: `client.rs`, here,
 //! `shard.rs`.
 
-mod behind;
-
 use super::buffers::Pool;
 use super::connection::{Connection, Kind, Teller};
 use super::disk::{Disk, Outcome};
 use super::handoff::{self, Handoffs};
 use super::local::{Clock, Signal};
 use super::node::Node;
-use super::refusals::Refusals;
+use super::refusals::{Met, Refusals};
+use super::resources;
 use super::twins::Twins;
+use super::usage::{Usage, thread_cpu_ns};
 use crate::limits;
+use crate::shard::status::Refused;
 use crate::shard::{Action, Event, Notice, Part, Request, Shard, ShardStatus};
-use crate::snapshot::ShardUsage;
+use crate::snapshot::{CoreReport, Order, ShardUsage, Wish};
 use crate::types::{ConnectionId, Epoch, LogId, NodeId, Time};
-use crate::wire::body::Body;
-use crate::wire::message::Severity;
+use crate::wire::body::{Body, Channel};
+use crate::wire::code::Code;
+use crate::wire::message::{Message, Severity};
 use glommio::timer::Timer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -65,7 +68,7 @@ pub(super) struct Core {
     /// Refusals between nodes that were told already.
     pub(super) refusals: Refusals,
     /// Nodes that seem to be two.
-    pub(super) twins: Twins,
+    twins: Twins,
     /// When a line last told that clients are turned away, and how many were since.
     pub(super) full_told: Cell<(Time, u64)>,
     /// The same of connections that the system did not let it take.
@@ -73,7 +76,7 @@ pub(super) struct Core {
     /// Bytes outside buffers that wait for sockets, of all connections.
     pub(super) queued_bytes: Rc<Cell<usize>>,
     /// What each shard took so far, in the order of `logs`.
-    pub(super) usage: RefCell<Vec<ShardUsage>>,
+    pub(super) usage: Usage,
     /// Lanes to other cores.
     pub(super) handoffs: Handoffs,
 }
@@ -126,7 +129,7 @@ impl Core {
             full_told: Cell::new((Time(0), 0)),
             not_accepted_told: Cell::new((Time(0), 0)),
             queued_bytes: Rc::default(),
-            usage: RefCell::new(vec![ShardUsage::default(); logs.len()]),
+            usage: Usage::new(logs.len()),
             logs,
             handoffs,
         };
@@ -164,22 +167,22 @@ impl Core {
         let local = &mut self.shards.borrow_mut()[log];
         local.shard.handle(now, event, &mut *self.pool.borrow_mut());
         local.ready = true;
-        self.note_shard(log, began);
+        self.usage.note_shard(log, began);
         self.work.notify();
     }
 
     /// Whether a log could be handed over to `to` now; none if it is not led here.
-    pub(super) fn can_hand_over(&self, log: usize, to: NodeId) -> Option<bool> {
+    fn can_hand_over(&self, log: usize, to: NodeId) -> Option<bool> {
         self.shards.borrow()[log].shard.can_promote(to)
     }
 
     /// Whether a log is read again to find damage.
-    pub(super) fn can_scrub(&self, log: usize) -> bool {
+    fn can_scrub(&self, log: usize) -> bool {
         self.shards.borrow()[log].shard.can_scrub()
     }
 
     /// Whether an operator has paused the link of a log with `peer`; none if there is none.
-    pub(super) fn is_link_paused(&self, log: usize, peer: NodeId) -> Option<bool> {
+    fn is_link_paused(&self, log: usize, peer: NodeId) -> Option<bool> {
         self.shards.borrow()[log].shard.is_link_paused(peer)
     }
 
@@ -309,7 +312,7 @@ impl Core {
                 None => break,
             }
         }
-        self.note_shard(log, began);
+        self.usage.note_shard(log, began);
         true
     }
 
@@ -359,7 +362,7 @@ impl Core {
             let bytes = head.len() + payload;
             let pool = &mut self.pool.borrow_mut();
             connection.send_parts(head, parts, Some(Teller::Log(log)), pool);
-            self.note_sent(log, &connection, bytes, began);
+            self.usage.note_sent(log, &connection, bytes, began);
         }
     }
 
@@ -432,6 +435,136 @@ impl Core {
         let lines = if last == second { lines + 1 } else { 1 };
         self.complaints.set((second, lines.min(COMPLAINTS + 1)));
         lines <= COMPLAINTS
+    }
+
+    /// Publishes what this core and its shards are.
+    pub(super) fn publish(&self) {
+        resources::watch(&self.node.config.node.data_dir);
+        let statuses = self.statuses();
+        self.node.published[self.index].put(statuses);
+        let now = Instant::now();
+        for (log, local) in self.shards.borrow().iter().enumerate() {
+            self.usage.note_lag(log, now, &local.shard);
+        }
+        let disk = self.disk.borrow();
+        let of = |log: usize| ShardUsage {
+            disk_writes: disk.writes(log),
+            ..self.usage.of(log)
+        };
+        let logs = self.logs().iter().enumerate();
+        let report = CoreReport {
+            at: Some(now),
+            stopping: self.stopping.get(),
+            cpu_ns: thread_cpu_ns(),
+            connections_open: self.connections.borrow().len(),
+            buffer_bytes: self.pool.borrow().allocated(),
+            usage: logs.map(|(index, log)| (*log, of(index))).collect(),
+        };
+        self.node.reports[self.index].put(report);
+    }
+
+    /// Carries out what operators have ordered.
+    pub(super) fn take_orders(&self) {
+        while let Some(order) = self.node.mailboxes[self.index].take() {
+            let Order { wish, answer } = order;
+            let mut done = Vec::new();
+            for (index, log) in self.logs().iter().enumerate() {
+                let (changes, event) = match wish {
+                    Wish::Pause { peer, pause } => {
+                        let paused = self.is_link_paused(index, peer);
+                        let changes = paused.map(|paused| paused != pause);
+                        (changes, Event::PauseLink { peer, pause })
+                    }
+                    Wish::Promote { shard, .. } if log.shard != shard => continue,
+                    Wish::Promote { to, .. } => {
+                        (self.can_hand_over(index, to), Event::Promote { to })
+                    }
+                    Wish::CatchUp { bytes_per_s } => {
+                        let bytes_per_s = self.node.share_of_pace(bytes_per_s);
+                        (Some(true), Event::CatchUp { bytes_per_s })
+                    }
+                    Wish::Scrub { read } => {
+                        let can = self.can_scrub(index).then_some(true);
+                        (can, Event::Scrub { read })
+                    }
+                };
+                let Some(changes) = changes else {
+                    continue;
+                };
+                done.push((*log, changes));
+                if changes {
+                    tracing::info!(%log, ?wish, "an operator's order");
+                    self.deliver(index, event);
+                }
+            }
+            // Whoever asked may have gone.
+            let _ = answer.send(done);
+        }
+    }
+
+    /// Whether a refusal is worth a line. `log` is the one that a data connection is for.
+    pub(super) fn is_refusal_news(
+        &self,
+        met: Met,
+        node: NodeId,
+        log: Option<LogId>,
+        code: Code,
+    ) -> bool {
+        let known = self.node.config.cluster.address(node).is_some();
+        let here = log.is_none_or(|log| self.local(log).is_some());
+        let news = !known || !here || self.refusals.is_news(met, node, log, code);
+        news && self.may_complain()
+    }
+
+    /// Whether this core has an open connection with a node.
+    pub(super) fn is_connected_to(&self, peer: NodeId) -> bool {
+        let connections = self.connections.borrow();
+        let mut alive = connections.values().filter(|one| !one.is_dead());
+        alive.any(|one| matches!(one.kind.get(), Kind::Peer { node, .. } if node == peer))
+    }
+
+    /// Tells the shards that this node and a peer refuse to talk.
+    pub(super) fn tell_refused(&self, peer: NodeId, why: Refused) {
+        for log in 0..self.logs().len() {
+            self.deliver(log, Event::PeerRefused { peer, why });
+        }
+    }
+
+    /// A data connection of a node for a log was accepted.
+    pub(super) fn watch_for_twins(&self, node: NodeId, log: LogId, newer: SocketAddr) {
+        let Some(local) = self.local(log) else {
+            return;
+        };
+        let is_same = |kind| match kind {
+            Kind::Peer {
+                node: other,
+                channel: Channel::Data,
+                dialed: false,
+            } => other == node,
+            _ => false,
+        };
+        let older = {
+            let connections = self.connections.borrow();
+            let mut open = connections.values().filter(|one| !one.is_ending());
+            let older =
+                open.find(|one| is_same(one.kind.get()) && one.known_to.borrow().contains(&local));
+            older.map(|one| one.address)
+        };
+        let Some(older) = older else {
+            return;
+        };
+        if self.twins.note(node, log, self.clock.now()) && self.may_complain() {
+            let message = Message::TwoOfOneId;
+            let (id, mend) = (message.name(), message.mend());
+            tracing::error!(
+                id,
+                %log,
+                %older,
+                %newer,
+                "two processes seem to be node {node}: {}; mend: {mend}",
+                message.meaning()
+            );
+        }
     }
 
     /// When a payload whose buffer was just taken must be here.

@@ -366,7 +366,7 @@ fn deliver(
     };
     core.deliver(local, event);
     if let Kind::Peer { node, .. } = connection.kind.get() {
-        core.note_received(local, node, header, began);
+        core.usage.note_received(local, node, header, began);
     }
 }
 

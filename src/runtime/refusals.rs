@@ -5,10 +5,6 @@
 //! another refusal or comes back. Only peers that are configured and logs of this core are
 //! remembered: what strangers claim is bounded by `Core::may_complain`.
 
-use super::connection::Kind;
-use super::driver::Core;
-use crate::shard::Event;
-use crate::shard::status::Refused;
 use crate::types::{LogId, NodeId};
 use crate::wire::code::Code;
 use std::cell::RefCell;
@@ -40,39 +36,10 @@ impl Refusals {
         self.told.borrow_mut().remove(&(met, node, log));
     }
 
-    fn is_news(&self, met: Met, node: NodeId, log: Option<LogId>, code: Code) -> bool {
+    /// Records a refusal. True if it differs from the last one.
+    pub(super) fn is_news(&self, met: Met, node: NodeId, log: Option<LogId>, code: Code) -> bool {
         let before = self.told.borrow_mut().insert((met, node, log), code);
         before != Some(code)
-    }
-}
-
-impl Core {
-    /// Whether a refusal is worth a line. `log` is the one that a data connection is for.
-    pub(super) fn is_refusal_news(
-        &self,
-        met: Met,
-        node: NodeId,
-        log: Option<LogId>,
-        code: Code,
-    ) -> bool {
-        let known = self.node.config.cluster.address(node).is_some();
-        let here = log.is_none_or(|log| self.local(log).is_some());
-        let news = !known || !here || self.refusals.is_news(met, node, log, code);
-        news && self.may_complain()
-    }
-
-    /// Whether this core has an open connection with a node.
-    pub(super) fn is_connected_to(&self, peer: NodeId) -> bool {
-        let connections = self.connections.borrow();
-        let mut alive = connections.values().filter(|one| !one.is_dead());
-        alive.any(|one| matches!(one.kind.get(), Kind::Peer { node, .. } if node == peer))
-    }
-
-    /// Tells the shards that this node and a peer refuse to talk.
-    pub(super) fn tell_refused(&self, peer: NodeId, why: Refused) {
-        for log in 0..self.logs().len() {
-            self.deliver(log, Event::PeerRefused { peer, why });
-        }
     }
 }
 

@@ -5,14 +5,9 @@
 //! restart or a broken network. When it happens again and again within a short while, a line says
 //! so, once in a while. Only configured nodes and logs of this core are counted.
 
-use super::connection::Kind;
-use super::driver::Core;
 use crate::types::{LogId, NodeId, Time};
-use crate::wire::body::Channel;
-use crate::wire::message::Message;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 /// So many within so long are no restart.
 const REPLACED: u32 = 4;
@@ -32,8 +27,8 @@ pub(super) struct Twins {
 }
 
 impl Twins {
-    /// Another one; whether it is to be told.
-    fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
+    /// Counts a replaced connection. True if it is time for a log line.
+    pub(super) fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
         let mut counts = self.counts.borrow_mut();
         let fresh = Count {
             since: now,
@@ -45,45 +40,6 @@ impl Twins {
         }
         count.replaced += 1;
         count.replaced == REPLACED
-    }
-}
-
-impl Core {
-    /// A data connection of a node for a log was accepted.
-    pub(super) fn watch_for_twins(&self, node: NodeId, log: LogId, newer: SocketAddr) {
-        let Some(local) = self.local(log) else {
-            return;
-        };
-        let is_same = |kind| match kind {
-            Kind::Peer {
-                node: other,
-                channel: Channel::Data,
-                dialed: false,
-            } => other == node,
-            _ => false,
-        };
-        let older = {
-            let connections = self.connections.borrow();
-            let mut open = connections.values().filter(|one| !one.is_ending());
-            let older =
-                open.find(|one| is_same(one.kind.get()) && one.known_to.borrow().contains(&local));
-            older.map(|one| one.address)
-        };
-        let Some(older) = older else {
-            return;
-        };
-        if self.twins.note(node, log, self.clock.now()) && self.may_complain() {
-            let message = Message::TwoOfOneId;
-            let (id, mend) = (message.name(), message.mend());
-            tracing::error!(
-                id,
-                %log,
-                %older,
-                %newer,
-                "two processes seem to be node {node}: {}; mend: {mend}",
-                message.meaning()
-            );
-        }
     }
 }
 

@@ -4,44 +4,75 @@
 //! quick: beyond it `record_count` is a lower bound. Bytes are those of the log files, of the whole
 //! bucket only; `size` of an entry is 0, and so is `block_count`.
 
-use super::Server;
 use super::answer::{Refusal, as_json};
+use super::source::Source;
 use crate::bucket::index::Row;
 use crate::bucket::store::{Store, Trouble};
 use crate::config::Config;
 use axum::response::Response;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Rows that are counted for one answer, all entries together: a fraction of a second.
 const COUNTED: usize = 200_000;
 /// Entries in one answer.
 const ENTRIES: usize = 10_000;
 
-/// What the configuration says of the bucket.
-pub(super) struct Settings {
-    pub(super) max_batch_bytes: usize,
+/// Answers the requests that describe the bucket.
+pub(super) struct Info {
+    since: Instant,
     /// As ReductStore writes the settings of a bucket.
-    json: Value,
+    settings: Value,
 }
 
-impl Settings {
-    pub(super) fn of(config: &Config) -> Settings {
+impl Info {
+    pub(super) fn of(config: &Config) -> Info {
         let log = &config.log;
         let (kind, bytes) = match (log.retention.trim_bytes, log.retention.refuse_bytes) {
             (Some(bytes), _) => ("FIFO", bytes),
             (None, Some(bytes)) => ("HARD", bytes),
             (None, None) => ("NONE", 0),
         };
-        Settings {
-            max_batch_bytes: log.max_batch_bytes,
-            json: json!({
+        Info {
+            since: Instant::now(),
+            settings: json!({
                 "quota_type": kind,
                 "quota_size": bytes.saturating_mul(config.cluster.shards.into()),
                 "max_block_size": log.max_block_bytes,
                 "max_block_records": log.max_block_records,
             }),
         }
+    }
+
+    pub(super) async fn info(&self, source: &Arc<Source>) -> Result<Response, Refusal> {
+        let census = source.apart(count).await?;
+        Ok(as_json(&json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "instance_name": "millrace",
+            "instance_role": "STANDALONE",
+            "bucket_count": 1,
+            "usage": census.bytes,
+            "uptime": self.since.elapsed().as_secs(),
+            "oldest_record": census.oldest,
+            "latest_record": census.latest,
+            "defaults": { "bucket": self.settings },
+            "license": null,
+        })))
+    }
+
+    pub(super) async fn list(&self, source: &Arc<Source>) -> Result<Response, Refusal> {
+        let census = source.apart(count).await?;
+        Ok(as_json(&json!({ "buckets": [census.info] })))
+    }
+
+    pub(super) async fn describe(&self, source: &Arc<Source>) -> Result<Response, Refusal> {
+        let census = source.apart(count).await?;
+        Ok(as_json(&json!({
+            "info": census.info,
+            "settings": self.settings,
+            "entries": census.entries,
+        })))
     }
 }
 
@@ -54,85 +85,53 @@ struct Census {
     bytes: u64,
 }
 
-impl Server {
-    pub(super) async fn info(self: &Arc<Server>) -> Result<Response, Refusal> {
-        let census = self.apart(|server, store| server.count(store)).await?;
-        Ok(as_json(&json!({
-            "version": env!("CARGO_PKG_VERSION"),
-            "instance_name": "millrace",
-            "instance_role": "STANDALONE",
-            "bucket_count": 1,
-            "usage": census.bytes,
-            "uptime": self.since.elapsed().as_secs(),
-            "oldest_record": census.oldest,
-            "latest_record": census.latest,
-            "defaults": { "bucket": self.settings.json },
-            "license": null,
-        })))
+fn count(source: &Source, store: &Store) -> Result<Census, Refusal> {
+    let names = entries(store)?;
+    let most = COUNTED / names.len().max(1);
+    let (mut entries, mut oldest, mut latest) = (Vec::new(), u64::MAX, 0);
+    for name in names {
+        let (rows, ends) = store.index(|index| {
+            let look = index.look()?;
+            Ok((look.rows(&name, 0, u64::MAX, most)?, look.ends(&name)?))
+        })?;
+        let kept: Vec<&Row> = rows.iter().filter(|row| source.is_kept(row)).collect();
+        let (Some(first), Some((_, last))) = (kept.first(), ends) else {
+            continue;
+        };
+        oldest = oldest.min(first.time);
+        latest = latest.max(last.time);
+        entries.push(json!({
+            "name": *name,
+            "size": 0,
+            "record_count": kept.len(),
+            "block_count": 0,
+            "oldest_record": first.time,
+            "latest_record": last.time,
+            "status": "READY",
+        }));
     }
-
-    pub(super) async fn list(self: &Arc<Server>) -> Result<Response, Refusal> {
-        let census = self.apart(|server, store| server.count(store)).await?;
-        Ok(as_json(&json!({ "buckets": [census.info] })))
-    }
-
-    pub(super) async fn describe(self: &Arc<Server>) -> Result<Response, Refusal> {
-        let census = self.apart(|server, store| server.count(store)).await?;
-        Ok(as_json(&json!({
-            "info": census.info,
-            "settings": self.settings.json,
-            "entries": census.entries,
-        })))
-    }
-
-    fn count(&self, store: &Store) -> Result<Census, Refusal> {
-        let names = entries(store)?;
-        let most = COUNTED / names.len().max(1);
-        let (mut entries, mut oldest, mut latest) = (Vec::new(), u64::MAX, 0);
-        for name in names {
-            let (rows, ends) = store.index(|index| {
-                let look = index.look()?;
-                Ok((look.rows(&name, 0, u64::MAX, most)?, look.ends(&name)?))
-            })?;
-            let kept: Vec<&Row> = rows.iter().filter(|row| self.is_kept(row)).collect();
-            let (Some(first), Some((_, last))) = (kept.first(), ends) else {
-                continue;
-            };
-            oldest = oldest.min(first.time);
-            latest = latest.max(last.time);
-            entries.push(json!({
-                "name": *name,
-                "size": 0,
-                "record_count": kept.len(),
-                "block_count": 0,
-                "oldest_record": first.time,
-                "latest_record": last.time,
-                "status": "READY",
-            }));
-        }
-        let base = &self.bucket.base;
-        let logs = base.board.snapshot().shards;
-        let own = logs
-            .iter()
-            .filter(|status| status.log.origin == base.origin);
-        let bytes = own.map(|status| status.damage.bytes).sum();
-        let oldest = if entries.is_empty() { 0 } else { oldest };
-        Ok(Census {
-            info: json!({
-                "name": base.name,
-                "entry_count": entries.len(),
-                "size": bytes,
-                "oldest_record": oldest,
-                "latest_record": latest,
-                "is_provisioned": true,
-                "status": "READY",
-            }),
-            entries,
-            oldest,
-            latest,
-            bytes,
-        })
-    }
+    let base = source.base();
+    let logs = base.board.snapshot().shards;
+    let own = logs
+        .iter()
+        .filter(|status| status.log.origin == base.origin);
+    let bytes = own.map(|status| status.damage.bytes).sum();
+    let oldest = if entries.is_empty() { 0 } else { oldest };
+    Ok(Census {
+        info: json!({
+            "name": base.name,
+            "entry_count": entries.len(),
+            "size": bytes,
+            "oldest_record": oldest,
+            "latest_record": latest,
+            "is_provisioned": true,
+            "status": "READY",
+        }),
+        entries,
+        oldest,
+        latest,
+        bytes,
+    })
 }
 
 fn entries(store: &Store) -> Result<Vec<Arc<str>>, Trouble> {

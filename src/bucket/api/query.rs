@@ -4,11 +4,10 @@
 //! ReductStore it gives each page once: a client that lost one asks anew. `when` takes the
 //! operators of `forward/filter.rs`; whatever else a query may say is refused by name, not ignored.
 
-use super::Server;
 use super::answer::{Refusal, as_json, respond};
 use super::incoming::outgoing;
 use super::path::Entry;
-use super::read::stale;
+use super::source::{Source, stale};
 use crate::bucket::index::Row;
 use crate::bucket::records::{At, Labels, Records, texts};
 use crate::bucket::store::{Store, Trouble, lock};
@@ -182,63 +181,65 @@ impl Queries {
     }
 }
 
-impl Server {
-    pub(super) async fn open_query(
-        self: &Arc<Server>,
-        entry: &Entry,
-        json: &[u8],
-    ) -> Result<Response, Refusal> {
-        self.check_bucket(&entry.bucket)?;
-        let query = Query {
-            wanted: Wanted::read(json, &entry.name)?,
-            entry: entry.name.clone(),
-            behind: None,
-        };
-        if self
-            .store()?
-            .index(|index| index.look()?.ends(&entry.name))?
-            .is_none()
-        {
-            return Err(self.no_entry(&entry.name));
-        }
-        let id = lock(&self.queries).open(query)?;
-        Ok(as_json(&json!({ "id": id })))
+/// Starts a query and answers with its id.
+pub(super) async fn open(
+    source: &Arc<Source>,
+    queries: &Mutex<Queries>,
+    entry: &Entry,
+    json: &[u8],
+) -> Result<Response, Refusal> {
+    source.check_bucket(&entry.bucket)?;
+    let query = Query {
+        wanted: Wanted::read(json, &entry.name)?,
+        entry: entry.name.clone(),
+        behind: None,
+    };
+    if source
+        .store()?
+        .index(|index| index.look()?.ends(&entry.name))?
+        .is_none()
+    {
+        return Err(source.no_entry(&entry.name));
     }
+    let id = lock(queries).open(query)?;
+    Ok(as_json(&json!({ "id": id })))
+}
 
-    pub(super) async fn read_page(
-        self: &Arc<Server>,
-        entry: &Entry,
-        id: u64,
-    ) -> Result<Response, Refusal> {
-        self.check_bucket(&entry.bucket)?;
-        let query = lock(&self.queries).get(id)?;
-        let room = self.room_out.take(BYTES_MOST).await?;
-        let name = entry.name.clone();
-        let page = self.apart(move |server, store| {
-            let mut query = lock(&query);
-            if query.entry != name {
-                let text = format!("Query {id} is one of entry '{}'", query.entry);
-                return Err(Refusal::new(404, text));
-            }
-            server.with_reader(|reader| query.next(server, store, reader))
-        });
-        let page = page.await?;
-        if page.is_last {
-            lock(&self.queries).finish(id);
+/// Answers with the next page of a query.
+pub(super) async fn read_page(
+    source: &Arc<Source>,
+    queries: &Mutex<Queries>,
+    entry: &Entry,
+    id: u64,
+) -> Result<Response, Refusal> {
+    source.check_bucket(&entry.bucket)?;
+    let query = lock(queries).get(id)?;
+    let room = source.room().take(BYTES_MOST).await?;
+    let name = entry.name.clone();
+    let page = source.apart(move |source, store| {
+        let mut query = lock(&query);
+        if query.entry != name {
+            let text = format!("Query {id} is one of entry '{}'", query.entry);
+            return Err(Refusal::new(404, text));
         }
-        if page.batch.is_empty() && page.is_last {
-            return Err(Refusal::new(204, "No content"));
-        }
-        let headers = write_page(page.batch.heads(), page.is_last);
-        Ok(respond(200, headers, outgoing(page.values, room)))
+        source.with_reader(|reader| query.next(source, store, reader))
+    });
+    let page = page.await?;
+    if page.is_last {
+        lock(queries).finish(id);
     }
+    if page.batch.is_empty() && page.is_last {
+        return Err(Refusal::new(204, "No content"));
+    }
+    let headers = write_page(page.batch.heads(), page.is_last);
+    Ok(respond(200, headers, outgoing(page.values, room)))
 }
 
 impl Query {
     /// The next page. After an error the same one comes again.
     fn next(
         &mut self,
-        server: &Server,
+        source: &Source,
         store: &Store,
         reader: &mut Records,
     ) -> Result<Page, Refusal> {
@@ -256,7 +257,7 @@ impl Query {
                 break;
             }
             for rows in rows.chunk_by(|one, other| one.time == other.time) {
-                let found = match rows.iter().any(|row| server.is_kept(row)) {
+                let found = match rows.iter().any(|row| source.is_kept(row)) {
                     true => reader.read(&self.entry, rows)?,
                     false => At::Trimmed,
                 };

@@ -8,33 +8,69 @@
 //! whole request: a ReductStore that replicates tries a request with 503 again, and gives up on a
 //! single record with 503. What was written then gets 409 the next time.
 
-use super::Server;
 use super::answer::{Refusal, Refusals, batch, done};
-use super::incoming::Incoming;
+use super::incoming::{Incoming, Room};
 use super::path::{Entry, Part, number};
+use super::source::Source;
 use crate::bucket::index::Place;
 use crate::bucket::is_entry;
 use crate::bucket::store::{LeftOut, Store, lock};
 use crate::client::NewRecord;
-use crate::client::driver::Ack;
+use crate::client::driver::tokio::Producer;
+use crate::client::driver::{Ack, ProducerConfig};
 use crate::forward::http::{CONTENT_TYPE, DEFAULT_TYPE, Head, read_batch};
 use crate::limits::BATCH_HEADER;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
+/// How long an append may take. Clients that wait for 30 s then hear what came of it.
+const APPEND: Duration = Duration::from_secs(10);
 /// How long the index may take to have a record that was appended.
 const INDEX: Duration = Duration::from_secs(10);
 /// The index is looked at so often meanwhile.
 const LOOK: Duration = Duration::from_millis(2);
 
-impl Server {
+/// Appends for all requests.
+pub(super) struct Writer {
+    source: Arc<Source>,
+    max_batch_bytes: usize,
+    /// Connected when it is first needed: the node may still be starting.
+    producer: OnceCell<Producer>,
+    /// Memory for incoming values.
+    room: Room,
+    /// The last offset of each shard that the index did not have in time.
+    late: Mutex<BTreeMap<u16, u64>>,
+}
+
+impl Writer {
+    pub(super) fn new(source: Arc<Source>, max_batch_bytes: usize) -> Writer {
+        Writer {
+            source,
+            max_batch_bytes,
+            producer: OnceCell::new(),
+            room: Room::new(),
+            late: Mutex::default(),
+        }
+    }
+
+    async fn producer(&self) -> Result<&Producer, Refusal> {
+        let node = [self.source.base().node.clone()];
+        let config = ProducerConfig::new()
+            .timeout(APPEND)
+            .connect_timeout(APPEND);
+        let connect = || Producer::connect(node, &config);
+        Ok(self.producer.get_or_try_init(connect).await?)
+    }
+
     pub(super) async fn write(
-        self: &Arc<Server>,
+        &self,
         entry: &Entry,
         part: Part,
         head: &Parts,
@@ -59,7 +95,7 @@ impl Server {
         heads: Vec<Head>,
         body: &mut Incoming,
     ) -> Result<Refusals, Refusal> {
-        let store = self.store()?;
+        let store = self.source.store()?;
         let shard = store.shard_of(&entry.name);
         let late = lock(&self.late).get(&shard).copied();
         if late.is_some_and(|offset| store.progress.next(shard) <= offset) {
@@ -115,7 +151,7 @@ impl Server {
 
     /// Whether a record may be appended.
     fn check(&self, store: &Store, entry: &Entry, head: &Head) -> Result<(), Refusal> {
-        self.check_bucket(&entry.bucket)?;
+        self.source.check_bucket(&entry.bucket)?;
         if !is_entry(&entry.name) {
             let text = "Entry name can contain only letters, digits and [-,_,/] symbols, at most \
                         255";
@@ -129,9 +165,9 @@ impl Server {
                         another name";
             return Err(Refusal::new(422, text));
         }
-        let most = (self.settings.max_batch_bytes - BATCH_HEADER) as u64;
+        let most = (self.max_batch_bytes - BATCH_HEADER) as u64;
         if head.length > most {
-            self.bucket.base.leave_out(LeftOut::Large, 1);
+            self.source.base().leave_out(LeftOut::Large, 1);
             let text = format!(
                 "the record has {} bytes, at most {most} fit a batch here; mend: make it smaller \
                  or raise link.max_batch_bytes on all nodes",
@@ -148,7 +184,7 @@ impl Server {
     /// Whether the bucket has a record.
     fn has(&self, store: &Store, entry: &str, time: u64) -> Result<bool, Refusal> {
         let rows = store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
-        Ok(rows.iter().any(|row| self.is_kept(row)))
+        Ok(rows.iter().any(|row| self.source.is_kept(row)))
     }
 
     /// Waits until the index has what was appended last. If that takes too long, nothing more is
@@ -171,12 +207,12 @@ impl Server {
     }
 
     pub(super) async fn update(
-        self: &Arc<Server>,
+        &self,
         entry: &Entry,
         part: Part,
         head: &Parts,
     ) -> Result<Response, Refusal> {
-        self.check_bucket(&entry.bucket)?;
+        self.source.check_bucket(&entry.bucket)?;
         let heads = match part {
             Part::Batch => heads(part, head)?,
             _ => {
@@ -190,7 +226,7 @@ impl Server {
                 )?]
             }
         };
-        let store = self.store()?;
+        let store = self.source.store()?;
         let producer = self.producer().await?;
         let (mut refusals, mut sent) = (Refusals::new(), Vec::new());
         for mut head in heads {
@@ -198,7 +234,7 @@ impl Server {
             // Clients name a content type in every request.
             head.content_type.clear();
             if !self.has(&store, &entry.name, time)? {
-                refusals.insert(time, self.no_record(&entry.name, time));
+                refusals.insert(time, self.source.no_record(&entry.name, time));
             } else if !head.labels.is_empty() {
                 sent.push(
                     producer

@@ -1,0 +1,98 @@
+//! Counts the CPU time and the bytes that each log and each link of a core uses.
+//!
+//! Each event and each frame costs two clock reads. `driver.rs` publishes the totals.
+
+use super::connection::{Connection, Kind};
+use crate::limits::FRAME_HEADER;
+use crate::shard::Shard;
+use crate::snapshot::{LinkUsage, ShardUsage};
+use crate::types::NodeId;
+use crate::wire::body::Channel;
+use crate::wire::frame::FrameHeader;
+use rustix::time::{ClockId, clock_gettime};
+use std::cell::RefCell;
+use std::time::Instant;
+
+/// The totals of each log of one core, in the order of the core's logs.
+pub(super) struct Usage {
+    logs: RefCell<Vec<ShardUsage>>,
+}
+
+impl Usage {
+    pub(super) fn new(logs: usize) -> Usage {
+        let logs = RefCell::new(vec![ShardUsage::default(); logs]);
+        Usage { logs }
+    }
+
+    pub(super) fn of(&self, log: usize) -> ShardUsage {
+        self.logs.borrow()[log].clone()
+    }
+
+    /// Samples how far a log is behind its leader.
+    pub(super) fn note_lag(&self, log: usize, now: Instant, shard: &Shard) {
+        let behind = &mut self.logs.borrow_mut()[log].behind;
+        behind.look(now, shard.committed_there_and_here());
+    }
+
+    /// A frame of a peer was read and handled since `began`.
+    pub(super) fn note_received(
+        &self,
+        log: usize,
+        node: NodeId,
+        frame: &FrameHeader,
+        began: Instant,
+    ) {
+        let bytes = FRAME_HEADER + frame.body_len + frame.payload_len;
+        self.note_link(log, node, |link| {
+            link.received_bytes += bytes as u64;
+            link.cpu_ns += elapsed_ns(began);
+        });
+    }
+
+    /// A frame of `bytes` was made for a connection since `began`.
+    pub(super) fn note_sent(
+        &self,
+        log: usize,
+        connection: &Connection,
+        bytes: usize,
+        began: Instant,
+    ) {
+        if let Kind::Peer { node, .. } = connection.kind.get() {
+            self.note_link(log, node, |link| {
+                link.sent_bytes += bytes as u64;
+                link.cpu_ns += elapsed_ns(began);
+            });
+        }
+    }
+
+    /// Bytes of a connection were handed to its socket since `began`.
+    pub(super) fn note_handed_over(&self, connection: &Connection, began: Instant) {
+        let Kind::Peer { node, channel, .. } = connection.kind.get() else {
+            return;
+        };
+        // A control connection carries many logs, and next to nothing.
+        let log = connection.known_to.borrow().first().copied();
+        if let Some(log) = log.filter(|_| channel == Channel::Data) {
+            self.note_link(log, node, |link| link.cpu_ns += elapsed_ns(began));
+        }
+    }
+
+    fn note_link(&self, log: usize, node: NodeId, note: impl FnOnce(&mut LinkUsage)) {
+        note(self.logs.borrow_mut()[log].links.entry(node).or_default());
+    }
+
+    /// A shard was at work since `began`.
+    pub(super) fn note_shard(&self, log: usize, began: Instant) {
+        self.logs.borrow_mut()[log].cpu_ns += elapsed_ns(began);
+    }
+}
+
+fn elapsed_ns(began: Instant) -> u64 {
+    began.elapsed().as_nanos() as u64
+}
+
+/// CPU time of the calling thread.
+pub(super) fn thread_cpu_ns() -> u64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
