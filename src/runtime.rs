@@ -61,7 +61,7 @@ use metronome::Metronome;
 use node::{Counters, Node};
 use notify::Manager;
 use preflight::Connections;
-pub use signals::block_signals;
+pub use signals::Signals;
 use socket2::Socket;
 use spares::Spares;
 use std::fs::File;
@@ -103,15 +103,14 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// Runs a node until a signal stops it. Call from the main thread, before any thread exists that
-/// has not inherited `block_signals`.
+/// Runs a node until a signal stops it.
 /// `start_admin` is called once, when the node's cores have something to show.
 pub fn serve(
     config: Config,
     options: ServeOptions,
+    signals: Signals,
     start_admin: impl FnOnce(Arc<dyn Board>) -> Result<(), ConfigError>,
 ) -> Result<ExitCode, ConfigError> {
-    let signals = block_signals();
     preflight::io_uring()?;
     preflight::memlock(config.cores.count)?;
     kernel::warn_of_stalls();
@@ -289,11 +288,11 @@ fn make_executor(node: &Node, cpu: usize) -> Result<LocalExecutor, ConfigError> 
 /// Waits for a signal or for an executor that cannot go on; then for a clean stop.
 fn wait(
     node: &Arc<Node>,
-    signals: libc::sigset_t,
+    signals: Signals,
     ended: &Receiver<Ended>,
 ) -> Result<ExitCode, ConfigError> {
     let manager = Manager::from_environment();
-    let stops = signals::listen(signals).map_err(thread_refused)?;
+    let stops = signals.listen().map_err(thread_refused)?;
     let mut is_ready = false;
     let signal = loop {
         if let Ok(signal) = stops.recv_timeout(LOOK) {

@@ -1,10 +1,11 @@
-//! What a node does on a signal: a clean stop, or nothing.
+//! Handles the signals of a node: each one either stops it cleanly or is ignored.
 //!
-//! Every signal that people and tools send to a service is blocked before the first thread starts,
-//! so that none ends the process like a crash, and is waited for by one thread. A signal during a
-//! stop changes nothing: the stop goes on. `nohup` and the like have `HUP` or `QUIT` ignored before
-//! the program starts; that stays so.
+//! The handlers are installed early, so that no common signal ends the process like a crash. A
+//! signal during the start takes effect after the start; a signal during a stop changes nothing. If
+//! the parent ignores `HUP` or `QUIT`, as `nohup` does, the node ignores it too.
 
+use crate::config::ConfigError;
+use signal_hook::iterator;
 use std::io;
 use std::mem::zeroed;
 use std::ptr::null;
@@ -16,26 +17,37 @@ const STOPS: [(libc::c_int, &str); 4] = [
     (libc::SIGHUP, "SIGHUP"),
     (libc::SIGQUIT, "SIGQUIT"),
 ];
-const MEAN_NOTHING: [(libc::c_int, &str); 2] =
-    [(libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")];
+const IGNORED: [(libc::c_int, &str); 2] = [(libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")];
 
-/// Blocks the signals of a node, for this thread and all that it starts. Call it before the first
-/// thread starts; `serve` waits for these signals.
-pub fn block_signals() -> libc::sigset_t {
-    let known = STOPS.iter().chain(&MEAN_NOTHING);
-    // SAFETY: a sigset_t is integers; sigemptyset makes it valid, the others change what they are
-    // given.
-    unsafe {
-        let mut set: libc::sigset_t = zeroed();
-        libc::sigemptyset(&mut set);
-        for (signal, _) in known {
-            let may_be_ignored = matches!(*signal, libc::SIGHUP | libc::SIGQUIT);
-            if !(may_be_ignored && is_ignored(*signal)) {
-                libc::sigaddset(&mut set, *signal);
-            }
-        }
-        libc::pthread_sigmask(libc::SIG_BLOCK, &set, std::ptr::null_mut());
-        set
+/// The signals that the node has received and not handled yet.
+#[derive(Debug)]
+pub struct Signals(iterator::Signals);
+
+impl Signals {
+    /// Installs the handlers.
+    pub fn catch() -> Result<Signals, ConfigError> {
+        let stays_ignored =
+            |signal| matches!(signal, libc::SIGHUP | libc::SIGQUIT) && is_ignored(signal);
+        let known = STOPS.iter().chain(&IGNORED).map(|(signal, _)| *signal);
+        let caught = iterator::Signals::new(known.filter(|signal| !stays_ignored(*signal)));
+        caught.map(Signals).map_err(|error| {
+            let rule = "handling signals needs a pair of Unix sockets";
+            ConfigError::new(
+                "signals",
+                error,
+                rule,
+                "raise the limit of open files (ulimit -n)",
+            )
+        })
+    }
+
+    /// Starts the thread that handles signals. The channel yields the first stop signal's name.
+    pub(super) fn listen(self) -> io::Result<Receiver<&'static str>> {
+        let (stop, stops) = channel();
+        std::thread::Builder::new()
+            .name("signals".to_owned())
+            .spawn(move || handle(self.0, &stop))?;
+        Ok(stops)
     }
 }
 
@@ -47,25 +59,10 @@ fn is_ignored(signal: libc::c_int) -> bool {
     }
 }
 
-/// Starts the thread that waits for signals. The name of the first one that asks for a stop comes
-/// out of the channel.
-pub(super) fn listen(signals: libc::sigset_t) -> io::Result<Receiver<&'static str>> {
-    let (stop, stops) = channel();
-    std::thread::Builder::new()
-        .name("signals".to_owned())
-        .spawn(move || hear(&signals, &stop))?;
-    Ok(stops)
-}
-
-fn hear(signals: &libc::sigset_t, stop: &Sender<&'static str>) {
+fn handle(mut signals: iterator::Signals, stop: &Sender<&'static str>) {
     let mut stopping = false;
-    loop {
-        let mut number = 0;
-        // SAFETY: the set is valid and the number is ours.
-        if unsafe { libc::sigwait(signals, &mut number) } != 0 {
-            continue;
-        }
-        if let Some((_, signal)) = MEAN_NOTHING.iter().find(|(known, _)| *known == number) {
+    for number in signals.forever() {
+        if let Some((_, signal)) = IGNORED.iter().find(|(known, _)| *known == number) {
             tracing::info!(signal, "this signal has no meaning for a node: ignored");
         } else if stopping {
             tracing::info!("already stopping: wait for the end, or the logs recover at the start");

@@ -271,7 +271,7 @@ impl Shard {
         if let Some(request) = client {
             let code = match error {
                 ReadError::NotHeld => Code::NotReady,
-                
+
                 ReadError::Corrupt { .. } if self.config.wal.repairs => Code::BlocksDamaged,
                 ReadError::Corrupt { .. } | ReadError::Disk(_) => Code::LogFailed,
             };
@@ -395,7 +395,7 @@ impl Shard {
 }
 
 fn is_damage(error: &ReadError) -> bool {
-    matches!(error, ReadError::Corrupt { .. } )
+    matches!(error, ReadError::Corrupt { .. })
 }
 
 /// The batches of a block from the one that holds the offset asked for on, as many as fit.
