@@ -30,6 +30,7 @@ mod metronome;
 pub mod names;
 mod node;
 mod notify;
+mod offline;
 mod peer;
 pub mod preflight;
 mod reader;

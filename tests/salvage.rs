@@ -154,6 +154,28 @@ fn a_damaged_log_without_peers_is_salvaged() {
     assert!(node.stop().success());
 }
 
+/// A node rebuilds a segment header and erases a torn tail, so salvage must leave both alone.
+#[test]
+fn salvage_keeps_a_log_that_recovery_accepts() {
+    let place = Place::new();
+    let config = place.write_config(1, "");
+    let node = Node::start(&config, &place.address());
+    append(&node.address, "first");
+    assert!(node.stop().success());
+    let segment = place.data().join("7-0").join(format!("{:020}.seg", 0));
+    let file = fs::File::options().write(true).open(segment).unwrap();
+    for at in [20, FIRST_BLOCK + 2 * 4096] {
+        file.write_all_at(&[0x5A; 8], at).expect("writable");
+    }
+    let (before, path) = (files(&place.data()), config.display().to_string());
+    let said = prints(&["salvage", "--config", &path, "--log", "7-0", "--yes"], 0);
+    assert!(said.contains("no damage"), "{said}");
+    assert!(before == files(&place.data()), "nothing is changed");
+    let node = Node::start(&config, &place.address());
+    assert_eq!(read_local(&node.address), "first\n");
+    assert!(node.stop().success());
+}
+
 /// A salvage that dies in the middle leaves a log that does not start as if nothing were wrong, and
 /// that the next one brings to its end.
 #[test]

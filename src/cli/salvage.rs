@@ -64,7 +64,8 @@ impl Stopped {
 
     /// Looks at every block.
     pub(super) fn survey(&self) -> Result<Survey, Failure> {
-        salvage::survey(&self.directory, self.log).map_err(|error| self.failed(&error))
+        let members = self.config.cluster.members();
+        salvage::survey(&self.directory, self.log, members).map_err(|error| self.failed(&error))
     }
 
     /// The first block that goes with the records from `offset` on.

@@ -17,7 +17,7 @@
 
 use super::files::{create_directory, sync_directory};
 use super::links::open_alone;
-use super::salvage::{Damage, Segment, Stop, begins, damage_at, segments, walk};
+use super::offline::{Damage, Headers, Segment, Stop, after, segments, walk};
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, OriginId, ShardId};
 use crate::wire::block;
@@ -269,24 +269,16 @@ impl Backup {
         let newest = segments
             .iter()
             .rfind(|one| one.named < known.high_watermark);
-        let newest = newest.filter(|_| !whole).map(begins).transpose()?.flatten();
+        let newest = newest.filter(|_| !whole).and_then(|one| one.start);
         let start = newest.unwrap_or(known.log_start);
-        let mut epoch = start.prev_epoch;
-        let (walk, stop) = walk(&segments, &start, log, None, &mut |header| {
-            epoch = header.epoch;
-        })?;
-        if walk.next < known.high_watermark {
-            return Ok(Err(damage_at(&directory, &segments, walk.next, &stop)));
+        let stop = walk(&segments, start, log, Headers::Required, |_| true)?;
+        if stop.end.block < known.high_watermark {
+            return Ok(Err(stop.damage(&directory, &segments)));
         }
         let held = Held {
             log,
             start: known.log_start,
-            end: LogStart {
-                block: walk.next,
-                offset: walk.offset,
-                prev_epoch: epoch,
-                prev_crc: walk.crc,
-            },
+            end: stop.end,
             before: self.before(log)?,
         };
         Ok(Ok(Look {
@@ -371,12 +363,7 @@ impl Copy {
             file.write_all_at(bytes, *position)?;
             *position += len as u64;
             self.unsaved += len as u64;
-            self.held.end = LogStart {
-                block: header.block.next(),
-                offset: header.end_offset,
-                prev_epoch: header.epoch,
-                prev_crc: header.header_crc,
-            };
+            self.held.end = after(&header);
         }
         if self.unsaved >= SAVE_BYTES {
             self.save()?;
@@ -483,7 +470,7 @@ fn read_checkpoint(directory: &Path, log: LogId) -> io::Result<Result<Checkpoint
             file,
             position: (damaged.unwrap_or(0) * CHECKPOINT_COPY) as u64,
             block: BlockNo(0),
-            rule: "the checkpoint is damaged, or another log's",
+            rule: "the checkpoint is damaged, or another log's".to_owned(),
         }))
 }
 

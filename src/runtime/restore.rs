@@ -8,7 +8,7 @@
 use super::backup::{Backup, Held, Look, replace, two_copies};
 use super::files::{create_directory, sync_directory};
 use super::identity;
-use super::salvage::Damage;
+use super::offline::Damage;
 use crate::config::{Config, ConfigError};
 use crate::types::LogId;
 use crate::wire::checkpoint::{Checkpoint, Memory};

@@ -1,44 +1,30 @@
-//! What an operator does to a log whose node is stopped: looks what is sound, and gives up the rest
-//! by a decision of his own, when nobody can repair it (damage without peers, logs that differ
-//! below what is committed).
+//! Truncates a log of a stopped node when no peer can repair it, or when replicas have diverged.
 //!
-//! Nothing is deleted: what a log gives up lies afterwards in `data_dir/salvaged/<log>-<n>/`, with
-//! a copy of the checkpoint. The order makes it safe to be interrupted and run again: copies first,
-//! then a checkpoint that says what is being done, then files behind the cut, the last one first,
-//! then the rest of the file that is cut, and the checkpoint of what is left last. Between the two
-//! a log without peers does not start, and the next look finds the same end; a member of a set has
-//! lost its memory, whatever its files look like. Ordinary buffered reads and writes; the caller
-//! holds the directory's lock.
+//! The WAL's own code decides what is damaged (`offline.rs`). Nothing is deleted: the removed part
+//! goes to `data_dir/salvaged/<log>-<n>/`. The caller holds the lock of the data directory.
+//!
+//! An interrupted run can be repeated because of this order: copy the files that will change; mark
+//! the checkpoint; move the later segments, last one first; zero the rest of the last segment;
+//! write the final checkpoint. While the checkpoint is marked, a log without peers refuses to
+//! start, and a replica counts its history as lost.
 
 use super::files::{create_directory, rename_new, sync_directory};
 use super::links::open_alone;
+pub use super::offline::Damage;
+use super::offline::{Headers, Segment, dry_run, search, segments, walk};
 use super::unreadable::read_at;
-use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW};
-use crate::types::{BlockNo, LogId, Offset};
-use crate::wire::block::{self, BlockHeader};
+use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
+use crate::types::{BlockNo, LogId, NodeId, Offset};
+use crate::wal::{ALONE_MEND, Config};
+use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::{self, Checkpoint, LogStart, Memory};
-use crate::wire::segment::{self, base_of, file_name};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-const STEP: u64 = DISK_ALIGNMENT as u64;
 /// Bytes copied or zeroed at once.
 const CHUNK: u64 = 1 << 20;
-
-/// The first place of a log that is not what it must be.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// The file; it may be missing.
-    pub file: PathBuf,
-    /// Position in it, bytes.
-    pub position: u64,
-    /// The block that should stand there.
-    pub block: BlockNo,
-    /// What is wrong.
-    pub rule: &'static str,
-}
 
 /// Sound blocks behind a damaged place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,70 +62,49 @@ pub struct GivenUp {
     pub end: BlockNo,
 }
 
-/// A file of the log that may hold blocks.
-#[derive(Debug)]
-pub(super) struct Segment {
-    pub(super) path: PathBuf,
-    file: File,
-    pub(super) len: u64,
-    /// None if its header is not sound.
-    base: Option<BlockNo>,
-    pub(super) named: BlockNo,
-    prev_crc: u32,
-}
-
-/// A walk along the chain of a log.
-pub(super) struct Walk {
-    log: LogId,
-    pub(super) next: BlockNo,
-    pub(super) offset: Offset,
-    pub(super) crc: u32,
-    bytes: Vec<u8>,
-}
-
-/// Where a walk ended.
-pub(super) struct Stop {
-    /// Which segment; one past the last if there is none.
-    pub(super) at: usize,
-    pub(super) position: u64,
-    pub(super) rule: &'static str,
-}
-
-/// Looks at every block of a log.
-pub fn survey(directory: &Path, log: LogId) -> io::Result<Survey> {
+/// Checks every block of a log. `members` are used if the checkpoint is lost.
+pub fn survey(directory: &Path, log: LogId, members: Vec<NodeId>) -> io::Result<Survey> {
     let known = read_checkpoint(directory)?;
     let segments = segments(directory, log)?;
     let start = log_start(known.as_ref(), &segments, log)?;
-    let (walk, stop) = walk(&segments, &start, log, None, &mut |_| {})?;
-    let behind = behind(&segments, &stop, walk.next, log)?;
-    let known_end = known.map_or(BlockNo(0), |known| {
-        known.scan_from.max(known.high_watermark)
-    });
-    let is_damage = walk.next < known_end || behind.1 > WRITE_WINDOW;
-    let damage = is_damage.then(|| damage_at(directory, &segments, walk.next, &stop));
+    // Without repairs, recovery refuses all damage that it finds.
+    let mut config = Config::with_defaults(log, members);
+    if let Some(known) = known {
+        (config.members, config.boot_id) = (known.members, known.boot_id);
+    }
+    let verdict = dry_run(directory, config)?;
+    let end = match &verdict {
+        Ok(recovered) => recovered.log_end,
+        Err(refusal) if refusal.mend == ALONE_MEND && refusal.block >= start.block => refusal.block,
+        // Truncating does not help, for example against a newer format.
+        Err(refusal) => return Err(io::Error::other(refusal.to_string())),
+    };
+    // Recovery trusts old segments, so the walk may end earlier.
+    let is_kept = |header: &BlockHeader| header.block < end;
+    let stop = walk(&segments, start, log, Headers::Optional, is_kept)?;
+    let damage = if stop.end.block < end {
+        Some(stop.damage(directory, &segments))
+    } else {
+        verdict.err().map(|refusal| Damage {
+            file: directory.join(refusal.file),
+            position: refusal.position,
+            block: refusal.block,
+            rule: refusal.rule,
+        })
+    };
+    let mut behind = Behind::default();
+    search(&segments, &stop, log, |header| {
+        behind.blocks += 1;
+        behind.records += u64::from(header.record_count);
+        behind.end = behind.end.max(header.block.next());
+    })?;
     Ok(Survey {
         log_start: start.block,
-        sound_end: walk.next,
-        sound_offset: walk.offset,
+        sound_end: stop.end.block,
+        sound_offset: stop.end.offset,
         damage,
-        behind: behind.0,
+        behind,
     })
-}
-
-/// What ended a walk in this log's directory, before the block `next`.
-pub(super) fn damage_at(
-    directory: &Path,
-    segments: &[Segment],
-    next: BlockNo,
-    stop: &Stop,
-) -> Damage {
-    let file = segments.get(stop.at).map(|one| one.path.clone());
-    Damage {
-        file: file.unwrap_or_else(|| directory.join(file_name(next))),
-        position: stop.position,
-        block: next,
-        rule: stop.rule,
-    }
 }
 
 /// The first block that goes if no record from `offset` on may stay: right behind the last records
@@ -149,23 +114,25 @@ pub fn block_at(directory: &Path, log: LogId, offset: Offset) -> io::Result<Bloc
     let segments = segments(directory, log)?;
     let start = log_start(known.as_ref(), &segments, log)?;
     let mut from = start.block;
-    walk(&segments, &start, log, None, &mut |header| {
+    walk(&segments, start, log, Headers::Optional, |header| {
         if header.record_count > 0 && header.end_offset <= offset {
             from = header.block.next();
         }
+        header.end_offset <= offset
     })?;
     Ok(from)
 }
 
-/// Ends a log at `from`: what lies behind goes aside, and with `lost` the node counts as one that
-/// lost its memory, so that the other members bring it up. Blocks below `from` must be sound.
+/// Truncates a log at `from` and moves the rest aside. Blocks below `from` must be sound. With
+/// `lost` the replica's history counts as lost, so it must catch up before it votes.
 pub fn give_up(directory: &Path, log: LogId, from: BlockNo, lost: bool) -> io::Result<GivenUp> {
     let known = read_checkpoint(directory)?;
     let segments = segments(directory, log)?;
     let start = log_start(known.as_ref(), &segments, log)?;
-    let (walk, stop) = walk(&segments, &start, log, Some(from), &mut |_| {})?;
-    if walk.next != from {
-        let (end, from) = (walk.next, from.0);
+    let is_kept = |header: &BlockHeader| header.block < from;
+    let stop = walk(&segments, start, log, Headers::Optional, is_kept)?;
+    if stop.end.block != from {
+        let (end, from) = (stop.end.block, from.0);
         let text = format!("blocks are sound below {end} only; block {from} cannot be the end");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
@@ -199,8 +166,8 @@ pub fn give_up(directory: &Path, log: LogId, from: BlockNo, lost: bool) -> io::R
     Ok(GivenUp { aside, end: from })
 }
 
-/// The checkpoint of a log that will end at `from`: that of a member of a set says that its memory
-/// is lost; that of a log without peers, that there was more.
+/// The marked checkpoint. A replica's says that its history is lost. A log without peers claims a
+/// block beyond `from`, so that recovery refuses it.
 fn begun(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     let known = known.clone();
     let high_watermark = match lost {
@@ -254,38 +221,6 @@ fn write_checkpoint(directory: &Path, known: &Checkpoint) -> io::Result<()> {
     Ok(())
 }
 
-/// The files of a log that may hold blocks, ascending; `next.seg` is one if its header is sound.
-pub(super) fn segments(directory: &Path, log: LogId) -> io::Result<Vec<Segment>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let is_next = name == "next.seg";
-        let named = base_of(&name);
-        if named.is_none() && !is_next {
-            continue;
-        }
-        let file = File::open(&path)?;
-        let mut bytes = vec![0; SEGMENT_HEADER];
-        let read = read_at(&file, &mut bytes, 0);
-        let header = read.ok().and_then(|()| segment::read(&bytes));
-        let header = header.filter(|header| header.log == log);
-        let Some(named) = named.or(header.map(|header| header.base_block)) else {
-            continue;
-        };
-        found.push(Segment {
-            len: file.metadata()?.len(),
-            base: header.map(|header| header.base_block),
-            prev_crc: header.map_or(0, |header| header.prev_crc),
-            path: path.clone(),
-            file,
-            named,
-        });
-    }
-    found.sort_by_key(|one| one.named);
-    Ok(found)
-}
-
 /// Where the log begins: as the checkpoint says, else where its first sound file does.
 fn log_start(known: Option<&Checkpoint>, segments: &[Segment], log: LogId) -> io::Result<LogStart> {
     if let Some(known) = known {
@@ -295,178 +230,11 @@ fn log_start(known: Option<&Checkpoint>, segments: &[Segment], log: LogId) -> io
         }
         return Ok(known.log_start);
     }
-    let first = segments.first().map(begins).transpose()?.flatten();
+    let first = segments.first().and_then(|one| one.start);
     first.ok_or_else(|| {
         let text = "neither its checkpoint nor its first file says where the log begins";
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
-}
-
-/// What stands before the first block of a file, if its header is sound.
-pub(super) fn begins(one: &Segment) -> io::Result<Option<LogStart>> {
-    if one.base.is_none() {
-        return Ok(None);
-    }
-    let mut bytes = vec![0; SEGMENT_HEADER];
-    read_at(&one.file, &mut bytes, 0)?;
-    Ok(segment::read(&bytes).map(|header| LogStart {
-        block: header.base_block,
-        offset: header.base_offset,
-        prev_epoch: header.prev_epoch,
-        prev_crc: header.prev_crc,
-    }))
-}
-
-/// Walks from the log's start as far as the chain goes, or to `until`.
-pub(super) fn walk(
-    segments: &[Segment],
-    start: &LogStart,
-    log: LogId,
-    until: Option<BlockNo>,
-    seen: &mut dyn FnMut(&BlockHeader),
-) -> io::Result<(Walk, Stop)> {
-    let mut walk = Walk {
-        log,
-        next: start.block,
-        offset: start.offset,
-        crc: start.prev_crc,
-        bytes: Vec::new(),
-    };
-    let mut at = segments.partition_point(|one| one.named < start.block);
-    let mut position = 0;
-    loop {
-        let Some(one) = segments.get(at).filter(|one| one.named <= walk.next) else {
-            let rule = "the segment file that begins with this block is missing";
-            return Ok((
-                walk,
-                Stop {
-                    at: segments.len().min(at),
-                    position: 0,
-                    rule,
-                },
-            ));
-        };
-        if position == 0 {
-            if one.base != Some(walk.next) || one.prev_crc != walk.crc {
-                let rule = "the segment's header is damaged, or another one's";
-                return Ok((walk, Stop { at, position, rule }));
-            }
-            position = SEGMENT_HEADER as u64;
-        }
-        if until == Some(walk.next) {
-            return Ok((
-                walk,
-                Stop {
-                    at,
-                    position,
-                    rule: "",
-                },
-            ));
-        }
-        match walk.block(one, position)? {
-            Ok(header) => {
-                seen(&header);
-                position += header.padded_len() as u64;
-                walk.next = header.block.next();
-                walk.offset = header.end_offset;
-                walk.crc = header.header_crc;
-            }
-            Err(rule) => {
-                let rolls = segments
-                    .get(at + 1)
-                    .is_some_and(|next| next.named == walk.next);
-                if !rolls {
-                    return Ok((walk, Stop { at, position, rule }));
-                }
-                at += 1;
-                position = 0;
-            }
-        }
-    }
-}
-
-impl Walk {
-    /// The block that should stand at `position`, or what is wrong there.
-    fn block(
-        &mut self,
-        one: &Segment,
-        position: u64,
-    ) -> io::Result<Result<BlockHeader, &'static str>> {
-        let Some(header) = head(one, position, self.log)? else {
-            return Ok(Err("no sound block header stands there"));
-        };
-        if header.block != self.next {
-            return Ok(Err("another block stands there"));
-        }
-        if header.prev_header_crc != self.crc {
-            return Ok(Err("the block does not chain to the one before it"));
-        }
-        self.bytes.resize(header.padded_len(), 0);
-        if read_at(&one.file, &mut self.bytes, position).is_err() {
-            return Ok(Err("the file ends within the block"));
-        }
-        if block::check_batches(&self.bytes, &header).is_err() {
-            return Ok(Err("a batch of the block is damaged"));
-        }
-        if block::check_padding(&self.bytes, &header).is_err() {
-            return Ok(Err("what stands behind the block's batches is not zero"));
-        }
-        Ok(Ok(header))
-    }
-}
-
-/// The header of a block of this log at `position`.
-fn head(one: &Segment, position: u64, log: LogId) -> io::Result<Option<BlockHeader>> {
-    if position + STEP > one.len {
-        return Ok(None);
-    }
-    let mut bytes = [0; DISK_ALIGNMENT];
-    read_at(&one.file, &mut bytes, position)?;
-    let header = block::read_header(&bytes).ok();
-    Ok(header.filter(|header| header.log == log && header.padded_len() as u64 <= WRITE_WINDOW))
-}
-
-/// Sound blocks above `next` from where a walk stopped on, and how many bytes behind it the last
-/// one ends.
-fn behind(
-    segments: &[Segment],
-    stop: &Stop,
-    next: BlockNo,
-    log: LogId,
-) -> io::Result<(Behind, u64)> {
-    let mut found = Behind::default();
-    let (mut distance, mut passed) = (0, 0);
-    let mut bytes = Vec::new();
-    for (at, one) in segments.iter().enumerate().skip(stop.at) {
-        let first = SEGMENT_HEADER as u64;
-        let began = if at == stop.at {
-            stop.position.max(first)
-        } else {
-            first
-        };
-        let mut position = began;
-        while position + STEP <= one.len {
-            let Some(header) = head(one, position, log)?.filter(|header| header.block > next)
-            else {
-                position += STEP;
-                continue;
-            };
-            let len = header.padded_len();
-            bytes.resize(len, 0);
-            let whole = read_at(&one.file, &mut bytes, position).is_ok();
-            if !whole || block::check_batches(&bytes, &header).is_err() {
-                position += STEP;
-                continue;
-            }
-            position += len as u64;
-            found.blocks += 1;
-            found.records += u64::from(header.record_count);
-            found.end = found.end.max(header.block.next());
-            distance = passed + position - began;
-        }
-        passed += one.len.saturating_sub(began);
-    }
-    Ok((found, distance))
 }
 
 /// Copies a file durably into another directory, with ones for what of it cannot be read.
