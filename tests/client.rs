@@ -165,6 +165,32 @@ fn batches_keep_to_the_clusters_number_of_records() {
     assert_eq!(batches, BTreeSet::from([0, 50, 100]));
 }
 
+/// More records than a tokio task may await before it must yield.
+#[test]
+fn the_blocking_client_works_inside_a_runtime() {
+    let one = One::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(async {
+        let producer = one.producer(&ProducerConfig::new());
+        let send = |_| producer.send(NewRecord::new("x").shard(0)).unwrap();
+        let mut sent: Vec<Pending> = (0..500).map(send).collect();
+        let last = sent.pop().unwrap();
+        for pending in sent {
+            pending.wait().unwrap();
+        }
+        producer.close();
+        assert!(last.poll().unwrap().is_ok() && last.poll().is_none());
+        assert_eq!(all(&mut one.reader(ReaderConfig::new(0))).len(), 500);
+    });
+}
+
+#[test]
+fn client_types_keep_their_auto_traits() {
+    fn check<T: Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    check::<(Client, Pending, Producer, Reader)>();
+    check::<(on_tokio::Producer, on_tokio::Reader)>();
+}
+
 /// A producer that is let go with records on their way, and without waiting for one of them.
 #[test]
 fn a_dropped_producer_loses_nothing() {
