@@ -1,8 +1,7 @@
-//! The HTTP port of a node, for operators and their tools: health, status, metrics, pausing links.
+//! The HTTP port of a node for operators: health, status, metrics and orders.
 //!
-//! One ordinary thread with a runtime of its own. It reads what the cores publish (`snapshot.rs`)
-//! and leaves orders in their mailboxes; it may be slow or dead without any core noticing, and it
-//! never touches a record. It must not decide anything about the node. The pages:
+//! It runs on its own thread, reads what the cores publish (`snapshot.rs`) and leaves orders in
+//! their mailboxes. No core ever waits for it, and it never touches a record.
 //!
 //! | request | answer |
 //! |---|---|
@@ -15,8 +14,8 @@
 //! | `POST /finalize` | finalizes the cluster at this node; needs `node.admin_control` |
 //! | `POST /links/PEER/pause`, `.../resume` | what came of it; needs `node.admin_control` |
 //!
-//! `admin/bucket.rs` has those of the bucket. Orders of web pages are refused (`admin/caller.rs`).
-//! Read `admin/http.rs` next, then `admin/metrics.rs`.
+//! `admin/bucket.rs` has the bucket's routes. `admin/caller.rs` refuses orders from web pages. Read
+//! `admin/http.rs` next, then `admin/metrics.rs`.
 
 mod bucket;
 mod caller;

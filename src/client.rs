@@ -1,10 +1,9 @@
-//! The client: producers and readers as pure sessions, and drivers that lend them sockets and time.
+//! The client: producers and readers as pure state machines, and a driver that does their I/O.
 //!
-//! A [`Session`] is told what happened and says what to do; it never repeats a batch under a second
-//! name, so a record is in the log once or not at all. [`Producing`] appends, [`Reading`] reads one
-//! shard, [`merge`] folds the records of several origins into one state. `client/driver` holds the
-//! shells: `tokio.rs` for applications, `blocking.rs` for tools. Follow a record: `producing.rs`,
-//! `batching.rs`, `lane.rs`, `hub.rs`.
+//! A [`Session`] takes events and returns actions. [`Producing`] appends; its retries are
+//! deduplicated, so a record is in the log once or not at all. [`Reading`] reads one shard.
+//! [`merge`] folds the records of several origins into one state. Applications start at [`driver`].
+//! To follow a record, read `producing.rs`, `batching.rs`, `lane.rs` and `hub.rs`.
 
 mod batching;
 pub mod codec;

@@ -1,8 +1,8 @@
-//! Forwarding records from an edge device to a central store: what is decided, without any I/O.
+//! The logic of forwarding records from an edge device to a central store. It does no I/O.
 //!
-//! Indexed records that a task's filter passes are noted in rings, by entry and time; a sender for
-//! each task turns what is pending into requests and the answers into what happens next. Read
-//! `sender.rs` first, then `verdict.rs` for what an answer means.
+//! Records that pass a task's filter are queued in rings, by entry and time. Each task has a sender
+//! that turns queued records into requests and acts on the answers. Read `sender.rs` first, then
+//! `verdict.rs`.
 
 pub mod filter;
 pub mod http;

@@ -1,7 +1,7 @@
-//! The command: parses arguments, starts one of the subcommands, turns its end into an exit code.
+//! The `millrace` command. The subcommands are in `cli/`, and the node is in `runtime`.
 //!
-//! 0: done. 1: it failed. 2: bad input, with one line that names what was wrong, the rule and the
-//! mend. Every logic is elsewhere: the node in `runtime`, the other commands in `cli/`.
+//! Exit codes: 0 done, 1 failed, 2 bad input. Bad input prints one line with the value, the rule
+//! and the fix.
 
 mod cli;
 

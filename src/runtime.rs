@@ -1,10 +1,10 @@
-//! The shell of a node: threads, executors, sockets and files around the pure core.
+//! The I/O of a node: threads, executors, sockets and files around the pure core.
 //!
-//! Owns everything that waits or blocks; decides nothing about records. One executor per configured
-//! core, pinned, each with its own shards, buffers, ring, port and connections; beside them a
-//! metronome, a thread that zeroes spare segments, and the main thread, which waits for signals. It
-//! sees the core as events and actions only. Start with `runtime/executor.rs`; an append passes
-//! `reader.rs`, `client.rs`, `driver.rs` and `disk.rs`.
+//! Each configured core runs one pinned executor with its own logs, buffers, ring, port and
+//! connections. Other threads wake the executors, zero spare segments and handle signals. The
+//! runtime passes events to the logs and carries out their actions; it decides nothing about
+//! records. Start with `runtime/executor.rs`. An append passes `reader.rs`, `client.rs`,
+//! `driver.rs` and `disk.rs`.
 
 pub mod backup;
 mod buffers;

@@ -1,13 +1,12 @@
-//! Who may give orders: people and their tools, never a web page that an operator happens to open.
+//! Refuses orders that come from a web page in an operator's browser.
 //!
-//! A browser lets any page send a `POST` to any address that the operator's machine can reach. It
-//! says so in two headers that pages cannot change: `Origin`, and `Sec-Fetch-Site` (Fetch standard,
-//! W3C Fetch Metadata). A page can also have its own name point to the node (DNS rebinding): then
-//! the two look right, and `Host` holds the page's name. So `Host` must be an address, a name that
-//! no stranger can own, or one that the configuration holds. Requests without a `User-Agent` come
-//! from no browser: the commands of millrace send none, and may use any name.
+//! Any page can send a `POST` to any address that the browser can reach. The browser marks it with
+//! `Origin` and `Sec-Fetch-Site`, which pages cannot change (W3C Fetch Metadata). With DNS
+//! rebinding both headers look right, but `Host` holds the page's name. So `Host` must be an IP
+//! address, a name that no stranger can own, or a configured name. A request without `User-Agent`
+//! is not from a browser and may use any name; the millrace commands send none.
 //!
-//! Pages that only show need no check: without leave of this port no other page can read them.
+//! Read-only routes need no check: the browser does not let other pages read their answers.
 
 use crate::config::Config;
 use axum::http::header::{HOST, ORIGIN, USER_AGENT};
@@ -46,8 +45,8 @@ impl Names {
         let strange = named().find(|name| !from_command && !self.is_known(&host(name)));
         strange.map(|name| {
             format!(
-                "{name} is no name of this cluster, so a web page may have sent this order; mend: \
-                 use the node's IP address or its name in cluster.nodes"
+                "{name} is not a host name of this cluster, so a web page may have sent this \
+                 order; mend: use the node's IP address or its name in cluster.nodes"
             )
         })
     }

@@ -1,7 +1,7 @@
-//! The pages: from a request to an answer.
+//! The routes of the admin port.
 //!
-//! Pages are made anew from one look at the board each. An order goes to every core's mailbox and
-//! is answered when all of them have carried it out, or with a refusal that says what to do.
+//! Each answer is built from one snapshot of the node. An order goes to the mailbox of every core,
+//! and is answered once all cores have carried it out. A refusal names the fix.
 
 use super::caller::Names;
 use super::listen::{self, Limits};
@@ -30,7 +30,7 @@ const LIMITS: Limits = Limits {
 };
 
 pub(super) const ONLY_SHOWS: &str =
-    "this port only shows; mend: set node.admin_control = true and restart";
+    "this port is read-only; mend: set node.admin_control = true and restart";
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -168,7 +168,7 @@ async fn promote(
         Err(text) => refuse(StatusCode::SERVICE_UNAVAILABLE, text.to_owned()),
         Ok(logs) if logs.is_empty() => conflict(match leader_of(&desk, shard) {
             None => format!("there is no shard {shard}; mend: see `millrace status`"),
-            Some(None) => format!("nobody leads shard {shard} now; mend: try again once one does"),
+            Some(None) => format!("shard {shard} has no leader; mend: retry after the election"),
             Some(Some(leader)) => format!(
                 "this node does not lead shard {shard}; mend: ask node {leader}, which does"
             ),
@@ -186,8 +186,8 @@ async fn promote(
         Ok(_) => conflict(match desk.board.why_no_hand_over(to) {
             Some(why) => format!("shard {shard} cannot be handed over: {why}"),
             None => format!(
-                "node {to} cannot take shard {shard} over now; mend: name another member of a set \
-                 that elects its leaders, one whose link replicates and lacks nothing"
+                "node {to} cannot take shard {shard} over now; mend: name a follower that is \
+                 replicating and has caught up, in a set that elects its leaders"
             ),
         }),
     }
@@ -207,12 +207,13 @@ async fn catch_up(State(desk): State<Desk>, Path(bytes_per_s): Path<String>) -> 
         return refuse(StatusCode::FORBIDDEN, ONLY_SHOWS.to_owned());
     }
     let Some(bytes_per_s) = bytes_per_s.parse().ok().filter(|rate| *rate <= 1 << 40) else {
-        let text = "bytes a second are a whole number up to 2^40, 0 for no bound: /catch-up/BYTES";
+        let text = "the rate must be a whole number of bytes a second up to 2^40, or 0 for no \
+                    limit: /catch-up/BYTES";
         return refuse(StatusCode::BAD_REQUEST, text.to_owned());
     };
     let text = match bytes_per_s {
-        0 => "this node is brought up without a bound, until it restarts".to_owned(),
-        rate => format!("this node is brought up at {rate} bytes a second, until it restarts"),
+        0 => "this node catches up without a rate limit, until it restarts".to_owned(),
+        rate => format!("this node catches up at {rate} bytes a second, until it restarts"),
     };
     match give(&desk, Wish::CatchUp { bytes_per_s }).await {
         Ok(_) => json_page(
@@ -243,7 +244,7 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
         Ok(logs) => {
             let text = match read {
                 true => format!("{} logs are being read", logs.len()),
-                false => format!("what is damaged in {} logs is asked for", logs.len()),
+                false => format!("repair requested for {} logs", logs.len()),
             };
             json_page(StatusCode::OK, &json!({ "logs": logs.len(), "text": text }))
         }
@@ -268,7 +269,7 @@ async fn give(desk: &Desk, wish: Wish) -> Result<Vec<(LogId, bool)>, &'static st
         let (answer, told) = oneshot::channel();
         let order = Order { wish, answer };
         if !mailbox.leave(order) {
-            return Err("too many orders wait already; try again");
+            return Err("too many orders are queued; try again");
         }
         answers.push(told);
     }

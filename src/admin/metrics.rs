@@ -60,7 +60,7 @@ const PROCESS: &[(&str, &str, bool, &str)] = &[
         "connections_refused",
         "connections_refused",
         true,
-        "Connections closed because a core had as many as it takes",
+        "Connections closed because a core reached its connection limit",
     ),
     (
         "handoffs",
@@ -127,12 +127,12 @@ const SHARD_GAUGES: &[ShardRow] = &[
     }),
     (
         "shard_durable_records",
-        "Offset behind the last durable record",
+        "Offset after the last durable record",
         |s| s.durable_offset.0,
     ),
     (
         "shard_committed_records",
-        "Offset behind the last committed record",
+        "Offset after the last committed record",
         |s| s.committed_offset.0,
     ),
 ];
@@ -159,7 +159,7 @@ const SHARD_COUNTERS: &[ShardRow] = &[
     }),
     (
         "rewritten",
-        "Damaged headers and checkpoint copies written anew",
+        "Damaged headers and checkpoint copies rewritten",
         |s| s.counters.rewritten,
     ),
     ("scrubs", "Passes of the scrub that ended", |s| {
@@ -175,7 +175,7 @@ const LINK_GAUGES: &[LinkGauge] = &[
     (
         "link_status_age",
         Some(Unit::Seconds),
-        "How long it has had this status",
+        "Time since the link's status changed",
         |l| Some(Sample::Real(seconds_of_us(l.since_us))),
     ),
     (
@@ -193,7 +193,7 @@ const LINK_GAUGES: &[LinkGauge] = &[
     (
         "link_lag",
         Some(Unit::Seconds),
-        "Age of the oldest block that it lacks",
+        "Age of the oldest block that the follower lacks",
         |l| l.lag_us.map(|us| Sample::Real(seconds_of_us(us))),
     ),
     (
@@ -211,7 +211,7 @@ const LINK_GAUGES: &[LinkGauge] = &[
     (
         "link_queued",
         Some(Unit::Bytes),
-        "Memory of what waits for the link's socket",
+        "Memory queued for the link's socket",
         |l| Some(Sample::Whole(l.queued_bytes as u64)),
     ),
     ("link_sent_blocks", None, "First block not sent", |l| {
@@ -322,7 +322,7 @@ fn process(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     page.gauge("uptime", Some(Unit::Seconds), "Time since the start", rows)?;
     let reasons = status["reasons"].as_array().map_or(0, Vec::len) as u64;
     let rows = vec![(Vec::new(), Sample::Whole(reasons))];
-    let help = "Reasons why the node is not well: /healthz lists them";
+    let help = "Reasons why the node is unhealthy: /healthz lists them";
     page.gauge("health_reasons", None, help, rows)?;
     let names = |key: &str| status[key].as_array().into_iter().flatten();
     let names = |key: &str| {
@@ -335,7 +335,7 @@ fn process(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         let labels = vec![("capability", name.to_owned())];
         (labels, Sample::Whole(u64::from(finalized.contains(&name))))
     });
-    let help = "What this node knows: 1 where the cluster is finalized with it";
+    let help = "Capabilities of this node: 1 if finalized";
     page.gauge("capability_finalized", None, help, rows.collect())?;
     for (key, name, grows, help) in PROCESS {
         let value = status["counters"][key].as_u64();
@@ -397,7 +397,7 @@ fn lag(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         let age = usage.behind.age(now).as_secs_f64();
         Some((of_log(*log), Sample::Real(age)))
     });
-    let help = "For how long this follower has lacked the oldest of them";
+    let help = "Time since this follower first lacked its oldest missing committed block";
     page.gauge("shard_behind", Some(Unit::Seconds), help, ages.collect())
 }
 
@@ -427,7 +427,7 @@ fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
             (labels, Sample::Whole(u64::from(shard.role == role)))
         })
     });
-    let help = "What this node is for the log: 1 for its role, 0 for the others";
+    let help = "This node's role for the log: 1 for the current role, 0 for the others";
     page.gauge("shard_role", None, help, rows.collect())?;
     for (name, help, value) in SHARD_GAUGES {
         page.gauge(name, None, help, all(*value))?;
@@ -449,14 +449,14 @@ fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         let waits = seconds_of_us(shard.disk_waits_us.unwrap_or_default());
         (of_log(shard.log), Sample::Real(waits))
     });
-    let help = "How long the disk has owed an answer that appends wait for; 0 if it owes none";
+    let help = "Age of the oldest disk operation that appends wait for; 0 if there is none";
     let unit = Some(Unit::Seconds);
     page.gauge("shard_disk_wait", unit, help, rows.collect())?;
     let rows = look.shards.iter().filter_map(|shard| {
         let silence = seconds_of_us(shard.following.as_ref()?.silence_us?);
         Some((of_log(shard.log), Sample::Real(silence)))
     });
-    let help = "Time since this follower heard of its leader";
+    let help = "Time since this follower heard from its leader";
     page.gauge(
         "shard_leader_silence",
         Some(Unit::Seconds),
@@ -490,7 +490,7 @@ fn links(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
             (labels, Sample::Whole(u64::from(link.status == status)))
         })
     });
-    let help = "The link's status: 1 for the one it has, 0 for the others";
+    let help = "The link's status: 1 for the current status, 0 for the others";
     page.gauge("link_status", None, help, rows.collect())?;
     for (name, unit, help, value) in LINK_GAUGES {
         let rows = each().filter_map(|(log, link)| Some((of_link(log, link.peer), value(link)?)));

@@ -1,8 +1,7 @@
-//! The status page: one file, `page.html`, that asks this port for `/status` every two seconds.
+//! Serves `page.html`, the status page, which polls `/status` every two seconds.
 //!
-//! It shows texts that others wrote, such as addresses and causes. So the page makes elements of
-//! its own only and never HTML of a text, and its policy has the browser refuse everything that
-//! this file does not hold: other origins, inline handlers, frames.
+//! The page shows untrusted text, such as addresses and causes, so it never parses text as HTML.
+//! Its content security policy forbids other origins, inline handlers and frames.
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -14,7 +13,7 @@ const PAGE: &str = include_str!("page.html");
 pub(super) async fn page() -> Response {
     let mut random = [0; 16];
     if let Err(error) = getrandom::fill(&mut random) {
-        let text = format!("no random number could be had: {error}\n");
+        let text = format!("cannot get a random number: {error}\n");
         return (axum::http::StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
     }
     let nonce = format!("{:032x}", u128::from_ne_bytes(random));

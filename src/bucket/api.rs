@@ -1,8 +1,8 @@
-//! The HTTP API of a node's bucket: version 1 of ReductStore's, as far as a log can have it.
+//! The HTTP API of a node's bucket: a subset of version 1 of ReductStore's API.
 //!
-//! So curl, ReductStore's clients, a ReductStore that replicates and another millrace can write and
-//! read records here. One thread with a runtime of its own, and a few that read the log for it; it
-//! is a client of the node like the rest of the bucket. ENTRY may have `/` inside.
+//! curl, ReductStore's clients, a replicating ReductStore and another millrace can write and read
+//! records here. One thread serves requests, and a few more read the log as clients of the node.
+//! ENTRY may contain `/`.
 //!
 //! | request, behind `/api/v1` | answer |
 //! |---|---|
@@ -170,7 +170,7 @@ impl Server {
         if let Some(encoding) = head.headers.get(header::CONTENT_ENCODING)
             && encoding != "identity"
         {
-            let text = "compressed bodies are not taken; mend: send the values as they are";
+            let text = "compressed bodies are not supported; mend: send the values as they are";
             return Err(Refusal::new(415, text));
         }
         match address {
@@ -237,7 +237,7 @@ impl Server {
 fn refuse_method(method: &Method) -> Refusal {
     let text = match *method {
         Method::DELETE => {
-            "a log forgets by retention only; mend: set log.retention, and wait".to_owned()
+            "records are deleted by retention only; mend: set log.retention, and wait".to_owned()
         }
         _ => format!("{method} does nothing here"),
     };

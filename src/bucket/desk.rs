@@ -1,7 +1,7 @@
-//! What operators see of a bucket, and what they want of it.
+//! Reports the state of the bucket and carries out operators' orders.
 //!
-//! A thread of its own: it publishes a report once a second and answers orders at once, also while
-//! the index is busy or closed. `snapshot/bucket.rs` has the words for both.
+//! It has its own thread, so it answers even while the index is busy or closed. It publishes a
+//! report once a second. `snapshot/bucket.rs` defines reports and orders.
 
 use super::Bucket;
 use super::index::{Place, Row};
@@ -229,7 +229,7 @@ pub(super) fn open(bucket: &Bucket) -> Result<std::sync::Arc<Store>, String> {
     let store = store.filter(|store| !store.rebuilds.load(Ordering::Acquire));
     store.ok_or_else(|| match &*lock(&bucket.problem) {
         Some(problem) => format!("the index is closed: {problem}"),
-        None => "the index is being made from the logs; mend: try again in a moment".to_owned(),
+        None => "the index is being rebuilt from the logs; mend: try again in a moment".to_owned(),
     })
 }
 
@@ -252,7 +252,7 @@ fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
     task.hurry.store(!pause, Ordering::Release);
     let text = match (pause, before) {
         (true, true) => format!("{name} was paused already"),
-        (true, false) => format!("{name} is paused; what it wants is still queued"),
+        (true, false) => format!("{name} is paused; new records are still queued"),
         (false, true) => format!("{name} goes on"),
         (false, false) => format!("{name} was not paused; it tries again at once"),
     };

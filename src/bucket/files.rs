@@ -1,6 +1,6 @@
-//! The bytes of ring files: made, read, written and fitted to another capacity.
+//! Creates, reads, writes and resizes ring files.
 //!
-//! No file stays open. Who calls holds the lock of the task. Read `rings.rs` for what they hold.
+//! No file stays open. The caller holds the task's lock. Read `rings.rs` for their contents.
 
 use crate::forward::ring::{self, Damaged, HEADER, Reference, Ring, Totals};
 use std::fmt;

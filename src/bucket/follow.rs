@@ -133,7 +133,7 @@ fn read(
                     reader.seek(Start::Offset(Offset(start)));
                 }
                 Err(ClientError::Failed(Failure::Truncated { .. })) => {
-                    let what = format!("records of shard {shard} were taken back");
+                    let what = format!("records of shard {shard} were truncated");
                     return Err(Trouble::Stale(what));
                 }
                 Err(error) => return Err(error.into()),

@@ -1,9 +1,8 @@
-//! The index of a bucket: where the record of an entry and a time is in the log.
+//! The index of a bucket: it maps an entry and a time to a position in the log.
 //!
-//! A cache on disk. All of it but the totals of the rings can be made again from the log, and
-//! `bucket.rs` does that where the file is missing or damaged. One thread writes; others read what
-//! it committed. Nobody keeps a transaction open while it waits for a network or a log, or the file
-//! would grow. Read `indexer.rs` for who writes, `rings.rs` for what a ring's row means.
+//! It is a cache on disk. If it is missing or damaged, `bucket.rs` rebuilds everything except the
+//! ring totals from the log. One thread writes (`indexer.rs`). Never keep a transaction open while
+//! waiting for the network or a log: the file would grow.
 //!
 //! | table | key | value |
 //! |---|---|---|

@@ -1,12 +1,12 @@
-//! The one thread that writes the index and appends to the rings.
+//! The only thread that writes the index and appends to the rings.
 //!
-//! It gathers what the logs bring for up to 100 ms, asks the filter of each task, commits the rows,
-//! and then appends references to the rings: a sender finds the row of each. Every few seconds it
-//! commits durably, with the totals of the rings and the offsets up to which the logs were read. So
-//! a crash takes both back to one moment, and reading on from there puts the same references into
-//! the same slots; rows that are there already are no news. `forward/ring.rs` says when a full ring
-//! needs a durable commit first. Read `rebuild.rs` for a lost index, and `sweep.rs` for what
-//! retention leaves behind.
+//! It collects records for up to 100 ms, applies each task's filter, commits the rows, and then
+//! appends references to the rings. So a sender always finds the row of a reference.
+//!
+//! Every few seconds it durably commits the ring totals together with the log offsets. After a
+//! crash it replays from there, which puts the same references into the same slots.
+//! `forward/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
+//! `sweep.rs` next.
 
 use super::files::{self, RingError};
 use super::follow::{Again, News};

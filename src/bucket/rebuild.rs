@@ -1,9 +1,8 @@
-//! The end of making an index anew: the rings that were there go on.
+//! Adopts the existing ring files after the index was rebuilt from the logs.
 //!
-//! An index that is missing or damaged is made again from the logs. Meanwhile nothing is queued for
-//! tasks that have ring files. Then each of these is taken over as it is, and what the log has
-//! behind its newest reference is queued again, like everything else that a ring lost. A task
-//! without any ring file is new: it gets the records from the start of the bucket on.
+//! During the rebuild nothing is queued for tasks that have ring files. Afterwards each ring is
+//! kept as it is, and the records after its newest reference are queued again. A task without ring
+//! files is new: it gets the records since the bucket started.
 
 use super::indexer::Indexer;
 use super::rings::{Adopted, path_of};

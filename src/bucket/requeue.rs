@@ -1,9 +1,9 @@
-//! Queues records again that are in the log already: after an overflow or damage, and on order.
+//! Queues records from the log again: after an overflow, after damage, or for a backfill.
 //!
-//! One thread goes over the gaps of all rings. A ring gets more once it is half empty, so what is
-//! new is never pushed out by what is old. A manual copy goes the same way; to repeat it is
-//! safe, because the target answers for each record that it has. Only the indexer appends: this
-//! thread looks for rows, asks the filter, and hands references over.
+//! One thread works through the gaps of all rings. It refills a ring only when the ring is half
+//! empty, so old records never push out new ones. A backfill is safe to repeat, because the target
+//! reports each record that it already has. This thread finds and filters rows; the indexer appends
+//! them.
 
 use super::follow::{Again, News};
 use super::index::{Gap, Row};

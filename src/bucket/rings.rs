@@ -1,9 +1,8 @@
-//! The ring files of one task: what `forward/ring.rs` decides, done on the disk.
+//! The ring files of one task: carries out on disk what `forward/ring.rs` decides.
 //!
-//! One ring for each entry, at `<bucket>/<entry>/<task>.log`. Only the thread that writes the index
-//! appends; the task's sender takes references out. Both hold the lock of the task for as long as
-//! one ring takes, and no file stays open: there may be thousands. What a ring counts is stored in
-//! the index, together with the offset up to which the log was read (`indexer.rs`).
+//! Each entry has a ring at `<bucket>/<entry>/<task>.log`. The indexer appends references and the
+//! task's sender removes them, each holding the task's lock for one ring at a time. There may be
+//! thousands of rings, so no file stays open. The index stores their counters (`indexer.rs`).
 
 use super::files::{self, Result, RingError};
 use super::tally::{RingState, Tally};
@@ -94,7 +93,7 @@ impl Rings {
                 if before.read < before.written {
                     let path = path.display();
                     tracing::warn!(id = "ForwardRing", %path, %why,
-                        "a queue file was damaged and is made anew; what it had is queued again");
+                        "a queue file was damaged and is recreated; its records are queued again");
                 }
                 Loss::Ring
             }

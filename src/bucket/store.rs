@@ -1,8 +1,8 @@
-//! What the threads of a bucket share: its settings, and the index and rings while they are open.
+//! The state that the threads of a bucket share.
 //!
-//! A [`Store`] is one opening of the index. If the index or a disk fails, the store is closed and
-//! another one opened (`bucket.rs`); threads that still wait for a network then find it closed.
-//! What an operator said and what is counted since the start stays in [`Base`].
+//! A [`Store`] holds the open index and rings. If the index or the disk fails, `bucket.rs` closes
+//! the store and opens a new one. [`Base`] outlives that: it holds the settings, operators' orders
+//! and the counters since the start.
 
 use super::files::RingError;
 use super::index::{Gap, Index, Place};
@@ -138,7 +138,7 @@ impl Base {
         if before == 0 && count > 0 {
             let (why, mend) = match reason {
                 LeftOut::Key => (
-                    "a key is no name of an entry",
+                    "a key is not a valid entry name",
                     "use letters, digits, _ and -, and / between parts",
                 ),
                 LeftOut::Taken => (
@@ -154,12 +154,12 @@ impl Base {
                     "keep more (log.retention_bytes), or start the node more often",
                 ),
                 LeftOut::Large => (
-                    "a record came over HTTP that no batch here can hold, and was refused",
+                    "a record sent over HTTP was refused: it is larger than a batch",
                     "raise link.max_batch_bytes on all nodes; some clients drop such a record",
                 ),
                 LeftOut::Entries => (
-                    "a task has as many rings as it may have; records of further entries are \
-                     not forwarded",
+                    "a task has reached its limit of rings; records of further entries are not \
+                     forwarded",
                     "use fewer keys, or name the entries that matter in the task",
                 ),
             };

@@ -1,8 +1,8 @@
-//! What retention leaves behind: rows of records that the logs have no more.
+//! Deletes the index rows of records that retention has removed.
 //!
-//! Rows go in small steps, and only after a good part of a log has gone, so the work stays in
-//! proportion to what was written. A row stays while a ring may still name its record: a sender
-//! that finds the row and not the record knows that retention was faster.
+//! It works in small steps, and only after a good part of a log was trimmed, so its cost is
+//! proportional to the writes. A row stays while a ring may refer to it: a sender that finds the
+//! row but not the record knows that retention removed the record.
 
 use super::files::RingError;
 use super::index::{Place, Row};

@@ -1,4 +1,6 @@
-//! What is counted of one ring, and how the index stores it.
+//! The counters of one ring, and their encoding in the index.
+//!
+//! `desk.rs` adds them up for each task.
 
 use crate::forward::ring::Totals;
 use crate::forward::verdict::Loss;

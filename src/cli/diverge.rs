@@ -1,10 +1,9 @@
-//! `millrace diverge show` and `resolve`: logs of two nodes that differ below what is committed.
+//! `millrace diverge show` and `resolve`: for two nodes whose committed blocks differ.
 //!
-//! That takes a lost or damaged majority, or an operator's mistake; the link between the two stands
-//! still, `paused` with the cause `diverged`, until an operator decides whose blocks stay. `show`
-//! asks running nodes. `resolve` runs beside a stopped node whose blocks go: they are kept in
-//! `data_dir/salvaged/`, and the node counts as one that lost its memory until the others have
-//! brought it up.
+//! This happens only after a lost or damaged majority, or an operator's mistake. The link stays
+//! `paused` with the cause `diverged` until an operator chooses a side. `show` asks running nodes.
+//! `resolve` truncates the log of a stopped node and keeps the removed blocks in
+//! `data_dir/salvaged/`. That replica's history counts as lost until it has caught up.
 
 use super::nodes::{Nodes, status, statuses as ask_all};
 use super::salvage::{Stopped, log_id};
@@ -107,24 +106,24 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
         };
         let (Some(leader), Some(peer)) = (address(one.leader), address(one.peer)) else {
             say(format_args!(
-                "  name both with --node to see from which record on"
+                "  name both with --node to find the first record that differs"
             ))?;
             continue;
         };
         let from = first_different(one, leader, peer)?;
         say(format_args!("  they differ from offset {from} on"))?;
         say(format_args!(
-            "  to keep node {}'s: stop node {}, and beside it `millrace diverge resolve --config \
-             FILE --log {}-{} --from {from} --keep {}`; or the other way round, on every node \
-             that holds what node {} does (if those are most of the members, see `EpochWaits` in \
-             docs/operations.md)",
+            "  to keep node {}'s records, stop node {} and run on its machine `millrace diverge \
+             resolve --config FILE --log {}-{} --from {from} --keep {}`. To keep the other side, \
+             resolve every node that agrees with node {} instead (if they are a majority, see \
+             `EpochWaits` in docs/operations.md)",
             one.leader, one.peer, one.origin, one.shard, one.leader, one.leader
         ))?;
     }
     if differing.is_empty() {
         say(format_args!(
-            "no log of these nodes differs from a peer's, as far as they know: only a log's leader \
-             compares, so name that one too"
+            "no log of these nodes differs from a peer's. Only leaders compare logs, so include \
+             every leader with --node"
         ))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -235,7 +234,7 @@ fn run_resolve(resolve: &Resolve) -> Result<ExitCode, Failure> {
     if own.0 == resolve.keep {
         let text = format!(
             "node {own}'s blocks are to stay, and this is its data directory; mend: run the \
-             command beside each node whose blocks go"
+             command on each node that must discard its blocks"
         );
         return Err(Failure::Input(text));
     }
@@ -252,8 +251,8 @@ fn run_resolve(resolve: &Resolve) -> Result<ExitCode, Failure> {
     let log = stopped.log;
     if !resolve.yes {
         say(format_args!(
-            "node {own} would give up {gone} blocks of log {log}, from block {from} on, and be \
-             brought up by the others with node {}'s; nothing was changed: pass --yes to do it",
+            "node {own} would give up {gone} blocks of log {log}, from block {from} on, and then \
+             catch up with node {}; nothing was changed: pass --yes to do it",
             resolve.keep
         ))?;
         return Ok(ExitCode::from(1));
@@ -261,7 +260,7 @@ fn run_resolve(resolve: &Resolve) -> Result<ExitCode, Failure> {
     let done = stopped.give_up(from, true)?;
     say(format_args!(
         "node {own} gave up {gone} blocks of log {log}, from block {from} on; they are in {}; \
-         start it, and the others bring it up",
+         start the node, and it will catch up",
         done.aside.display()
     ))?;
     Ok(ExitCode::SUCCESS)

@@ -1,7 +1,6 @@
-//! `millrace salvage`: what a damaged log of a stopped node still holds, and, with `--yes`, an end
-//! to it where the damage begins.
+//! `millrace salvage`: reports damage in a log of a stopped node, and with `--yes` truncates there.
 //!
-//! For logs that nobody can repair. What is given up is kept in `data_dir/salvaged/`.
+//! It is for logs that no peer can repair. The removed part is kept in `data_dir/salvaged/`.
 
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
@@ -128,15 +127,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         damage.rule
     ))?;
     say(format_args!(
-        "behind it: {} sound blocks with {} records, the last below block {}",
+        "after the damage: {} sound blocks with {} records, the last below block {}",
         behind.blocks, behind.records, behind.end
     ))?;
     if stopped.has_peers() {
         say(format_args!(
-            "other nodes hold this log too: a node that is started repairs damaged blocks from \
-             them; of a missing or exchanged file it says so and does not start the log: then \
-             move the log's directory away while all others are up. Use this command only if they \
-             cannot help"
+            "other nodes hold this log too. Start this node, and it repairs damaged blocks from \
+             them. If it reports a missing or wrong file, move the log's directory away while \
+             all other nodes are up. Use this command only if the other nodes cannot help"
         ))?;
     }
     if !arguments.yes {
@@ -149,7 +147,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let done = stopped.give_up(damage.block, stopped.has_peers())?;
     say(format_args!(
-        "log {} ends at block {}, offset {sound_offset}; what was given up is in {}",
+        "log {} ends at block {}, offset {sound_offset}; the removed part is in {}",
         stopped.log,
         done.end,
         done.aside.display()

@@ -1,8 +1,8 @@
-//! Records on their way into batches: which shard, which batch, and when the batch is full.
+//! Chooses the shard of a record and encodes the record into a batch.
 //!
-//! The shard is the one that the record names, else `crc32(key) % shards`, else each batch goes to
-//! the next shard in turn. What a batch is called (producer, epoch, sequence) is given when it is
-//! sealed, see `lane.rs`; records are encoded here, once.
+//! A record may name its shard. Otherwise the shard is `crc32(key) % shards`; without a key,
+//! batches go to the shards in turn. `lane.rs` gives a sealed batch its producer, epoch and
+//! sequence.
 
 use super::event::Failure;
 use crate::limits::BATCH_HEADER;

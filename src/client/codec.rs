@@ -1,10 +1,8 @@
-//! The codec of a batch's body: applied once by the client that makes the batch, undone by whoever
-//! reads records.
+//! Compresses and decompresses the body of a batch.
 //!
-//! A node never comes here: it stores and ships the body as it is, whatever its codec. A body that
-//! the codec does not make smaller is left as it is, so a batch only ever gets smaller. What comes
-//! from a log is not trusted: the length that the header names bounds what is unpacked, and has to
-//! fit exactly. Read `wire/record.rs` for what is inside a body.
+//! Only clients do this; a node stores and replicates the body as it is. A body that does not
+//! shrink stays uncompressed. Input is not trusted: it must decompress to exactly the length in its
+//! header. Read `wire/record.rs` for the contents of a body.
 
 use std::borrow::Cow;
 use std::fmt;

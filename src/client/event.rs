@@ -1,8 +1,8 @@
-//! The seam of a session: what drivers tell it, what it asks of them, and how things end.
+//! The interface between a session and its driver: events, actions and failures.
 //!
-//! A driver owns sockets and time and nothing else. It performs every [`Action`], tells every
-//! [`Event`], and calls again at the time that the session names. Times are microseconds since the
-//! Unix epoch: the wall clock at start carried on by the monotonic clock.
+//! The driver owns the sockets and the clock. It performs every [`Action`], reports every
+//! [`Event`], and calls again at the session's timeout. Times are microseconds since the Unix
+//! epoch: the wall clock at the start, advanced by the monotonic clock.
 
 use crate::types::{ConnectionId, Time};
 use crate::wire::body::{Body, MetadataOk};
@@ -170,11 +170,11 @@ impl fmt::Display for Failure {
                 code: Some(code),
                 details,
                 ..
-            } => write!(f, "the time is over and still {}", code.explain(*details)),
+            } => write!(f, "timed out; last error: {}", code.explain(*details)),
             Failure::NotTaken { problem, .. } => write!(
                 f,
-                "the time is over and no node took it: {}; mend: look whether the nodes run and \
-                 can be reached",
+                "timed out before any node accepted the request: {}; mend: check that the nodes \
+                 run and can be reached",
                 if problem.is_empty() {
                     "no leader is known"
                 } else {
@@ -212,9 +212,10 @@ impl Failure {
                 "shard {shard} is not below {shards}, the cluster's number of shards; \
                  mend: choose another one"
             ),
-            Failure::Stopped => {
-                f.write_str("not sent, because something before it failed; mend: mend that first")
-            }
+            Failure::Stopped => f.write_str(
+                "not sent, because an earlier record failed; mend: resolve that \
+                             failure first",
+            ),
             Failure::OtherCluster { known, found } => write!(
                 f,
                 "a node of cluster {found} answered, not of cluster {known}; \
@@ -222,8 +223,9 @@ impl Failure {
             ),
             Failure::Truncated { last_common } => write!(
                 f,
-                "records already read were cut from this node's log, which differs from \
-                 {last_common} on; mend: take back what came from there on, then seek to it"
+                "records already read were truncated from this node's log, which differs from \
+                 {last_common} on; mend: discard the records from that offset on, then seek to \
+                 it"
             ),
             Failure::OutOfRange { offset, start, end } => write!(
                 f,

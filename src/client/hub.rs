@@ -1,14 +1,12 @@
-//! The connections of a session: one per address, each opened by `Metadata`, watched while it owes
-//! an answer.
+//! The connections of a session, one per address, and the requests in flight on them.
 //!
-//! Owns the numbers of requests and which connection each went out on. A connection that owes an
-//! answer and is silent is asked for `Metadata`; one that leaves that unanswered too is closed, so
-//! a hung node costs seconds, not the whole time of a batch. Meanwhile the others are asked as
-//! well: once one of them names another leader for what was asked of it, it is closed at once. A
-//! connection that takes long to open has them asked too. Where the port of a shard's core cannot
-//! be reached, by a firewall or because the client was given a forwarded address, requests go over
-//! any other connection to the node. What an answer means for a batch or a read is decided in
-//! `lane.rs` and `reading.rs`. Nothing is sent again from here.
+//! A connection starts with `Metadata`. If it falls silent while an answer is due, the hub probes
+//! it with `Metadata` and closes it if that fails too. So a hung node costs only seconds. While a
+//! connection is silent or slow to open, the hub also asks the other nodes; it closes a silent
+//! connection as soon as they name another leader. If the port of a shard's core is unreachable,
+//! requests use any other connection to that node.
+//!
+//! The hub never retries a request; `lane.rs` and `reading.rs` do.
 
 use super::event::{Action, Failure};
 use super::pauses::{BACKOFF_MOST_US, SEARCH_MOST_US, backoff_us};
@@ -193,7 +191,7 @@ impl Hub {
         };
         match self.find(&base) {
             Some((_, State::Ready)) => {
-                self.problem = format!("{base}: another node answers there than node {node}");
+                self.problem = format!("{base}: the node at this address is not node {node}");
                 self.refresh(now);
             }
             Some(_) => {}
@@ -506,7 +504,11 @@ impl Hub {
                 self.routes.epoch(shard) > led && self.routes.leader(shard) != node
             });
             if deposed {
-                lost.extend(self.close(now, connection, "it answers no more, and another leads"));
+                lost.extend(self.close(
+                    now,
+                    connection,
+                    "it stopped answering, and another node leads",
+                ));
             } else {
                 self.refresh_at = Some(now.plus_us(BACKOFF_MOST_US / 2));
             }
@@ -531,7 +533,7 @@ impl Hub {
             let why = match state {
                 State::Dialing => "no connection in time",
                 State::Asking => "connected, but no answer in time",
-                State::Ready => "it answers no more",
+                State::Ready => "it stopped answering",
             };
             lost.extend(self.close(now, connection, why));
         }

@@ -1,13 +1,12 @@
-//! One producer's batches for one shard: in order, each once, whatever the network does.
+//! Sends one producer's batches for one shard, in order and without duplicates.
 //!
-//! A batch is named by (producer, epoch, sequence); the log knows the last five of a producer and
-//! joins a repeated one to its first copy. So nothing goes that is more than four behind the oldest
-//! without an outcome, a failure holds the lane until every batch under way has its answer, and
-//! then they go again from the first one on, under the same names. A batch gets another name only
-//! if every attempt so far was refused: one that may be in the log is never sent under a second
-//! name, it ends as unknown. (A log that forgot the producer within a retry of the first batch of
-//! an epoch, sequence 0, cannot know it again: that takes 1,024 other producers in between.)
-//! Whether there is room to send, and over which connection, is decided in `producing.rs`.
+//! A batch's id is (producer, epoch, sequence). The log remembers a producer's last five ids, so at
+//! most five consecutive batches are in flight. After a failure the lane waits for all answers,
+//! then resends in order with the same ids. A batch gets a new id only if every attempt was
+//! refused; otherwise its outcome is unknown. `producing.rs` decides when there is room to send.
+//!
+//! One duplicate is possible: of sequence 0, if 1,024 other producers push this producer out of the
+//! log's table before the retry.
 
 use super::batching::Open;
 use super::codec::{self, Codec};

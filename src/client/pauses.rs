@@ -1,4 +1,6 @@
-//! Pauses between two attempts: at an address, at a request, at finding a leader.
+//! The backoff of a client.
+//!
+//! It applies to connecting, to retrying a request and to finding a leader.
 
 use super::routes::Refusal;
 use crate::wire::code::Code;

@@ -1,9 +1,8 @@
-//! A producer's session: records in, outcomes out, batches in between.
+//! A producer's session: it batches records and reports their outcomes.
 //!
-//! Owns the lanes of all shards and the window they share: at most so many batches and bytes
-//! unanswered, at most so many bytes held in all. A batch is sealed when it is full, or has
-//! lingered and could go at once; while the window is full it goes on filling. Order and retries of
-//! one shard are in `lane.rs`, connections in `hub.rs`.
+//! It owns one lane per shard and their shared limits: batches and bytes in flight, and bytes held.
+//! A batch is sealed when it is full, or when it has lingered and can be sent at once. `lane.rs`
+//! has ordering and retries; `hub.rs` has the connections.
 
 use super::batching::{Most, NewRecord, Open, What, shard_of_key};
 use super::codec::Codec;

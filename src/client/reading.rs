@@ -1,11 +1,11 @@
-//! A reader's session: one shard, from an offset or a time on, forward only.
+//! A reader's session: it reads one shard forward, from an offset or a time.
 //!
-//! Reads at one node, or at whichever leads the shard. Names the (epoch, offset) of its last batch
-//! with every question, so that a node whose log lost that batch says `Truncated` instead of giving
-//! other records under old offsets; then it stands still until it is told where to go on. One
-//! answer is fetched ahead while there are records. That the log has ended is said only by an
-//! answer to a question that was asked after the application asked: a record acknowledged before is
-//! seen.
+//! It reads at a given node or at the leader, and prefetches one answer. Each request carries the
+//! epoch and offset of the last batch read. A node that no longer has that batch answers
+//! `Truncated`, and the reader stops until the application seeks.
+//!
+//! Only a request sent after the application's call can report the end of the log. So the reader
+//! sees every record that was acknowledged before the call.
 
 use super::codec::{self, CodecError};
 use super::event::{Action, Event, Failure, Session};
@@ -312,7 +312,7 @@ impl Reading {
             }
             Answer::Ok(..) => {
                 let offset = self.position.unwrap_or_default().0;
-                let what = "the node answered another question";
+                let what = "the node sent an answer of the wrong type";
                 self.fail(Failure::Damaged { offset, what });
             }
             Answer::Refused(refusal) if refusal.code == Some(Code::Timeout) => {
@@ -418,7 +418,7 @@ impl Reading {
         while !rest.is_empty() {
             let offset = end.unwrap_or(from).0;
             let damaged = |what| Failure::Damaged { offset, what };
-            let prefix = batch::check(&rest).map_err(|_| damaged("its CRC does not fit"))?;
+            let prefix = batch::check(&rest).map_err(|_| damaged("its CRC is wrong"))?;
             let whole = rest.split_to(prefix.total_len());
             // Batches without records take no offsets.
             let follows = match end {
@@ -461,7 +461,7 @@ impl Reading {
         };
         let (mut count, mut first) = (0, None);
         for record in record::read_all(&body) {
-            let record = record.map_err(|_| damaged("a record in it is none"))?;
+            let record = record.map_err(|_| damaged("it holds a malformed record"))?;
             let here = Offset(offset + count);
             let late = not_before.is_none_or(|time| record.timestamp >= time);
             if here >= from && late && first.is_none() {
@@ -470,7 +470,7 @@ impl Reading {
             count += 1;
         }
         if count != u64::from(prefix.record_count) {
-            return Err(damaged("it has another number of records than it says"));
+            return Err(damaged("its record count is wrong"));
         }
         let Some(first) = first else {
             return Ok(None);

@@ -1,11 +1,9 @@
-//! Where a shard is asked for: nodes, leaders and the ports of their cores, as learned.
+//! Maps a shard to its leader, and to the port of the core that owns it.
 //!
-//! Every node says of itself how many cores it has, and shard `s` lives at `port + s % cores`. That
-//! map is forgotten with a connection to the node: a restarted one may have other cores. Without it
-//! there is no way to the node: its base port would take every request, and hand most of them from
-//! core to core for as long as the connection lasts. Leaders
-//! come from `Metadata` and from `NotLeader`; what was heard last counts. See `hub.rs` for the
-//! connections.
+//! Each node reports its number of cores; shard `s` is at `port + s % cores`. That number is
+//! forgotten when a connection to the node ends, because a restart may change it. There is no route
+//! until it is known again: the base port would pass most requests between cores. The latest
+//! `Metadata` or `NotLeader` names the leader. Read `hub.rs` next.
 
 use crate::types::{Epoch, LogId, NodeId, OriginId, ShardId};
 use crate::wire::body::{Error, MetadataOk};

@@ -165,10 +165,10 @@ impl When {
             return Err(FilterError(format!("{what}, at most {WHEN_BYTES_MAX}")));
         }
         let value: Json = serde_json::from_str(json)
-            .map_err(|error| FilterError(format!("the condition is no JSON: {error}")))?;
+            .map_err(|error| FilterError(format!("the condition is not JSON: {error}")))?;
         // The parser keeps only the last of two equal keys, and would drop a condition.
         if colons(json) != members(&value) {
-            return Err(refuse("a key stands twice in one object"));
+            return Err(refuse("a key appears twice in one object"));
         }
         condition(&value, 1).map(When)
     }
@@ -386,13 +386,13 @@ fn refuse(cause: impl fmt::Display) -> FilterError {
 /// Parses what can be true or false.
 fn condition(json: &Json, depth: usize) -> Result<Condition, FilterError> {
     if depth > WHEN_DEPTH_MAX {
-        let what = format!("conditions stand in one another more than {WHEN_DEPTH_MAX} deep");
+        let what = format!("conditions are nested more than {WHEN_DEPTH_MAX} deep");
         return Err(FilterError(what));
     }
     let object = match json {
         Json::Object(object) => object,
         Json::String(text) if text.starts_with('&') => return operand(json).map(Condition::Truth),
-        other => return Err(refuse(format_args!("{other} is no condition"))),
+        other => return Err(refuse(format_args!("{other} is not a condition"))),
     };
     let mut conditions = Vec::new();
     for (key, value) in object {
@@ -402,7 +402,7 @@ fn condition(json: &Json, depth: usize) -> Result<Condition, FilterError> {
         }
         let tests = value.as_object().filter(|tests| !tests.is_empty());
         let Some(tests) = tests.filter(|_| key.starts_with('&')) else {
-            return Err(refuse(format_args!("{key:?}: {value} is no condition")));
+            return Err(refuse(format_args!("{key:?}: {value} is not a condition")));
         };
         let left = Json::String(key.clone());
         for (name, right) in tests {

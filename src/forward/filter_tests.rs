@@ -195,18 +195,21 @@ fn a_refused_condition_is_named_with_what_is_known() {
         (r#"{"$eq": ["&", 1]}"#, "$eq: unknown reference \"&\""),
         (r#"{"$exists": []}"#, "$exists takes names of labels"),
         (r#"{"$exists": [1]}"#, "$exists takes names of labels"),
-        (r#"{"&a": true}"#, "\"&a\": true is no condition"),
-        (r#"{"&a": {}}"#, "\"&a\": {} is no condition"),
-        (r#"{"a": {"$eq": 1}}"#, "\"a\": {\"$eq\":1} is no condition"),
+        (r#"{"&a": true}"#, "\"&a\": true is not a condition"),
+        (r#"{"&a": {}}"#, "\"&a\": {} is not a condition"),
+        (
+            r#"{"a": {"$eq": 1}}"#,
+            "\"a\": {\"$eq\":1} is not a condition",
+        ),
         (
             r##"{"#ctx_before": 1}"##,
-            "\"#ctx_before\": 1 is no condition",
+            "\"#ctx_before\": 1 is not a condition",
         ),
-        (r#"{"$and": [true]}"#, "true is no condition"),
-        ("[]", "[] is no condition"),
+        (r#"{"$and": [true]}"#, "true is not a condition"),
+        ("[]", "[] is not a condition"),
         (
             r#"{"&a": {"$gt": 1}, "&a": {"$lt": 9}}"#,
-            "a key stands twice in one object",
+            "a key appears twice in one object",
         ),
     ] {
         let error = When::parse(json).unwrap_err().to_string();
@@ -226,16 +229,16 @@ fn conditions_are_bounded() {
     assert!(When::parse(&nested(WHEN_DEPTH_MAX - 1)).is_ok());
     for (json, named) in [
         (nested(WHEN_DEPTH_MAX), "more than 32 deep"),
-        (nested(1000), "the condition is no JSON: recursion limit"),
+        (nested(1000), "the condition is not JSON: recursion limit"),
         (
             "[".repeat(9999),
-            "the condition is no JSON: recursion limit",
+            "the condition is not JSON: recursion limit",
         ),
         (
             " ".repeat(WHEN_BYTES_MAX) + "{}",
             "16386 bytes, at most 16384",
         ),
-        ("{".to_owned(), "the condition is no JSON: EOF"),
+        ("{".to_owned(), "the condition is not JSON: EOF"),
     ] {
         let error = When::parse(&json).unwrap_err().to_string();
         assert!(error.contains(named), "{error}");

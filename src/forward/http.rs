@@ -143,7 +143,7 @@ impl Head {
     /// Reads the header of one record in a batch. Takes what ReductStore and its clients write.
     pub fn from_batch(time: u64, text: &str) -> Result<Head, Malformed> {
         let Some((length, rest)) = text.split_once(',') else {
-            return malformed(format!("no comma behind the length of record {time}"));
+            return malformed(format!("no comma after the length of record {time}"));
         };
         let mut head = Head::empty(check_time(time)?, number(length.trim())?);
         let (content_type, mut rest) = rest.split_once(',').unwrap_or((rest, ""));
@@ -197,7 +197,7 @@ impl Head {
 
     fn add(&mut self, name: &str, value: &str) -> Result<(), Malformed> {
         if name.is_empty() || name.starts_with('@') || name.contains([',', '"']) {
-            let rule = "a name is not empty, does not begin with @ and has no comma or quote";
+            let rule = "a name must not be empty, begin with @, or contain a comma or quote";
             return malformed(format!("a label of record {}: {rule}", self.time));
         }
         self.labels.insert(name.to_owned(), value.to_owned());
@@ -275,7 +275,7 @@ fn check_time(time: u64) -> Result<u64, Malformed> {
 fn number(text: &str) -> Result<u64, Malformed> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let number = text.parse().ok().filter(|_| digits);
-    number.ok_or_else(|| Malformed("a length or time is no whole number".to_owned()))
+    number.ok_or_else(|| Malformed("a length or time is not a whole number".to_owned()))
 }
 
 /// Reads all records of a batch, in the order of their values in the body. One whose labels are no

@@ -9,7 +9,7 @@
 //!
 //! Times are microseconds; `now` comes from any clock that never goes back. The size of a request
 //! follows the link: one record after a start or a failure, then twice as many while requests are
-//! fast. What may have arrived is asked about before it is sent again. Read `sender/queue.rs` for
+//! fast. It asks the target before it resends an unanswered record. Read `sender/queue.rs` for
 //! that, and `verdict.rs` for what an answer means.
 
 #[path = "sender/queue.rs"]

@@ -1,10 +1,9 @@
-//! What an answer means: for each reference of a request, and for the link to the target.
+//! Decides what a target's answer means for each record and for the link.
 //!
-//! The table is the whole policy on errors. It drops a reference only for a record that the target
-//! refuses for itself: an expired token, a full disk and a busy server pass, lost records do not
-//! come back. It never takes 409 as delivered: an earlier attempt may have been cut off, also one
-//! of a process before this one, and the target then keeps an unfinished record under that time for
-//! good. `sender.rs` acts on it.
+//! The table here is the whole error policy. A record is dropped only if the target refuses that
+//! very record. An expired token, a full disk or a busy server is temporary, so the sender retries.
+//! 409 never counts as delivered: an interrupted attempt may have left half a record at the target.
+//! `sender.rs` acts on the verdict.
 
 use super::http::{Attempt, RecordError};
 

@@ -1,4 +1,4 @@
-//! The files of a backup: committed blocks of every log, as a node writes them.
+//! The files of a backup: the committed blocks of every log, in the node's format.
 //!
 //! ```text
 //! DIR/backup.toml                 which cluster, how many shards
@@ -7,13 +7,10 @@
 //! DIR/7-0.offsets-0-4711/         what was copied before a gap
 //! ```
 //!
-//! A segment file equals the node's byte for byte, without the space that a node prepares behind
-//! the last block, so every reader of a node's files reads a backup. Each block is checked before
-//! it is written: CRCs, padding, and that it continues the chain. A killed backup leaves blocks
-//! behind the high watermark, whole or half-written: the next run keeps the whole ones and cuts off
-//! the rest. If the node trimmed blocks before they were copied, the log begins anew behind the
-//! gap, and what was copied before stays beside it. Read `cli/backup.rs` for where blocks come
-//! from, `restore.rs` for the way back.
+//! A segment equals the node's byte for byte, without the unused space at its end. Each block is
+//! checked before it is written. After a kill, the next run keeps the whole blocks and truncates
+//! the rest. If the node trimmed blocks before they were copied, the log restarts after the gap and
+//! the older part is moved aside. Read `cli/backup.rs` and `restore.rs` next.
 
 use super::files::{create_directory, sync_directory};
 use super::links::open_alone;
@@ -126,7 +123,7 @@ impl Backup {
                     .any(|own| name == *own)
                 {
                     let text = format!(
-                        "{} holds {} and is no backup; mend: name an empty directory",
+                        "{} holds {} and is not a backup; mend: name an empty directory",
                         directory.display(),
                         name.display()
                     );
@@ -136,8 +133,7 @@ impl Backup {
         }
         let Some(lock) = lock(directory)? else {
             let text = format!(
-                "{} cannot be written; mend: run this as the user to whom it belongs, or name \
-                 another directory",
+                "{} cannot be written; mend: run this as its owner, or name another directory",
                 directory.display()
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
@@ -177,7 +173,7 @@ impl Backup {
     /// Opens a backup that is there.
     pub fn open(directory: &Path) -> io::Result<Backup> {
         if !directory.join(FACTS).is_file() {
-            let text = format!("{} is no backup: it has no {FACTS}", directory.display());
+            let text = format!("{} is not a backup: it has no {FACTS}", directory.display());
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let backup = Backup {

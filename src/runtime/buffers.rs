@@ -1,11 +1,9 @@
-//! The buffers of one core: aligned memory in powers of two, counted against one budget.
+//! The buffer pool of one core: aligned memory in powers of two, within one budget.
 //!
-//! Owns every byte that a payload ever lies in. A buffer is *owned* by whoever took it until its
-//! release, and *held* by each operation (a write, a read, a send) that uses its memory; its memory
-//! goes back to the free list when neither is left. While it is held its bytes do not change:
-//! `bytes_mut` panics. Clients' appends are counted apart, so that they can never take what the
-//! logs need to get rid of them. Free memory that nobody wanted for a while goes back to the
-//! system. Read `driver.rs` next.
+//! A buffer is *owned* from `take` until its release, and *held* by each write, read or send that
+//! uses it. It is free when it is neither. `bytes_mut` panics on a held buffer. Appends have their
+//! own share, so they cannot take the memory that the logs need to write them. Memory that stays
+//! free returns to the system. Read `driver.rs` next.
 
 use crate::buffers::Buffers;
 use crate::limits;

@@ -1,9 +1,8 @@
-//! A client's frames: to the shard that they are for, or answered here.
+//! Handles a client's frames: answers them, or passes them to their log.
 //!
-//! Reads no further while the client has too much unanswered, in bytes of appends, in requests or
-//! in answers that it does not take off its socket. Checks what must hold before a payload gets a
-//! buffer; what a batch must be is the shard's to say. A frame for another core's shard is handed
-//! to that core (see `handoff.rs`). Follow an append: here, `driver.rs`, `shard.rs`.
+//! It stops reading while the client has too many unanswered bytes or requests, or does not read
+//! its answers. It checks a frame before the payload gets a buffer; the log checks the batch.
+//! `handoff.rs` carries frames for other cores. An append goes on to `driver.rs`.
 
 use super::connection::{Connection, Kind};
 use super::driver::Core;

@@ -212,7 +212,7 @@ impl Connection {
         let is_peer = matches!(self.kind.get(), Kind::Peer { .. });
         if is_peer && !self.is_ending() && self.held_bytes.get() > limits::PEER_QUEUE_BYTES {
             let (peer, bytes) = (self.address, self.held_bytes.get());
-            tracing::warn!(%peer, bytes, "a peer takes nothing off its connection: closed");
+            tracing::warn!(%peer, bytes, "closed the connection of a peer that stopped reading");
             self.kill();
         }
         !self.is_ending()

@@ -1,10 +1,9 @@
-//! Dialing other nodes: data connections when a shard asks, control connections always.
+//! Connects to other nodes: control connections always, data connections when a log asks.
 //!
-//! A peer's base port tells how many cores it listens with, and a core that does not own the log
-//! names the one that does; neither outlives the connection. Backoff of control connections starts
-//! short, so that a set that starts together is together soon. Every address of a node's name is
-//! tried, each with its share of the time. Read `names.rs` for the look-ups and `peer.rs` for what
-//! happens on an open connection.
+//! A peer's base port reports its number of cores, and a core that does not own the log redirects
+//! to the owner. Both facts are forgotten when the connection ends. The backoff starts short, so
+//! nodes that start together connect quickly. The addresses of a name share the timeout. Read
+//! `names.rs` and `peer.rs` next.
 
 use super::connection::{Connection, second_stream, write_all};
 use super::driver::Core;
@@ -300,7 +299,7 @@ fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
             tracing::debug!(%node, %error, "no control connection");
         }
         Refusal::Port(port) if core.may_complain() => {
-            tracing::warn!(%node, port, "sent from core to core");
+            tracing::warn!(%node, port, "too many redirects between cores");
         }
         Refusal::Port(_) => {}
         Refusal::There(why) | Refusal::Here(why) => {

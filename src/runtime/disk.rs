@@ -1,11 +1,9 @@
-//! The disk of one core: carries out what its logs ask for and says how it ended.
+//! Carries out the disk operations of one core's logs and reports their results.
 //!
-//! Writes, reads and syncs go to the ring; opening, naming and freeing go to blocking threads, one
-//! queue for all logs of the core. Each operation keeps its file open and its buffer held until its
-//! completion was taken, whatever happens to either in between. A file with a hard link is copied
-//! before it is written (`links.rs`). Nothing is retried and nothing is decided here; a short count
-//! is reported as it is. Only what a device cannot read any more is
-//! read around (`unreadable.rs`). Read `ring.rs` and `files.rs` for the work itself.
+//! Writes, reads and syncs go to the ring (`ring.rs`). Opening, renaming and freeing go to blocking
+//! threads (`files.rs`). An operation holds its file and buffer until it completes. A file with a
+//! hard link is copied before it is written (`links.rs`). Only reads are retried, to get around bad
+//! sectors (`unreadable.rs`).
 
 use super::buffers::Pool;
 use super::files::{Job, Place, disk_error, file_name};
@@ -453,7 +451,7 @@ impl Disk {
                 0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it \
                     counts as damaged"),
                 errno => {
-                    tracing::error!(%path, errno = -errno, "the device reads nothing of a file")
+                    tracing::error!(%path, errno = -errno, "the device cannot read any part of a file")
                 }
             }
         }

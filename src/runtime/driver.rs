@@ -1,10 +1,9 @@
-//! The core of one executor: hands events to its shards and carries out what they decide.
+//! The state of one core: it passes events to its logs and carries out their actions.
 //!
-//! Every task of the executor reaches the shards through [`Core::deliver`]; what they decide is
-//! collected and carried out by one task, once per turn of ready events, so that disk operations
-//! and frames go out together. Owns the shards, the buffers, the disk and the table of connections;
-//! decides nothing. Nothing is borrowed across an await. Follow an append: `client.rs`, here,
-//! `shard.rs`.
+//! It owns the logs, the buffers, the disk and the table of connections. Every task sends events
+//! through [`Core::deliver`]. One task collects the actions once per turn, so that disk operations
+//! and frames go out together. It also publishes the core's status and takes operators' orders.
+//! Nothing is borrowed across an await. An append goes on to `shard.rs`.
 
 use super::buffers::Pool;
 use super::connection::{Connection, Kind, Teller};

@@ -1,8 +1,8 @@
-//! One executor: what runs on one core from its first moment to its last.
+//! Starts and stops one core.
 //!
-//! Builds the ring, the pool, the disk and the shards of the core, starts their tasks, opens the
-//! port and waits for a stop. The order matters: the kernel's workers get their CPUs before
-//! anything needs one, and the port opens when everything behind it is there.
+//! It builds the ring, the pool, the disk and the logs, starts their tasks, opens the port and
+//! waits for a stop. The order matters: the kernel's workers get their CPUs before the first I/O,
+//! and the port opens last.
 
 use super::buffers::Pool;
 use super::dial;

@@ -1,10 +1,8 @@
-//! Blocking work on files and names: what the ring cannot do, or not without a thread of the
-//! kernel.
+//! Blocking file operations: open, allocate, rename and free.
 //!
-//! Everything here blocks and belongs on a blocking thread or before the first executor. "Durable"
-//! is done with a full fsync of the file and of the directory that names it. Nothing is ever
-//! replaced but by a copy of itself (`links.rs`): a rename onto an existing name is an error. Read
-//! `disk.rs` next.
+//! Call them on a blocking thread, or before the first executor starts. "Durable" means an fsync of
+//! the file and of its directory. A rename onto an existing name is an error; only `links.rs`
+//! replaces a file, with a copy of itself. Read `disk.rs` next.
 
 use super::filesystem::{check_with_neighbours, settled_bytes, write_in_place};
 use super::links::{is_linked, replace_by_copy};
@@ -128,7 +126,7 @@ impl Place {
         let aside = unused.expect("numbers do not end");
         rename_new(&path, &aside)?;
         let (path, aside) = (path.display(), aside.display());
-        tracing::warn!(%path, %aside, "not a segment of a log in spite of its name: set aside");
+        tracing::warn!(%path, %aside, "this file is named like a segment but is not one: set aside");
         sync_directory(&self.directory)
     }
 
@@ -241,7 +239,7 @@ pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
 /// Why the node cannot start: a file or directory of its data cannot be used.
 pub(super) fn refused_file(path: &Path, error: &io::Error, rule: &str) -> ConfigError {
     if let Some(denied) = denied(path, error) {
-        let rule = "the node's user must own what lies there";
+        let rule = "the node's user must own these files";
         return ConfigError::new("node.data_dir", denied, rule, OWNER_MEND);
     }
     if error.raw_os_error() == Some(libc::EXDEV) {

@@ -1,9 +1,7 @@
-//! What the file system below the data directory does with a write, and what follows for the node.
+//! Asks the file system how it treats the node's files.
 //!
-//! Three facts decide how files are written and where they may lie: whether a write in place stays
-//! in place (not on btrfs, unless a file is marked), whether it changes anything but the file's own
-//! bytes, and whether two directories lie in one file system, so that a file can be renamed from
-//! one to the other. Nothing here writes to a file. Read `files.rs` next.
+//! Does a write stay in place? On btrfs only if the file is marked. Does a write change metadata
+//! too? Can a file be renamed between two directories? Read `files.rs` next.
 
 use super::disk_check::memory_file_system;
 use rustix::fs::{

@@ -1,13 +1,11 @@
-//! Requests of clients that came to the port of another core, and their answers.
+//! Passes a client's request to the core that owns its log, and the answer back.
 //!
-//! The core that read a request hands it to the core that owns the log and gets the answer back;
-//! the client notices nothing but the time. Each pair of cores has two lanes in each direction (see
-//! `lane.rs`), bounded in entries and bytes; a payload is copied into a lane and out of it, because
-//! a buffer never leaves its core. A request that finds its lane full stays with the connection
-//! that brought it, which reads no further until there is room; an answer stays in the owner's
-//! outbox, and while that is long the owner takes no further requests. Answers are always taken, so
-//! nothing ever waits in a circle. One connection's requests stay in order for each shard, because
-//! one task hands them over. When a connection has ended, its owners are told last.
+//! Each pair of cores has bounded lanes for requests and for answers (`lane.rs`). Payloads are
+//! copied, because a buffer never leaves its core. If a request lane is full, the connection stops
+//! reading. If an answer lane is full, answers queue at the owner, which takes no requests while
+//! that queue is long. Answers are always received, so there is no deadlock.
+//!
+//! A connection's requests stay in order for each shard, and its end is reported after them.
 
 use super::connection::{Connection, Teller};
 use super::driver::Core;

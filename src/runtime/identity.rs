@@ -1,14 +1,12 @@
-//! Whose data directory it is: `node.toml`, and the lock of the running process.
+//! The identity of a data directory: `node.toml`, `members.toml` and the lock.
 //!
-//! A data directory belongs to one node of one cluster with one number of shards, for ever; that is
-//! written once. What the cluster is finalized with (`wire/capability.rs`) is written beside it and
-//! only grows: it is of the node, not of one log, it must be read before anything else of the
-//! directory, and a version that does not know the file's words refuses to start, so a downgrade
-//! ends before it touches a log. The number of the disk and the members of the cluster
-//! (`wire/disks.rs`) are in `members.toml`, a file of its own: an older version, which knows
-//! neither, still starts with the directory until the cluster is finalized. One process at a time
-//! uses the directory. The lock is the kernel's
-//! (`flock`), so it ends with the process, however that ends.
+//! `node.toml` fixes the node, the cluster and the number of shards. It also lists the finalized
+//! capabilities (`wire/capability.rs`), which only grow. It is read first, so a version that is too
+//! old refuses to start before it touches a log.
+//!
+//! `members.toml` holds the disk's id and the members (`wire/disks.rs`). It is separate so that
+//! older versions still start until the cluster is finalized. The lock (`flock`) admits one process
+//! at a time and ends with the process.
 
 use super::files::{create_directory, rename_new, sync_directory};
 use crate::config::{Config, ConfigError, Kind};
@@ -108,8 +106,8 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
         std::thread::sleep(Duration::from_millis(5));
     }
     let value = directory.display().to_string();
-    let rule = "one process at a time may use a data directory, and another one does, or its last \
-                writes have not ended";
+    let rule = "one process at a time may use a data directory; another process holds the lock \
+                or still has writes in flight";
     fail(value, rule, "stop that process, or name another directory")
 }
 
@@ -211,7 +209,7 @@ pub(super) fn standing(config: &Config) -> io::Result<Standing> {
         toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()))?;
     let number = |text: &str| u64::from_str_radix(text, 16).map_err(io::Error::other);
     if found.format != FORMAT {
-        return Err(io::Error::other("it is of a later version"));
+        return Err(io::Error::other("a newer version wrote it"));
     }
     let mut members = Vec::new();
     for row in &found.members {
@@ -285,7 +283,8 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
     Capabilities::from_names(names).map_err(|name| {
         let value = format!("{} (finalized with {name})", path.display());
         let rule = format!(
-            "a node has all that its cluster is finalized with, and millrace {} does not know this",
+            "a node must support every finalized capability, and millrace {} does not know this \
+             one",
             env!("CARGO_PKG_VERSION")
         );
         let mend = "start the version that finalized the cluster, or a newer one; nothing was \

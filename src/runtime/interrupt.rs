@@ -1,9 +1,8 @@
-//! Ends the wait of one thread in the kernel, by a signal that does nothing else.
+//! Wakes a thread from a wait in the kernel, with a signal that has no other effect.
 //!
-//! An executor that parks before its first task has run left nothing behind by which it could be
-//! woken: no timer, no descriptor, no waker. `io_uring_enter` returns when a signal with a handler
-//! arrives, and the executor looks at its tasks again. The metronome does that until the first task
-//! has run. Calls that the system can restart are restarted, so other code notices nothing.
+//! An executor that parks before its first task has run has no timer, descriptor or waker to wake
+//! it. A handled signal makes `io_uring_enter` return. The metronome sends it until the first task
+//! has run. Restartable system calls are restarted, so other code is not affected.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! What the running kernel says of itself: whether the machine was restarted, and whether this
-//! version is known to stall writes.
+//! Reads the boot id and the version of the kernel.
+//!
+//! The boot id shows whether the machine has restarted. Some versions are known to stall writes.
 
 use std::fs;
 

@@ -1,9 +1,8 @@
-//! A bounded lane of messages from one core to another: the only way by which data crosses cores.
+//! A queue from one core to another, bounded in entries and bytes.
 //!
-//! Bounded in entries and in bytes, one sending and one receiving executor. Neither side ever
-//! waits in here: a message that has no room is the sender's to keep, and a flag asks the receiver
-//! to ring once there is room again. An empty lane takes one message of any size, so that none is
-//! too large for ever. Ringing is the metronome's; who waits and for what is `handoff.rs`.
+//! Neither side waits here. If the lane is full, the sender keeps the message and asks to be woken
+//! when there is room. An empty lane takes a message of any size. The metronome does the waking.
+//! Read `handoff.rs` next.
 
 use crate::limits;
 use std::sync::Arc;

@@ -1,10 +1,8 @@
-//! Files with hard links, as `cp -al` and many backup tools make them.
+//! Protects hard links to the node's files, as `cp -al` and many backup tools create them.
 //!
-//! A write in place changes every copy that is a hard link. So the node never writes to a file with
-//! more than one name: it first copies the file, gives the copy the file's name in the data
-//! directory and goes on in the copy. The backup keeps the old file. Here are the copying and the
-//! line in which changes to one file wait for it. Everything that touches files blocks. Read
-//! `disk.rs` next, which looks for links before each write.
+//! A write in place would change the backup too. So the node first replaces a linked file with a
+//! copy, and the backup keeps the old file. This module copies the file and queues the changes that
+//! wait for the copy. Its file operations block. `disk.rs` checks for links before each write.
 
 use super::files::{AlignedBytes, allocate, sync_directory};
 use super::unreadable::read_at;

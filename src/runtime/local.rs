@@ -124,7 +124,7 @@ fn off(us: u64) -> u64 {
     };
     let offset: i64 = offset
         .parse()
-        .unwrap_or_else(|_| panic!("MILLRACE_CLOCK_OFFSET_MS={offset} is no whole number"));
+        .unwrap_or_else(|_| panic!("MILLRACE_CLOCK_OFFSET_MS={offset} is not a whole number"));
     us.saturating_add_signed(offset.saturating_mul(1000))
 }
 

@@ -1,9 +1,8 @@
-//! Two nodes compare their disks and their lists of members, on each connection between them.
+//! Compares the disk ids and member lists of two nodes, on each new connection.
 //!
-//! `wire/disks.rs` has the rule and decides; here are the frames and the writes. Both sides say
-//! what they know and hear the other, again and again until they agree: a node that learns
-//! something has it on its disk before it speaks again. A node without the capability is served
-//! without this. Read `peer.rs` for what happens before and after.
+//! `wire/disks.rs` has the rules. Both sides exchange their lists until they agree. A node saves
+//! what it learns before it sends again. Peers without the capability skip this step. Read
+//! `peer.rs` for the whole handshake.
 
 use super::connection::Connection;
 use super::driver::Core;

@@ -1,12 +1,9 @@
-//! What the other nodes of the cluster can, as they said, and what the cluster is finalized with.
+//! Tracks the capabilities of the other nodes, and the capabilities that are finalized.
 //!
-//! Each Hello and HelloOk of a configured node is noted here, and refused if it lacks what is
-//! finalized. To finalize is an order of an operator to each node by itself: the node looks whether
-//! all others are connected and have everything that it has, and writes that into its `node.toml`.
-//! A node that was down meanwhile stops the order at the others, and one that goes down between
-//! two of them is given it again: the order may be repeated, and a node that was not given it yet
-//! is able nevertheless, so nothing is lost by the time between. Never waits, but for the disk in
-//! [`Members::finalize`], which the admin thread calls.
+//! A peer whose Hello lacks a finalized capability is refused. An operator finalizes each node
+//! separately: the node checks that all peers are connected and have all its capabilities, then
+//! updates `node.toml`. The order can be repeated. A partly finalized cluster is safe, because
+//! every node has the capabilities. [`Members::finalize`] waits for the disk, on the admin thread.
 
 use super::identity;
 use crate::config::Config;
@@ -70,18 +67,18 @@ fn tell(here: NodeId, before: &Membership, after: &Membership) {
         let (node, disk, former) = (member.node, member.disk, former.disk);
         if disk == former {
             let address = &member.address;
-            tracing::info!(%node, address, "this node's address is another one from now on");
+            tracing::info!(%node, address, "this node's address has changed");
         } else if node == here {
             tracing::error!(
-                "disk {disk:016x} has taken the place of this node's disk {former:016x}: the \
-                 others refuse this node; mend: stop it, the node runs with the new disk"
+                "disk {disk:016x} has replaced this node's disk {former:016x}: the others refuse \
+                 this node; mend: stop it, the node runs with the new disk"
             );
         } else {
             let address = &member.address;
             tracing::warn!(
                 %node,
                 address,
-                "disk {disk:016x} has taken the place of disk {former:016x}, which is refused"
+                "disk {disk:016x} has replaced disk {former:016x}, which is refused"
             );
         }
     }

@@ -1,16 +1,12 @@
-//! A thread that wakes a parked task of every executor, and so every executor.
+//! A thread that wakes every executor: each millisecond under load, less often when idle.
 //!
-//! An executor can park while tasks of it are ready to run: when its preemption timer fires between
-//! its look at the I/O and its look at the queues, it takes "ran nothing" for "nothing to run".
-//! Only an event from outside gets it going again. So one plain thread pokes each executor once a
-//! millisecond while it has work, less often when it is idle. A poke that was not taken yet is not
-//! repeated at once: wakers are counted in 16 bits. But it is repeated, after longer and longer
-//! times, because the executor may park with the very task that takes it among those left lying.
-//! So the task is an executor's first one: before it has run, any other may be left lying for ever.
-//! That first task may be left lying too, and there is no waker to poke yet: until it has run, the
-//! thread interrupts the executor's wait with a signal (see `interrupt.rs`).
-//! The same task hears of a stop, and of other cores that have put something into a lane (see
-//! `handoff.rs`): they poke too, and the beat makes up for whatever poke might go astray.
+//! glommio can park with runnable tasks, if its preemption timer fires between polling I/O and
+//! running the queues. Only an outside event wakes it then. So this thread pokes each executor's
+//! first task, or sends a signal until that task has run (`interrupt.rs`).
+//!
+//! An unanswered poke is repeated, because the poked task may be stuck too, but with backoff,
+//! because glommio counts wakers in 16 bits. The same task receives stop requests and the pokes of
+//! other cores (`handoff.rs`).
 
 use super::interrupt::Sleeper;
 use std::future::poll_fn;

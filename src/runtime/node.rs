@@ -1,7 +1,7 @@
-//! What all threads of a node share: configuration, spares, snapshots for status.
+//! The state that all threads of a node share: configuration, spare segments and status.
 //!
-//! Read-only after the start but for counters and for the snapshots, which each core publishes
-//! about itself and others read. No core ever waits for another one here.
+//! After the start, each core updates counters and publishes its own snapshot here. No core waits
+//! for another core.
 
 use super::members::Members;
 use super::metronome::Metronome;

@@ -1,8 +1,8 @@
-//! Tells systemd that the node is ready or stops, if it asks for that (`sd_notify(3)`).
+//! Tells systemd that the node is ready or stopping (`sd_notify(3)`).
 //!
-//! A unit with `Type=notify` names a datagram socket in `NOTIFY_SOCKET`: a path, or `@` and a name
-//! without a file. Without the variable nothing is sent. A notification that cannot be sent is a
-//! warning: systemd then ends the service when its own patience is over, and the line says why.
+//! With `Type=notify`, `NOTIFY_SOCKET` names a datagram socket: a path, or `@` and an abstract
+//! name. Without the variable nothing is sent. A failed send logs a warning, which explains why
+//! systemd then times out.
 
 use std::ffi::{OsStr, OsString};
 use std::io;

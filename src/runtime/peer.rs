@@ -1,13 +1,11 @@
-//! Connections between nodes: the Hello in both directions, then frames to the shards.
+//! Connections between nodes: the handshake, then frames for the logs.
 //!
-//! A data connection belongs to one log and is dialed when its shard asks. A control connection
-//! belongs to one core here and one core there and carries every log that both own; of two nodes
-//! the one with the lower id dials it, and dials again with backoff. A Hello that names another
-//! protocol, cluster, node or other cluster facts is refused with both values; where the cluster
-//! has a secret, both sides prove that they know it before anything else is taken (`trust.rs`).
-//! Then a node that lacks what the cluster is finalized with is refused by whichever side sees it
-//! first (`members.rs`), and so is a disk that is not the one accepted for its node id
-//! (`meeting.rs`). Read `dial.rs` for the dialing side.
+//! A data connection carries one log. A control connection joins two cores and carries all logs
+//! that both own; the node with the lower id dials it (`dial.rs`).
+//!
+//! The handshake checks, in order: protocol, cluster, node and cluster settings; the secret, if
+//! there is one (`trust.rs`); the finalized capabilities (`members.rs`); and the disk id
+//! (`meeting.rs`).
 
 use super::client::port_of;
 use super::connection::{Connection, Kind};

@@ -1,8 +1,7 @@
-//! Everything that can be known to be wrong before the first executor runs, in words of our own.
+//! Checks the machine before the first executor starts.
 //!
-//! The executor answers a missing io_uring with a panic about old kernels, and a full memlock limit
-//! with a number pair; an operator gets one line instead that names the rule and the mend. Each
-//! check reads, tries and leaves nothing behind. Read `identity.rs` for the data directory's owner.
+//! glommio panics if io_uring is missing, and prints two bare numbers if the memlock limit is low.
+//! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
 use super::files::{AlignedBytes, create_directory};
 use super::names;
@@ -101,7 +100,7 @@ fn operations(knows: impl Fn(u8) -> bool) -> Result<(), ConfigError> {
 
 /// What mends a ring that the kernel refused for want of locked memory.
 const MEMLOCK_MEND: &str = "raise the limit of locked memory (ulimit -l, or LimitMEMLOCK in the \
-    service): it is for all processes of the user together";
+                            service): all processes of the user share this limit";
 
 /// What mends an error of io_uring.
 pub fn ring_mend(error: &io::Error) -> &'static str {
@@ -127,7 +126,7 @@ pub fn memlock(cores: usize) -> Result<(), ConfigError> {
         let kib = needed.div_ceil(1024);
         let mend = format!(
             "raise it to that at least (ulimit -l {kib}, or LimitMEMLOCK={kib}K in the service): \
-             it is for all processes of the user together"
+             all processes of the user share this limit"
         );
         return Err(ConfigError::new("memlock limit", value, rule, mend));
     }
@@ -214,8 +213,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
             most,
             own,
             clients,
-            "the limit of open files is below what connections may take, so fewer clients are let \
-             in; mend: raise it (ulimit -Hn, or LimitNOFILE in the service)"
+            "the limit of open files is low, so the node accepts fewer clients; mend: raise it \
+             (ulimit -Hn, or LimitNOFILE in the service)"
         );
     }
     Ok(Connections { clients, all })
@@ -408,7 +407,7 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
     };
     let thread = std::thread::Builder::new().name("names".to_owned());
     if let Err(error) = thread.spawn(look) {
-        tracing::debug!(%error, "the members' addresses are not looked at");
+        tracing::debug!(%error, "the members' addresses are not checked");
     }
 }
 

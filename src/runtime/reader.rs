@@ -1,9 +1,8 @@
-//! Frames from a socket: headers and bodies through a small buffer, payloads straight to theirs.
+//! Reads frames from a socket, without interpreting them.
 //!
-//! Knows the layout of frames and of runs of blocks, nothing of what they mean. Small pieces come
-//! many to a `recv` through the read buffer; a large payload is received where it will stay. A run
-//! of blocks is laid out at multiples of 4096 with zeroed padding while it arrives. Read
-//! `client.rs` and `peer.rs` for what happens to a frame.
+//! Headers and small payloads pass through a read buffer, many per `recv`. A large payload is
+//! received directly into its final buffer. Blocks are placed at multiples of 4096, with zeroed
+//! padding. Read `client.rs` and `peer.rs` next.
 
 use super::connection::Connection;
 use super::driver::Core;
@@ -269,7 +268,7 @@ impl std::fmt::Display for ReadError {
             ReadError::Ended => f.write_str("closed"),
             ReadError::Io(error) => error.fmt(f),
             ReadError::Frame(FrameError::TooLong) => f.write_str("a frame that is too long"),
-            ReadError::Frame(FrameError::Crc) => f.write_str("a frame whose CRC does not fit"),
+            ReadError::Frame(FrameError::Crc) => f.write_str("a frame with a wrong CRC"),
         }
     }
 }

@@ -1,9 +1,8 @@
-//! What nodes refuse one another, told once per change: a refusal that comes again is no news.
+//! Logs a repeated refusal between two nodes only once.
 //!
-//! A peer whose configuration differs, or whose log is closed, refuses each attempt anew, up to
-//! once a second and for as long as nobody acts. One line tells of it, and one more if it becomes
-//! another refusal or comes back. Only peers that are configured and logs of this core are
-//! remembered: what strangers claim is bounded by `Core::may_complain`.
+//! A misconfigured peer, or a peer with a closed log, refuses every attempt until an operator acts.
+//! The refusal is logged again only if it changes, or ends and returns. Only configured peers and
+//! this core's logs are tracked; `Core::may_complain` limits all other lines.
 
 use crate::types::{LogId, NodeId};
 use crate::wire::code::Code;

@@ -1,8 +1,7 @@
-//! Tells the other nodes that a new disk takes a node's place: the work of `millrace replace`.
+//! `millrace replace`: tells the other nodes that a node has a new disk.
 //!
-//! Speaks with each of them as the node that is replaced, with its configuration and secret: Hello,
-//! proofs, then the frame `Disks` with the order in it (`wire/disks.rs`). The node itself may run
-//! meanwhile. Uses plain sockets, as no executor runs in a command.
+//! It connects to each peer with the replaced node's configuration and secret, and sends a `Disks`
+//! frame (`wire/disks.rs`). The node itself may be running. It uses blocking sockets.
 
 use super::identity;
 use crate::config::{Config, ConfigError};
@@ -72,7 +71,7 @@ pub fn order(
             ..standing.says()
         })?;
     }
-    Err("it does not take the order; mend: try again".to_owned())
+    Err("it refused the order; mend: try again".to_owned())
 }
 
 /// A connection as a member.
@@ -174,7 +173,7 @@ impl Wire {
         match Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
             true => Ok(()),
             false => {
-                Err("it runs an older version, which knows of no disks; mend: upgrade it".into())
+                Err("it runs an older version, which does not track disks; mend: upgrade it".into())
             }
         }
     }

@@ -1,8 +1,8 @@
-//! What a node can run out of: space of its disk, and open files.
+//! Watches free disk space and open files, and warns before they run out.
 //!
-//! A thread of its own measures both every few seconds, since a file system that hangs may not
-//! answer, and warns while there is time to act. A log refuses appends on a full disk, and cannot
-//! begin its next segment without a descriptor. Read `status.rs` for who shows the numbers.
+//! It measures every few seconds on its own thread, because a file system may hang. A log refuses
+//! appends if the disk is full or no descriptor is left for its next segment. `status.rs` shows the
+//! numbers.
 
 use crate::snapshot::Resources;
 use crate::wire::message::Message;

@@ -1,9 +1,8 @@
-//! A data directory for a new cluster out of a backup.
+//! Creates the data directory of a new cluster from a backup.
 //!
-//! The node that starts with it holds every log up to where the backup ends, all of it committed,
-//! and remembers nothing else: it may lead. Until all is copied, `node.toml` holds words that no
-//! node takes, so a directory that a kill left half-made does not start, and the next restore
-//! begins anew there. An error removes what was made.
+//! All restored blocks count as committed, and the node may lead. `node.toml` is deliberately
+//! invalid until everything is copied. So no node starts on an interrupted restore, and the next
+//! restore starts over. An error removes the files that were created.
 
 use super::backup::{Backup, Held, Look, replace, two_copies};
 use super::files::{create_directory, sync_directory};
@@ -151,7 +150,7 @@ fn refuse_taken(directory: &Path) -> Result<(), RestoreError> {
         Some(first) if !is_ours => {
             let value = format!("{} (it holds {})", directory.display(), first.display());
             let rule = "a backup is restored into an empty directory only";
-            let mend = "name another directory, or move away what lies there";
+            let mend = "name another directory, or move away its contents";
             Err(ConfigError::new("node.data_dir", value, rule, mend).into())
         }
         _ => Ok(()),

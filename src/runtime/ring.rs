@@ -1,10 +1,8 @@
-//! An io_uring of our own beside the executor's: writes and reads of byte ranges of the core's
-//! buffers.
+//! A second io_uring per core, for reading and writing parts of buffers.
 //!
-//! The executor's file type writes whole buffers only and reads into memory of its own, which would
-//! cost a copy of every block that does not fill its buffer. This ring takes addresses. Its
-//! completions wake the executor through an eventfd. It owns no buffer and no file: whoever pushes
-//! an operation keeps both alive until its completion was taken (see `disk.rs`, the only user).
+//! glommio writes only whole buffers and reads into its own memory, which would cost a copy of most
+//! blocks. This ring takes addresses, and wakes the executor through an eventfd. The caller,
+//! `disk.rs`, keeps buffer and file alive until the operation completes.
 
 use io_uring::{IoUring, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};

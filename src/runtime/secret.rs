@@ -1,7 +1,6 @@
-//! The secret of a cluster as it lies on the disk: who may read it, how long it is.
+//! Reads the cluster's secret at the start, and checks its owner, mode and length.
 //!
-//! Read once, at the start. What a file holds goes into [`Secrets`], which cannot be shown, and
-//! nowhere else: a refusal names the file, its mode, owner or length, never a byte of it.
+//! The contents go only into [`Secrets`], which cannot be printed. No error shows a byte of them.
 
 use crate::config::{Config, ConfigError};
 use crate::limits::{SECRET_BYTES_MAX, SECRET_BYTES_MIN};
@@ -45,7 +44,11 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
     let facts = file.metadata().map_err(failed)?;
     if !facts.is_file() {
         let mend = "name a regular file".to_owned();
-        return Err(refused("it is none".to_owned(), "must be a file", mend));
+        return Err(refused(
+            "not a regular file".to_owned(),
+            "must be a file",
+            mend,
+        ));
     }
     let mode = facts.mode() & 0o7777;
     let group = rustix::process::getegid().as_raw();

@@ -1,9 +1,8 @@
-//! The accepting side of one core: its port, its connections from first frame to last.
+//! Accepts connections on the port of one core.
 //!
-//! Accepts in one task that is never cancelled. The first frame of a connection decides: a Hello
-//! makes it a peer's, anything else a client's. Bytes that are no frame are answered with an error,
-//! if that can still be sent, and the connection closes. A watch ends connections that never say
-//! anything. Read `client.rs` and `peer.rs`.
+//! The accepting task is never cancelled. A connection that starts with a Hello is a peer
+//! (`peer.rs`); any other is a client (`client.rs`). An invalid frame gets an error and closes the
+//! connection. A connection that never sends anything times out.
 
 use super::connection::{Connection, Kind, socket_of};
 use super::dial::open;

@@ -65,7 +65,10 @@ fn handle(mut signals: iterator::Signals, stop: &Sender<&'static str>) {
         if let Some((_, signal)) = IGNORED.iter().find(|(known, _)| *known == number) {
             tracing::info!(signal, "this signal has no meaning for a node: ignored");
         } else if stopping {
-            tracing::info!("already stopping: wait for the end, or the logs recover at the start");
+            tracing::info!(
+                "already stopping: please wait; after a kill the logs need recovery \
+                            at the next start"
+            );
         } else if let Some((_, signal)) = STOPS.iter().find(|(known, _)| *known == number) {
             stopping = true;
             // The other end goes only with the process.

@@ -1,15 +1,12 @@
-//! Segment files kept ahead of need in `data/spare/`: preallocated, already written, durable.
+//! Keeps zeroed segment files ready in `data/spare/`.
 //!
-//! A write into space that was written before changes no metadata, so it is up to four times faster
-//! than one into merely allocated space. One plain thread zeroes files. It gives way to the logs:
-//! while they write, it zeroes in small slices, only in moments without a write of a log under way,
-//! and in proportion to what they write. A log that is faster never waits: it gets a merely
-//! allocated file, and a counter says so. A freed segment comes back here and is zeroed before it
-//! is used again.
-//! No new file takes the last [`limits::SPACE_RESERVE`] bytes of the file system: that is a full
-//! disk, and everybody asks again later.
-//! Everything here blocks; no executor calls it but through its blocking threads. Read `files.rs`
-//! next.
+//! Overwriting written space changes no metadata, so it is up to four times faster than writing to
+//! allocated space. One thread zeroes new and freed segments. Under load it zeroes small slices
+//! between the logs' writes, in proportion to them. If no spare is ready, a log gets a file that is
+//! only allocated, and a counter shows it.
+//!
+//! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
+//! Everything here blocks. Read `files.rs` next.
 
 use super::files::{self, sync_directory};
 use super::filesystem::check_with_neighbours;
@@ -88,7 +85,7 @@ impl Spares {
             let len = fs::metadata(&path)?.len();
             if end == "cold" || len != segment_bytes {
                 let path_text = path.display();
-                tracing::info!(path = %path_text, len, segment_bytes, "a spare of no use: removed");
+                tracing::info!(path = %path_text, len, segment_bytes, "removed an unusable spare segment");
                 fs::remove_file(&path)?;
             } else if end == "ready" {
                 state.ready.push(path);

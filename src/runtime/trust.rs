@@ -1,10 +1,8 @@
-//! The exchange of proofs on a connection between nodes: what is sent, what is awaited, in order.
+//! The handshake in which two nodes prove that they know the cluster's secret.
 //!
-//! What a proof is and who makes it first is drawn in `wire/trust.rs`. Here a frame that is not the
-//! next one of that table ends the connection, and so does one with a payload: nothing is read or
-//! kept for whoever has proved nothing but the frame at hand, in the read buffer that every
-//! connection has. How long it all may take is the connection's `due_by`, which stands from the
-//! first byte to the last proof. Read `peer.rs` and `dial.rs` for the two sides.
+//! `wire/trust.rs` defines the proofs and their order. An unexpected frame or a payload closes the
+//! connection, so an unproven peer gets no memory beyond its read buffer. The connection's `due_by`
+//! limits the whole handshake. Read `peer.rs` and `dial.rs` for the two sides.
 
 use super::connection::Connection;
 use super::driver::Core;

@@ -1,9 +1,8 @@
-//! Two processes that claim one node id: to the others each is the newer one, and their connections
-//! take each other's place without end.
+//! Detects two processes running with the same node id.
 //!
-//! A data connection that comes while the one before it is alive takes its place: once after a
-//! restart or a broken network. When it happens again and again within a short while, a line says
-//! so, once in a while. Only configured nodes and logs of this core are counted.
+//! A node's new data connection replaces its old one. That happens once after a restart, but two
+//! processes replace each other's connections endlessly. Four replacements within 30 s cause a log
+//! line. Only configured nodes and this core's logs are counted.
 
 use crate::types::{LogId, NodeId, Time};
 use std::cell::RefCell;

@@ -1,11 +1,9 @@
-//! Reads around what a device cannot read any more, and on behind what it read only in part.
+//! Reads around bad sectors, and continues short reads.
 //!
-//! A bad sector fails every read that touches it. Such a read is done again in halves, down to
-//! single pages, and a page that still cannot be read comes as ones (0xFF), which no check accepts.
-//! So the log knows it as damage and has it repaired like damage; the write that does so lets the
-//! drive put a sound sector in its place. If nothing of the file can be read, the device is gone or
-//! the way to it: then the error stands, and nothing is decided on what may come back. It does no
-//! I/O itself: read `disk.rs`, which asks it for the next read, or [`read_at`], which waits.
+//! A failed read is retried in halves, down to single pages. An unreadable page is returned as 0xFF
+//! bytes, which no check accepts. The log repairs it like other damage, and that write lets the
+//! drive remap the sector. If no part of the file is readable, the device may only be disconnected,
+//! so the error is returned. `disk.rs` and [`read_at`] do the I/O.
 
 use crate::limits::DISK_ALIGNMENT;
 use rustix::fs::{Advice, fadvise};

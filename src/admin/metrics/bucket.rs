@@ -1,4 +1,6 @@
-//! The families of the bucket and its forward tasks. Without a bucket there are none.
+//! The metrics of the bucket and its forward tasks.
+//!
+//! A node without a bucket exports none of them.
 
 use super::{Labels, Page, Sample};
 use crate::snapshot::{BucketReport, LinkStatus, Snapshot, TaskReport};
@@ -29,7 +31,7 @@ const GAUGES: &[Gauge] = &[
     (
         "forward_trimmed_in",
         Some(Unit::Seconds),
-        "How long retention will still keep that record; alarm on this",
+        "How long retention will still keep the oldest pending record; alarm on this",
         |task| task.trimmed_in_s.map(Sample::Real),
     ),
 ];
@@ -98,7 +100,7 @@ pub(super) fn bucket(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
             (labels, Sample::Whole(u64::from(task.status == status)))
         })
     });
-    let help = "The task's status: 1 for the one it has, 0 for the others";
+    let help = "The task's status: 1 for the current status, 0 for the others";
     page.gauge("forward_status", None, help, rows.collect())?;
     for (name, key, help) in COUNTERS {
         let count = |task: &TaskReport| task.counts.get(key).copied().unwrap_or(0);

@@ -1,10 +1,8 @@
-//! Who may use the API: whoever has the token; without one, programs on this machine.
+//! Checks access to the API: by token, or, if none is configured, for local programs only.
 //!
-//! Without a token the API listens on this machine only (`config/bucket.rs`). Web pages can still
-//! reach it there: a browser lets any page send requests to any address, and a page whose name
-//! points to this machine can read the answers too. This API has no pages of its own. So whatever a
-//! browser marks as sent by a page is refused, and so is a `Host` that a stranger can own. The
-//! headers are explained in `admin/caller.rs`.
+//! Without a token the API listens on this machine only (`config/bucket.rs`). A web page in a local
+//! browser could still reach it. So the API refuses requests that a browser marks as sent by a
+//! page, and any `Host` that a stranger can own. `admin/caller.rs` explains the headers.
 
 use super::answer::Refusal;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, USER_AGENT};

@@ -129,8 +129,8 @@ impl Room {
             Ok(Ok(permit)) => Ok(permit),
             _ => {
                 let text = format!(
-                    "other requests have all {BUCKET_ROOM_BYTES} bytes for values; mend: try again \
-                     or use fewer connections"
+                    "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
+                     mend: try again or use fewer connections"
                 );
                 Err(Refusal::new(503, text))
             }

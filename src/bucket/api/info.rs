@@ -1,8 +1,8 @@
-//! What there is: the bucket, its entries and its settings.
+//! Describes the bucket, its entries and its settings.
 //!
-//! The index has no totals, so records are counted for each answer, up to a bound that keeps it
-//! quick: beyond it `record_count` is a lower bound. Bytes are those of the log files, of the whole
-//! bucket only; `size` of an entry is 0, and so is `block_count`.
+//! The index keeps no totals, so each answer counts records, up to a limit. Beyond the limit
+//! `record_count` is a lower bound. The bucket's size is the size of its log files; an entry's
+//! `size` and `block_count` are always 0.
 
 use super::answer::{Refusal, as_json};
 use super::source::Source;

@@ -1,8 +1,7 @@
-//! What an address of the API names.
+//! Parses the paths of the API.
 //!
-//! Entries have `/` inside, so the address is read by hand behind the bucket. The words `batch` and
-//! `q` at its end belong to the API, as in ReductStore: an entry `a/batch` cannot be reached. Read
-//! `api.rs` for what each address does.
+//! Entry names contain `/`, so paths are parsed by hand. A final `batch` or `q` belongs to the API,
+//! as in ReductStore: an entry `a/batch` cannot be reached. `api.rs` lists the routes.
 
 use super::answer::Refusal;
 

@@ -1,8 +1,8 @@
-//! Queries: the records of an entry from one time to another, a page at a time.
+//! Queries: the records of an entry in a time range, one page at a time.
 //!
-//! A query remembers the last row of the index that it gave out and holds nothing else open. Like
-//! ReductStore it gives each page once: a client that lost one asks anew. `when` takes the
-//! operators of `forward/filter.rs`; whatever else a query may say is refused by name, not ignored.
+//! A query remembers only the last index row that it returned. As in ReductStore, each page is
+//! returned once: a client that loses a page starts a new query. `when` takes the operators of
+//! `forward/filter.rs`. An unsupported option is refused by name.
 
 use super::answer::{Refusal, as_json, respond};
 use super::incoming::outgoing;
@@ -52,7 +52,8 @@ impl Wanted {
         match wanted.remove("query_type") {
             Some(kind) if kind == "QUERY" => {}
             Some(kind) if kind == "REMOVE" => {
-                let text = "a log forgets by retention only; mend: set log.retention, and wait";
+                let text = "records are deleted by retention only; mend: set log.retention, and \
+                            wait";
                 return Err(Refusal::new(405, text));
             }
             _ => return refused("query_type must be \"QUERY\"".to_owned()),
@@ -142,8 +143,8 @@ impl Queries {
         self.open.retain(|_, open| open.used.elapsed() < open.kept);
         if self.open.len() >= BUCKET_QUERIES {
             let text = format!(
-                "{BUCKET_QUERIES} queries are open; mend: try again, one that is not used for \
-                 {BUCKET_QUERY_S} s makes place"
+                "{BUCKET_QUERIES} queries are open; mend: try again; an unused query expires \
+                 after {BUCKET_QUERY_S} s"
             );
             return Err(Refusal::new(503, text));
         }
@@ -219,7 +220,7 @@ pub(super) async fn read_page(
     let page = source.apart(move |source, store| {
         let mut query = lock(&query);
         if query.entry != name {
-            let text = format!("Query {id} is one of entry '{}'", query.entry);
+            let text = format!("Query {id} belongs to entry '{}'", query.entry);
             return Err(Refusal::new(404, text));
         }
         source.with_reader(|reader| query.next(source, store, reader))

@@ -85,8 +85,8 @@ impl Source {
         if store.progress.has_reached(store.shard_of(entry)) {
             return Ok(());
         }
-        let text = "the index reads what the log got since it was last saved; mend: try again in a \
-                    moment, and see `millrace status` if it takes longer";
+        let text = "the index is catching up with the log; mend: try again in a moment, and see \
+                    `millrace status` if it takes longer";
         Err(Refusal::new(503, text))
     }
 

@@ -1,12 +1,12 @@
 //! Writes records and changes labels.
 //!
-//! The index decides, because only the first record of an entry and a time counts. A time that is
-//! taken gets 409 before anything is appended. Two requests may still race for one time: after the
-//! append each waits until the index has its record, and the one that came second gets 409.
+//! Only the first record with an entry and a time counts. If the index has that time, the record
+//! gets 409 and is not appended. Two requests may still race: after the append each waits for the
+//! index, and the loser gets 409.
 //!
-//! Each record has an outcome of its own, but one that is unknown, or failed for now, spoils its
-//! whole request: a ReductStore that replicates tries a request with 503 again, and gives up on a
-//! single record with 503. What was written then gets 409 the next time.
+//! An unknown outcome or a temporary failure of one record fails the whole request with 503. A
+//! replicating ReductStore retries such a request, but drops a single record that has a 503. On the
+//! retry, the records that were written get 409.
 
 use super::answer::{Refusal, Refusals, batch, done};
 use super::incoming::{Incoming, Room};

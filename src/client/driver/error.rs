@@ -1,4 +1,6 @@
-//! What the drivers end with.
+//! The errors of the client.
+//!
+//! Each text names a fix. [`ClientError::is_unknown`] tells whether an append may have succeeded.
 
 use crate::client::Failure;
 use std::io;
@@ -13,7 +15,7 @@ pub enum ClientError {
     Failed(Failure),
     /// No node answered while connecting.
     #[error(
-        "no node of {seeds} answered within {waited_ms} ms: {problem}; mend: look whether the \
+        "no node of {seeds} answered within {waited_ms} ms: {problem}; mend: check that the \
          nodes run and the addresses are right"
     )]
     NoNode {
@@ -25,10 +27,10 @@ pub enum ClientError {
         problem: String,
     },
     /// No connection, or it broke.
-    #[error("{0}: {1}; mend: look whether the node runs and can be reached")]
+    #[error("{0}: {1}; mend: check that the node runs and can be reached")]
     Io(String, #[source] io::Error),
     /// The other side does not speak this protocol.
-    #[error("{0} is no place for clients of millrace: {1}; mend: correct the address")]
+    #[error("{0} is not a millrace client port: {1}; mend: correct the address")]
     Protocol(String, &'static str),
     /// A setting that no session can work with.
     #[error("{0}: {1}; mend: {2}")]

@@ -1,6 +1,6 @@
-//! Bytes of a connection, cut into frames.
+//! Splits the bytes of a connection into frames.
 //!
-//! Nothing is set aside for what a header says before its CRC was tested over header and body.
+//! Memory for a payload is reserved only after the CRC of header and body has been checked.
 
 use crate::client::Event;
 use crate::limits::FRAME_HEADER;
@@ -75,7 +75,7 @@ impl Frames {
             return Ok(None);
         };
         let fits = frame::check(&header, head, body);
-        fits.map_err(|_| "a frame whose CRC does not fit")?;
+        fits.map_err(|_| "a frame with a wrong CRC")?;
         let body = match Body::decode(header.kind, body) {
             Some(Ok(body)) => body,
             _ => return Err("a frame of an unknown type"),

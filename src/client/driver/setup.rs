@@ -1,4 +1,6 @@
-//! What applications set and get, the same for both drivers.
+//! The settings of producers and readers, and the values that they return.
+//!
+//! The blocking client and the tokio client share them.
 
 use super::ClientError;
 use crate::client::{

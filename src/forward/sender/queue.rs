@@ -1,7 +1,7 @@
-//! What a sender knows of the pending records of one entry, and what it does with them next.
+//! The sender's state for the pending records of one entry.
 //!
-//! A record may have several references: its write, and updates of its labels. They travel as one,
-//! because the same header twice in a request is refused. What an attempt leaves behind:
+//! A record may have several references: its write and its label updates. They are sent as one,
+//! because the target refuses a repeated header. The states of a record:
 //!
 //! ```text
 //! ready --sent--> answered: settled, lost, or ready again

@@ -1,7 +1,6 @@
-//! What a sender and the thread around it say to each other.
+//! The types that a sender exchanges with the thread that does its I/O.
 //!
-//! Plain data: requests and what became of them, actions, the state of the link. `sender.rs` says
-//! who says what when.
+//! They are plain data: requests, outcomes, actions and the link's state. Read `sender.rs` first.
 
 use super::super::http::Answer;
 use super::super::verdict::Loss;
