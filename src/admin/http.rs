@@ -73,7 +73,7 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .merge(orders)
         .fallback(nothing)
         .with_state(desk);
-    if let Err(error) = listen::serve(admin.listener, LIMITS, router).await {
+    if let Err(error) = listen::serve(admin.listener, LIMITS, pages).await {
         tracing::error!(%error, "the HTTP port is closed; restart the node to open it again");
     }
 }

@@ -451,7 +451,7 @@ impl Disk {
                 0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it \
                     counts as damaged"),
                 errno => {
-                    tracing::error!(%path, errno = -errno, "the device cannot read any part of a file")
+                    tracing::error!(%path, errno = -errno, "the whole file is unreadable")
                 }
             }
         }

@@ -126,7 +126,7 @@ impl Place {
         let aside = unused.expect("numbers do not end");
         rename_new(&path, &aside)?;
         let (path, aside) = (path.display(), aside.display());
-        tracing::warn!(%path, %aside, "this file is named like a segment but is not one: set aside");
+        tracing::warn!(%path, %aside, "named like a segment but is not one: set aside");
         sync_directory(&self.directory)
     }
 

@@ -18,7 +18,7 @@ use crate::types::{BlockNo, LogId, NodeId, Offset};
 use crate::wal::{ALONE_MEND, Config};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::{self, Checkpoint, LogStart, Memory};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -18,7 +18,6 @@ use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::sleep;
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::Cell;
-use std::os::fd::{AsRawFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

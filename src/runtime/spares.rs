@@ -85,7 +85,7 @@ impl Spares {
             let len = fs::metadata(&path)?.len();
             if end == "cold" || len != segment_bytes {
                 let path_text = path.display();
-                tracing::info!(path = %path_text, len, segment_bytes, "removed an unusable spare segment");
+                tracing::info!(path = %path_text, len, segment_bytes, "removed an unusable spare");
                 fs::remove_file(&path)?;
             } else if end == "ready" {
                 state.ready.push(path);
