@@ -1,10 +1,10 @@
-//! The shell of a node: threads, executors, sockets and files around the pure core.
+//! The I/O of a node: threads, executors, sockets and files around the pure core.
 //!
-//! Owns everything that waits or blocks; decides nothing about records. One executor per configured
-//! core, pinned, each with its own shards, buffers, ring, port and connections; beside them a
-//! metronome, a thread that zeroes spare segments, and the main thread, which waits for signals. It
-//! sees the core as events and actions only. Start with `runtime/executor.rs`; an append passes
-//! `reader.rs`, `client.rs`, `driver.rs` and `disk.rs`.
+//! Each configured core runs one pinned executor with its own logs, buffers, ring, port and
+//! connections. Other threads wake the executors, zero spare segments and handle signals. The
+//! runtime passes events to the logs and carries out their actions; it decides nothing about
+//! records. Start with `runtime/executor.rs`. An append passes `reader.rs`, `client.rs`,
+//! `driver.rs` and `disk.rs`.
 
 pub mod backup;
 mod buffers;
@@ -30,12 +30,12 @@ mod metronome;
 pub mod names;
 mod node;
 mod notify;
+mod offline;
 mod peer;
 pub mod preflight;
 mod reader;
 mod refusals;
 pub mod replace;
-mod report;
 mod resources;
 pub mod restore;
 mod ring;
@@ -48,6 +48,7 @@ mod status;
 mod trust;
 mod twins;
 mod unreadable;
+mod usage;
 
 use crate::config::{Config, ConfigError};
 use crate::snapshot::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
@@ -61,7 +62,7 @@ use metronome::Metronome;
 use node::{Counters, Node};
 use notify::Manager;
 use preflight::Connections;
-pub use signals::block_signals;
+pub use signals::Signals;
 use socket2::Socket;
 use spares::Spares;
 use std::fs::File;
@@ -103,15 +104,14 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// Runs a node until a signal stops it. Call from the main thread, before any thread exists that
-/// has not inherited `block_signals`.
+/// Runs a node until a signal stops it.
 /// `start_admin` is called once, when the node's cores have something to show.
 pub fn serve(
     config: Config,
     options: ServeOptions,
+    signals: Signals,
     start_admin: impl FnOnce(Arc<dyn Board>) -> Result<(), ConfigError>,
 ) -> Result<ExitCode, ConfigError> {
-    let signals = block_signals();
     preflight::io_uring()?;
     preflight::memlock(config.cores.count)?;
     kernel::warn_of_stalls();
@@ -289,11 +289,11 @@ fn make_executor(node: &Node, cpu: usize) -> Result<LocalExecutor, ConfigError> 
 /// Waits for a signal or for an executor that cannot go on; then for a clean stop.
 fn wait(
     node: &Arc<Node>,
-    signals: libc::sigset_t,
+    signals: Signals,
     ended: &Receiver<Ended>,
 ) -> Result<ExitCode, ConfigError> {
     let manager = Manager::from_environment();
-    let stops = signals::listen(signals).map_err(thread_refused)?;
+    let stops = signals.listen().map_err(thread_refused)?;
     let mut is_ready = false;
     let signal = loop {
         if let Ok(signal) = stops.recv_timeout(LOOK) {

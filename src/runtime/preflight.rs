@@ -1,8 +1,7 @@
-//! Everything that can be known to be wrong before the first executor runs, in words of our own.
+//! Checks the machine before the first executor starts.
 //!
-//! The executor answers a missing io_uring with a panic about old kernels, and a full memlock limit
-//! with a number pair; an operator gets one line instead that names the rule and the mend. Each
-//! check reads, tries and leaves nothing behind. Read `identity.rs` for the data directory's owner.
+//! glommio panics if io_uring is missing, and prints two bare numbers if the memlock limit is low.
+//! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
 use super::files::{AlignedBytes, create_directory};
 use super::names;
@@ -11,6 +10,7 @@ use crate::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
 use crate::types::LogId;
 use crate::wire::message::Message;
 use io_uring::opcode;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -100,7 +100,7 @@ fn operations(knows: impl Fn(u8) -> bool) -> Result<(), ConfigError> {
 
 /// What mends a ring that the kernel refused for want of locked memory.
 const MEMLOCK_MEND: &str = "raise the limit of locked memory (ulimit -l, or LimitMEMLOCK in the \
-    service): it is for all processes of the user together";
+                            service): all processes of the user share this limit";
 
 /// What mends an error of io_uring.
 pub fn ring_mend(error: &io::Error) -> &'static str {
@@ -113,26 +113,20 @@ pub fn ring_mend(error: &io::Error) -> &'static str {
 
 /// Whether the process may lock as much memory as its executors need.
 pub fn memlock(cores: usize) -> Result<(), ConfigError> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
+    let limit = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
+    let needed = if may_lock_all() {
+        // glommio checks the limit even then.
+        MEMLOCK_LEAST
+    } else {
+        memlock_needed(cores, rustix::param::page_size() as u64)
     };
-    // SAFETY: the call fills in the struct that it is given.
-    let result = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
-    // SAFETY: the call takes an integer and answers with one.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    let needed = match may_lock_all() {
-        // The executors look at the limit all the same.
-        true => MEMLOCK_LEAST,
-        false => memlock_needed(cores, u64::try_from(page).unwrap_or(4096)),
-    };
-    if result == 0 && limit.rlim_cur < needed {
-        let value = format!("{} bytes", limit.rlim_cur);
+    if limit < needed {
+        let value = format!("{limit} bytes");
         let rule = format!("io_uring needs {needed} bytes of locked memory for {cores} cores here");
         let kib = needed.div_ceil(1024);
         let mend = format!(
             "raise it to that at least (ulimit -l {kib}, or LimitMEMLOCK={kib}K in the service): \
-             it is for all processes of the user together"
+             all processes of the user share this limit"
         );
         return Err(ConfigError::new("memlock limit", value, rule, mend));
     }
@@ -180,16 +174,10 @@ const PROCESS_DESCRIPTORS: usize = 16;
 
 /// Lets this process open as many files as it may: that many. None if that cannot be done.
 pub fn raise_open_files() -> Option<usize> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the call fills in the struct that it is given.
-    let known = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } == 0;
-    limit.rlim_cur = limit.rlim_max;
-    // SAFETY: the call reads the struct that it is given.
-    let raised = known && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } == 0;
-    raised.then(|| usize::try_from(limit.rlim_max).unwrap_or(usize::MAX))
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).ok()?;
+    Some(limit.maximum.map_or(usize::MAX, |most| most as usize))
 }
 
 /// Raises the soft limit of open files to the hard one, and shares it out: each log has a
@@ -225,8 +213,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
             most,
             own,
             clients,
-            "the limit of open files is below what connections may take, so fewer clients are let \
-             in; mend: raise it (ulimit -Hn, or LimitNOFILE in the service)"
+            "the limit of open files is low, so the node accepts fewer clients; mend: raise it \
+             (ulimit -Hn, or LimitNOFILE in the service)"
         );
     }
     Ok(Connections { clients, all })
@@ -419,7 +407,7 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
     };
     let thread = std::thread::Builder::new().name("names".to_owned());
     if let Err(error) = thread.spawn(look) {
-        tracing::debug!(%error, "the members' addresses are not looked at");
+        tracing::debug!(%error, "the members' addresses are not checked");
     }
 }
 

@@ -1,15 +1,14 @@
-//! An io_uring of our own beside the executor's: writes and reads of byte ranges of the core's
-//! buffers.
+//! A second io_uring per core, for reading and writing parts of buffers.
 //!
-//! The executor's file type writes whole buffers only and reads into memory of its own, which would
-//! cost a copy of every block that does not fill its buffer. This ring takes addresses. Its
-//! completions wake the executor through an eventfd. It owns no buffer and no file: whoever pushes
-//! an operation keeps both alive until its completion was taken (see `disk.rs`, the only user).
+//! glommio writes only whole buffers and reads into its own memory, which would cost a copy of most
+//! blocks. This ring takes addresses, and wakes the executor through an eventfd. The caller,
+//! `disk.rs`, keeps buffer and file alive until the operation completes.
 
 use io_uring::{IoUring, opcode, squeue, types};
+use rustix::event::{EventfdFlags, eventfd};
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 /// The ring of one core.
 pub(super) struct Ring {
@@ -63,14 +62,7 @@ impl Ring {
     pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<(Ring, OwnedFd)> {
         let quiet = IoUring::builder().setup_coop_taskrun().build(depth);
         let ring = quiet.or_else(|_| IoUring::new(depth))?;
-        // SAFETY: eventfd takes two integers; the descriptor it returns belongs to nobody else.
-        let eventfd = unsafe {
-            let fd = libc::eventfd(0, libc::EFD_CLOEXEC);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
         ring.submitter().register_eventfd(eventfd.as_raw_fd())?;
         ring.submitter().register_files(&[lock])?;
         // SAFETY: a cpu_set_t is a bit set of integers; all zeros is the empty set.

@@ -1,7 +1,6 @@
-//! The secret of a cluster as it lies on the disk: who may read it, how long it is.
+//! Reads the cluster's secret at the start, and checks its owner, mode and length.
 //!
-//! Read once, at the start. What a file holds goes into [`Secrets`], which cannot be shown, and
-//! nowhere else: a refusal names the file, its mode, owner or length, never a byte of it.
+//! The contents go only into [`Secrets`], which cannot be printed. No error shows a byte of them.
 
 use crate::config::{Config, ConfigError};
 use crate::limits::{SECRET_BYTES_MAX, SECRET_BYTES_MIN};
@@ -45,11 +44,14 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
     let facts = file.metadata().map_err(failed)?;
     if !facts.is_file() {
         let mend = "name a regular file".to_owned();
-        return Err(refused("it is none".to_owned(), "must be a file", mend));
+        return Err(refused(
+            "not a regular file".to_owned(),
+            "must be a file",
+            mend,
+        ));
     }
     let mode = facts.mode() & 0o7777;
-    // SAFETY: the call takes nothing and cannot fail.
-    let group = unsafe { libc::getegid() };
+    let group = rustix::process::getegid().as_raw();
     // systemd gives the files of its credentials the mode 0440 and the group of root.
     let allowed = match facts.gid() {
         gid if gid == 0 || gid == group => 0o040,
@@ -60,8 +62,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
         let mend = format!("chmod 600 {}", path.display());
         return Err(refused(format!("mode {mode:04o}"), rule, mend));
     }
-    // SAFETY: the call takes nothing and cannot fail.
-    let user = unsafe { libc::geteuid() };
+    let user = rustix::process::geteuid().as_raw();
     if facts.uid() != user && facts.uid() != 0 {
         let rule = "must belong to the user of the node or to root";
         let mend = format!("chown {user} {}", path.display());

@@ -1,11 +1,10 @@
-//! The accepting side of one core: its port, its connections from first frame to last.
+//! Accepts connections on the port of one core.
 //!
-//! Accepts in one task that is never cancelled. The first frame of a connection decides: a Hello
-//! makes it a peer's, anything else a client's. Bytes that are no frame are answered with an error,
-//! if that can still be sent, and the connection closes. A watch ends connections that never say
-//! anything. Read `client.rs` and `peer.rs`.
+//! The accepting task is never cancelled. A connection that starts with a Hello is a peer
+//! (`peer.rs`); any other is a client (`client.rs`). An invalid frame gets an error and closes the
+//! connection. A connection that never sends anything times out.
 
-use super::connection::{Connection, Kind};
+use super::connection::{Connection, Kind, socket_of};
 use super::dial::open;
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
@@ -19,7 +18,6 @@ use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::sleep;
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::Cell;
-use std::os::fd::{AsRawFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -148,8 +146,7 @@ fn note_full(core: &Core) {
 pub(super) fn tune(core: &Core, stream: &TcpStream) {
     let rpc_timeout = Duration::from_millis(core.node.config.link.rpc_timeout_ms);
     let user_timeout = USER_TIMEOUT.max(rpc_timeout);
-    // SAFETY: the descriptor is open for as long as `stream` is borrowed.
-    let fd = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+    let fd = socket_of(stream);
     let socket = SockRef::from(&fd);
     let keepalive = TcpKeepalive::new()
         .with_time(user_timeout)

@@ -1,14 +1,13 @@
-//! Queries: the records of an entry from one time to another, a page at a time.
+//! Queries: the records of an entry in a time range, one page at a time.
 //!
-//! A query remembers the last row of the index that it gave out and holds nothing else open. Like
-//! ReductStore it gives each page once: a client that lost one asks anew. `when` takes the
-//! operators of `forward/filter.rs`; whatever else a query may say is refused by name, not ignored.
+//! A query remembers only the last index row that it returned. As in ReductStore, each page is
+//! returned once: a client that loses a page starts a new query. `when` takes the operators of
+//! `forward/filter.rs`. An unsupported option is refused by name.
 
-use super::Server;
 use super::answer::{Refusal, as_json, respond};
 use super::incoming::outgoing;
 use super::path::Entry;
-use super::read::stale;
+use super::source::{Source, stale};
 use crate::bucket::index::Row;
 use crate::bucket::records::{At, Labels, Records, texts};
 use crate::bucket::store::{Store, Trouble, lock};
@@ -53,7 +52,8 @@ impl Wanted {
         match wanted.remove("query_type") {
             Some(kind) if kind == "QUERY" => {}
             Some(kind) if kind == "REMOVE" => {
-                let text = "a log forgets by retention only; mend: set log.retention, and wait";
+                let text = "records are deleted by retention only; mend: set log.retention, and \
+                            wait";
                 return Err(Refusal::new(405, text));
             }
             _ => return refused("query_type must be \"QUERY\"".to_owned()),
@@ -143,8 +143,8 @@ impl Queries {
         self.open.retain(|_, open| open.used.elapsed() < open.kept);
         if self.open.len() >= BUCKET_QUERIES {
             let text = format!(
-                "{BUCKET_QUERIES} queries are open; mend: try again, one that is not used for \
-                 {BUCKET_QUERY_S} s makes place"
+                "{BUCKET_QUERIES} queries are open; mend: try again; an unused query expires \
+                 after {BUCKET_QUERY_S} s"
             );
             return Err(Refusal::new(503, text));
         }
@@ -182,63 +182,65 @@ impl Queries {
     }
 }
 
-impl Server {
-    pub(super) async fn open_query(
-        self: &Arc<Server>,
-        entry: &Entry,
-        json: &[u8],
-    ) -> Result<Response, Refusal> {
-        self.check_bucket(&entry.bucket)?;
-        let query = Query {
-            wanted: Wanted::read(json, &entry.name)?,
-            entry: entry.name.clone(),
-            behind: None,
-        };
-        if self
-            .store()?
-            .index(|index| index.look()?.ends(&entry.name))?
-            .is_none()
-        {
-            return Err(self.no_entry(&entry.name));
-        }
-        let id = lock(&self.queries).open(query)?;
-        Ok(as_json(&json!({ "id": id })))
+/// Starts a query and answers with its id.
+pub(super) async fn open(
+    source: &Arc<Source>,
+    queries: &Mutex<Queries>,
+    entry: &Entry,
+    json: &[u8],
+) -> Result<Response, Refusal> {
+    source.check_bucket(&entry.bucket)?;
+    let query = Query {
+        wanted: Wanted::read(json, &entry.name)?,
+        entry: entry.name.clone(),
+        behind: None,
+    };
+    if source
+        .store()?
+        .index(|index| index.look()?.ends(&entry.name))?
+        .is_none()
+    {
+        return Err(source.no_entry(&entry.name));
     }
+    let id = lock(queries).open(query)?;
+    Ok(as_json(&json!({ "id": id })))
+}
 
-    pub(super) async fn read_page(
-        self: &Arc<Server>,
-        entry: &Entry,
-        id: u64,
-    ) -> Result<Response, Refusal> {
-        self.check_bucket(&entry.bucket)?;
-        let query = lock(&self.queries).get(id)?;
-        let room = self.room_out.take(BYTES_MOST).await?;
-        let name = entry.name.clone();
-        let page = self.apart(move |server, store| {
-            let mut query = lock(&query);
-            if query.entry != name {
-                let text = format!("Query {id} is one of entry '{}'", query.entry);
-                return Err(Refusal::new(404, text));
-            }
-            server.with_reader(|reader| query.next(server, store, reader))
-        });
-        let page = page.await?;
-        if page.is_last {
-            lock(&self.queries).finish(id);
+/// Answers with the next page of a query.
+pub(super) async fn read_page(
+    source: &Arc<Source>,
+    queries: &Mutex<Queries>,
+    entry: &Entry,
+    id: u64,
+) -> Result<Response, Refusal> {
+    source.check_bucket(&entry.bucket)?;
+    let query = lock(queries).get(id)?;
+    let room = source.room().take(BYTES_MOST).await?;
+    let name = entry.name.clone();
+    let page = source.apart(move |source, store| {
+        let mut query = lock(&query);
+        if query.entry != name {
+            let text = format!("Query {id} belongs to entry '{}'", query.entry);
+            return Err(Refusal::new(404, text));
         }
-        if page.batch.is_empty() && page.is_last {
-            return Err(Refusal::new(204, "No content"));
-        }
-        let headers = write_page(page.batch.heads(), page.is_last);
-        Ok(respond(200, headers, outgoing(page.values, room)))
+        source.with_reader(|reader| query.next(source, store, reader))
+    });
+    let page = page.await?;
+    if page.is_last {
+        lock(queries).finish(id);
     }
+    if page.batch.is_empty() && page.is_last {
+        return Err(Refusal::new(204, "No content"));
+    }
+    let headers = write_page(page.batch.heads(), page.is_last);
+    Ok(respond(200, headers, outgoing(page.values, room)))
 }
 
 impl Query {
     /// The next page. After an error the same one comes again.
     fn next(
         &mut self,
-        server: &Server,
+        source: &Source,
         store: &Store,
         reader: &mut Records,
     ) -> Result<Page, Refusal> {
@@ -256,7 +258,7 @@ impl Query {
                 break;
             }
             for rows in rows.chunk_by(|one, other| one.time == other.time) {
-                let found = match rows.iter().any(|row| server.is_kept(row)) {
+                let found = match rows.iter().any(|row| source.is_kept(row)) {
                     true => reader.read(&self.entry, rows)?,
                     false => At::Trimmed,
                 };
@@ -279,15 +281,8 @@ impl Query {
 
     /// The next rows; those of one record are never apart.
     fn rows(&self, store: &Store, behind: Option<&Row>) -> Result<Vec<Row>, Trouble> {
-        store.index(|index| {
-            let look = index.look()?;
-            let mut rows = look.page(&self.entry, behind, self.wanted.times, ROWS)?;
-            if let Some(last) = rows.last().copied().filter(|_| rows.len() == ROWS) {
-                let time = (last.time, last.time);
-                rows.extend(look.page(&self.entry, Some(&last), time, usize::MAX)?);
-            }
-            Ok(rows)
-        })
+        let times = self.wanted.times;
+        store.index(|index| index.look()?.records(&self.entry, behind, times, ROWS))
     }
 
     fn wants(&self, labels: &Labels) -> bool {
