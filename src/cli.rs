@@ -1,8 +1,7 @@
-//! The command line: what can be asked of `millrace`, and how its answers look.
+//! The command line of `millrace`.
 //!
-//! Each subcommand has its file. They share the exit codes (0 done, 1 failed, 2 bad input; 130 for
-//! an append that was interrupted) and that results go to standard output and everything else to
-//! standard error.
+//! Each subcommand has its own file. Exit codes: 0 done, 1 failed, 2 bad input, 130 for an
+//! interrupted append. Results go to standard output, everything else to standard error.
 
 mod append;
 mod backup;
@@ -56,33 +55,33 @@ enum Command {
     Append(append::Arguments),
     /// Print records.
     Read(read::Arguments),
-    /// Show the whole cluster, and what is wrong with it. Ends with 1 if anything is.
+    /// Show the cluster and its problems. Exits with 1 if there are any.
     Status(status::Arguments),
     /// Pause or resume replication between two nodes.
     Link(link::Arguments),
-    /// Show the tasks that forward records to a central store, and steer them.
+    /// Show the tasks that forward records to a central store, and control them.
     Forward(forward::Arguments),
-    /// Hand the leadership of a shard to another node, without an append that fails.
+    /// Move a shard's leadership to another node without failing any append.
     Promote(promote::Arguments),
-    /// Show what all nodes of a cluster can, and make that a fact of the cluster after an upgrade.
+    /// After an upgrade, show the capabilities of all nodes and make them mandatory.
     Finalize(finalize::Arguments),
-    /// Let a blank disk take the place of a node's lost one. Run it on the new machine.
+    /// Replace a node's lost disk with a blank one. Run it on the new machine.
     Replace(replace::Arguments),
-    /// Show where logs of two nodes differ, and settle whose blocks stay.
+    /// Show where the logs of two nodes differ, and choose which blocks to keep.
     Diverge(diverge::Arguments),
-    /// Show what is damaged on a node's disk, have its logs read again, and see them repaired.
+    /// Show the damage on a node's disk, or start a scrub or a repair.
     Scrub(scrub::Arguments),
-    /// Show what a damaged log of a stopped node still holds, and end it there.
+    /// Inspect a damaged log of a stopped node, and truncate it at the damage.
     Salvage(salvage::Arguments),
-    /// Copy the committed blocks of all logs from a running cluster, and go on where it stopped.
+    /// Back up the committed blocks of a running cluster. Later runs copy only new blocks.
     Backup(backup::Arguments),
-    /// Make the data directory of a new cluster's first node out of a backup.
+    /// Restore a backup into the data directory of a new cluster's first node.
     Restore(restore::Arguments),
-    /// Look whether a node could start here, and what its disk can do. Changes nothing.
+    /// Check whether a node could start here, and measure its disk. Changes nothing.
     Check(check::Arguments),
-    /// Print every key in force, and where its value came from.
+    /// Print every configuration key with its value and source.
     Config(ConfigArguments),
-    /// Print the script by which a shell completes these commands.
+    /// Print the completion script for a shell.
     Completion(texts::Completion),
     /// Write the manual pages into a folder.
     #[command(hide = true)]
@@ -98,7 +97,7 @@ struct ConfigArguments {
     /// This node's id (node.id).
     #[arg(long, value_name = "ID")]
     node_id: Option<String>,
-    /// Where its data lies (node.data_dir).
+    /// The data directory (node.data_dir).
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<String>,
     /// Where it listens (node.address).
@@ -126,7 +125,8 @@ const SIGNALS: &str = "Signals: TERM, INT, HUP and QUIT stop the node cleanly; a
 struct Serve {
     #[command(flatten)]
     config: ConfigArguments,
-    /// This node's disk is blank because the node is new, not because a disk was lost.
+    /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
+    /// without a checkpoint, accept the records on disk as the complete log.
     #[arg(long)]
     new_member: bool,
 }

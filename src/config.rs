@@ -1,12 +1,12 @@
-//! Configuration: what an operator writes, checked, with the place each value came from.
+//! Configuration: the checked values and the source of each.
 //!
 //! A value comes from a flag, else the environment (`MILLRACE_LOG_SYNC` style), else the file, else
 //! the preset (`link.preset`), else its default. Nothing is silently corrected: an unknown key, a
 //! value out of range or two values that contradict each other end the start with one
-//! [`ConfigError`] that names key, value, rule and mend. Whoever runs a node hands the finished
-//! [`Config`] on; nobody else reads keys. Read `config/keys.rs` for the list of keys,
-//! `config/presets.rs` for the presets, `config/check.rs` for the rules between values,
-//! `config/forward.rs` for the tasks that forward records.
+//! [`ConfigError`] that names key, value, rule and fix. Other modules see only the finished
+//! [`Config`]. Read `config/keys.rs` for the list of keys, `config/presets.rs` for the presets,
+//! `config/check.rs` for the rules between values, `config/forward.rs` for the tasks that forward
+//! records.
 
 mod bucket;
 mod check;
@@ -257,7 +257,7 @@ pub struct ConfigError {
     pub value: String,
     /// The rule that it breaks.
     pub rule: String,
-    /// What mends it.
+    /// How to fix it.
     pub mend: String,
 }
 

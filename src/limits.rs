@@ -1,8 +1,8 @@
 //! Every bound of the engine, each with the reason for its size.
 //!
-//! A bound that is a constant of a format may never change without that format's version. A bound
-//! that is a default can be set in the configuration; its derivation is here all the same. Sums of
-//! memory are written as sums, one line of reason per term. Read `buffers.rs` next.
+//! A format constant changes only with that format's version. A default can be overridden in the
+//! configuration. Memory budgets are written as sums, with a reason for each term. Read
+//! `buffers.rs` next.
 
 /// Unit of direct I/O: every position, length and buffer address is a multiple of it. A constant of
 /// the format; 4096 is a multiple of every logical sector size in use.
@@ -11,7 +11,7 @@ pub const DISK_ALIGNMENT: usize = 4096;
 /// Bytes a device writes or loses as one: the unit in which a torn write is torn.
 pub const SECTOR: usize = 512;
 
-/// Bytes of a block's header, a batch's header and a segment's header block.
+/// Bytes of a block's header.
 pub const BLOCK_HEADER: usize = 128;
 /// Bytes of a batch's header.
 pub const BATCH_HEADER: usize = 128;
@@ -54,19 +54,17 @@ pub const SEGMENT_BYTES: u64 = 64 << 20;
 /// in a day and a half.
 pub const SCRUB_BYTES_PER_S: u64 = 8 << 20;
 
-/// Time after which damaged blocks that no node could give are asked for again.
+/// Pause before a repair is retried when no node could supply the blocks.
 pub const REPAIR_RETRY_MS: u64 = 2_000;
 
 /// Default for `scrub_interval_s`: damage is found while the other copies are likely sound.
 pub const SCRUB_INTERVAL_S: u64 = 86_400;
 
-/// Bytes at the end of a segment that client's records do not use until the next file is there, at
-/// most (and at most an eighth of a segment): sixteen blocks of the node's own, such as those that
-/// open an epoch, on a full disk.
+/// Bytes at the end of a segment that stay free until the next file exists (at most an eighth of a
+/// segment). On a full disk they hold sixteen control blocks, such as those that open an epoch.
 pub const CONTROL_ROOM: u64 = 16 * DISK_ALIGNMENT as u64;
 
-/// Bytes of the file system that no segment file takes: for checkpoints of new logs, for names, and
-/// for whoever has to make space.
+/// Bytes of the file system left free for new checkpoints, directory entries and the operator.
 pub const SPACE_RESERVE: u64 = 4 << 20;
 
 /// Default for `batch_timeout_ms`: how long the oldest append of the open block may wait while
@@ -82,21 +80,19 @@ pub const FRAME_BODY: usize = 16_384;
 /// Largest payload of any frame: a run of blocks of one padded buffer, or one batch.
 pub const FRAME_PAYLOAD: usize = WRITE_WINDOW as usize;
 
-/// Default credit of a link in records (DESIGN: rate x round trip with room for a 1 MiB block of
-/// 4-byte records).
+/// Default credit of a link in records (rate x round trip with room for a 1 MiB block of 4-byte
+/// records).
 pub const INITIAL_CREDIT: u64 = 262_144;
 
 /// Default credit of a link in bytes, as blocks occupy memory: 32 blocks of 1 MiB.
 pub const INITIAL_CREDIT_BYTES: u64 = 32 << 20;
 
-/// Bytes of the buffers that a link may have handed to its connection and not yet to the socket;
-/// the last one may reach beyond. More than that is read from the log again when the socket has
-/// room: a slow peer costs this much and no more, however little of each buffer its blocks fill.
+/// Bytes of buffers that a link may queue for its socket; the last buffer may exceed it. Further
+/// blocks are read from the log when the socket has room, so a slow peer costs no more than this.
 pub const LINK_QUEUE_BYTES: usize = 8 << 20;
 
-/// Memory of the frames that may wait for the socket of a peer, in whole buffers: what a link may
-/// queue, and as much again of the largest answers to fetches. A peer that lets more pile up reads
-/// nothing: its connection ends.
+/// Bytes of buffers that may wait for a peer's socket: a link's queue plus two maximal answers to
+/// fetches. Beyond that the peer is not reading, and its connection is closed.
 pub const PEER_QUEUE_BYTES: usize = LINK_QUEUE_BYTES + 2 * MAX_BUFFER_BYTES;
 
 /// Bytes of recent blocks a log keeps in memory for its links, counted as buffers.
@@ -109,30 +105,27 @@ pub const HELD_BLOCKS: usize = 65_536;
 /// Batches a client may have unanswered on one connection.
 pub const CLIENT_IN_FLIGHT: usize = 64;
 
-/// Batches of a producer that a log remembers: what a retry can be recognised by. So a producer
-/// sends a batch to a log only if at most so many, itself counted, were made since the oldest that
-/// has no answer.
+/// Batches of each producer that a log remembers to detect retries. It is also the producer's
+/// window, counted from its oldest unanswered batch.
 pub const PRODUCER_BATCHES: usize = 5;
 
-/// Producers that a log remembers: 1,024 x 184 bytes fit into a block. The one with the oldest tick
-/// leaves; in a log of smaller blocks there are as many as a block holds.
+/// Producers that a log remembers: 1,024 x 184 bytes fit into a block. The producer with the oldest
+/// tick is evicted. With smaller blocks the limit is what one block holds.
 pub const PRODUCERS: usize = 1024;
 
-/// Bytes of appends that one connection may have unanswered; the node reads no further before.
+/// Bytes of unanswered appends on one connection. At this limit the node stops reading from it.
 pub const CONNECTION_APPEND_BYTES: usize = 16 << 20;
 
-/// Bytes of buffers that answers to readers of one log hold until their last byte has left for a
-/// socket, and that loads for them take: two answers of the largest size, or 32 of a block of the
-/// default size. Further reads wait.
+/// Bytes of buffers for the read answers of one log, from the disk read until they are sent: two
+/// maximal answers, or 32 blocks of the default size. Further reads wait.
 pub const READ_ANSWER_BYTES: usize = 2 * MAX_BUFFER_BYTES;
 
-/// The part of it that one connection may hold: a sixteenth, two blocks of the default size, so
-/// that clients that do not take their answers leave room to others until they are cut off (10 s).
-/// One answer of any size always fits.
+/// One connection's share of `READ_ANSWER_BYTES`: two blocks of the default size. A client that
+/// stops reading thus leaves room for others until it is disconnected (10 s). One answer of any
+/// size always fits.
 pub const READ_ANSWER_SHARE: usize = READ_ANSWER_BYTES / 16;
 
-/// How long a read for which there are records may wait for room before it is answered
-/// `Overloaded`.
+/// How long a read may wait for a buffer before it is answered `Overloaded`.
 pub const READ_ROOM_MS: u64 = 5_000;
 
 /// Loads of one log that hold a buffer and read at once, oldest first: enough to keep a device
@@ -160,43 +153,43 @@ pub const EPOCHS_HELD: usize = 1024;
 /// Time between two heartbeats of a led log on the control connection.
 pub const HEARTBEAT_MS: u64 = 100;
 
-/// Heartbeats from one comparison of idle followers with their leader to the next: every 5 s, so
-/// that a replica that holds other blocks is named within seconds.
+/// Heartbeats between two comparisons of an idle follower with its leader: 5 s, so divergence is
+/// reported within seconds.
 pub const HEARTBEATS_TO_COMPARE: u32 = 50;
 
 /// Time without any frame from a peer after which its link counts as disconnected
 /// (`rpc_timeout_ms`, S-167).
 pub const RPC_TIMEOUT_MS: u64 = 5_000;
 
-/// Bytes a second at which a node that is behind lets itself be brought up, all its logs together
-/// (`catch_up_bytes_per_s`), so that what is live keeps most of disk and network.
+/// Default for `catch_up_bytes_per_s`, over all logs of a node. It leaves most of the disk and the
+/// network to live traffic.
 pub const CATCH_UP_BYTES_PER_S: u64 = 64 << 20;
 
 /// Longest time between two attempts to connect (`retry_backoff_ms`, S-168).
 pub const RETRY_BACKOFF_MS: u64 = 1_000;
 
-/// Time before the first attempt after one that failed; each further one waits twice as long, up to
-/// `retry_backoff_ms`. A process that is started again is back within it.
+/// Pause before the first retry of a connection; it doubles up to `retry_backoff_ms`. A restarted
+/// process is back within this time.
 pub const FIRST_RETRY_MS: u64 = 50;
 
-/// Shortest time without a leader after which a member of an electing set stands
-/// (`cluster.election_timeout_ms`); the longest is twice that. Ten heartbeats.
+/// Default for `cluster.election_timeout_ms`: ten heartbeats. A follower starts an election after
+/// one to two times this long without a leader.
 pub const ELECTION_TIMEOUT_MS: u64 = 1_000;
 
 /// How long the preferred leader must have been caught up before it is handed the leadership.
 pub const HANDOVER_MS: u64 = 10_000;
 
-/// Longest time for which the preferred leader must have been caught up, however often it lost its
-/// leadership: a machine that crashes every few minutes then costs six gaps an hour.
+/// Cap on `HANDOVER_MS`, which doubles when the preferred leader keeps failing. A machine that
+/// crashes every few minutes then causes six interruptions an hour.
 pub const HANDOVER_MOST_MS: u64 = 600_000;
 
-/// How long a node that stops waits for another one to take a log over. It takes milliseconds; a
+/// How long a stopping leader waits for a follower to take a log over. It takes milliseconds; a
 /// service manager gives ten seconds and more before it kills.
 pub const LEAVE_MS: u64 = 3_000;
 
-/// Age of a disk operation above which the disk counts as one that hangs, and its node does not
-/// lead. Slow disks answer well below it: a flash drive that clears its cells takes up to a second,
-/// a busy hard disk two or three.
+/// Age of a disk operation above which the disk counts as hung, and its node does not lead. Slow
+/// disks answer well below it: a flash drive that clears its cells takes up to a second, a busy
+/// hard disk two or three.
 pub const DISK_HANGS_MS: u64 = 5_000;
 
 /// How long a starting leader waits for all configured followers before a majority is enough.
@@ -209,30 +202,30 @@ pub const MAX_BUFFER_BYTES: usize = WRITE_WINDOW as usize;
 /// four connections that fill their own bound.
 pub const CORE_APPEND_BYTES: usize = 4 * CONNECTION_APPEND_BYTES;
 
-/// Requests of any kind that one client connection may have unanswered; the node reads no further
-/// before. Sixteen times what a client of this version sends.
+/// Unanswered requests on one client connection. At this limit the node stops reading from it.
+/// Sixteen times what the client library sends.
 pub const CONNECTION_REQUESTS: usize = 16 * CLIENT_IN_FLIGHT;
 
-/// Answers that wait for a client's socket; the node reads no further request before. One largest
-/// answer always fits.
+/// Bytes of answers queued for a client's socket. At this limit the node stops reading its
+/// requests. One maximal answer always fits.
 pub const CONNECTION_ANSWER_BYTES: usize = MAX_BUFFER_BYTES;
 
-/// Answers without a buffer (errors, status, what other cores answered) that wait for the sockets
-/// of one core. Above it a client that has not taken its last answer is read no further; so each
-/// connection adds one answer to it at most.
+/// Bytes of unpooled answers (errors, status, answers from other cores) queued on one core. Above
+/// this limit the node stops reading from clients with an unsent answer, so each connection adds at
+/// most one more.
 pub const CORE_ANSWER_BYTES: usize = 4 * CONNECTION_ANSWER_BYTES;
 
-/// Connections of one core. Each costs its read buffer and two tasks. A client above it is told so
-/// and closed; members of the cluster are let in all the same.
+/// Connections of one core. Each costs its read buffer and two tasks. Further clients get
+/// `TooManyConnections`; other nodes are still accepted.
 pub const CORE_CONNECTIONS: usize = 1024;
 
-/// Connections of one core above `CORE_CONNECTIONS`: a control and a data connection for each log
-/// of a few, from other nodes, and those whose first frame has yet to say who they are. Above it
-/// the one of these that has been silent for longest is closed for each that comes.
+/// Connections that a core accepts beyond `CORE_CONNECTIONS`, for other nodes and for connections
+/// that have not identified themselves yet. Above it, each new connection evicts the longest-silent
+/// unidentified one.
 pub const CORE_CONNECTIONS_MORE: usize = 256;
 
-/// Connections of one core above both that are being closed to make place. More are closed without
-/// a word.
+/// Evicted connections of one core that may still be closing. Beyond that, connections are closed
+/// without an error frame.
 pub const CORE_CONNECTIONS_ENDING: usize = 64;
 
 /// Bytes of a connection's read buffer: headers and typed bodies come through it, payloads above a
@@ -276,29 +269,28 @@ pub const FORWARD_BYTES_PER_S_MAX: u64 = 1 << 40;
 /// by hand.
 pub const FORWARD_WHEN_BYTES: usize = 16 << 10;
 
-/// Bytes of a cluster's secret: at least what HMAC-SHA-256 is worth, at most what is read of a file
-/// that was named by mistake.
+/// Bytes of a cluster's secret. The minimum matches the strength of HMAC-SHA-256; the maximum
+/// bounds the read of a file named by mistake.
 pub const SECRET_BYTES_MIN: usize = 32;
 /// See `SECRET_BYTES_MIN`.
 pub const SECRET_BYTES_MAX: usize = 4096;
 
-/// How long a new connection may take for its first frame, or for all up to the last proof if it is
-/// one between nodes; and a dialed one for the answers.
+/// Timeout for a new connection's first frame, or between nodes for the whole handshake.
 pub const HANDSHAKE_MS: u64 = 5_000;
 
-/// How long a dial waits for the first answer to a node's host name. The resolver of the system
-/// asks a silent name server again after 5 s, so a slow one is still heard.
+/// Timeout for the first look-up of a host name. The system resolver retries after 5 s, so a slow
+/// name server still has time to answer.
 pub const LOOK_UP_MS: u64 = 5_000;
 
-/// The same where an earlier answer is known: then that one is used.
+/// Timeout for a later look-up. When it expires, the previous answer is used.
 pub const LOOK_UP_AGAIN_MS: u64 = 250;
 
 /// How long a payload may take from its first byte to its last: its buffer is set aside meanwhile.
 /// The largest one comes in time at 1.7 MB/s, a batch of 1 MiB at 105 KB/s.
 pub const PAYLOAD_MS: u64 = 10_000;
 
-/// How long a free buffer is kept for whoever may want it next. One that nobody took in so long
-/// goes back to the system: what a burst needed is not kept for ever.
+/// How long an unused buffer is kept before it returns to the system, so a burst does not hold
+/// memory for ever.
 pub const FREE_BUFFER_MS: u64 = 10_000;
 
 /// What the buffers of a core are for.
@@ -355,17 +347,17 @@ pub const ZERO_SLICE: usize = 64 << 10;
 /// ready before it is needed.
 pub const ZERO_SHARE: u64 = 2;
 
-/// Entries for which a forward task may have a ring: each is a file of `capacity` references, and a
-/// device that makes more names than this has put something else than a name into its keys.
+/// Entries for which a forward task may have a ring, each a file of `capacity` references. A device
+/// with more entries probably puts data, not names, into its keys.
 pub const BUCKET_RINGS: usize = 1_024;
 
-/// Bytes that a reader of the bucket asks a node for at once: records of other entries lie between
-/// those that it wants.
+/// Bytes that a reader of the bucket requests at once. It is small because records of other entries
+/// lie between the wanted ones.
 pub const BUCKET_READ_BYTES: u32 = 64 << 10;
 
 /// Connections to the HTTP API of a bucket: a quarter of the 1,024 files that a process may have
-/// open by default. Above it the one that has been silent for longest is closed for each that
-/// comes; its client connects again.
+/// open by default. Above it, each new connection evicts the longest-silent one, whose client
+/// reconnects.
 pub const BUCKET_CONNECTIONS: usize = 256;
 
 /// Bytes of the body of one request to that API: eight times what clients of ReductStore put into a

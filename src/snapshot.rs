@@ -1,9 +1,9 @@
-//! What the cores of a node publish of themselves, and the orders that they take from its operator.
+//! The status that cores publish and the orders that they receive.
 //!
-//! The one thing that the cores and the admin thread share. A core writes its part a few times a
-//! second and takes orders when it looks; it never waits for a lock that somebody else holds: what
-//! could not be published or taken now is next time. So whoever reads here may be slow or dead.
-//! Read `admin.rs` for the reader, `runtime/status.rs` for the writer.
+//! This is the only state shared between the cores and the admin thread. A core publishes and polls
+//! for orders a few times a second. It never waits for a lock: if one is held, it tries again next
+//! time. So a slow or dead reader cannot stall a core. `admin.rs` reads the status, and
+//! `runtime/status.rs` writes it.
 
 mod behind;
 mod bucket;
@@ -33,13 +33,13 @@ pub trait Board: Send + Sync {
     fn mailboxes(&self) -> &[Mailbox];
 
     /// Finalizes the cluster, at this node, with all that it can: what came of it, or why not with
-    /// the mend. Writes to the disk.
+    /// the fix. Writes to the disk.
     fn finalize(&self) -> Result<String, String>;
 
     /// Where the bucket publishes itself and takes orders.
     fn bucket(&self) -> &BucketDesk;
 
-    /// Why no leadership can be handed to this node by its version, with the mend; none if one can.
+    /// Why no leadership can be handed to this node by its version, with the fix; none if one can.
     fn why_no_hand_over(&self, to: NodeId) -> Option<String>;
 }
 

@@ -1,7 +1,6 @@
-//! What operators see of real nodes and may order: health, status, metrics, pausing links.
+//! Health, status, metrics and orders of three real nodes, over HTTP and the command line.
 //!
-//! Three processes over HTTP and the command line. Every number that is looked at is one that the
-//! test has moved.
+//! The tests check only numbers that they have changed themselves.
 
 mod node;
 #[path = "admin/set.rs"]

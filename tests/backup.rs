@@ -359,5 +359,5 @@ fn an_older_node_is_named() {
     let backup = place.directory.path().join("backup");
     let said = prints(&["backup", "--node", &older, "--to", path(&backup)], 1);
     assert!(said.contains("an older version of millrace"), "{said}");
-    assert!(said.contains("no node gave all of it"), "{said}");
+    assert!(said.contains("no node returned the whole log"), "{said}");
 }

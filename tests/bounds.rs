@@ -1,8 +1,8 @@
 //! What hostile clients can make a node hold: real processes, their memory measured.
 //!
-//! Each test says how much may be held and why (see `limits.rs`) and allows `MARGIN` for what is
-//! allocated besides. Without the bound the same clients would make the node hold several times
-//! that. Whatever they do, another client's appends are acknowledged and its reads answered.
+//! Each test states its memory bound (see `limits.rs`) and allows `MARGIN` for other allocations.
+//! Without the bound, the same clients would cost several times as much. Another client's appends
+//! and reads must succeed throughout.
 
 mod node;
 

@@ -1,9 +1,9 @@
 //! `scripts/chaos` for half a minute: real nodes in network namespaces, disturbed under load.
 //!
-//! What holds is decided by the script and its checker, which finds two lies about the very history
-//! that it judges. Needs root, network namespaces and loop devices: where they are missing the
-//! script says so, and the test counts as skipped. Longer runs are for people: see
-//! `scripts/chaos --help`.
+//! The script's checker gives the verdict. As a control, it must also reject two falsified copies
+//! of the history. Needs root, network namespaces and loop devices: where they are missing the
+//! script says so, and the test counts as skipped. Longer runs are for people: see `scripts/chaos
+//! --help`.
 
 mod node;
 
@@ -22,7 +22,7 @@ const SLOW: [&str; 4] = [
     "appends were acked, below",
     "appends/s were acked",
     "was without an ack for",
-    "changes of leader came about",
+    "changes of leader happened",
 ];
 
 /// One at a time: two sets of nodes on a small machine slow one another.

@@ -1,4 +1,4 @@
-//! The command line against a real node: whatever was not done is said, with the exit code for it.
+//! The command line against a real node: every failure has a message and the right exit code.
 //!
 //! 1 is "it failed", 2 is "bad input". No input or output that fails may look like success, and
 //! none may make a command panic.
@@ -113,7 +113,7 @@ fn lines_behind_a_refused_one_are_counted() {
     // An input that does not end is not waited for.
     let endless = "head -c 20000000 /dev/zero | tr '\\0' a; echo; echo two; exec sleep 8";
     let output = case.append(endless, Stdio::piped());
-    let words = ["0 records appended, 2 failed (and what the input still brings)"];
+    let words = ["0 records appended, 2 failed (plus any further input)"];
     ends(&output, 1, &words);
 }
 
@@ -158,7 +158,7 @@ fn a_line_that_never_ends_costs_no_more_than_one_that_fits() {
     // SAFETY: the closure makes one system call and touches no memory of the parent.
     unsafe { command.pre_exec(bound) };
     let words = [
-        "1 failed (and what the input still brings)",
+        "1 failed (plus any further input)",
         "line 1 has more than 1048448 bytes",
         "link.max_batch_bytes",
     ];

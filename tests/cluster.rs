@@ -1,4 +1,4 @@
-//! `scripts/cluster` as a user runs it: what it says is so, and what fails is shown.
+//! `scripts/cluster` as a user runs it: its output is accurate and reports failures.
 //!
 //! Nodes are those of the script, stopped by the script. Read `scripts/cluster --help` first.
 

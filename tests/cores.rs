@@ -1,5 +1,4 @@
-//! A node of two cores: a client on any port reaches every shard, and one that knows its way is
-//! never handed from core to core.
+//! A node with two cores: every port reaches every shard, and the right port needs no handoff.
 //!
 //! Real processes, raw frames. Each core listens on its own port; shard `s` lives on core
 //! `s mod cores`. A machine with one CPU cannot pin two cores, so there is nothing to see there.

@@ -1,5 +1,5 @@
-//! A damaged log on a real node: it stays closed and says where and what mends it, and the other
-//! logs of the node go on.
+//! A damaged log on a real node stays closed and reports the position and the fix. The node's other
+//! logs keep working.
 
 mod node;
 

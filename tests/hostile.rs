@@ -1,10 +1,9 @@
-//! Hostile input against real nodes: whatever strangers, clients and members of the set send, each
-//! frame gets what it is owed, everybody else's work goes on, and no log changes but by what was
-//! acknowledged.
+//! Hostile input from strangers, clients and members against real nodes. Each frame gets the
+//! expected answer, other clients keep working, and only acknowledged appends change a log.
 //!
 //! The table of attacks with the count of each outcome is printed (`--nocapture`). Read
-//! `hostile/frames.rs` for what each frame is owed, `hostile/clients.rs` and `hostile/members.rs`
-//! for the attacks, `hostile/nodes.rs` for what must not suffer.
+//! `hostile/frames.rs` for the expected answers, `hostile/clients.rs` and `hostile/members.rs` for
+//! the attacks, `hostile/nodes.rs` for the invariants.
 
 mod node;
 

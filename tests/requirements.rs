@@ -5,9 +5,9 @@
 //! one status and each test it names exists, runs and names the id in its doc comment; and each
 //! test whose doc comment names an id is listed under that id.
 //!
-//! It never judges whether a test proves what it claims: that is for the reader of the test.
-//! The checkers take plain text, so that the last tests can feed them one mistake of each kind.
-//! `scripts/requirements` prints the score; `tests/tidy.rs` keeps the rules of the source itself.
+//! It never judges whether a test proves what it claims: that is for the reader of the test. The
+//! checkers take plain text, so that the last tests can feed them one mistake of each kind.
+//! `scripts/requirements` prints the score; `tests/tidy` keeps the rules of the source itself.
 
 #[path = "tidy/lex.rs"]
 mod lex;

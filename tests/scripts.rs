@@ -1,4 +1,4 @@
-//! Every script tells what it is, and does nothing when it is asked for that or not understood.
+//! Every script has a help text, and does nothing else on `--help` or on bad arguments.
 
 mod node;
 

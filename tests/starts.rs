@@ -1,5 +1,4 @@
-//! Starting and stopping one node process: it listens whatever a busy machine does to its start,
-//! it ends cleanly by every signal that means a stop, and systemd is told of both.
+//! Starting and stopping a node process: slow starts, every stop signal, and systemd notification.
 
 mod node;
 

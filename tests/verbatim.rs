@@ -4,10 +4,10 @@
 //! One run appends batches that the test makes itself, byte by byte: plain, packed at two levels,
 //! and of a codec and a flag that nobody knows. They reach the followers live; after the leader
 //! changed and everybody was restarted, from the disk; and from a later base, on a blank disk while
-//! the log's beginning is gone. What then lies in every node's files and what every node gives to a
-//! client is held against what was made, and the nodes' files against one another.
+//! the log's beginning is gone. Every node's files and answers are compared with the original
+//! batches, and the files with each other.
 //!
-//! That it can fail: with the feature `faults` and `MILLRACE_FAULT=re_encode` or
+//! As a control: with the feature `faults` and `MILLRACE_FAULT=re_encode` or
 //! `re_encode_on_catch_up` the nodes' files differ, and the run says so in a line `verdict: `.
 
 mod node;

@@ -1,8 +1,7 @@
 //! The command line: flags in, exit code out.
 //!
-//! Exit codes are those of the engine's own tools: 0 it holds, 1 it does not, 2 bad input, told in
-//! one line that names the flag and the mend. No logic here: each command is a module. Read
-//! `run.rs` next.
+//! Exit codes match those of `millrace`: 0 passed, 1 failed, 2 bad input (one line names the flag
+//! and the fix). Each command is a module of its own. Read `run.rs` next.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Write};
@@ -54,25 +53,25 @@ enum Command {
     Tamper(TamperArgs),
     /// Wait until every shard has a leader that takes appends
     Wait(WaitArgs),
-    /// Run the cases that have a floor, each on a fresh cluster of three nodes
+    /// Run the benchmark cases, each on a fresh cluster of three nodes
     Bench(Box<BenchArgs>),
     /// Try every combination of some settings, each on a fresh cluster
     Sweep(Box<SweepArgs>),
-    /// Stop a follower of a fresh cluster under load and judge what that costs
+    /// Suspend a follower under load and measure the cost to the leader
     Stall(StallArgs),
-    /// Cut the links of a fresh cluster under load and hold every account of credit against it
+    /// Break the links of a fresh cluster under load and check that no credit is lost
     Reconnect(ReconnectArgs),
     /// Restart or upgrade every node of a fresh cluster under load; clients must not notice
     Rolling(RollingArgs),
-    /// Empty a follower's disk again and again and judge what its catch-up costs live appends
+    /// Erase a follower's disk repeatedly and measure how its catch-up slows live appends
     Catchup(CatchupArgs),
-    /// Disturb nodes in network namespaces under load and judge what clients were told
+    /// Inject faults into nodes in network namespaces and check every answer that clients got
     Chaos(ChaosArgs),
-    /// Stand between nodes: delay their connections, or cut them
+    /// Proxy the connections between nodes to delay or break them
     Proxy(ProxyArgs),
-    /// Make the disk that a loss of power leaves, from the log of what was written to it
+    /// Build the disk image that a power loss would leave, from a write log
     Cut(CutArgs),
-    /// Put a run and its verification together; exit 0 only if everything holds
+    /// Combine a run's report with its verification; exit 0 only if every check passes
     Summary(SummaryArgs),
 }
 
@@ -84,7 +83,7 @@ struct VerifyArgs {
     /// Data directories of the stopped nodes, separated by commas
     #[arg(long, required = true, value_delimiter = ',')]
     data: Vec<PathBuf>,
-    /// Only the first so many acked records count as acked, the outcome of the others as unknown
+    /// Count only this many records as acked, and the later ones as unknown
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true,
         value_parser = whole(0, u64::MAX))]
     acked: u64,
@@ -102,10 +101,10 @@ struct TamperArgs {
     /// Flip one bit of a record
     #[arg(long, group = "change")]
     flip: bool,
-    /// Take a record out; every CRC and chain behind it is made sound again
+    /// Remove a record and recompute all later CRCs
     #[arg(long, group = "change")]
     remove: bool,
-    /// Exchange two records; every CRC and chain behind them is made sound again
+    /// Swap two records and recompute all later CRCs
     #[arg(long, group = "change")]
     swap: bool,
     /// In the log of this shard [default: the first that has such a record]
@@ -115,19 +114,19 @@ struct TamperArgs {
 
 #[derive(Args, Debug)]
 struct CutArgs {
-    /// What QEMU's blklogwrites, or Linux's dm-log-writes, wrote
+    /// The write log, from QEMU's blklogwrites or Linux's dm-log-writes
     #[arg(long)]
     log: PathBuf,
-    /// The disk before the first write; without it the entries and the ends of flushes are told
+    /// The disk image before the first write; if omitted, print the entries and flush positions
     #[arg(long, requires = "image", requires = "at")]
     base: Option<PathBuf>,
-    /// The disk to make
+    /// The disk image to create
     #[arg(long, requires = "base")]
     image: Option<PathBuf>,
     /// The power is lost at this byte of the log
     #[arg(long, requires = "base", value_parser = whole(0, u64::MAX))]
     at: Option<u64>,
-    /// Let chance drop or tear what no flush covers
+    /// Drop or tear unflushed writes at random
     #[arg(long, requires = "base", value_parser = whole(0, u64::MAX))]
     seed: Option<u64>,
 }
@@ -137,20 +136,20 @@ struct WaitArgs {
     /// Base addresses of all nodes, host:port, separated by commas
     #[arg(long, required = true, value_delimiter = ',')]
     nodes: Vec<String>,
-    /// Give up after so many seconds
+    /// Give up after this many seconds
     #[arg(long, default_value_t = 30, value_parser = whole(0, u64::MAX))]
     seconds: u64,
 }
 
 #[derive(Args, Debug)]
 struct ProxyArgs {
-    /// Where to listen and whom to reach there, ADDRESS=ADDRESS, separated by commas
+    /// Listen address and target, ADDRESS=ADDRESS, separated by commas
     #[arg(long, required = true, value_delimiter = ',', value_parser = parse_route)]
     route: Vec<Route>,
-    /// How late each direction of a connection between nodes is, milliseconds
+    /// One-way delay between nodes, milliseconds
     #[arg(long, default_value_t = 0, value_parser = whole(0, 3_600_000))]
     delay_ms: u64,
-    /// Cut the oldest data connection between nodes every so many milliseconds
+    /// Break the oldest data connection between nodes at this interval, milliseconds
     #[arg(long, value_parser = whole(1, 3_600_000))]
     cut_every_ms: Option<u64>,
 }
@@ -290,8 +289,8 @@ fn tamper(args: &TamperArgs) -> Result<bool, Failure> {
             Ok(true)
         }
         Err(TamperError::Nothing) => {
-            let text = "--data: no log has such a record in a batch without a codec; write more to \
-                        it before";
+            let text = "--data: no log has such a record in a batch without a codec; append more \
+                        records first";
             Err(Failure::BadInput(text.to_owned()))
         }
         Err(TamperError::Io(error)) => Err(Failure::failed(error)),

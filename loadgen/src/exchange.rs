@@ -1,8 +1,7 @@
-//! One request, one answer, over a blocking socket: who leads what, and how a node is.
+//! Blocking requests for metadata and status.
 //!
-//! For all that is not the load itself: it may wait, so it must never run on the executor's own
-//! thread. Every wait is bounded. A stream that it hands out has exchanged its Metadata and goes on
-//! in `driver/session.rs`, which is to be read next.
+//! These calls block, with a timeout, so they must never run on the executor's thread. A stream
+//! returned from here has already exchanged `Metadata`. Read `driver/session.rs` next.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -60,14 +59,14 @@ pub fn request(stream: &mut TcpStream, body: &Body) -> io::Result<(Body, Vec<u8>
     match Body::decode(header.kind, &rest) {
         Some(Ok(Body::Error(error))) => {
             let code = Code::from_number(error.code);
-            let text = code.map_or("a code unknown here", Code::text);
+            let text = code.map_or("an unknown code", Code::text);
             Err(io::Error::other(format!(
                 "refused: {text} ({})",
                 error.code
             )))
         }
         Some(Ok(body)) => Ok((body, payload)),
-        _ => Err(broken("a frame unknown here")),
+        _ => Err(broken("an unknown frame")),
     }
 }
 
@@ -127,7 +126,7 @@ fn to_leader_by(address: &str, log: LogId) -> io::Result<TcpStream> {
         .ok_or_else(|| io::Error::other(format!("{address} knows no leader of log {log}")))?;
     if leader != answer.node {
         let address = answer.nodes.iter().find(|node| node.node == leader);
-        let address = address.ok_or_else(|| broken("a leader that is no node"))?;
+        let address = address.ok_or_else(|| broken("the leader is not in the node list"))?;
         return at_its_core(connect(&address.address, 0)?, &address.address, log);
     }
     at_core(stream, answer, address, log.shard)

@@ -1,9 +1,8 @@
-//! Keys: numbers below a bound, as eight decimal digits, each on the shard that its CRC names.
+//! Record keys: numbers of eight decimal digits, each on the shard `crc32(key) % shards`.
 //!
-//! Which shard a key belongs to is the clients' rule, `crc32(key) % shards`: order per key rests on
-//! it, so the verifier holds every record against it. A connection sends to one shard, hence it
-//! draws from the keys of that shard: evenly, or the low numbers far more often (Zipf). Nothing
-//! here knows a payload. Read `ledger.rs` next.
+//! The order per key depends on that rule, so the verifier checks every record against it. A
+//! connection sends to one shard and draws from that shard's keys, uniformly or by a Zipf
+//! distribution. Read `ledger.rs` next.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ const ZIPF_EXPONENT: f64 = 0.99;
 /// Which of a shard's keys a record gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum KeyChoice {
-    /// Each as often as any other
+    /// All keys equally often
     #[default]
     Uniform,
     /// Key k as often as 1 / (k + 1)^0.99

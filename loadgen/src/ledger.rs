@@ -1,9 +1,9 @@
 //! The ledger: what became of every batch that a run sent.
 //!
-//! Owns the file that `run` writes once, durably, at its end, and that `verify` holds against the
-//! nodes' segments. It must never guess: a batch whose answer did not come is `Unknown`. Which
-//! codes say that a batch is nowhere is decided here, in one place ([`State::of_code`]). Read
-//! `verify/mod.rs` next.
+//! Owns the file that `run` writes once, durably, at its end, and that `verify` compares with the
+//! nodes' segments. It must never guess: a batch whose answer did not come is `Unknown`.
+//! [`State::of_code`] decides which codes prove that a batch was not appended. Read `verify/mod.rs`
+//! next.
 //!
 //! ```text
 //! header, 112 bytes: magic "MRLG" · version u32 · crc u32 (this field as zero) · run u32
@@ -255,7 +255,7 @@ fn parse_header(bytes: &[u8]) -> Result<(Ledger, Vec<OriginId>, u64), LedgerErro
         return Err(damaged("not a ledger"));
     }
     if crc_with_zeroed(header, HEADER_CRC) != u32_at(header, HEADER_CRC) {
-        return Err(damaged("its header's CRC does not fit"));
+        return Err(damaged("CRC mismatch in its header"));
     }
     if u32_at(header, 4) != VERSION {
         return Err(damaged("a ledger of another version"));
@@ -295,9 +295,7 @@ fn encode(entry: &Entry, origins: &[OriginId]) -> [u8; ENTRY] {
 
 fn decode(bytes: &[u8], origins: &[OriginId]) -> Result<Entry, LedgerError> {
     if crc_with_zeroed(bytes, ENTRY_CRC) != u32_at(bytes, ENTRY_CRC) {
-        return Err(LedgerError::Damaged(
-            "the CRC of one of its batches does not fit",
-        ));
+        return Err(LedgerError::Damaged("CRC mismatch in one of its batches"));
     }
     let code = u16::from_le_bytes([bytes[16], bytes[17]]);
     let state = State::from_parts(bytes[14], code, u64_at(bytes, 24));

@@ -1,12 +1,11 @@
 //! Load generator and verifier for millrace.
 //!
-//! `run` writes to a cluster and keeps a ledger of what became of every batch; `verify` holds that
-//! ledger against the segment files of the stopped nodes; `tamper` damages a copy of them, to see
+//! `run` writes to a cluster and keeps a ledger of what became of every batch; `verify` compares
+//! that ledger with the segment files of the stopped nodes; `tamper` damages a copy of them, to see
 //! the verifier notice; `summary` judges. `bench`, `sweep`, `stall` and `reconnect` do all of it on
 //! clusters that they start themselves; `proxy` stands between nodes; `cut` makes the disk that a
-//! loss of power leaves. Of the engine it knows the
-//! formats and nothing else, so that what it proves does not rest on the code that it tests. Read
-//! `cli.rs` next.
+//! loss of power leaves. The verifier uses only the engine's formats, so its proof does not depend
+//! on the code under test. Read `cli.rs` next.
 
 pub mod cli;
 pub mod driver;

@@ -1,8 +1,7 @@
-//! What the nodes say of themselves, and what the kernel says of their processes.
+//! Reads the status of nodes and the resource use of their processes.
 //!
-//! Status comes as JSON over the client's protocol and is read by key: what is absent counts as 0,
-//! so that a node of another version can still be loaded. Processes are read from `/proc` and only
-//! where a pid was given. Nothing here changes a node. Read `report.rs` next.
+//! A key that is missing from the status JSON counts as 0, so nodes of other versions work too.
+//! `/proc` is read only for nodes whose pid was given. Read `report.rs` next.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! Payloads: values of an exact length that prove where they belong.
+//! Payloads: values of an exact length that identify their record.
 //!
 //! ```text
 //! json      {"run":"0badcafe","from":"00000007","seq":"0001e240","text":"...","crc":"89abcdef"}
@@ -6,8 +6,8 @@
 //! constant  the same sixteen bytes; then one byte over and over
 //! ```
 //!
-//! Run, producer, sequence and a CRC over the record's key and all of the value but the CRC. Texts
-//! are what services write: names, numbers, places, times. Making a value is patching digits and
+//! Each value carries run, producer, sequence, and a CRC over the key and the rest of the value.
+//! Texts imitate service logs: names, numbers, places, times. Making a value is patching digits and
 //! copying or drawing bytes, so that the generator does not compete with what it measures: no
 //! formatting, no allocation. Nothing here knows a batch or a socket. Read `keys.rs` next.
 

@@ -1,10 +1,8 @@
 //! A proxy between the nodes of one machine: it delays their connections, garbles or cuts them.
 //!
-//! A connection is recognised by its first frame: one that begins with a Hello is between nodes,
-//! and its Hello says which; anything else is a client's and is passed on as it is. What travels is
-//! never changed, unless that is asked for. Every direction of a connection is a thread, which is
-//! enough for a handful of nodes; what waits for its delay is bounded. `lab/reconnect.rs` and
-//! `lab/chaos/net.rs` use it.
+//! A connection that begins with `Hello` is between the nodes named in it. Any other connection is
+//! a client's and passes unchanged. Each direction has a thread, which is enough for a few nodes,
+//! and a bounded queue for delayed bytes. `lab/reconnect.rs` and `lab/chaos/net.rs` use the proxy.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

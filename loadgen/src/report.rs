@@ -1,9 +1,9 @@
-//! What a run shows: one JSON object for machines, one table for people, from the same numbers.
+//! A run's report: one JSON object for machines, one table for people, from the same numbers.
 //!
 //! `appended`, `acked`, `failed` and `unknown` count records of the whole run, the warm-up
 //! included, as the ledger does; `measured` has the same four without the warm-up. Rates and
-//! latencies are of the measured time, which ends with its last ack. What was not measured is null
-//! in the JSON and said to be so in the table, never 0. Keys are never renamed: scripts rest on
+//! latencies are of the measured time, which ends with its last ack. A missing measurement is null
+//! in the JSON and "not measured" in the table, never 0. Keys are never renamed: scripts depend on
 //! them. Read `summary.rs` next.
 
 use std::fmt::Write as _;

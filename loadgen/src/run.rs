@@ -1,8 +1,8 @@
 //! `loadgen run`: from flags to a ledger and a report.
 //!
-//! Before the load it asks the cluster who is there and refuses what cannot work; after it, it asks
-//! each node how it is, waits until the followers hold everything, and writes the ledger durably.
-//! The load itself is `driver/mod.rs`, which is to be read next; what it prints is `report.rs`.
+//! It checks the flags against the cluster's metadata and runs the load (`driver/mod.rs`). Then it
+//! collects each node's status, waits for the followers to catch up, and writes the ledger durably.
+//! `report.rs` prints the result.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -30,8 +30,8 @@ use crate::schedule::Rate;
 /// Flags of `run`.
 #[derive(Args, Clone, Debug)]
 pub struct RunArgs {
-    /// Base addresses of nodes, host:port, separated by commas: any of a set; of a mesh all those
-    /// that are to take the load, each to logs of its own
+    /// Base addresses of nodes, host:port, separated by commas. Set: any node. Mesh: every node
+    /// that should take load
     #[arg(long, required = true, value_delimiter = ',')]
     pub nodes: Vec<String>,
     /// Seconds to measure
@@ -40,7 +40,7 @@ pub struct RunArgs {
     /// Seconds of load before measuring
     #[arg(long, default_value_t = 5.0)]
     pub warmup: f64,
-    /// Seconds that the followers get to hold everything when the load has ended
+    /// Seconds to wait for the followers to catch up after the load
     #[arg(long, default_value_t = 60, value_parser = whole(0_u64, 3600))]
     pub settle: u64,
     /// When an append is acknowledged: local, leader or quorum [default: quorum in a set, leader in
@@ -56,10 +56,10 @@ pub struct RunArgs {
     /// What the values look like
     #[arg(long, value_enum, default_value_t)]
     pub payload: Payload,
-    /// How the generator packs a batch's body; the nodes never do
+    /// How the generator compresses batches; nodes never do
     #[arg(long, value_enum, default_value_t)]
     pub codec: CodecName,
-    /// Give every record one of so many keys, on the shard crc32(key) % shards [default: no keys]
+    /// Give every record one of this many keys, on the shard crc32(key) % shards [default: no keys]
     #[arg(long, value_parser = whole(0, u32::MAX))]
     pub key_count: Option<u32>,
     /// Which of its shard's keys a record gets
@@ -83,20 +83,20 @@ pub struct RunArgs {
     /// After how long a node answers that an append's outcome is unknown, milliseconds
     #[arg(long, default_value_t = 10_000, value_parser = whole(0, u32::MAX))]
     pub timeout_ms: u32,
-    /// Where to write what became of every batch
+    /// Where to write the outcome of every batch
     #[arg(long)]
     pub ledger: PathBuf,
     /// Where to write the report
     #[arg(long)]
     pub json: Option<PathBuf>,
-    /// Where to write ten times a second what was acked so far: a line of the time (milliseconds
-    /// since 1970) and the records of each log written to, by origin and shard
+    /// Where to write progress ten times a second: the time (milliseconds since 1970) and the acked
+    /// records of each log, by origin and shard
     #[arg(long)]
     pub acks: Option<PathBuf>,
     /// Seed of the payloads' texts
     #[arg(long, default_value_t = 1, value_parser = whole(0, u64::MAX))]
     pub seed: u64,
-    /// A directory on the nodes' disk: end early, as if the time were over, before it is full
+    /// A directory on the nodes' disk: stop the load before that disk is full
     #[arg(long)]
     pub disk: Option<PathBuf>,
     /// CPU to pin the executor to
@@ -110,10 +110,10 @@ pub struct RunArgs {
 /// A codec by its name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum CodecName {
-    /// Not packed
+    /// No compression
     #[default]
     None,
-    /// zstd; a body that it does not make smaller is sent as it is
+    /// zstd; a batch that does not shrink is sent uncompressed
     Zstd,
 }
 
@@ -214,8 +214,7 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
     let least = args.payload.min_bytes();
     if args.record_bytes < least {
         return bad(format!(
-            "--record-bytes {}: a record says where it belongs, which takes {least} bytes of \
-             {}; ask for more",
+            "--record-bytes {}: a record needs {least} bytes of {} to identify itself; raise it",
             args.record_bytes, args.payload
         ));
     }
@@ -316,7 +315,8 @@ fn places(args: &RunArgs, metadata: &MetadataOk) -> Result<BTreeMap<LogId, Vec<S
         for address in &args.nodes {
             let alone = std::slice::from_ref(address);
             let answer = exchange::any_metadata(alone).map_err(|error| {
-                let text = "each node of a mesh that is named takes load; start it or leave it out";
+                let text = "every listed node of a mesh takes load; start this node or leave it \
+                            out";
                 Failure::Failed(format!("--nodes {address}: {error}; {text}"))
             })?;
             nodes

@@ -1,9 +1,8 @@
-//! Brings a run and its verification together: one JSON, one summary, one judgement.
+//! Combines a run's report with its verification into one verdict.
 //!
-//! `scripts/demo` ends with it. It holds only if everything does: every acknowledged record proven
-//! on every node, or trimmed by the log's retention; something acknowledged on every shard,
-//! something compared on every node. It reads two JSON files and measures nothing itself. Read
-//! `report.rs` for the keys.
+//! The verdict passes only if every acknowledged record was found on every node or trimmed by
+//! retention, every shard acknowledged records, and every node was compared. The input is two JSON
+//! files; `report.rs` has their keys. `scripts/demo` ends with this step.
 
 use std::fs;
 use std::io;
@@ -37,7 +36,7 @@ pub fn failures(report: &Report, verdict: &Verdict) -> Vec<String> {
     let (checked, trimmed) = (verdict.totals.checked, verdict.totals.trimmed);
     if checked + trimmed != report.acked || verdict.acked != report.acked {
         failures.push(format!(
-            "{} records were acknowledged, {} stand in the ledger, {checked} were proven and \
+            "{} records were acknowledged, {} are in the ledger, {checked} were proven and \
              {trimmed} trimmed",
             report.acked, verdict.acked
         ));

@@ -1,4 +1,4 @@
-//! Tests of the judgement: each thing that does not hold is named.
+//! Tests that the verdict names each failed check.
 
 use super::*;
 use crate::report::ShardReport;

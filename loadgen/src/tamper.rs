@@ -1,9 +1,8 @@
-//! Damages a copy of a node's directory in three ways, so that the verifier can be seen to notice.
+//! Damages a copy of a stopped node's directory, to show that the verifier notices.
 //!
-//! `flip` changes one byte of a record in place. `remove` takes one record out and `swap`
-//! exchanges two, and both make every length, CRC and chain behind it sound again, so that nothing
-//! but the content is wrong. The middle of a log is taken. Only ever for a copy of stopped nodes'
-//! files. Read `verify/mod.rs` for the other side.
+//! `flip` changes one byte of a record. `remove` deletes a record and `swap` exchanges two; both
+//! recompute all later lengths and CRCs, so only the content is wrong. The damage goes into the
+//! middle of a log. Read `verify/mod.rs` next.
 
 use std::fs::{self, OpenOptions};
 use std::io;

@@ -1,10 +1,9 @@
 //! The write log of a disk, and the disks that a loss of power leaves.
 //!
-//! QEMU's `blklogwrites` keeps every write, flush and discard of a guest's disk in the format of
-//! Linux's `dm-log-writes`. [`WriteLog::cut`] lays those before a point of the log over the disk as
-//! it was: everything that a flush covers, and of what came behind the last flush either all, or
-//! what chance lets through, in whole or in sectors. Nothing here knows what is on the disk. Read
-//! `scripts/powerloss` for who uses it.
+//! QEMU's `blklogwrites` records every write, flush and discard in the format of Linux's
+//! `dm-log-writes`. [`WriteLog::cut`] replays them onto the original image up to a given point.
+//! Flushed writes always apply. Later writes either all apply, or are dropped or torn at random.
+//! `scripts/powerloss` uses it.
 //!
 //! ```text
 //! superblock, one sector:  magic u64 · version u64 (1) · entries u64 · sector bytes u32

@@ -126,11 +126,7 @@ fn a_batch_that_is_there_twice_is_duplicated() {
 #[test]
 fn batches_of_a_producer_in_another_order_are_reordered() {
     let cluster = Cluster::with(|batches| batches.swap(20, 23));
-    expect(
-        &cluster.verify(),
-        1,
-        &["reordered: ", "stands behind record"],
-    );
+    expect(&cluster.verify(), 1, &["reordered: ", "comes after record"]);
     assert_eq!(cluster.json()["reordered"], 3 * support::BATCH_RECORDS);
 }
 
@@ -228,7 +224,7 @@ fn the_last_blocks_header_and_a_byte_of_padding_are_seen() {
     expect(
         &cluster.verify(),
         1,
-        &["corrupt: ", "should stand here is damaged"],
+        &["corrupt: ", "the expected block is damaged"],
     );
     flip(&path, position + 60);
     flip(&path, position + used);

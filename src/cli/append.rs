@@ -1,11 +1,10 @@
 //! `millrace append`: lines of standard input to records, in order, each once.
 //!
-//! A batch closes when it is full or when no further line has come for the linger time. The order
-//! of lines is the order of offsets, and a later line never stands where an earlier one is missing:
-//! after the first that failed or is unknown nothing more is sent. What is left of the input is
-//! counted as failed. A signal ends the reading, not what is in flight: that gets a moment, then
-//! all is counted. Batches, retries and connections are the client's, see `client/producing.rs`;
-//! lines are read by `lines.rs`.
+//! A batch closes when it is full or no line arrives within the linger time. Offsets follow the
+//! order of the lines, without gaps: after the first failed or unknown line nothing more is sent,
+//! and the remaining input counts as failed. A signal stops the reading and gives batches in flight
+//! a moment to finish. The client library does the batching and retries; `lines.rs` reads the
+//! input.
 
 use super::lines::{Line, Lines, Next};
 use super::nodes::Nodes;
@@ -47,7 +46,7 @@ pub(super) struct Arguments {
     /// A label of all records; once for each.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// When a batch counts as done: local, leader or quorum; default: as the node says.
+    /// When a batch is acknowledged: local, leader or quorum; default: the cluster's default.
     #[arg(long)]
     level: Option<String>,
     /// How long one batch may take, milliseconds.
@@ -56,13 +55,13 @@ pub(super) struct Arguments {
     /// How batches are stored.
     #[arg(long, value_enum, default_value_t = Stored::None)]
     codec: Stored,
-    /// Records of a batch at most.
+    /// Maximum records in a batch.
     #[arg(long, default_value_t = 1000, value_parser = whole(1_u32, u32::MAX))]
     batch_records: u32,
     /// How long a batch waits for further lines, milliseconds.
     #[arg(long, default_value_t = 1, value_parser = whole(0, MS_MOST))]
     linger_ms: u64,
-    /// Batches in flight at most; never more than 5 of one shard.
+    /// Maximum batches in flight; never more than 5 for one shard.
     #[arg(long, default_value_t = 8, value_parser = whole(1_u32, 64))]
     in_flight: u32,
 }
@@ -76,7 +75,7 @@ fn label(text: &str) -> Result<(String, String), String> {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Stored {
-    /// As they are.
+    /// Uncompressed.
     None,
     /// Compressed.
     Zstd,
@@ -162,14 +161,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     wait_for_rest(waiting, &mut counts);
     if is_interrupted() {
         counts.why.get_or_insert("interrupted".to_owned());
-        let rest = " (what the input still had was not sent)";
+        let rest = " (the remaining input was not sent)";
         eprintln!("millrace: {}", counts.told(rest));
         return Ok(ExitCode::from(INTERRUPTED_CODE));
     }
     let mut rest = "";
     // Also if every batch was appended: a line was left out, or an offset could not be said.
     if counts.any_bad() && !count_rest(&lines, &mut counts) {
-        rest = " (and what the input still brings)";
+        rest = " (plus any further input)";
     }
     if counts.any_bad() {
         return Err(Failure::Failed(counts.told(rest)));
@@ -266,8 +265,8 @@ fn send_lines(
             Next::Line(Line::TooLong { most }) => {
                 counts.failed += 1;
                 counts.why.get_or_insert(format!(
-                    "line {} has more than {most} bytes, which no batch here holds; \
-                     mend: make it smaller or raise link.max_batch_bytes on all nodes",
+                    "line {} has more than {most} bytes and does not fit into a batch; mend: make \
+                     it smaller or raise link.max_batch_bytes on all nodes",
                     number + 1
                 ));
                 return waiting;

@@ -1,8 +1,8 @@
 //! `millrace backup`: committed blocks of all logs, copied from a running cluster and checked.
 //!
-//! It asks the nodes named first and then every other member that it can reach, so that one that
-//! is down or behind costs nothing. What a node has beyond the backup is added; who leads does not
-//! matter. Read `runtime/backup.rs` for the files.
+//! It asks the given nodes first, then every other reachable member, so a node that is down or
+//! behind does no harm. Any node with newer committed blocks extends the backup, leader or not.
+//! Read `runtime/backup.rs` for the files.
 
 use super::{Failure, node_address, say};
 use clap::Args;
@@ -38,7 +38,7 @@ pub(super) struct Arguments {
         required_unless_present = "verify"
     )]
     node: Vec<String>,
-    /// The directory of the backup: a new one, or one to go on with.
+    /// The backup directory: a new one, or an existing backup to extend.
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     to: Option<PathBuf>,
     /// Bytes a second to copy at most; 0 for no bound.
@@ -97,7 +97,7 @@ pub(super) fn print(held: &Held, what: &str) -> std::io::Result<()> {
     ))?;
     for (from, to) in &held.before {
         say(format_args!(
-            "log {log}: offsets {from} to {to} are apart, in {log}.offsets-{from}-{to}"
+            "log {log}: offsets {from} to {to} are kept separately in {log}.offsets-{from}-{to}"
         ))?;
     }
     for (from, to) in held.missing() {
@@ -244,8 +244,8 @@ impl<'a> Run<'a> {
             let reaches = one.target.is_some_and(|target| held.end.block >= target);
             if !reaches {
                 eprintln!(
-                    "millrace: log {log}: no node gave all of it; mend: see above, and run the \
-                     command again"
+                    "millrace: log {log}: no node returned the whole log; mend: see above, and run \
+                     the command again"
                 );
             } else if one.committed_end < held.end.block {
                 let end = one.committed_end;
@@ -328,15 +328,14 @@ impl OneLog {
         self.copy.add(run).map_err(|refused| match refused {
             Refused::Files(error) => Stopped::Backup(error.to_string()),
             Refused::Unsound(block) => Stopped::Node(format!(
-                "block {block} came damaged; mend: run the command again, and `millrace scrub` \
+                "block {block} arrived damaged; mend: run the command again, and `millrace scrub` \
                  on that node if it repeats"
             )),
             Refused::Parted(block) => {
                 self.is_wrong = true;
                 Stopped::Node(format!(
-                    "block {block} is another one than in the backup, which holds the history of \
-                     another cluster or of one that lost records; mend: begin a new backup in an \
-                     empty directory, and keep this one"
+                    "block {block} differs from the backup: this is another cluster, or it lost \
+                     records; mend: begin a new backup in an empty directory, and keep this one"
                 ))
             }
         })
@@ -357,8 +356,8 @@ fn code_of(error: &ClientError) -> Option<Code> {
 
 fn explain(error: &ClientError) -> String {
     match code_of(error) {
-        Some(Code::Unsupported) => "this node runs an older version of millrace, which gives no \
-                                    blocks; mend: upgrade it, or name a newer node"
+        Some(Code::Unsupported) => "this node runs an older version of millrace, which cannot \
+                                    serve backups; mend: upgrade it, or name a newer node"
             .to_owned(),
         _ => error.to_string(),
     }

@@ -1,8 +1,8 @@
 //! `millrace check`: whether a node could start here, and what its disk can do.
 //!
-//! Reads, tries and leaves nothing behind. With a configuration it makes every check that a start
-//! makes; with a data directory alone, those of the machine and the directory. `--disk` measures
-//! what a set of three nodes on this disk could take at most.
+//! It leaves no files behind. With a configuration it runs every start-up check; with only a data
+//! directory, the checks of the machine and the directory. `--disk` measures the highest write rate
+//! that three nodes sharing this disk could reach.
 
 use super::{ConfigArguments, Failure, environment, say};
 use clap::Args;
@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         .map(|config| config.node.data_dir.clone())
         .or(given);
     let Some(directory) = directory else {
-        let text = "check: nothing to look at; mend: pass --config FILE or --data-dir DIRECTORY";
+        let text = "check: nothing to check; mend: pass --config FILE or --data-dir DIRECTORY";
         return Err(Failure::Input(text.to_owned()));
     };
     let checks = checks(config.as_ref(), &directory);
@@ -72,7 +72,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         None => None,
     };
     let warning = memory.map(|name| {
-        format!("the directory lies on {name}: this is memory, and says nothing about a disk")
+        format!("the directory is on {name}: this is memory, so the figures do not describe a disk")
     });
     if arguments.json {
         print_json(&checks, speed.as_ref(), warning.as_deref())?;
@@ -109,7 +109,7 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
             checks.push(("paths", Ok(config.warnings.join("; "))));
         }
         let files = preflight::descriptors(config)
-            .map(|found| format!("{} connections of clients a core", found.clients));
+            .map(|found| format!("{} client connections per core", found.clients));
         checks.push(("open files", files));
         checks.push(("CPUs", plain(preflight::cpus(config).map(|_| ()))));
         checks.push((
@@ -126,7 +126,7 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
             members(config, listens.as_deref().unwrap_or(&[])),
         ));
         if identity::is_in_use(directory) {
-            let note = "not looked at: a node runs with this data directory";
+            let note = "not checked: a node runs with this data directory";
             checks.push(("ports", Ok(note.to_owned())));
             return checks;
         }

@@ -1,7 +1,7 @@
-//! Up to where a log was committed when a command began.
+//! Finds a log's high watermark at the start of a command.
 //!
-//! A follower learns what is committed with the next heartbeat, and one that catches up much later.
-//! Its leader is asked meanwhile, so that `read` ends where the log did and not where this node is.
+//! A follower learns the high watermark with the next heartbeat, or much later while it catches up.
+//! So `read` asks the leader, and does not stop early at the follower's own end.
 
 use super::Failure;
 use millrace::client::driver::blocking::Reader;

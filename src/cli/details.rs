@@ -1,4 +1,4 @@
-//! `millrace status --detail`: all that one node says of itself, as tables.
+//! `millrace status --detail`: one node's full status, as tables.
 
 use super::say;
 use super::table::{cell, short, table};
@@ -95,7 +95,7 @@ pub(super) fn print(status: &Value) -> io::Result<()> {
     Ok(())
 }
 
-/// Causes that the tables name only, in full: what was refused, and what mends it.
+/// Causes that the tables name only, in full: what was refused, and the fix.
 fn refusals(status: &Value) -> io::Result<()> {
     let rows = |key: &str| status[key].as_array().into_iter().flatten();
     let of = |row: &Value| format!("log {}-{}", cell(&row["origin"]), cell(&row["shard"]));

@@ -1,6 +1,6 @@
-//! `millrace read --entry NAME`: the records of one entry by time, with their labels of now.
+//! `millrace read --entry NAME`: the records of one entry by time, with their current labels.
 //!
-//! The node's HTTP port says where they are, and its port for clients gives them.
+//! It looks up their positions at the node's HTTP port and reads them at the client port.
 
 use super::link::{admin_port, json};
 use super::nodes::Nodes;

@@ -1,10 +1,9 @@
-//! `millrace finalize`: makes what all nodes of a cluster can a fact of the cluster.
+//! `millrace finalize`: makes the capabilities of all nodes mandatory for the cluster.
 //!
-//! Asks one node who belongs to the cluster and each of them what it can, and shows that. With
-//! `--yes`, and only if all answer and none lacks what another one has, it gives each node the
-//! order at its HTTP port. A node checks once more for itself; one that was given the order before
-//! says so, so what broke off is simply repeated. From then on a node of an older version is
-//! refused by all others. It cannot be taken back.
+//! It shows each member's capabilities. With `--yes` it sends the order to each node's HTTP port,
+//! provided that all nodes answer and have the same capabilities. Each node checks that again. An
+//! interrupted run can be repeated. Afterwards the nodes refuse older versions; this cannot be
+//! undone.
 
 use super::link::{admin_port, order};
 use super::nodes::{Nodes, status};
@@ -20,7 +19,7 @@ use std::process::ExitCode;
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// Do it. Each node needs node.admin and node.admin_control.
+    /// Finalize now; this cannot be undone. Each node needs node.admin and node.admin_control.
     #[arg(long)]
     yes: bool,
 }
@@ -37,8 +36,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let listed = first["members"].as_array();
     let Some(listed) = listed.filter(|listed| !listed.is_empty()) else {
         let version = cell(&first["version"]);
-        let text =
-            format!("that node (millrace {version}) does not know of finalizing; upgrade it");
+        let text = format!("that node (millrace {version}) does not support finalize; upgrade it");
         return Err(Failure::Failed(text));
     };
     let member = |row: &Value| {

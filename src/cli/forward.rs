@@ -1,7 +1,7 @@
 //! `millrace forward`: the tasks that forward records to a central store.
 //!
-//! What is shown comes with the node's status; orders go to its HTTP port, as those of `link` do.
-//! `ring` alone reads a file, whether the node runs or not.
+//! The tasks' state is part of the node's status. Orders go to the node's HTTP port. Only `ring`
+//! reads a file, and works on a stopped node too.
 
 use super::link::{admin_port, json, order};
 use super::nodes::Nodes;
@@ -30,15 +30,14 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show every task: what its link does, what is pending, and what was lost.
+    /// Show each task's status, pending records and losses.
     List {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Stop a task from sending; what it wants is still queued. Until it is resumed, or the node
-    /// restarts.
+    /// Pause sending until the task is resumed or the node restarts. Records are still queued.
     Pause(Task),
-    /// Let a task go on, and try again at once.
+    /// Resume a task and retry at once.
     Resume(Task),
     /// Queue records that are in the log already, and wait until they have arrived. Safe to repeat.
     Backfill(Backfill),
@@ -69,7 +68,7 @@ struct Backfill {
     /// Last time wanted.
     #[arg(long, value_name = "TIME", value_parser = time_us)]
     to_time: Option<u64>,
-    /// Patterns of entries, with commas between them; default: as the task says.
+    /// Patterns of entries, with commas between them; default: the task's own.
     #[arg(long, value_name = "PATTERNS")]
     entries: Option<String>,
 }
@@ -128,8 +127,8 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
     let left_out = bucket["left_out"].as_object().into_iter().flatten();
     for (reason, count) in left_out.filter(|(_, count)| count.as_u64() != Some(0)) {
         let text = match reason.as_str() {
-            "key" => "records without a key, or with one that is no name of an entry",
-            "taken" => "records with a time that their entry had already",
+            "key" => "records whose key is missing or not a valid entry name",
+            "taken" => "records whose time was already taken in their entry",
             "no_record" => "new labels for records that are not there",
             "trimmed" => "records that retention removed before they were indexed",
             "large" => "records over HTTP that are larger than link.max_batch_bytes",
@@ -189,8 +188,8 @@ fn losses(task: &Value) -> Result<(), Failure> {
     let conflicts = task["counts"]["conflicts"].as_u64();
     if let Some(conflicts) = conflicts.filter(|conflicts| *conflicts > 0) {
         say(format_args!(
-            "{name}: the target has other records under the times of {conflicts}; set prefix if \
-             several devices write the same entries"
+            "{name}: {conflicts} records conflict with different records of the same time at the \
+             target; set prefix if several devices write the same entries"
         ))?;
     }
     if let Some(fix) = task["fix"].as_str().filter(|fix| !fix.is_empty()) {
@@ -228,7 +227,7 @@ fn ring(path: &Path) -> Result<ExitCode, Failure> {
     let bytes = file.metadata()?.len();
     let mut header = [0; HEADER];
     file.read_exact_at(&mut header, 0)
-        .map_err(|_| failed(&"this is no queue file"))?;
+        .map_err(|_| failed(&"this is not a queue file"))?;
     let ring = Ring::from_header(bytes, &header).map_err(|error| failed(&error))?;
     let read = |offset, slot: &mut [u8]| file.read_exact_at(slot, offset).map_err(Unread::Io);
     let pending = ring.peek(usize::MAX, read);

@@ -1,7 +1,7 @@
 //! The lines of an input, read ahead by a thread of their own, in bounded memory.
 //!
-//! A line longer than any record may be is not kept: it is said to be too long as soon as that is
-//! known, and skipped up to its end. So an input without line ends costs no more than one line.
+//! A line above the record limit is reported at once and skipped to its end. So input without
+//! newlines takes no more memory than one line.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read as _};

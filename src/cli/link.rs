@@ -1,8 +1,7 @@
 //! `millrace link pause|resume PEER`: stops and restarts replication between two nodes.
 //!
-//! Asks the node for its status, which names its HTTP port, and gives the order there. Of several
-//! nodes each is given it. A pause lasts until it is resumed or the node restarts, and holds for
-//! every link between the two nodes, in both directions.
+//! It finds the HTTP port in each given node's status and sends the order there. A pause covers all
+//! links between the two nodes, in both directions, until `resume` or a restart.
 
 use super::nodes::{Nodes, status};
 use super::{Failure, say};
@@ -27,12 +26,11 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Stop sending between PEER and the node asked, or each of several. Needs node.admin and
-    /// node.admin_control.
+    /// Pause replication between PEER and each given node. Needs node.admin and node.admin_control.
     Pause(Target),
-    /// Go on.
+    /// Resume replication.
     Resume(Target),
-    /// Set the pace at which the node asked catches up when it is behind, until it restarts.
+    /// Set the given node's catch-up rate until it restarts.
     CatchUp(Pace),
 }
 
@@ -89,7 +87,7 @@ pub(super) fn json(method: &str, address: &str, path: &str) -> Result<Value, Fai
     let failed = |error| Failure::Failed(format!("{address}: {}", in_time(error, PATIENCE)));
     let (code, body) = ask(method, address, path).map_err(failed)?;
     let answer: Value = serde_json::from_str(&body)
-        .map_err(|_| Failure::Failed(format!("{address}: no answer of a node: {body}")))?;
+        .map_err(|_| Failure::Failed(format!("{address}: unexpected answer: {body}")))?;
     if code != 200 {
         let text = answer["error"].as_str().unwrap_or(&body);
         return Err(Failure::Failed(text.to_owned()));
@@ -156,6 +154,6 @@ fn ask(method: &str, address: &str, path: &str) -> io::Result<(u16, String)> {
     stream.read_to_string(&mut answer)?;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let code = code.ok_or_else(|| io::Error::other("no answer in HTTP"))?;
+    let code = code.ok_or_else(|| io::Error::other("the answer is not HTTP"))?;
     Ok((code, body.to_owned()))
 }

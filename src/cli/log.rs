@@ -1,9 +1,8 @@
 //! The log of a running node: lines on standard error, written by a thread of their own.
 //!
-//! A core that writes a line only hands it over. Standard error may be a pipe that nobody reads, or
-//! a file on the disk that the logs keep busy: whoever waits for it must not be a core. Lines that
-//! find too many before them are dropped and counted, and the count is a line as soon as there is
-//! room.
+//! A core must never wait for standard error, which may be an unread pipe or a file on a busy disk.
+//! So cores only queue their lines. When the queue is full, lines are dropped and counted, and the
+//! count is logged once there is room.
 
 use millrace::config::{ConfigError, LogFormat};
 use std::io::IsTerminal;
@@ -32,7 +31,7 @@ pub(super) fn start(format: LogFormat) -> Result<WorkerGuard, ConfigError> {
     write_to(writer, format, filter);
     let watch = std::thread::Builder::new().name("log-watch".to_owned());
     if let Err(error) = watch.spawn(move || tell_of_dropped(&dropped)) {
-        tracing::warn!(%error, "dropped lines of the log will not be told of");
+        tracing::warn!(%error, "dropped log lines will not be reported");
     }
     Ok(guard)
 }

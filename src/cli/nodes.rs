@@ -1,4 +1,4 @@
-//! The nodes that a command talks to, and what they say of themselves.
+//! The nodes that a command talks to, and their status.
 //!
 //! Every command takes several nodes and works while one of them answers: `--node A --node B`,
 //! `--node A,B`, or the variable `MILLRACE_NODES`. All are asked at the same time, so a dead host
@@ -14,7 +14,7 @@ use std::thread;
 /// The nodes to ask.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Nodes {
-    /// The nodes to ask, at their ports for clients; several with commas, or with the option again.
+    /// Client addresses of the nodes to ask; separate them with commas or repeat the option.
     #[arg(
         long = "node",
         visible_alias = "nodes",
@@ -91,7 +91,7 @@ pub(super) fn status_text(address: &str) -> Result<String, String> {
 pub(super) fn status(address: &str) -> Result<Value, String> {
     let text = status_text(address)?;
     serde_json::from_str(&text)
-        .map_err(|error| format!("{address}: its status is no JSON: {error}"))
+        .map_err(|error| format!("{address}: its status is not JSON: {error}"))
 }
 
 /// The statuses of several nodes, asked at the same time, in the order of the addresses.

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 pub(super) enum Format {
     /// The value, then a line end.
     Raw,
-    /// An object with offset, timestamp, key, labels and value; a key or value that is no UTF-8
+    /// An object with offset, timestamp, key, labels and value; a key or value that is not UTF-8
     /// also as key_base64 or value_base64.
     Json,
 }

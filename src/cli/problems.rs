@@ -1,6 +1,7 @@
 //! What is wrong with a cluster, in plain words, each with the command that helps.
 //!
-//! Judges what the nodes say (`cluster.rs`). The same trouble of several logs is one line.
+//! The input is the status of all nodes (`cluster.rs`). A problem that several logs share takes one
+//! line.
 
 use super::cluster::{Cluster, Log, Member, is_behind, rows};
 use super::table::cell;
@@ -23,7 +24,8 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
         match &member.said {
             Ok(said) => node(&mut found, member, said),
             Err(why) if member.is_connected => found.add(format!(
-                "node {} runs: others are connected to it; but it does not answer here: {why}",
+                "node {} runs and other nodes are connected to it, but it does not answer here: \
+                 {why}",
                 member.id
             )),
             Err(why) => found.add(format!(
@@ -151,7 +153,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
             name.clone(),
             format!(
                 "nothing can be committed, so appends wait: {there} of {nodes} nodes take its \
-                 records, {needed} must"
+                 records, {needed} are needed"
             ),
         );
     }
@@ -164,12 +166,12 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
         let text = match link["status"].as_str() {
             _ if !link["diverged_at"].is_null() => format!(
                 "nodes {from} and {to} hold different records: `millrace diverge show --node {} \
-                 --node {}` shows from which one on",
+                 --node {}` shows the first difference",
                 leader.address, follower.address
             ),
             Some("paused") => format!(
                 "replication from node {from} to node {to} is paused ({cause}): `millrace link \
-                 resume {to} --node {}` lets it go on",
+                 resume {to} --node {}` resumes it",
                 leader.address
             ),
             // That a node does not answer is told once, above.
@@ -216,9 +218,8 @@ fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
              reach each other; start the others"
         )
     } else {
-        "no leader, so appends fail; an election takes a few seconds: if this stays, the logs of \
-         the nodes say what they wait for (after a restore, one new node must be started with \
-         --new-member)"
+        "no leader, so appends fail; an election takes a few seconds: if this persists, read the \
+         nodes' log lines (after a restore, one new node must be started with --new-member)"
             .to_owned()
     })
 }

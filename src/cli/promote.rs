@@ -1,8 +1,8 @@
 //! `millrace promote SHARD NODE`: hands the leadership of a shard to another node.
 //!
-//! Gives the order at the HTTP port of the node that leads the shard now, then waits until that
-//! node says that the other one leads. The leader holds appends back meanwhile: none fails by it.
-//! Where leaders are elected the preferred one is given the leadership back after a while.
+//! It sends the order to the current leader's HTTP port and waits until that node reports the new
+//! leader. The leader holds appends back meanwhile, so none fails. The preferred leader later gets
+//! the shard back.
 
 use super::link::{admin_port, order};
 use super::nodes::{Nodes, address_of};
@@ -22,7 +22,7 @@ const LOOK: Duration = Duration::from_millis(100);
 pub(super) struct Arguments {
     /// The shard.
     shard: u16,
-    /// The id of the node that is to lead it.
+    /// The id of the new leader.
     to: u32,
     #[command(flatten)]
     nodes: Nodes,

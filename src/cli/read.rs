@@ -1,9 +1,8 @@
 //! `millrace read`: records of one log, one line each.
 //!
-//! Prints the records from the offset or the time asked for on, in the order of the log. Without
-//! `--to` and `--follow` it ends where the log ends. If one node is given, it reads that node's
-//! copy, a follower's too; of several it reads at the leader. A follower may be behind: what was
-//! committed when the command began is waited for (`committed.rs`).
+//! It starts at the given offset or time, and stops at the log's end unless `--to` or `--follow` is
+//! set. With one node it reads that node's copy; with several it reads at the leader. On a follower
+//! it waits for all records that were committed when the command began (`committed.rs`).
 
 use super::committed::{Committed, EMPTY, behind};
 use super::nodes::Nodes;
@@ -33,28 +32,27 @@ pub(super) struct Arguments {
     /// The shard.
     #[arg(long, default_value_t = 0, value_parser = whole(0, u16::MAX))]
     shard: u16,
-    /// Whose records: the node at which they were appended (mesh); default: those of the node
-    /// asked. In a set there is one origin, the cluster.
+    /// In a mesh, the node at which the records were appended; default: the node asked. A set has
+    /// one origin, the cluster.
     #[arg(long, value_parser = whole(0, u32::MAX))]
     origin: Option<u32>,
     /// First offset; default: the first one that the log keeps.
     #[arg(long, value_parser = whole(0, u64::MAX))]
     from: Option<u64>,
-    /// Begin at the first record whose time is not below this one: a date such as
-    /// 2026-12-24T18:00:00Z, or a number since 1970 with its unit (s, ms, us). A plain number
-    /// counts microseconds.
+    /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, or a
+    /// number since 1970 with its unit (s, ms, us). A plain number counts microseconds.
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
     from_time: Option<u64>,
     /// Only the records of this entry of the node's bucket (a record key), by time, with their
-    /// labels of now. Needs node.admin.
+    /// current labels. Needs node.admin.
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["shard", "origin", "from", "to", "follow", "level"])]
     entry: Option<String>,
     /// The last time wanted, with --entry.
     #[arg(long, value_name = "TIME", requires = "entry", value_parser = time_us)]
     to_time: Option<u64>,
-    /// Offset before which to stop; default: the end of the log now. Without --follow a log that
-    /// ends before it is a failure.
+    /// Stop before this offset; default: the current end of the log. Without --follow, fails if the
+    /// log ends earlier.
     #[arg(long, value_parser = whole(0, u64::MAX))]
     to: Option<u64>,
     /// Wait for more when the end is reached.
@@ -66,8 +64,8 @@ pub(super) struct Arguments {
     /// How a record is printed.
     #[arg(long, value_enum, default_value_t = Format::Raw)]
     format: Format,
-    /// How long connecting, and how long each request, may go without a useful answer,
-    /// milliseconds. With --follow a log where nothing happens is no failure, however long.
+    /// Timeout for connecting and for each request, milliseconds. With --follow, an idle log never
+    /// times out.
     #[arg(long, default_value_t = 10_000, value_parser = whole(1, MS_MOST))]
     timeout_ms: u64,
 }
@@ -206,13 +204,12 @@ fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCo
     let behind = ends.map(behind).unwrap_or_default();
     match arguments.to {
         Some(to) if held > readable => Err(Failure::Failed(format!(
-            "the records that may be read here end at {readable}, before --to {to}: {behind}; \
-             mend: look at `millrace status` for whether this node hears its leader, or wait \
-             with --follow"
+            "the readable records end at {readable}, before --to {to}: {behind}; mend: check this \
+             node's link to its leader with `millrace status`, or wait with --follow"
         ))),
         Some(to) => Err(Failure::Failed(format!(
-            "the records that may be read here end at {readable}, before --to {to}; \
-             mend: --follow waits for more"
+            "the readable records end at {readable}, before --to {to}; mend: --follow waits for \
+             more"
         ))),
         None if held > readable => {
             eprintln!("millrace: {behind}");
@@ -229,11 +226,11 @@ fn tell_start(arguments: &Arguments, start: u64) -> Result<(), Failure> {
     }
     match arguments.to {
         Some(to) if to <= start => Err(Failure::Failed(format!(
-            "--to {to}: the log begins at {start}, what was before was trimmed; \
-             mend: name a higher one"
+            "--to {to}: the log begins at {start}, earlier records were trimmed; mend: name a \
+             higher one"
         ))),
         _ => {
-            eprintln!("millrace: the log begins at {start}, what was before was trimmed");
+            eprintln!("millrace: the log begins at {start}, earlier records were trimmed");
             Ok(())
         }
     }

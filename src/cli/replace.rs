@@ -1,8 +1,8 @@
-//! `millrace replace NODE`: a blank disk takes the place of a node's lost one.
+//! `millrace replace NODE`: replaces a node's lost disk with a blank one.
 //!
 //! Runs on the new machine, with the configuration of the node that is replaced. Tells every other
-//! node the number of the new disk and its address; each writes that down and refuses the old disk
-//! from then on. Then waits until the new node has all records. The order may be repeated.
+//! node the number of the new disk and its address; each stores them and refuses the old disk from
+//! then on. Then waits until the new node has all records. The order may be repeated.
 
 use super::table::cell;
 use super::{ConfigArguments, Failure, say};
@@ -72,7 +72,9 @@ fn tell_all(config: &Config) -> Result<(), Failure> {
         std::thread::sleep(LOOK);
     }
     for (other, (address, why)) in &refused {
-        say(format_args!("node {other} ({address}) was not told: {why}"))?;
+        say(format_args!(
+            "node {other} ({address}) was not updated: {why}"
+        ))?;
     }
     let (told, needed) = (all - 1 - refused.len(), (all / 2 + 1).min(all - 1));
     if told < needed {
@@ -135,7 +137,7 @@ fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failur
         std::thread::sleep(LOOK);
     }
     let text = format!(
-        "node {node} does not have all records after {} s; it goes on by itself; see `millrace \
+        "node {node} does not have all records after {} s; it keeps catching up; see `millrace \
          status --node {own}`",
         limit.as_secs()
     );

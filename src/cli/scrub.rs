@@ -1,8 +1,7 @@
-//! `millrace scrub`: what is damaged on a node's disk, and what was done about it.
+//! `millrace scrub`: shows the damage on a node's disk and the state of its repair.
 //!
-//! A node reads its logs again by itself, at a pace, and repairs what it finds from the other nodes
-//! that hold them. This shows that, or gives the order to begin at the node's HTTP port and follows
-//! it to its end.
+//! A node scrubs and repairs its logs by itself. `--now` and `--repair` start that work at once,
+//! through the node's HTTP port, and wait for the result.
 
 use super::link::{admin_port, order};
 use super::nodes::{Nodes, status};
@@ -28,11 +27,10 @@ const REPAIR: Duration = Duration::from_secs(30);
 /// node.admin and node.admin_control. Of several nodes one is looked at after the other.
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
-    /// Read every log of the node again now, and follow it to its end; exit code 1 if damage stays.
+    /// Scrub every log of the node now and wait for the result; exit code 1 if damage remains.
     #[arg(long)]
     now: bool,
-    /// Ask the other nodes at once for what is damaged and not repaired yet, and wait for it; exit
-    /// code 1 if damage stays.
+    /// Retry the repair from the other nodes now and wait for it; exit code 1 if damage remains.
     #[arg(long)]
     repair: bool,
     #[command(flatten)]

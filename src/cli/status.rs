@@ -1,8 +1,8 @@
-//! `millrace status`: the whole cluster at one look, and whether all is well.
+//! `millrace status`: an overview of the cluster and its problems.
 //!
-//! Asks every member: a line for each shard, a column for each node, and below what is wrong, with
-//! the command that helps. Ends with 1 if anything is. `--detail` and `--json` show what the named
-//! nodes say of themselves, and judge nothing.
+//! It asks every member and prints a row for each shard, a column for each node, and each problem
+//! with its fix. It exits with 1 if there is a problem. `--detail` and `--json` print the given
+//! nodes' status without judging it.
 
 use super::cluster::Cluster;
 use super::nodes::{Nodes, status, status_text};
@@ -24,15 +24,15 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// Look again every second, until it is interrupted.
+    /// Refresh every second until interrupted.
     #[arg(long)]
     watch: bool,
-    /// Wait until all is well, so many seconds at most.
+    /// Wait up to this many seconds for the cluster to become healthy.
     #[arg(long, value_name = "SECONDS", conflicts_with = "watch")]
     #[arg(value_parser = whole(0, u32::MAX))]
     wait: Option<u32>,
-    /// Print all that each named node says of itself, as tables. The exit code says only whether
-    /// they answer.
+    /// Print the full status of each given node as tables. The exit code says only whether they
+    /// answer.
     #[arg(long, conflicts_with_all = ["watch", "wait"])]
     detail: bool,
     /// Print the status of each named node as the node sends it, one line of JSON a node. The exit

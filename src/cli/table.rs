@@ -1,4 +1,4 @@
-//! Tables for people, made of JSON.
+//! Renders JSON as text tables.
 
 use super::say;
 use serde_json::Value;

@@ -1,6 +1,6 @@
-//! `millrace completion` and `millrace man`: what shells and `man` know of this command.
+//! `millrace completion` and `millrace man`: shell completion and manual pages.
 //!
-//! Both are made from the arguments themselves, so they cannot differ from them.
+//! Both are generated from the argument definitions, so they cannot go stale.
 
 use super::{Arguments as All, Failure};
 use clap::{Args, CommandFactory};

@@ -1,4 +1,4 @@
-//! Points in time as flags name them: a date, a number with its unit, or plain microseconds.
+//! Parses times in flags: a date, a number with its unit, or plain microseconds.
 
 /// Microseconds of a second, and seconds of a day.
 const SECOND: u64 = 1_000_000;

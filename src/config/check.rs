@@ -1,7 +1,7 @@
 //! The rules for values, alone and against each other.
 //!
 //! Turns a document into a [`Config`] or into the first refusal, which names the key (both keys of
-//! a contradiction), the value, the rule and the mend. Nothing is rounded or clamped (S-171). The
+//! a contradiction), the value, the rule and the fix. Nothing is rounded or clamped (S-171). The
 //! rules of `[bucket]` and `[[forward]]` are in `bucket.rs` and `forward.rs`.
 
 use super::file::{self, Document, Paths, Whole};
@@ -139,7 +139,8 @@ fn secret_files(paths: Option<&Paths>) -> Checked<Vec<PathBuf>> {
     }
     if !(1..=2).contains(&paths.len()) || !apart || !named {
         let rule = "must be the path of a file, or two different ones while the secret is changed";
-        let mend = "name the file whose secret this node proves by, and behind it the other one";
+        let mend = "list the secret that this node uses first, and the other accepted secret \
+                    second";
         let value = format!("{paths:?}");
         return Err(ConfigError::new("cluster.secret_file", value, rule, mend));
     }
@@ -154,7 +155,7 @@ fn kind(text: Option<&str>) -> Checked<Kind> {
             .clone()
             .find(|kind| kind.name() == text)
             .ok_or_else(|| {
-                let rule = "is no kind of cluster of this version";
+                let rule = "is not a known kind of cluster";
                 ConfigError::new("cluster.kind", text, rule, "write \"set\" or \"mesh\"")
             }),
     }
@@ -175,8 +176,13 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
         split_address(&key_address, &entry.address)?;
         if let Some((other, _)) = found.insert(id, (index, entry.address.clone())) {
             let keys = format!("cluster.nodes[{other}].id and {key}");
-            let rule = "two nodes have one number";
-            return Err(ConfigError::new(keys, id, rule, "number each node once"));
+            let rule = "two nodes have the same id";
+            return Err(ConfigError::new(
+                keys,
+                id,
+                rule,
+                "give each node its own id",
+            ));
         }
     }
     let entries = found.into_iter();
@@ -228,7 +234,7 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
     let admin_control = file.admin_control.unwrap_or(false);
     if admin_control && admin.is_none() {
         let keys = "node.admin_control and node.admin";
-        let rule = "there is no port to control the node by";
+        let rule = "control needs the HTTP port, which is off";
         let mend = "set node.admin, for example to 127.0.0.1:7900, or remove node.admin_control";
         return Err(ConfigError::new(keys, "true and off", rule, mend));
     }
@@ -273,7 +279,7 @@ fn cores(file: &file::Cores) -> Checked<Cores> {
     for cpu in file.cpus.iter().flatten() {
         let cpu = number("cores.cpus", cpu, 0, 4095)? as usize;
         if cpus.contains(&cpu) {
-            let rule = "one CPU carries one executor";
+            let rule = "a CPU can run only one executor";
             return Err(ConfigError::new(
                 "cores.cpus",
                 cpu,
@@ -326,7 +332,7 @@ fn retention(file: &file::Log, segment_bytes: u64) -> Checked<Retention> {
     match (kind, bytes, age_s) {
         ("none", None, None) => Ok(age),
         ("none", ..) => refuse(
-            "keeps everything, and a bound is set",
+            "keeps everything, but a limit is set",
             "set log.retention to fifo or hard, or leave the bounds out",
         ),
         ("fifo", None, None) => refuse(
@@ -443,7 +449,7 @@ fn records(file: &file::Log, link: &file::Link) -> Checked<u32> {
     if file.max_block_records.is_some() && one != other {
         let keys = "log.max_block_records and link.max_batch_size";
         let value = format!("{one} and {other}");
-        let rule = "are two names of one number";
+        let rule = "are aliases with different values";
         return Err(ConfigError::new(
             keys,
             value,
@@ -518,7 +524,7 @@ fn ports(cluster: &Cluster, cores: usize) -> Checked<()> {
                     format!("cluster.nodes[{first}].address and cluster.nodes[{second}].address");
                 let value = format!("{host}:{port} and {other_host}:{other}");
                 let rule = format!("the ranges port..port+{cores} (cores.count) overlap");
-                let mend = "leave as many ports between two nodes of a host as they have cores";
+                let mend = "keep the base ports of nodes on one host at least cores.count apart";
                 return Err(ConfigError::new(keys, value, rule, mend));
             }
         }

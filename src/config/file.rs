@@ -1,7 +1,7 @@
 //! The shape of the file, and of what flags and environment add to it.
 //!
 //! Every field is optional here: whether one is missing, or out of range, is decided in `check.rs`,
-//! which can name the key and the mend. Unknown keys of a file are refused in `source.rs`.
+//! which can name the key and the fix. Unknown keys of a file are refused in `source.rs`.
 //! `[[forward]]` is read key by key in `forward.rs`.
 
 use serde::Deserialize;

@@ -105,7 +105,7 @@ pub(super) fn check(tasks: &[Task], has_bucket: bool) -> Checked<Vec<Forward>> {
     }
     if count > most {
         let rule = format!("a node has at most {most} tasks");
-        let mend = "remove some, or let one task send what several did";
+        let mend = "remove or merge tasks";
         return Err(ConfigError::new(FORWARD, count, rule, mend));
     }
     let mut finished: Vec<Forward> = Vec::new();
@@ -118,7 +118,7 @@ pub(super) fn check(tasks: &[Task], has_bucket: bool) -> Checked<Vec<Forward>> {
                 full_name(other, "name"),
                 full_name(index, "name")
             );
-            let rule = "two tasks have one name, and their queue files would too";
+            let rule = "two tasks have the same name and would share queue files";
             return Err(ConfigError::new(
                 keys,
                 task.name,

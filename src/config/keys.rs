@@ -1,9 +1,9 @@
 //! The list of keys: name, default, meaning.
 //!
 //! One row per scalar key, in the order in which `millrace config` prints them. The environment
-//! variable of a key is its name in capitals with `_` for `.` behind `MILLRACE_`.
-//! Two keys are lists of tables: `[[cluster.nodes]]`, from the file or from `--nodes`, and
-//! `[[forward]]`, from the file only. Read `layers.rs` next.
+//! variable of a key is its name in capitals with `_` for `.` after `MILLRACE_`. Two keys are lists
+//! of tables: `[[cluster.nodes]]`, from the file or from `--nodes`, and `[[forward]]`, from the
+//! file only. Read `layers.rs` next.
 
 use crate::limits;
 
@@ -31,10 +31,10 @@ macro_rules! keys {
 
 keys! {
     "node.id", "none", "this node, one of [[cluster.nodes]]";
-    "node.data_dir", "none", "where the node's data lies";
+    "node.data_dir", "none", "the data directory";
     "node.address", "its address in [[cluster.nodes]]", "host and base port to listen on";
     "node.admin", "\"off\"", "host and port of status and metrics over HTTP, or off";
-    "node.admin_control", false, "whether that port may pause and resume links";
+    "node.admin_control", false, "whether that port accepts orders, such as pausing a link";
     "node.log", "\"text\"", "how log lines look: text or json";
     "cluster.id", "none", "number of the cluster";
     "cluster.kind", "\"set\"", "set: one leader a log; mesh: every node leads logs of its own";
@@ -43,7 +43,7 @@ keys! {
     "cluster.election_timeout_ms", limits::ELECTION_TIMEOUT_MS,
         "shortest silence of a leader before an election; the longest is twice that";
     "cluster.secret_file", "none",
-        "the secret that nodes prove to each other; two: a change; added while all are stopped";
+        "file with the cluster's secret, or two files while it is rotated";
     "cores.count", 1, "executors, one per CPU";
     "cores.cpus", "the first ones allowed", "the CPU of each executor";
     "cores.spin_us", 0, "spinning before sleep, microseconds";
@@ -59,9 +59,9 @@ keys! {
     "log.retention_bytes", "no bound", "bytes of a log's segments that are kept";
     "log.retention_age_s", "no bound", "age at which segments go, by append time, seconds";
     "log.scrub_bytes_per_s", limits::SCRUB_BYTES_PER_S,
-        "pace at which a log that other nodes hold too is read again, bytes a second; 0: never";
+        "scrub rate of a replicated log, bytes a second; 0: only on request";
     "log.scrub_interval_s", limits::SCRUB_INTERVAL_S,
-        "time between the beginnings of two such passes, seconds";
+        "time between the starts of two scrubs, seconds";
     "link.preset", "none", "values for a way of use: shanghai, throughput, latency, wan or edge";
     "link.initial_credit", limits::INITIAL_CREDIT, "credit of a link, records";
     "link.initial_credit_bytes", limits::INITIAL_CREDIT_BYTES, "credit of a link, bytes";
@@ -69,7 +69,7 @@ keys! {
     "link.max_batch_bytes", limits::MAX_BATCH_BYTES,
         "largest batch, header included, bytes; changed while all nodes are stopped";
     "link.catch_up_bytes_per_s", limits::CATCH_UP_BYTES_PER_S,
-        "pace at which this node is brought up, bytes a second of all logs; 0: no bound";
+        "catch-up rate of this node over all logs, bytes a second; 0: no limit";
     "link.rpc_timeout_ms", limits::RPC_TIMEOUT_MS, "silence that disconnects a link";
     "link.retry_backoff_ms", limits::RETRY_BACKOFF_MS, "longest pause between two attempts";
     "bucket.name", "none", "the store of this node's records by entry; [[forward]] needs one";

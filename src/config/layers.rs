@@ -1,8 +1,7 @@
-//! Lays flags over environment over file over preset, and remembers where each value came from.
+//! Merges flags, environment, file and preset, and records the source of each value.
 //!
-//! The layers meet as one TOML table, so that a value is parsed and refused in the same words
-//! wherever it came from. A number with two names is one number here too: the name given in a
-//! higher layer takes the place of the other one. What the values mean is `check.rs`'s.
+//! The layers merge into one TOML table, so parsing and errors are the same for every source. If a
+//! key has an alias, the name set in the higher layer wins. `check.rs` validates the result.
 
 use super::file::{Document, is_beyond};
 use super::forward::{self, Task};

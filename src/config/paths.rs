@@ -1,9 +1,8 @@
-//! Relative paths in a configuration file: they count from the folder of that file.
+//! Resolves relative paths in a configuration file against that file's folder.
 //!
-//! So a node finds its data whatever folder it is started from. millrace 0.1.0 counted from the
-//! working directory: what a node of that version left there is used on, with a warning, and never
-//! replaced by an empty directory beside the file. Paths in flags and variables count from the
-//! working directory, as everywhere. A shell expands `~` and a file does not: it is refused.
+//! A node thus finds its data from any working directory. millrace 0.1.0 resolved them against the
+//! working directory, so data found there is still used, with a warning. Paths in flags and
+//! variables are relative to the working directory. `~` is refused: only a shell expands it.
 
 use super::ConfigError;
 use std::fs;
@@ -65,8 +64,8 @@ fn place_one(
         return Ok(new);
     }
     if is_used(&beside_file) {
-        let rule = "two places hold what it names: one beside the configuration file, one below \
-                    the working directory";
+        let rule = "the path exists in two places: beside the configuration file and in the \
+                    working directory";
         let value = format!("{path:?} ({new} and {old})");
         let mend = "write the whole path of the right one";
         return Err(ConfigError::new(key, value, rule, mend));

@@ -1,10 +1,9 @@
 //! Presets: named sets of values for one way of use (`link.preset`).
 //!
-//! A preset lies under file, variables and flags and over the defaults, so a single key of it can
-//! be set otherwise. It is checked with everything else: what contradicts it is refused, never
-//! adapted. A preset changes keys of the log too, because how long a block waits and how many
-//! records it holds is what the source tunes a link by. `max_batch_size` and the block's bytes are
-//! facts of the cluster: give all nodes the same preset.
+//! A preset overrides the defaults; file, variables and flags override its keys one by one. A value
+//! that contradicts the preset is refused, never adjusted. Presets also set `log` keys, because
+//! block size and batch timeout determine how a link behaves. Block limits must match across the
+//! cluster, so give all nodes the same preset.
 
 /// One preset.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +20,7 @@ pub struct Preset {
 pub const PRESETS: &[Preset] = &[
     Preset {
         name: "shanghai",
-        meaning: "the numbers of the text that links follow (S-162..S-168)",
+        meaning: "blocks of 100 records, and credit for one block (S-162..S-168)",
         values: &[
             ("link.initial_credit", 100),
             ("link.max_batch_size", 100),

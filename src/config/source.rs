@@ -105,7 +105,7 @@ impl Text {
 
     fn no_toml(&self, error: &toml::de::Error) -> ConfigError {
         let line = error.span().map_or(0, |span| self.line(span.start));
-        let rule = format!("line {line} is no TOML: {}", error.message());
+        let rule = format!("line {line} is not TOML: {}", error.message());
         // TOML calls the second one a duplicate key.
         let text = self.text.lines().nth(line.saturating_sub(1));
         let is_single = text.is_some_and(|text| text.trim_start().starts_with("[forward]"));

@@ -1,9 +1,8 @@
 //! How far a follower is behind its leader: in blocks, and for how long.
 //!
-//! A follower hears with each heartbeat how many blocks its leader has committed. Each look notes
-//! that number with the time; the lag in time is the age of the oldest number that this log has not
-//! reached. So a busy follower that keeps up shows next to nothing, and one that receives nothing
-//! shows a lag that grows, whatever the reason.
+//! Each heartbeat carries the leader's high watermark, which is sampled here with the time. The lag
+//! in time is the age of the oldest sample that the follower has not reached. A busy follower that
+//! keeps up shows almost no lag. A follower that receives no blocks shows a growing lag.
 
 use crate::types::BlockNo;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! What the bucket of a node says of itself, and the orders that it takes.
+//! The status of a node's bucket and the orders that it receives.
 //!
 //! Its threads publish a report once a second and take orders at once (`bucket/desk.rs`). Without a
 //! bucket there is no report, and every order is refused.
@@ -172,7 +172,7 @@ pub enum BucketWish {
     },
 }
 
-/// What came of a wish; an error says why not, with the mend.
+/// What came of a wish; an error says why not, with the fix.
 pub type BucketAnswer = Result<Value, String>;
 
 /// An order, and where to say what came of it.

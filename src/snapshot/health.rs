@@ -1,12 +1,11 @@
-//! Whether a node is well, and if not, why: one line for each reason, with the command that helps.
+//! A node's health: one line for each problem, with its fix.
 //!
-//! A node is well when every core reports, every one of its logs is open and has space, and, in a
-//! set, what it leads can be committed, and what it follows is heard of and close. The nodes of a
-//! mesh take appends without each other: there the links are nobody's illness. What another node
-//! lacks, and a link that waits, is not this node's illness either: see the status and the metrics.
+//! A node is healthy if every core reports and every log is open and has space. In a set, its
+//! leaders must also be able to commit, and its followers must hear their leader and keep up. Mesh
+//! nodes accept appends alone, so a lost link does not count there. Neither does another node's
+//! lag.
 //!
-//! Three questions, three answers: [`reasons`] for whoever is on duty, [`unready`] for whoever
-//! sends clients or restarts the next node, [`hung`] for whoever restarts a process that is stuck.
+//! [`reasons`] serves `/healthz`, [`unready`] serves `/readyz`, and [`hung`] serves `/livez`.
 
 use super::{Behind, LinkStatus, LinkView, Role, ShardStatus, Snapshot};
 use crate::shard::status::PAUSED_THERE;
@@ -68,8 +67,8 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         }
         if shard.is_full {
             reasons.push(format!(
-                "log {log} has no space: its disk is full and appends are refused; mend: make \
-                 room, or have old records removed (log.retention)"
+                "log {log} has no space: its disk is full and appends are refused; mend: free \
+                 space, or set log.retention"
             ));
         }
     }
@@ -207,7 +206,7 @@ fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
             let (here, there) = (&snapshot.status["node"], at(snapshot, Some(link.peer)));
             format!("`millrace link resume {here}{there}`")
         }
-        None => "start the other nodes, and see whether this one reaches them".to_owned(),
+        None => "start the other nodes, and check that this node reaches them".to_owned(),
     };
     (there < needed).then(|| {
         format!(
@@ -236,8 +235,8 @@ fn leader_is_gone(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
                 )
             }
             None => format!(
-                "log {log} has no leader: none was heard for {seconds} s; mend: start more nodes: \
-                 a majority elects a leader; if it runs, this node's log says what it waits for"
+                "log {log} has no leader: none was heard for {seconds} s; mend: start more nodes, \
+                 as an election needs a majority; if a majority is up, read this node's log lines"
             ),
         }
     })

@@ -1,4 +1,4 @@
-//! Each illness has its reason, and a healthy node has none.
+//! Tests that each problem is reported, and that a healthy node reports none.
 
 use super::*;
 use crate::snapshot::{CoreReport, Counters, Following, Resources, ShardUsage};
@@ -223,7 +223,7 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
     assert_eq!(help("manual").as_deref(), Some(here));
     let there = "`millrace link resume 1 --node b:1`";
     assert_eq!(help("follower: manual").as_deref(), Some(there));
-    let start = "start the other nodes, and see whether this one reaches them";
+    let start = "start the other nodes, and check that this node reaches them";
     assert_eq!(help("connection lost").as_deref(), Some(start));
 }
 

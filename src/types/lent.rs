@@ -1,9 +1,7 @@
 //! Buffers lent to a connection until their payloads have left it.
 //!
-//! A payload on its way to a socket keeps the whole buffer that it lies in, however small it is.
-//! So whoever bounds what waits for a socket counts buffers, not payloads: a few bytes of each of
-//! many buffers would else pin them all. Nothing here knows which buffers they are; one that is
-//! lent twice counts twice.
+//! A queued payload pins its whole buffer, however small the payload is. So socket queues are
+//! bounded by buffer size, not by payload size. A buffer that is lent twice counts twice.
 
 use std::collections::VecDeque;
 

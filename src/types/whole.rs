@@ -1,4 +1,4 @@
-//! Whole numbers that people write: in range, or refused with the range.
+//! Parses whole numbers in flags; an error names the allowed range.
 
 use core::fmt::Display;
 use core::str::FromStr;

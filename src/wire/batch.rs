@@ -27,16 +27,16 @@
 //!    108   20 zero              client
 //! ```
 //!
-//! Everything up to and with `stored_len` is a prefix that no version may change, so a node can
-//! carry a batch whose version, codec or flags it does not know (H-23). A later version may put
+//! Everything up to and including `stored_len` is a prefix that no version may change, so a node
+//! can carry a batch whose version, codec or flags it does not know (H-23). A later version may put
 //! fields behind the prefix and make the header longer: `header_len` says where the body begins.
 //! Version 1 has exactly 128 bytes. Kinds are part of the prefix: a node acts on them, so an
-//! unknown one is refused. Zeros are demanded where a client's batch comes in, and nowhere else: a
-//! CRC covers them, and a replica carries what it does not know.
+//! unknown one is refused. Reserved bytes are checked for zero only when a client's batch arrives;
+//! replicas carry them unread, under the CRC.
 //!
 //! The body is opaque here: `record.rs` knows it, for clients. `client_crc` covers one contiguous
-//! range, is made by the client and never again; the leader fills in its half and `header_crc`
-//! without touching a byte of the client's.
+//! range, and only the client computes it. The leader fills in its half and `header_crc` without
+//! touching a byte of the client's.
 
 use super::bytes::{all_zero, crc_with_zeroed, position_fits, put, u16_at, u32_at, u64_at};
 use crate::limits::BATCH_HEADER;

@@ -49,10 +49,8 @@ use super::frame;
 use crate::limits::FRAME_HEADER;
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 
-/// Version of the protocol, exchanged in Hello and Metadata (S-187). Nodes with two numbers refuse
-/// one another: what may differ between neighbouring versions is a capability (`capability.rs`,
-/// which
-/// says which change needs what), and this number stays.
+/// Version of the protocol, exchanged in Hello and Metadata (S-187). Nodes with different numbers
+/// refuse each other, so neighbouring versions differ only in capabilities (`capability.rs`).
 pub const PROTOCOL: u16 = 4;
 
 /// Limits that a receiver grants: absolute, cumulative per link and connection, never lowered.

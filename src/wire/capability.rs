@@ -1,21 +1,12 @@
-//! The registry of capabilities: what a node takes that older ones do not know.
+//! Capabilities: features that older nodes lack, announced as bits in `Hello` and `HelloOk`.
 //!
-//! A node says in `Hello` and `HelloOk` which it has, one bit each. Bits are never reused. Nodes of
-//! neighbouring versions run together: a new shape is sent to a node only if that node said that it
-//! has the bit, and everybody else is served in the old form. Once every configured node has a
-//! capability, `millrace finalize` makes it a fact of the cluster: each node writes it into its
-//! `node.toml`, and from then on refuses a node that lacks it (`Missing`), so nothing that rests on
-//! it meets a node that cannot read it.
+//! A frame for one peer is sent only if that peer has the bit. A format that reaches disks or is
+//! passed on needs `millrace finalize`; afterwards nodes refuse a peer without the bit. Bits are
+//! never reused. Bit 0 is `trust::HAS_SECRET`, not a capability.
 //!
-//! What needs a bit and what another `PROTOCOL` (`body.rs`): a new frame, a new value in a field
-//! that had few, a new version of a batch, block, segment or checkpoint need a bit here, and the
-//! protocol's number stays. Another layout of a frame's header, of `Hello` or of `HelloOk`, or
-//! another meaning of a field that exists, needs another number: such nodes refuse one another
-//! (`WrongVersion`), so that never happens between two neighbouring versions. A shape that one node
-//! sends to one other waits for that one's bit alone; one that reaches disks or travels on waits
-//! until it is finalized.
-//!
-//! Bit 0 is no capability: `trust::HAS_SECRET` says how a node is configured.
+//! A new frame, enum value or format version needs a bit. A new layout of the frame header, `Hello`
+//! or `HelloOk`, or a new meaning of a field, needs a new `PROTOCOL` (`body.rs`). Nodes with
+//! different protocols refuse each other, so neighbouring versions never change it.
 
 macro_rules! capabilities {
     ($($name:ident $text:literal bit $bit:literal since $since:literal $allows:literal;)*) => {
@@ -54,13 +45,13 @@ macro_rules! capabilities {
 
 capabilities! {
     TakeOver "take_over" bit 1 since "0.1.0"
-        "the node takes the frame TakeOver: a leadership may be handed to it";
+        "the node understands TakeOver: a leader can hand over to it";
     SealedBytes "sealed_bytes" bit 2 since "0.1.0"
-        "the node takes the frame Sealed: its pace while it is behind counts what is live";
+        "the node understands Sealed: its catch-up rate allows for live traffic";
     DiskNumbers "disk_numbers" bit 3 since "0.1.0"
-        "the node says which disk it has: one disk is accepted for each node id";
+        "the node reports its disk number: one disk is accepted for each node id";
     StoppedLinks "stopped_links" bit 4 since "0.1.0"
-        "the node takes the frame Stopped: it knows when its leader sends it no blocks";
+        "the node understands Stopped: it learns when its leader stops sending blocks";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.

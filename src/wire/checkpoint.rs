@@ -30,8 +30,8 @@
 //!   1192 2904 zero
 //! ```
 //!
-//! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before anything
-//! that they authorise is said or done, so one rotten copy never brings back an older promise.
+//! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before the node
+//! acts on their content, so one corrupt copy never brings back an older promise.
 
 use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,

@@ -1,11 +1,11 @@
-//! The registry of codes: what went wrong, whether to retry, and the mend.
+//! Error codes: what went wrong, whether to retry, and the fix.
 //!
-//! One list for the wire and for operators (H-79). Numbers are never reused. A code says what a
-//! receiver may do next; the numbers that belong to it travel beside it in the frame.
+//! One list serves the wire and operators (H-79). Numbers are never reused. An `Error` frame
+//! carries the code and up to two numbers with details.
 
 use super::capability::Capabilities;
 
-/// What whoever gets a code may do.
+/// Whether and where to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
     /// The same request to the same node may succeed later.
@@ -20,7 +20,7 @@ pub enum Retry {
 
 macro_rules! codes {
     ($($name:ident $number:literal $retry:ident $text:literal, $mend:literal;)*) => {
-        /// A code. See the list in the source for number, retry class, meaning and mend.
+        /// A code. See the list in the source for number, retry class, meaning and fix.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Code {
@@ -36,7 +36,7 @@ macro_rules! codes {
                 match self { $(Code::$name => stringify!($name),)* }
             }
 
-            /// What whoever gets it may do.
+            /// Whether and where to retry.
             pub fn retry(self) -> Retry {
                 match self { $(Code::$name => Retry::$retry,)* }
             }
@@ -46,7 +46,7 @@ macro_rules! codes {
                 match self { $(Code::$name => $text,)* }
             }
 
-            /// What mends it.
+            /// How to fix it.
             pub fn mend(self) -> &'static str {
                 match self { $(Code::$name => $mend,)* }
             }
@@ -56,13 +56,13 @@ macro_rules! codes {
 
 codes! {
     Unsupported 1 Final
-        "the frame's type is not known here",
+        "unknown frame type",
         "use a client of this node's version";
     WrongDirection 2 Final
-        "this side never receives such a frame",
+        "the frame is not valid in this direction",
         "connect to the right port with the right role";
     BadFrame 3 Final
-        "the frame's CRC or lengths do not fit",
+        "the frame has a wrong CRC or length",
         "check the network path and the client's version";
     WrongVersion 4 Final
         "the protocol versions differ",
@@ -71,18 +71,18 @@ codes! {
         "the peer belongs to another cluster",
         "correct [cluster] id or the address";
     WrongNode 6 Final
-        "the peer is not the node it was taken for",
+        "the peer has an unexpected node id",
         "correct the addresses in [[cluster.nodes]]";
     WrongFingerprint 7 Final
         "shards, limits or node list differ between the nodes",
         "give all nodes the same [cluster], log.max_block_bytes, log.max_block_records and \
-         link.max_batch_bytes; a change of them needs a moment in which all nodes are stopped";
+         link.max_batch_bytes; stop all nodes to change them";
     WrongCore 8 Elsewhere
         "the shard lives on another port",
-        "connect to the port named beside the code";
+        "connect to the port given in this error";
     NotLeader 9 Elsewhere
         "this node does not lead the log",
-        "send to the leader named beside the code";
+        "send to the leader given in this error";
     UnknownLog 10 Final
         "no such shard or origin here",
         "use a shard below the cluster's shard count";
@@ -93,7 +93,7 @@ codes! {
         "the batch is malformed",
         "encode it with this version's client";
     BadCrc 13 Final
-        "a CRC over the bytes does not fit",
+        "CRC mismatch",
         "send it again; check memory and network if it repeats";
     EmptyBatch 14 Final
         "a batch needs at least one record",
@@ -108,8 +108,8 @@ codes! {
         "too many requests are waiting",
         "retry later or lower the rate";
     LogFailed 18 Elsewhere
-        "the log is closed until restart: its disk failed, or what it holds is damaged",
-        "see `millrace status` of that node for which it is and what mends it";
+        "the log is closed until restart: its disk failed, or its data is damaged",
+        "run `millrace status` on that node for the cause and the fix";
     NoSpace 19 Later
         "the disk is full",
         "free space or set retention";
@@ -118,25 +118,25 @@ codes! {
         "read the log to find out";
     OutOfRange 21 Final
         "the offset is below the log's start or past its end",
-        "read from between the two offsets beside the code";
+        "read between the two offsets given in this error";
     Timeout 22 Later
-        "nothing to return within the wait",
-        "ask again";
+        "no records arrived before the timeout",
+        "retry";
     StaleEpoch 23 Final
         "a higher epoch is in force",
-        "adopt the epoch named beside the code";
+        "adopt the epoch given in this error";
     OutOfSync 24 Later
         "the frame does not continue the log",
-        "send from the block named beside the code";
+        "resend from the block given in this error";
     Diverged 25 Final
         "committed blocks differ between the two nodes",
-        "compare the two logs; nothing is deleted by itself";
+        "run `millrace diverge show`; nothing is deleted automatically";
     OverCredit 26 Final
         "more was sent than the receiver's credit allows",
         "obey the limits granted";
     MemoryLost 27 Later
-        "the log's memory was lost and is being rebuilt",
-        "wait until the leader has brought it up";
+        "this replica may have lost acknowledged data or votes and is catching up",
+        "wait until it has caught up with the leader";
     WrongMembers 28 Final
         "the log was created with another member list",
         "restore the former [[cluster.nodes]]";
@@ -148,50 +148,52 @@ codes! {
         "use the newer one";
     SequenceGap 31 Later
         "the batch does not follow its producer's last batch in the log",
-        "send the batches from the sequence beside the code on first, then this one again";
+        "resend the batches in order, from the sequence given in this error";
     SequenceReused 32 Final
         "another batch of the producer has this sequence",
-        "count on from the last batch, or raise the producer's epoch and begin at sequence 0";
+        "continue after the last batch's sequence, or raise the producer's epoch and begin at \
+         sequence 0";
     UnknownProducer 33 UnknownOutcome
         "the log does not know the producer and the batch is not its first",
         "read the log to find out, then raise the producer's epoch and begin at sequence 0";
     ProducerFenced 34 Final
         "a newer epoch of the producer has written to the log",
-        "stop this producer; the epoch beside the code took its place";
+        "stop this producer; a newer instance has replaced it";
     Truncated 35 Final
         "the reader's last batch is no longer in the log: it was never committed",
-        "drop what was read from the offset beside the code on and read from there";
+        "discard the records from the offset given in this error, and read again from there";
     TooManyConnections 36 Elsewhere
-        "the core of the node has as many connections as it takes",
+        "the core has reached its connection limit",
         "share connections among producers and readers, or give the node more cores";
     LogBehind 37 Final
-        "the log of the node that asks for the vote is behind the one here",
-        "none: a node whose log is at least as up to date leads";
+        "the candidate's log is behind this node's log",
+        "none: a node with a more recent log will lead";
     WrongSecret 38 Final
         "the secrets of the two nodes differ",
-        "give all nodes the same cluster.secret_file, byte for byte; while it is changed name two";
+        "give all nodes the same cluster.secret_file, byte for byte; list both files during a \
+         rotation";
     SecretMissing 39 Final
         "one of the two nodes has a secret and the other one has none",
-        "set cluster.secret_file on all nodes, or on none; a change of that needs a moment in \
-         which all nodes are stopped";
+        "set cluster.secret_file on all nodes, or on none; stop all nodes to add or remove it";
     NameUnknown 51 Later
         "the host name of the node cannot be looked up",
-        "correct its address in [[cluster.nodes]], or see whether the name server answers";
+        "correct its address in [[cluster.nodes]], or check that the name server answers";
     PortUnreachable 52 Later
-        "no connection to the port of the node can be opened",
-        "see whether the node runs, its address in [[cluster.nodes]] is right, and firewalls let \
-         all its ports through: one for each core, counted from that address";
+        "cannot connect to the node's port",
+        "check that the node runs, its address in [[cluster.nodes]] is right, and firewalls allow \
+         its ports: one for each core, starting at that address";
     RetentionFull 40 Final
-        "the log holds as many bytes as log.retention = hard allows",
+        "the log has reached its size limit (log.retention = hard)",
         "raise log.retention_bytes, or set log.retention = fifo, and restart the node";
     BlocksDamaged 41 Later
-        "the blocks are damaged on this node's disk and being fetched from another one",
+        "the blocks are damaged on this node's disk and being fetched from another node",
         "retry; see `millrace scrub` for what is damaged, and whether the other nodes are up";
     LacksCapability 42 Final
-        "the cluster is finalized with what the refused node does not know",
+        "the refused node lacks a capability that the finalized cluster requires",
         "start the version of millrace that finalized the cluster, or a newer one, on that node";
     WrongDisk 43 Final
-        "another disk is accepted for this node id: this one was replaced, or is another node's",
+        "this disk was replaced or belongs to another node; the cluster accepts a different disk \
+         for this node id",
         "run the node with the accepted disk; if that one is lost, start the node with an empty \
          data directory, never with an old copy";
     ForeignDisk 44 Final
@@ -202,8 +204,8 @@ codes! {
         "if that node is lost for good, run `millrace replace` on the new machine; else correct \
          node.id";
     DisksUnknown 46 Later
-        "the nodes have not said their disks to one another yet",
-        "let all nodes but the replaced one run, in this version, and try again";
+        "the nodes have not exchanged their disk numbers yet",
+        "run this version on all nodes except the replaced one, then retry";
 }
 
 impl Code {
@@ -222,7 +224,7 @@ impl Code {
             Code::ForeignDisk => ["the refusing side's cluster", "the refused side's"],
             Code::WrongDisk | Code::NotReplaced => ["accepted disk", "refused disk"],
             Code::SecretMissing => ["the refusing side has", "the refused side has"],
-            Code::WrongNode => ["it is", "taken for"],
+            Code::WrongNode => ["it is", "expected"],
             Code::TooLarge => ["it has", "at most"],
             Code::RetentionFull => ["bytes held", "bound"],
             Code::OutOfRange => ["from", "to"],
@@ -238,7 +240,7 @@ impl Code {
         }
     }
 
-    /// What it means with its name, the numbers beside it, and the mend: all of it on one line.
+    /// What it means with its name, the numbers beside it, and the fix: all of it on one line.
     pub fn explain(self, details: [u64; 2]) -> String {
         let names = self.details();
         let named = names.into_iter().zip(details);

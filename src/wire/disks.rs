@@ -1,31 +1,11 @@
-//! Which disks belong to a cluster: one for each node id, agreed on by all nodes.
+//! Which disks belong to a cluster: all nodes accept the same one disk for each node id.
 //!
-//! A data directory has a random number for life, its *disk number*. All nodes keep the same list
-//! of members: a random number of the cluster, and for each node id the disk that is accepted for
-//! it. The rule, in full:
+//! A data directory has a random *disk number* for life. All nodes keep the same list of members: a
+//! random cluster number, and the accepted disk of each node id. Frames flow only between nodes
+//! whose lists are equal and name both their disks. So a replaced disk that comes back cannot
+//! complete a second majority.
 //!
-//! 1. *Founding.* A cluster has no list at first. The node with the lowest id makes it as soon as
-//!    all other nodes are connected, have said their disk numbers and have no list either. Nobody
-//!    else makes one, so there is never a second one. Clusters of before there were numbers get
-//!    theirs in the same way, once the last node is upgraded. Without a list nobody is refused.
-//! 2. *Meeting.* On each new connection both nodes say their disk and their list, before any other
-//!    frame counts. Lists with different cluster numbers are those of two clusters: refused. Else
-//!    both nodes take the newer entry of each node id, write the list to the disk and compare
-//!    again. Frames flow only between nodes whose lists are equal and name both their disks.
-//! 3. *Replacing.* A blank disk takes the place of the known one: the entry gets the next
-//!    generation. This happens by itself if the blank disk is found at the node's address, and by
-//!    `millrace replace` at any other. Of two entries of one generation the larger disk number is
-//!    the newer one, so two orders at once end in one disk. A disk that holds records is never
-//!    entered: it would count for a majority with what it forgot.
-//! 4. *Changes.* A node whose list changes closes all connections that it made with the old one.
-//!
-//! Why no second majority exists: a blank disk counts for a majority only after a leader has
-//! brought it up, which takes a majority of the set without that node (`replica/opening.rs`). By 2
-//! and 4 each of these nodes has the new entry on its disk, so the old disk finds too few nodes for
-//! a majority, whatever the order in which machines come back. This holds for sets with an odd
-//! number of nodes. With an even number, replace one node at a time, with all others running.
-//!
-//! Read `runtime/meeting.rs` for the exchange and `runtime/identity.rs` for the file.
+//! `docs/protocol.md` has the full rule and the argument. `runtime/identity.rs` stores the list.
 
 use super::body::Disks;
 use super::code::Code;

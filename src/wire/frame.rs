@@ -31,8 +31,8 @@ const HEADER_CRC: usize = 8;
 
 /// What is wrong with an answer that begins with `HTTP/`, which no frame does: it would be longer
 /// than any.
-pub const IS_HTTP: &str = "it answers in HTTP, as a node does at node.admin; its port for clients \
-                           is that of node.address";
+pub const IS_HTTP: &str = "this is an HTTP port, such as node.admin; clients connect to \
+                           node.address";
 
 /// The facts of a frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,7 @@
-//! The catalogue of operator messages: one entry for each kind of line that a node writes.
+//! The catalogue of log lines: one entry for each kind of line that a node writes (H-79).
 //!
-//! Beside the registry of codes (`code.rs`) the one place where such words are kept (H-79). A line
-//! carries the entry's name, the log that it is about and what happened, with names and numbers.
-//! Names and numbers are never reused, so that tools can look for them.
+//! A line carries the entry's name, the affected log, and the details. Names and numbers are never
+//! reused, so tools can match them. Error codes are in `code.rs`.
 
 /// Who should look at a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +16,7 @@ pub enum Severity {
 
 macro_rules! messages {
     ($($name:ident $number:literal $severity:ident $meaning:literal, $mend:literal;)*) => {
-        /// A message. See the list in the source for number, severity, meaning and mend.
+        /// A message. See the list in the source for number, severity, meaning and fix.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Message {
@@ -57,157 +56,158 @@ messages! {
         "";
     EpochWaits 2 Info
         "this node cannot open an epoch yet: too few members answer",
-        "if it lasts, see why the other nodes do not answer; if a majority has lost its disks or \
-         gave up its blocks, let every node that still has blocks run, stop the others and move \
-         the log's directory away on each; start as many of those as are missing for a majority, \
-         of three one, once with `millrace serve --new-member`, and the rest without it as soon \
-         as the log is led: what is left then counts as all there was";
+        "if this persists, check the other nodes. If a majority has lost its data, you can accept \
+         the remaining blocks as the whole log: keep the nodes with blocks running; stop the \
+         others and move the log's directory away on each; start only enough of them for a \
+         majority (one of three) once with `millrace serve --new-member`; start the rest normally \
+         when there is a leader";
     EpochLost 3 Warn
-        "this node leads the log no more; appends that waited end as Unknown",
-        "none: a new epoch is opened as soon as a majority promises it";
+        "this node no longer leads the log; waiting appends end as Unknown",
+        "none: a new epoch opens as soon as a majority votes for it";
     BlocksCopied 4 Info
         "the leader copies blocks that only another member held",
         "";
     CannotLead 5 Error
-        "the most up-to-date member holds other committed blocks than the placed leader",
-        "compare the two logs; nothing is deleted by itself";
+        "the committed blocks of the most up-to-date member and the configured leader differ",
+        "run `millrace diverge show`; nothing is deleted automatically";
     PeerError 6 Warn
-        "another node refused what this one sent",
+        "another node refused a frame from this node",
         "see the code in the line and that node's log";
     AckPastEnd 7 Error
         "a follower acknowledged blocks that this leader does not have",
-        "compare the two logs; see whether two clusters share a directory";
+        "compare the two logs; check whether two clusters share a directory";
     MemoryChanged 8 Info
-        "a follower lost its memory, or has it whole again",
+        "a follower lost its history, or has caught up after losing it",
         "";
     LogsDiverged 9 Error
-        "a follower holds other committed blocks; the link stays stopped",
-        "compare the two logs; nothing is deleted by itself";
+        "a follower holds different committed blocks; the link stays stopped",
+        "run `millrace diverge show`; nothing is deleted automatically";
     StateLost 10 Error
         "a follower acknowledged blocks that it no longer holds",
-        "see whether its disk was replaced or its writes are not durable";
+        "check whether its disk was replaced or its writes are not durable";
     LinkReplicating 11 Info
         "blocks flow on the link",
         "";
     LinkWaitsForCredit 12 Warn
         "the follower takes blocks more slowly than they are written",
-        "if it lasts, see the follower's disk, or raise the credit";
+        "if this persists, check the follower's disk or raise the credit";
     LinkPaused 13 Info
         "an operator or the follower asked for a pause",
-        "`millrace link resume` ends the pause of an operator";
+        "if an operator paused it, run `millrace link resume`";
     LinkStopped 14 Error
-        "the link stays stopped until somebody acts",
+        "the link stays stopped until an operator acts",
         "see the cause in the line";
     LinkDisconnected 15 Warn
         "the follower cannot be reached",
-        "see whether that node runs and the network between the two";
+        "check that node and the network";
     LeaderSilent 16 Warn
-        "nothing was heard of the leader within rpc_timeout_ms",
-        "see whether that node runs and the network between the two";
+        "no heartbeat from the leader within rpc_timeout_ms",
+        "check that node and the network";
     BlocksCut 17 Warn
-        "blocks that were never committed were cut off: the leader has others there, or they were \
-         damaged here and nobody else can hold them",
-        "none: this is how logs become equal again; what was acknowledged at `leader` or `local` \
-         alone goes with them, so append at `quorum` what must outlive its leader";
+        "uncommitted blocks were truncated: they differ from the leader's, or were damaged",
+        "none; records acknowledged only at `leader` or `local` may be lost, so use `quorum` for \
+         records that must survive a change of leader";
     TornTail 18 Info
-        "blocks that were being written at a crash were cut off; nothing acknowledged was in them",
+        "a write torn by a crash was truncated; it held nothing acknowledged as durable",
         "";
     LogClosed 19 Error
         "the log is closed until restart",
-        "see the mend in the line";
+        "see the fix in the line";
     DiskFull 20 Error
         "there is no space for the next segment file: appends are refused, replication goes on",
-        "free space or set retention; the log goes on by itself";
+        "free space or set retention; the log resumes by itself";
     DiskHasSpace 21 Info
         "the log takes appends again",
         "";
     PauseAsked 22 Warn
         "this follower cannot keep up and asks its leader to pause",
-        "see the reason in the line: its disk, or too little processor time; it goes on by itself";
+        "check this node's disk or CPU load, as the line says; replication resumes by itself";
     PauseEnded 23 Info
-        "this follower lets its leader go on",
+        "this follower asks its leader to resume",
         "";
     ConnectionsFull 24 Warn
-        "clients are refused: a core has as many connections as it takes",
-        "see who opens them; share connections, or give the node more cores";
+        "connection limit of a core reached; new clients are refused",
+        "find the clients that open them; share connections, or give the node more cores";
     NotAccepted 25 Warn
-        "connections cannot be taken: the system refuses them",
+        "the system refuses to accept connections",
         "raise the limit of open files (ulimit -Hn, LimitNOFILE in the service), or see the error";
     TwoOfOneId 26 Error
-        "connections of one node take each other's place again and again",
+        "two processes seem to run with the same node id: their connections keep replacing each \
+         other",
         "stop one of the two, or give it a node.id of its own";
     CheckpointLost 27 Error
-        "the only member of the log lost its checkpoint and cannot know what was in the log",
-        "restore a backup (`millrace restore`), or start the node once with --new-member: then \
-         what the log still holds counts as complete";
+        "the only member of the log lost its checkpoint and cannot tell whether the log is \
+         complete",
+        "restore a backup (`millrace restore`), or start the node once with --new-member to accept \
+         the records on disk as the complete log";
     LogAdopted 28 Warn
-        "an operator said that what the log holds is all there was",
+        "--new-member accepted the records on disk as the complete log",
         "none";
     ElectionBegins 29 Warn
-        "no leader is heard: this node asks the other members for their votes",
-        "if it lasts, see why the other nodes do not answer";
+        "no heartbeat from a leader: starting an election",
+        "if this persists, check why the other nodes do not answer";
     MajorityLost 30 Error
-        "this leader was not heard by a majority of the members and leads no more",
-        "see whether those nodes run and the network between them";
+        "this leader lost contact with a majority and stepped down",
+        "check the other nodes and the network";
     HandOver 31 Info
-        "the leadership is handed to another member, or was not taken over in time",
+        "a handover of the leadership started or timed out",
         "";
     NoSecret 32 Warn
-        "other machines reach this node, and nothing proves that who connects is a member",
-        "set cluster.secret_file on all nodes, or let nobody else reach their ports";
+        "the cluster has no secret: any machine that reaches this node can act as a member",
+        "set cluster.secret_file on all nodes, or block their ports for other machines";
     OnlyLoopback 51 Warn
         "this node listens on loopback only, where nodes on other machines cannot reach it",
         "set node.address to 0.0.0.0 with the port, or correct this machine's line in /etc/hosts: \
          Debian and Ubuntu give the host's own name the address 127.0.1.1";
     EmptyLog 52 Warn
-        "the only node of its cluster begins with an empty log: the data directory holds none",
+        "this single node starts with an empty log: its data directory holds none",
         "none if the cluster is new; else stop the node and correct node.data_dir";
     DataGone 53 Error
-        "the files of the data directory were deleted or moved: what this node still has open ends \
-         with its process",
-        "if the other nodes have theirs, restart this node: it gets everything from them; if all \
-         have lost them, stop no node before `millrace backup` has copied the records";
+        "the files of the data directory were deleted or moved: their records are lost when this \
+         process exits",
+        "if the other nodes have their files, restart this node and it catches up; if all nodes \
+         lost them, run `millrace backup` before you stop any node";
     NewDisk 54 Warn
-        "this node began with an empty data directory, and the others take that for its new disk",
-        "none if the old disk is lost; if it was only not mounted, leave it out: the others refuse \
-         its records from now on";
+        "this node started with an empty data directory, which the other nodes accept as its new \
+         disk",
+        "none if the old disk is lost; if it was only unmounted, do not put it back: the other \
+         nodes now refuse it";
     DamageFound 33 Error
-        "bytes on this node's disk are not those that were written; they are fetched from others",
-        "none if it stays alone; if it comes again, replace the device";
+        "damaged data found on this node's disk; repairing it from other nodes",
+        "none if it happens once; if it repeats, replace the device";
     DamageRepaired 34 Info
-        "damaged blocks were written again with the right bytes and read back",
+        "damaged blocks were repaired and verified",
         "";
     DamageStays 35 Error
-        "no node that can be asked has the blocks that are damaged here",
-        "see whether the other nodes are up; see `millrace scrub` for what is damaged where";
+        "no reachable node has an intact copy of the damaged blocks",
+        "check that the other nodes are up; `millrace scrub` lists the damage";
     Rewritten 36 Warn
-        "the header of a segment or a copy of the checkpoint was damaged and was written anew",
-        "none if it stays alone; if it comes again, replace the device";
+        "a damaged segment header or checkpoint copy was rewritten",
+        "none if it happens once; if it repeats, replace the device";
     Scrubbed 37 Info
         "the log was read from end to end and compared with its checksums",
         "";
     MemoryLost 38 Warn
-        "this node may not know all that it promised or acknowledged for a log: its checkpoint or \
-         the log's end was damaged, or an operator gave up a part of it; until the others have \
-         brought it up it neither votes, leads nor acknowledges for it",
+        "this replica may have lost acknowledged data or votes: its checkpoint or the log's end \
+         was damaged, or an operator removed blocks. It will not vote, lead or acknowledge until \
+         it has caught up",
         "none while a majority of the other members is up; else start those first";
     DiskHangs 39 Error
-        "the disk takes operations and neither completes nor refuses them; another member leads \
-         if it can",
-        "see the kernel's log and the storage below node.data_dir; the log goes on by itself";
+        "the disk has stopped answering; another member leads if it can",
+        "see the kernel's log and the storage below node.data_dir; the log resumes by itself";
     DiskAnswers 40 Info
         "the disk completes operations again",
         "";
     UncleanStart 41 Warn
-        "this node was not stopped cleanly; what it had acknowledged at `local` may not have \
-         reached its disk",
-        "none; append at `leader` or `quorum` what must outlive a crash, and stop nodes with \
+        "this node was not stopped cleanly; records acknowledged at `local` may not have reached \
+         its disk",
+        "none; use `leader` or `quorum` for records that must survive a crash, and stop nodes with \
          SIGTERM";
     DiskSpaceLow 45 Warn
         "the disk of the data directory is nearly full",
-        "make room, use a larger disk, or have old records removed (log.retention)";
+        "free space, use a larger disk, or set log.retention";
     OpenFilesLow 46 Warn
-        "this process has nearly as many files open as it may",
+        "this process is close to its limit of open files",
         "raise the limit (LimitNOFILE in systemd, ulimit -n) and restart, or use larger segments \
          (log.segment_bytes)";
 }

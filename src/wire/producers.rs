@@ -1,4 +1,4 @@
-//! A snapshot of a log's producers: what a retry is recognised by, as it stood before a segment.
+//! A snapshot of a log's producers: the state that detects retries, at the start of a segment.
 //!
 //! ```text
 //! offset size field
@@ -22,7 +22,7 @@
 //! ```
 //!
 //! It is the body of a batch of kind `local`, whose CRCs cover it, so it has none of its own. The
-//! same producers are always the same bytes. What the numbers mean, `wal/producers.rs` knows.
+//! encoding is deterministic. `wal/producers.rs` uses the numbers.
 
 use super::batch::ClientHalf;
 use super::bytes::{all_zero, epoch_fits, position_fits, u16_at, u32_at, u64_at};

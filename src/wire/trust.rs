@@ -12,22 +12,18 @@
 //! | 4 | | `ProofOk` with its own proof, `HelloOk` |
 //! | 5 | checks both, `Trusted`, then its frames | takes frames |
 //!
-//! A proof is HMAC-SHA-256 under the secret over a label of 16 bytes for the side that proves, the
-//! frame of the `Hello` as encoded with correlation 0 (so the protocol, the cluster, both nodes,
-//! the channel, the log and all else that it says), the dialing node's nonce and the accepting
-//! node's, 32 bytes each. A side makes its nonce anew for each connection, so a proof that somebody
-//! listened to proves nothing on the next one; the labels differ and the dialing node's id comes
-//! first, so a proof sent back to who made it proves nothing either. The dialing node proves first:
-//! a stranger who connects never gets anything that was made with the secret. Who refuses says why
-//! before it closes; both sides hear it.
+//! A proof is HMAC-SHA-256 under the secret over four parts: a 16-byte label for the proving side,
+//! the whole `Hello` frame encoded with correlation 0, the dialing node's nonce and the accepting
+//! node's nonce (32 bytes each). Fresh nonces prevent replay. Distinct labels and the order of the
+//! node ids prevent reflection. The dialing node proves first, so a stranger who connects gets
+//! nothing derived from the secret. A node that refuses sends the reason before it closes.
 //!
-//! What this is not: the frames behind it are neither hidden nor sealed, so somebody *on the path*
-//! between two nodes may read and change them. That takes TLS. Clients prove nothing.
+//! Later frames are neither encrypted nor authenticated: an attacker on the path can read and
+//! change them. Clients prove nothing.
 //!
 //! To change the secret without an outage, restart the nodes one after the other, three times:
 //! first with `secret_file = [old, new]` each, then with `[new, old]`, then with `new`. A node
-//! proves by the first and takes either, so at each moment every node takes what every other one
-//! proves by.
+//! proves with the first secret and accepts both, so all nodes accept each other at every step.
 
 use super::body::{Body, Challenge, Hello, Proof, ProofOk};
 use super::code::Code;

@@ -1,4 +1,4 @@
-//! Proofs: their bytes, and all that must not pass for one.
+//! Tests of proofs: golden bytes, and forgeries that must fail.
 
 use super::*;
 use crate::types::{NodeId, OriginId, ShardId};

@@ -1,6 +1,6 @@
-//! Attacks on the HTTP port: requests that break off, never end or are none, and thousands who
-//! open a connection and wait. Whatever comes, an honest request is answered at once, and the node
-//! keeps its descriptors for those who carry records.
+//! Attacks on the HTTP port: broken, endless and malformed requests, and thousands of idle
+//! connections. A valid request must still be answered at once, and the node must keep enough
+//! descriptors for its clients and peers.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

@@ -1,9 +1,8 @@
-//! Nodes under attack: their configuration, their logs on disk, and somebody who goes on working.
+//! Nodes under attack: their configuration, their logs on disk, and a well-behaved client.
 //!
 //! A [`Witness`] is another client: it appends at `quorum` and reads its record back on connections
-//! of its own, all through the attack. [`Held`] remembers every byte of every log, so that what was
-//! there before can be shown to be there afterwards, with nothing behind it but what was
-//! acknowledged.
+//! of its own, all through the attack. [`Held`] remembers every byte of every log, to show that the
+//! logs grew only by acknowledged appends.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,5 +1,5 @@
-//! Settings that contradict one another: whatever two keys say against each other, the node does
-//! not start, and the one line that it says names both keys and the mend.
+//! Contradictory settings: the node refuses to start, with one line that names both keys and the
+//! fix.
 
 use std::fs;
 
@@ -41,7 +41,7 @@ const ROWS: &[(&str, &[&str], &[&str])] = &[
         &["cores.count=2", "node 1=h:7000", "node 2=h:7001"],
         &[
             "cluster.nodes[0].address and cluster.nodes[1].address",
-            "leave as many ports",
+            "at least cores.count apart",
         ],
     ),
     (
@@ -49,7 +49,7 @@ const ROWS: &[(&str, &[&str], &[&str])] = &[
         &["node 1=h:7000", "node 1=i:7000"],
         &[
             "cluster.nodes[0].id and cluster.nodes[1].id",
-            "number each node once",
+            "give each node its own id",
         ],
     ),
     (

@@ -1,8 +1,6 @@
-//! Attacks of somebody who knows all facts of a cluster but not its secret, or who knows it and
-//! leaves a step of the exchange out.
+//! Attacks by a peer that lacks the cluster's secret, or has it and skips a step of the handshake.
 //!
-//! The table of steps is at the top of `src/wire/trust.rs`. What the test must make with the secret
-//! to get as far as it wants, it makes by the node's own formats.
+//! The steps are listed in `src/wire/trust.rs`. The test builds its proofs with that module.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! A way between two nodes that a test can cut: a TCP proxy of threads on a free loopback port.
+//! A connection between two nodes that a test can cut: a TCP proxy of threads on a free loopback
+//! port.
 //!
 //! While it is cut, open connections are shut down and new ones are closed at once, so that both
 //! ends see what a lost network shows them. Its threads end with the test's process; its sockets

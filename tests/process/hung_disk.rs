@@ -1,4 +1,4 @@
-//! A disk that takes writes and never answers: its node leads no more, though nothing fails.
+//! A disk that never completes its writes: the node steps down, although it sees no error.
 //!
 //! The disk is an ext4 of the test's own that is frozen under load (`fsfreeze`), and thawed again
 //! whatever happens. Read `cluster.rs` first.

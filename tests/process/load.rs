@@ -1,8 +1,7 @@
 //! The load generator as a process: a run that goes on until it is ended, and its verifier.
 //!
-//! The client's side of the truth: which acks it got and when comes from the file that a run writes
-//! along ([`Acks`]), what became of every batch from its ledger. Nothing here asks a node. Read
-//! `kills.rs` for what is done with it.
+//! The times of acks come from the run's progress file ([`Acks`]), and the outcome of each batch
+//! from its ledger. Nothing here asks a node. Read `kills.rs` next.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

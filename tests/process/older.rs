@@ -1,11 +1,8 @@
-//! A way to a node on which the node looks like one of an older version.
+//! A proxy that makes a real node look like an older version.
 //!
-//! A proxy that takes every frame apart: from what the node says of itself, in `Hello`, `HelloOk`
-//! and its status, the capabilities are taken away, and what others send to it is counted by type.
-//! All else passes as it is. So the node behind it is a real one, which follows, votes and leads,
-//! and the others must treat it as an older one. Whether it is one can be changed at any time, for
-//! connections from then on. On the way to it runs of blocks can be made to take as long as one
-//! likes, each on its connection. Its threads end with the test's process.
+//! It removes the capabilities from the node's `Hello`, `HelloOk` and status, and counts the frames
+//! sent to the node by type. Everything else passes unchanged. The disguise can be switched for new
+//! connections, and runs of blocks can be delayed. The threads end with the test's process.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -1,8 +1,7 @@
 //! Nodes that prove a secret to one another: they replicate, one that has another secret is refused
 //! by name, and the secret is changed while the load goes on.
 //!
-//! What is no proof is shown by `src/wire/trust_tests.rs`, and of a whole node by
-//! `tests/hostile.rs`.
+//! `src/wire/trust_tests.rs` and `tests/hostile.rs` test invalid proofs.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;

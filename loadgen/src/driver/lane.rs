@@ -1,10 +1,9 @@
-//! One lane: one connection at a time to the leader of one log, and the batches it sends there.
+//! A lane: sends batches to the leader of one log, over one connection at a time.
 //!
-//! It connects, sends by its timetable, and connects again when the connection ends or the node
-//! says that it is the wrong place. A node that just came back may not be ready yet: a lane then
-//! knocks with one batch at a time, ever more rarely, until one is acknowledged. A batch is never
-//! sent twice. A producer ends with its first batch that is not acknowledged: what follows comes
-//! from a new one, whose count starts at 0 without a gap. Read `session.rs` next.
+//! It sends on its schedule, and reconnects when the connection ends or the node redirects it. A
+//! restarted node may not be ready, so the lane probes with single batches and backs off until one
+//! is acknowledged. A batch is never sent twice. After an unacknowledged batch the lane starts a
+//! new producer at sequence 0, so sequences have no gaps. Read `session.rs` next.
 
 use std::io;
 use std::rc::Rc;

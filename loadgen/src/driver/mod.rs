@@ -2,8 +2,8 @@
 //!
 //! Owns the only use of glommio in this program. Sockets are handed in by `exchange.rs`, connected
 //! and greeted, because connecting may block. Everything here runs on one thread and shares a
-//! `Run`; nothing here may block it. A batch ends exactly once: acknowledged, refused or unknown,
-//! and is never sent a second time. Read `lane.rs` next, then `session.rs`.
+//! `Run`; nothing here may block it. A batch has exactly one outcome: acknowledged, refused or
+//! unknown, and is never sent a second time. Read `lane.rs` next, then `session.rs`.
 
 mod lane;
 mod metronome;
@@ -202,7 +202,7 @@ impl Complaints {
                 code.text(),
                 code.mend()
             )),
-            None => say(&format!("answered code {number}, which is not known here")),
+            None => say(&format!("answered with unknown code {number}")),
         }
     }
 

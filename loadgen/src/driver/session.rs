@@ -1,9 +1,8 @@
-//! One connection in use: what is unanswered on it, and the task that reads its answers.
+//! An open connection: its unanswered batches and the task that reads the answers.
 //!
-//! The lane writes, the reader settles; both share a [`Session`] and wake each other. The end of
-//! the connection, however it comes, makes every unanswered batch unknown: it may have arrived.
-//! The socket is written and read through short borrows, never held across an await. Read
-//! `lane.rs` next.
+//! The lane writes and the reader records outcomes; they share a [`Session`] and wake each other.
+//! When the connection ends, every unanswered batch becomes unknown, because it may have arrived.
+//! No borrow of the socket is held across an await. Read `lane.rs` next.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -1,9 +1,8 @@
-//! The watch: progress for people once a second and for programs at every tick, an end to
-//! connections that answer no more, and to a load that would fill the disk.
+//! The watchdog: reports progress, closes silent connections, and stops before the disk is full.
 //!
-//! A node that hangs answers nothing, not even `Unknown`. A batch unanswered for its own time-out
-//! and some grace breaks its connection, which makes all that is open on it unknown. It only ever
-//! shuts sockets down: the lane and the reader draw the conclusions. Read `session.rs` for those.
+//! A hung node does not even answer `Unknown`. If a batch outlives its timeout and a grace period,
+//! the watchdog shuts the socket down. The lane and the reader then mark all open batches of that
+//! connection as unknown. Read `session.rs` next.
 
 use std::fs::File;
 use std::io::Write;
@@ -134,7 +133,7 @@ impl Acks {
         line.push('\n');
         // In one write, so that whoever reads along sees whole lines.
         if let Err(error) = file.write_all(line.as_bytes()) {
-            say(&format!("--acks: {error}; no more of them"));
+            say(&format!("--acks: {error}; the file is no longer written"));
             self.0 = None;
         }
     }

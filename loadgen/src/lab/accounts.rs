@@ -1,8 +1,8 @@
-//! The accounts of credit of a cluster at rest, as both ends of each link keep them.
+//! Checks the credit counters at both ends of each link of an idle cluster.
 //!
-//! With nothing in flight the sender's and the receiver's books of a link must say the same, and
-//! what may still be sent must be the whole window: a record or byte that was ever lost or counted
-//! twice would stay in them. Who uses it: `reconnect.rs` and `chaos/mod.rs`.
+//! With nothing in flight, sender and receiver must agree and the whole window must be available.
+//! The counters are cumulative, so any record or byte that was lost or counted twice shows.
+//! `reconnect.rs` and `chaos/mod.rs` use this check.
 
 use std::fmt::Write as _;
 
@@ -67,7 +67,7 @@ impl Account {
         );
         let (Some(sender), Some(receiver), Some(held)) = (self.sender, self.receiver, self.held)
         else {
-            return Some(format!("{link}: a node shows no books"));
+            return Some(format!("{link}: a node reports no credit counters"));
         };
         let window = [INITIAL_CREDIT, INITIAL_CREDIT_BYTES];
         let room = [0, 1].map(|unit| sender.limit[unit].wrapping_sub(sender.used[unit]));

@@ -1,9 +1,8 @@
 //! `loadgen bench`: the cases of `cases.rs`, each on a fresh cluster, as often as asked for.
 //!
-//! Right before and after each load the disk itself is measured, because a floor that the disk
-//! cannot carry says nothing about the nodes. Several sides (`--side`, each a folder of programs)
-//! take turns within a case, so that a machine that gets slower or faster meets all of them. Read
-//! `cases.rs` for what a figure must reach.
+//! The disk is measured before and after each load: if it is too slow for a case's floor, a miss
+//! says nothing about the nodes. Builds under comparison (`--side`) take turns within a case, so a
+//! change in the machine's speed affects all of them. Read `cases.rs` for the floors.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -39,7 +38,7 @@ pub struct BenchArgs {
     /// Only the cases of these names, separated by commas
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Run every case so many times; the median counts
+    /// Runs of each case; the median counts
     #[arg(long, default_value_t = 1, value_parser = whole(1_u32, 100))]
     repeat: u32,
     /// Seconds to measure
@@ -48,10 +47,10 @@ pub struct BenchArgs {
     /// Seconds of load before measuring
     #[arg(long, default_value_t = 5.0)]
     warmup: f64,
-    /// Two sides whose rates are nearer to each other than this, in percent, do not differ
+    /// Differences in rate below this percentage count as noise
     #[arg(long, default_value_t = 5.0)]
     noise: f64,
-    /// Run the same programs as two sides: what they seem to differ by is noise
+    /// Compare the programs with themselves to measure the noise
     #[arg(long, conflicts_with = "side")]
     control: bool,
     /// Programs to be compared, NAME=FOLDER, in turns; instead of --bin

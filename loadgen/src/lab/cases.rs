@@ -1,12 +1,12 @@
 //! The cases of `bench`: what is run, and what it must reach.
 //!
-//! Three nodes with their defaults on one machine, level `quorum`, JSON values, no codec but for
-//! the case `1k-zstd`, which is `1k` with batches that the client packs. A floor is a rate of a
-//! closed loop. Where the disk is slower than the floor needs, the floor counts as met if the nodes
-//! use at least half of what the disk can do: every byte is written three times. A goal is the
-//! replication lag of an open loop (S-156; over an emulated WAN of 30 ms there and back S-157). The
-//! cases `fresh-*` run on fresh nodes and on nodes whose files are ready, in turns.
-//! Pure: numbers in, judgement out. Read `bench.rs` for who runs them.
+//! Three nodes with their defaults on one machine, level `quorum`, JSON values, no codec except in
+//! `1k-zstd`, which is `1k` with batches that the client compresses. A floor is the minimum rate of
+//! a closed loop. Where the disk is slower than the floor needs, the floor counts as met if the
+//! nodes use at least half of what the disk can do: every byte is written three times. A goal is
+//! the replication lag of an open loop (S-156; over an emulated WAN with a 30 ms round trip,
+//! S-157). The cases `fresh-*` run on fresh nodes and on nodes whose files are ready, in turns.
+//! `bench.rs` runs the cases.
 
 use serde::{Deserialize, Serialize};
 

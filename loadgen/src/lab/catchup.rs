@@ -1,10 +1,9 @@
-//! `loadgen catchup`: what a full catch-up costs those who append meanwhile.
+//! `loadgen catchup`: measures how much a full catch-up slows live appends.
 //!
-//! One shard under an even load at a share of what it could take. In turn, a window with all nodes
-//! up, and one in which a follower whose disk was emptied is brought up; a pair's ratio of p99s is
-//! told, and the median of all pairs judged. A window counts only if the follower still lacked
-//! something at its end. The log is bounded, so that every catch-up is of about the same length.
-//! Read `stall.rs` for the other experiment with a follower.
+//! One shard gets a steady load at a fraction of its maximum rate. Windows alternate: one with all
+//! nodes in sync, one in which an erased follower catches up. The verdict is the median ratio of
+//! their p99 latencies. A window counts only if the follower is still behind at its end. Retention
+//! keeps all catch-ups about equally long.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -136,7 +135,7 @@ fn pair(args: &CatchupArgs, cluster: &Cluster, rate: &str) -> Result<Pair, Failu
     let aside = cluster.restart_emptied(EMPTIED)?;
     let began = Instant::now();
     while lacks(cluster)?.is_none_or(|records| records == 0) {
-        patient(began, "the emptied follower is not brought up")?;
+        patient(began, "the erased follower is not catching up")?;
     }
     let before = held(cluster)?;
     let window_began = Instant::now();
@@ -236,8 +235,8 @@ fn show(
     let rate = rate.parse().unwrap_or_default();
     let _ = writeln!(
         out,
-        "{} records of 1 KiB a second ({} percent of the most), windows of {} s: the median ratio \
-         of {} pairs is {median:.2} (at most {MOST_RATIO})",
+        "{} records of 1 KiB a second ({} percent of the maximum), windows of {} s: the median \
+         ratio of {} pairs is {median:.2} (at most {MOST_RATIO})",
         grouped(rate),
         args.percent,
         args.seconds,

@@ -1,9 +1,8 @@
-//! A process that an experiment starts: its words are kept, its time is bounded, and it goes when
-//! the experiment goes.
+//! A child process of an experiment, with captured output and a time limit.
 //!
-//! Output goes to files, so that nothing waits for a reader. A signal to this program, or the time
-//! limit, asks the child to end and kills it if it does not. Only ever a process started here is
-//! signalled. Read `cluster.rs` for the one kind that lives on.
+//! Output goes to files, so the child never waits for a reader. On a signal or at the time limit,
+//! the child is asked to stop and killed if it does not. Only processes started here are signalled.
+//! Read `cluster.rs` for the long-lived nodes.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

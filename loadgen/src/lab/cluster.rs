@@ -1,8 +1,7 @@
 //! A cluster of processes for one experiment, through `scripts/cluster`.
 //!
-//! It is there from [`Cluster::up`] on and gone, with its files, when the value is dropped: at the
-//! end, after an error, after a signal. Ports are looked for, so that a cluster of somebody else is
-//! never in the way. Read `space.rs` next.
+//! [`Cluster::up`] starts it on free ports. Dropping the value stops it and deletes its files, also
+//! after an error or a signal. Read `space.rs` next.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -1,10 +1,9 @@
 //! Experiments on clusters of real processes on this machine: `bench` and `sweep` measure, `stall`,
 //! `reconnect`, `rolling` and `catchup` disturb and judge.
 //!
-//! Owns what they share: where the programs are, a cluster that goes away however the experiment
-//! ends, one load, the space that it needs, the limit of the disk. Nothing here measures anything
-//! itself: nodes and load are processes of their own, started through `scripts/cluster` and `run`,
-//! so that a figure is what a user would see. Read `cluster.rs` next.
+//! They share the paths of the programs, a temporary cluster, the load, and checks of the disk's
+//! space and speed. Nodes and load are processes of their own, started through `scripts/cluster`
+//! and `run`, so that a figure is what a user would see. Read `cluster.rs` next.
 
 pub mod accounts;
 pub mod bench;
@@ -53,7 +52,7 @@ pub struct Place {
     /// The folder with the programs millrace and loadgen
     #[arg(long, default_value = "target/release")]
     pub bin: PathBuf,
-    /// An existing folder on the disk to be used; what is made in it is removed
+    /// An existing folder on the disk under test; files created there are removed afterwards
     #[arg(long)]
     pub work: PathBuf,
 }

@@ -1,11 +1,8 @@
-//! `loadgen reconnect`: the links of a cluster are cut a thousand times under load, and every
-//! account of credit must come out exact.
+//! `loadgen reconnect`: breaks links a thousand times under load and checks that no credit is lost.
 //!
-//! All nodes reach each other through a proxy, which cuts one data connection after the other. Once
-//! the load has ended and no follower lacks anything, nothing is in flight: then the sender's and
-//! the receiver's books of each link must say the same, and what may still be sent must be the
-//! whole window; a record or byte that was ever lost or counted twice would stay in them. Read
-//! `proxy.rs` for the proxy.
+//! The nodes connect through a proxy (`proxy.rs`), which closes one data connection after another.
+//! When the load has ended and all followers have caught up, `accounts.rs` compares the credit
+//! counters at both ends of each link.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -102,7 +99,7 @@ pub fn reconnect(args: &ReconnectArgs) -> Result<bool, Failure> {
     let mut running = load.start(&cluster)?;
     rest(Duration::from_secs(WARMUP_S))?;
     let cuts = cut(args, &proxy, &mut running)?;
-    say("waiting for the load to end and for the followers to hold all of it");
+    say("waiting for the load to end and for the followers to catch up");
     let report = running.finish()?;
     let accounts = accounts::all(cluster.addresses())?;
     let seen = Seen {
@@ -160,8 +157,8 @@ fn failures(seen: &Seen) -> Vec<String> {
     if connections < expected || seen.accounts.is_empty() {
         let links = seen.accounts.len();
         failures.push(format!(
-            "{connections} connections of {links} links, {expected} are needed for every cut to \
-             have been followed by a new one"
+            "{connections} connections of {links} links, {expected} are needed: a new one after \
+             each cut"
         ));
     }
     if seen.rate < RATE_LEAST {

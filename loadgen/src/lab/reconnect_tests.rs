@@ -1,4 +1,4 @@
-//! Tests of the judgement: each thing that does not hold is named.
+//! Tests that the verdict names each failed check.
 
 use millrace::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
 
@@ -60,7 +60,10 @@ fn each_failure_is_named() {
         |seen| seen.accounts[0].held = Some([1, 0]),
         "[1, 0] are held",
     );
-    fails(|seen| seen.accounts[0].receiver = None, "shows no books");
+    fails(
+        |seen| seen.accounts[0].receiver = None,
+        "reports no credit counters",
+    );
     fails(
         |seen| seen.accounts[0].status = "paused".to_owned(),
         "paused at the end",

@@ -1,8 +1,8 @@
-//! Free space: what an experiment may write is known before it starts.
+//! Checks the free space before an experiment starts.
 //!
-//! Nodes on one disk write every record once each, and keep segments ahead of need. A load ends
-//! early before the disk is full, which spoils a figure and nothing else: too little for the load
-//! is a warning, too little for the nodes themselves is refused. Read `bench.rs` next.
+//! Each node writes every record once and preallocates segments. Too little space for the nodes is
+//! an error. Too little for the load is a warning: the load ends early, which only spoils its
+//! figure. Read `bench.rs` next.
 
 use std::ffi::CString;
 use std::io::{self, Write};
@@ -49,7 +49,7 @@ pub fn check(work: &Path, nodes: u64, written: u64) -> Result<(), Failure> {
     let least = BASE_BYTES + nodes * NODE_BYTES;
     let gb = |bytes: u64| bytes as f64 / 1e9;
     let Some(free) = free_bytes(work) else {
-        let text = format!("--work {}: its free space cannot be told", work.display());
+        let text = format!("--work {}: cannot read its free space", work.display());
         return Err(Failure::BadInput(text));
     };
     let (place, need) = (work.display(), least + written);
@@ -62,7 +62,7 @@ pub fn check(work: &Path, nodes: u64, written: u64) -> Result<(), Failure> {
         )));
     }
     let note = if free < need {
-        ": a load that meets the end of it ends early and does not count"
+        ": a load that runs out of space ends early and does not count"
     } else {
         ""
     };

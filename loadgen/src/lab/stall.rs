@@ -1,10 +1,9 @@
-//! `loadgen stall`: a follower is stopped under load, and what that costs everybody else is shown.
+//! `loadgen stall`: suspends a follower under load and measures the cost to the other nodes.
 //!
-//! One shard, so that the stopped node leads nothing. The leader's memory may grow by no more than
-//! the link's credit and some room, the link must say within seconds that it does not replicate,
-//! the other follower must carry the load, and once the stopped one goes on it must catch up to the
-//! same bytes. The stopped process is started again however the experiment ends. Read
-//! `reconnect.rs` next.
+//! There is one shard, so the suspended node leads nothing. The leader's memory may grow only by
+//! the link's credit plus a margin. The link must report the stall within seconds, and the other
+//! follower must carry the load. Once resumed, the follower must catch up to identical bytes. It is
+//! resumed even if the experiment fails.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -121,7 +120,7 @@ pub fn stall(args: &StallArgs) -> Result<bool, Failure> {
     rest(Duration::from_secs(WARMUP_S + BEFORE_S))?;
     let (stopped_ms, rss_at_stop, seconds) = watch_stopped(&cluster, args.seconds)?;
     let resumed_ms = wall_ms();
-    say("follower goes on; waiting for the load to end and for the followers to hold all of it");
+    say("follower resumed; waiting for the load to end and for the followers to catch up");
     let report = running.finish()?;
     let text = fs::read_to_string(&acks).map_err(Failure::failed)?;
     let rate = |from, to| rate_between(&text, from, to);

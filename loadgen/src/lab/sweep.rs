@@ -1,9 +1,8 @@
 //! `loadgen sweep`: a grid of settings, a fresh cluster and a short load for each point of it.
 //!
-//! Every combination of the values named is tried in turn; what the nodes refuse is a row that says
-//! so. The answer is the fastest point whose p99 latency is within the bound. The whole is bounded
-//! in time: a grid that cannot be done in it is refused before anything starts. Read `bench.rs` for
-//! figures that are meant to be compared between machines.
+//! Settings that the nodes refuse are shown as refused. The result is the fastest point whose p99
+//! latency is within the bound. A grid that would exceed the time limit is refused before it
+//! starts. Use `bench.rs` to compare machines.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -67,10 +66,10 @@ pub struct SweepArgs {
     /// Further settings of every point, section.key=value
     #[arg(long)]
     set: Vec<String>,
-    /// The fastest point is looked for among those with at most this p99 latency, milliseconds
+    /// Highest p99 latency that the fastest point may have, milliseconds
     #[arg(long, default_value_t = 50.0)]
     p99_ms: f64,
-    /// Seconds that the whole may take
+    /// Time limit of the whole sweep, seconds
     #[arg(long, default_value_t = 900, value_parser = whole(0, u64::MAX))]
     limit_s: u64,
     /// Where to write all figures
@@ -136,7 +135,7 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
     for (index, point) in grid.iter().enumerate() {
         if Instant::now() >= until {
             say(&format!(
-                "{} s are over: the rest is left out",
+                "time limit of {} s reached: skipping the remaining points",
                 args.limit_s
             ));
             break;

@@ -1,10 +1,9 @@
 //! Compares the segment files of all nodes byte for byte.
 //!
-//! Of every log, from the highest log start on, up to the end of the last block that every node
-//! holds. After a clean stop that is all of it, so a node that ends below what is known to be
-//! committed is found here. Where files differ, the bytes that most nodes hold count as right, and
-//! each node with others is named with the first place. It never decides by a CRC what a comparison
-//! can show. Read `mod.rs` for the verdict.
+//! Each log is compared from the highest log start to the last block that every node holds. A node
+//! whose log ends below the known high watermark is reported. Where files differ, the majority's
+//! bytes count as correct, and each other node is reported with its first differing position. Read
+//! `mod.rs` for the verdict.
 
 use std::collections::BTreeMap;
 use std::io;

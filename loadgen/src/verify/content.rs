@@ -1,10 +1,10 @@
-//! Holds what stands in one node's blocks against the ledger, batch by batch, record by record.
+//! Compares one node's blocks with the ledger, batch by batch, record by record.
 //!
-//! An acknowledged batch must be there once, whole, in its producer's order, at the offset that
-//! the ack named; an unknown one once or not at all; a refused one not at all. Batches of other
-//! runs are counted and left alone. Memory is one byte for each batch of the ledger. A batch that
-//! has been found and is not right is never reported as missing too. Read `records.rs` for the
-//! inside of a batch, `compare.rs` for what lies between nodes.
+//! An acknowledged batch must be there once, whole, in its producer's order, at the offset that the
+//! ack named; an unknown one once or not at all; a refused one not at all. Batches of other runs
+//! are counted and left alone. Memory is one byte for each batch of the ledger. A wrong batch is
+//! not also reported as missing. Read `records.rs` for the inside of a batch, `compare.rs` for the
+//! comparison of nodes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -132,8 +132,8 @@ impl<'a> Content<'a> {
             .block(shape.first_block.0)
             .offset(shape.first_offset.0);
         let text = format!(
-            "the log begins here, and no retention removed what was before: by its checkpoint it \
-             is kept from block {} and offset {} on; {count} acknowledged records lay there",
+            "the log begins here, and no retention removed the earlier blocks: its checkpoint \
+             keeps it from block {} and offset {} on; {count} acknowledged records are missing",
             start.block, start.offset
         );
         self.findings.add(Kind::Missing, count, place, text);
@@ -243,7 +243,7 @@ impl<'a> Content<'a> {
         let producer = half.producer_id as u32;
         let body = &bytes[BATCH_HEADER..];
         let mut place = at.place().offset(prefix.base_offset.0);
-        let mut text = "the batch does not fit its client's CRC".to_owned();
+        let mut text = "the batch does not match its client's CRC".to_owned();
         let packed = half.flags & batch::CODEC_MASK != 0;
         let bad = records::first_bad(self.ledger.payload, body);
         if let Some(bad) = bad.filter(|_| !packed) {
@@ -324,10 +324,7 @@ impl<'a> Content<'a> {
         let first = u64::from(entry.first);
         let in_order = first >= *next;
         if !in_order {
-            let text = format!(
-                "the batch stands behind record {} of its producer",
-                *next - 1
-            );
+            let text = format!("the batch comes after record {} of its producer", *next - 1);
             let count = u64::from(entry.count);
             self.findings.add(Kind::Reordered, count, place(), text);
         }

@@ -1,8 +1,7 @@
 //! Findings: what is wrong, where exactly, in words and as JSON.
 //!
-//! Counts go on for ever, the list does not: a damaged disk must not fill the memory of whoever
-//! looks at it. A finding names all that is known of its place and leaves out what is not. Read
-//! `content.rs` for who finds what.
+//! All findings are counted, but the list is bounded, so a badly damaged disk cannot exhaust
+//! memory. A finding includes the known parts of its position. Read `content.rs` next.
 
 use std::collections::BTreeMap;
 use std::fmt;

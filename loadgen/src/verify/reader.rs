@@ -1,7 +1,7 @@
-//! Reads a file through a window that moves forward, and says how far a long walk has come.
+//! Reads a file through a sliding window and reports progress.
 //!
-//! Memory is one window, whatever the file's size. A view past the end is short; anything else that
-//! cannot be read is an error of the disk and ends the verification. Read `walk.rs` next.
+//! Memory use is one window, whatever the file's size. A read past the end is short. Any other read
+//! error ends the verification. Read `walk.rs` next.
 
 use std::fs::File;
 use std::io::{self, Write};

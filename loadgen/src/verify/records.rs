@@ -1,9 +1,9 @@
-//! Holds the records of one batch against what was sent: each there once, in order, unharmed.
+//! Checks that each record of a batch is present once, in order and intact.
 //!
-//! The common case is one pass without a table. Only a batch with something wrong in it is looked
-//! at again, record by record, to say what: a record that stands elsewhere in the batch is
-//! reordered, one of another batch is reordered too (and hides one missing place), one that is
-//! nowhere is missing. Read `content.rs` for what lies around a batch.
+//! A correct batch takes one pass and no table. A wrong batch gets a second pass to classify its
+//! records: a misplaced record is reordered, and an absent record is missing. A record from another
+//! batch is also reordered, and hides one missing record. Read `content.rs` for the checks between
+//! batches.
 
 use std::collections::BTreeSet;
 
@@ -120,8 +120,12 @@ impl Sight<'_> {
         };
         let Some(record) = record else {
             self.strangers += 1;
-            self.findings
-                .add(Kind::Corrupt, 1, place, "bytes that are no record");
+            self.findings.add(
+                Kind::Corrupt,
+                1,
+                place,
+                "bytes that do not parse as a record",
+            );
             return;
         };
         let (payload, value) = (self.ledger.payload, record.value);
@@ -158,7 +162,7 @@ impl Sight<'_> {
             let text = "a record that is in the batch already";
             self.findings.add(Kind::Duplicated, 1, place, text);
         } else if u64::from(stamp.sequence) < self.behind {
-            let text = format!("the record stands behind record {}", self.behind - 1);
+            let text = format!("the record comes after record {}", self.behind - 1);
             self.findings.add(Kind::Reordered, 1, place, text);
         }
         self.behind = self.behind.max(u64::from(stamp.sequence) + 1);

@@ -1,11 +1,10 @@
 //! Walks a log's segment files block by block, as recovery would, without changing a byte.
 //!
-//! It judges what stands outside the batches: segment headers, block headers, their chain, numbers
-//! and offsets. Each sound block goes to a [`Visitor`]; each place that is not what it should be
-//! is a [`Damage`], with the offsets that cannot be read because of it. Behind the last block a
-//! file may hold anything that is no block: space that was prepared, or the rest of a torn write
-//! that recovery wrote over. So an unreadable header is damage if a later block stands behind it,
-//! or if it looks like the header that belongs there. Read `content.rs` next.
+//! It checks segment headers, block headers, their CRC chain, numbers and offsets. Each intact
+//! block goes to a [`Visitor`]. Each fault becomes a [`Damage`] with the offsets that it makes
+//! unreadable. Preallocated space or the rest of a torn write may follow the last block. So an
+//! invalid header counts as damage only if a later block follows it, or if it resembles the
+//! expected header. Read `content.rs` next.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -348,7 +347,7 @@ impl Walk<'_> {
             self.damage(file, position, &text, 0);
         }
         if header.first_in_segment != (position == SEGMENT_HEADER as u64) {
-            let text = "the block's mark of a segment's first block does not fit its position";
+            let text = "the block's first-in-segment flag contradicts its position";
             self.damage(file, position, text, 0);
         }
         if header.epoch < self.epoch {
@@ -386,7 +385,7 @@ impl Walk<'_> {
             at += STEP;
         }
         if similar {
-            let text = "the header of the block that should stand here is damaged";
+            let text = "the header of the expected block is damaged";
             self.damage(file, position, text, u64::MAX - self.shape.end_offset.0);
         }
         Ok(Found::End)

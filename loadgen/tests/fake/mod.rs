@@ -1,5 +1,4 @@
-//! A node that is made up: the client's half of the protocol, an offset for each record, and
-//! manners.
+//! A fake node: it speaks the client protocol, assigns offsets, and misbehaves on request.
 //!
 //! One thread a connection. It remembers every batch that reached it, answered or not, after
 //! checking it as a leader would.

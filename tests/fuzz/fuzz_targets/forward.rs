@@ -1,4 +1,4 @@
-//! Feeds `src/forward.rs`, which says what holds for any input.
+//! Feeds `tests/fuzz/src/forward.rs`, which says what holds for any input.
 
 #![no_main]
 

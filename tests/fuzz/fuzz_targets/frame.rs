@@ -1,4 +1,4 @@
-//! Feeds `src/frame.rs`, which says what holds for any input.
+//! Feeds `tests/fuzz/src/frame.rs`, which says what holds for any input.
 
 #![no_main]
 

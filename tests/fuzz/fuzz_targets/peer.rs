@@ -1,4 +1,4 @@
-//! Feeds `src/peer.rs`, which says what holds for any input.
+//! Feeds `tests/fuzz/src/peer.rs`, which says what holds for any input.
 
 #![no_main]
 

@@ -1,9 +1,8 @@
-//! Sessions of a client among nodes of which nothing can be trusted.
+//! Client sessions against untrusted nodes.
 //!
-//! An input is a list of what a driver may tell: connections that come and go, time, frames of any
-//! body, answers to what was asked with numbers of the input's. Whatever nodes say, every record
-//! has one outcome and in time, nothing is sent where no connection is, and what a reader hands out
-//! is whole and in order.
+//! An input is a list of driver events: connects, disconnects, time, arbitrary frames, and answers
+//! with arbitrary numbers. Every record must get one outcome in time, nothing may be sent without a
+//! connection, and readers must return whole records in order.
 
 use super::input::Input;
 use super::mend::{self, Place};

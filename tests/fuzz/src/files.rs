@@ -1,9 +1,9 @@
-//! Files: headers and checkpoints alone, and whole directories of which somebody changed bytes.
+//! Files: headers and checkpoints alone, and whole directories with changed bytes.
 //!
 //! A log of a few segments is made once. An input is a list of changes to its files: bytes, blocks
-//! and headers with mended CRCs, pages from elsewhere, files cut, grown, swapped, missing or under
-//! another name. Whatever is there then, recovery opens the log or says why not, serves no block
-//! that fails its checks, and finds the same again.
+//! and headers with recomputed CRCs, pages from elsewhere, files cut, grown, swapped, missing or
+//! under another name. Whatever is there then, recovery opens the log or says why not, serves no
+//! block that fails its checks, and gives the same result when repeated.
 
 use super::input::Input;
 use super::logs::{LOG, Rig, SEGMENT_BYTES, assert_sound};

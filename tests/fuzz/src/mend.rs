@@ -1,8 +1,7 @@
-//! Gives foreign bytes the lengths and CRCs that let them through to what lies behind.
+//! Corrects lengths and CRCs in fuzz input, so that it reaches the code behind the checks.
 //!
-//! Everything else stays as the input has it. Positions are those of the layouts in `src/wire`,
-//! whose golden bytes hold them. [`sums`] goes further and makes a block's header say what its
-//! batches are, so that whole blocks are taken.
+//! All other bytes stay. Positions follow the layouts in `src/wire`. [`sums`] also makes a block's
+//! header agree with its batches, so that whole blocks are accepted.
 
 use millrace::limits::{
     BATCH_HEADER, BLOCK_HEADER, CHECKPOINT_COPY, FRAME_BODY, FRAME_HEADER, SEGMENT_HEADER,

@@ -1,4 +1,4 @@
-//! A real shard among peers of which nothing can be trusted: as follower, leader and candidate.
+//! A real shard among untrusted peers: as follower, leader and candidate.
 //!
 //! An input is a list of events: connections, frames of any body, frames whose numbers lie near
 //! those of the log, runs of blocks made of the input, clients, time, a disk that lags, restarts.

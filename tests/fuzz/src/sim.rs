@@ -1,4 +1,4 @@
-//! The simulated disk and pool of the simulator: they hold whoever uses them to their contracts.
+//! The simulator's disk and buffer pool, which check their callers' contracts.
 
 #[path = "../../sim/buffers.rs"]
 pub mod buffers;

@@ -1,12 +1,10 @@
-//! The checker: what clients were told, held against what is in the logs at the end.
+//! Compares the answers that clients got with the final logs.
 //!
-//! It is given a [`History`] and nothing else: it knows no node, no protocol and no fault, so it
-//! can be fed histories made by hand, and one that lies must be found out ([`red`] and the tests).
-//! What it holds: an append acknowledged at `quorum` is there once, whole, at its offset; one at
-//! `leader` may be cut by a change of leader, if a node says that it cut that record, but is
-//! nowhere else and never twice; an unknown one is there once at most; a refused one is not there;
-//! the records of one producer stand in their order; what was once read as committed stays; all
-//! nodes hold the same. Read `history.rs` first.
+//! The only input is a [`History`], so [`red`] and the tests can feed it false ones. The rules: an
+//! append acknowledged at `quorum` is in the log once, whole, at its offset. An append acknowledged
+//! at `leader` may be missing only if a node reported its truncation; it never moves or repeats. An
+//! unknown append is there at most once, a refused append never. A producer's records keep their
+//! order. Records read as committed stay. All nodes hold the same records. Read `history.rs` first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -153,7 +151,7 @@ fn agreed(readbacks: &[Readback], verdict: &mut Verdict) -> BTreeMap<u16, Log> {
         let gap = readback.records.iter().zip(0..);
         if let Some(((offset, _), expected)) = { gap }.find(|((offset, _), at)| offset != at) {
             verdict.add(Kind::Differing, || {
-                format!("{place}: offset {offset} came where {expected} was due")
+                format!("{place}: got offset {offset}, expected {expected}")
             });
             continue;
         }
@@ -210,7 +208,7 @@ fn one(
         let digest = logs[shard][*offset as usize].digest;
         if digest != append.digest || *shard != append.shard {
             verdict.add(Kind::Stranger, || {
-                format!("{name}: other bytes at offset {offset} of shard {shard} than were sent")
+                format!("{name}: offset {offset} of shard {shard} differs from the bytes sent")
             });
         }
     }

@@ -1,9 +1,9 @@
-//! What is done to the nodes of a chaos run, one or two things at a time.
+//! Injects the faults of a chaos run, one or two at a time.
 //!
-//! Kinds are dealt from a shuffled deck, so that each has its turn; targets and times are drawn
-//! from the seed. Never is more than a minority of the nodes impaired, counting those that have not
-//! caught up again yet, and never is more than one thing done to the network. Whatever is done is
-//! undone when its time is over, or by [`Faults::heal`]. Read `net.rs` and `fleet.rs` for how.
+//! Kinds come from a shuffled deck, so each gets its turn; targets and times come from the seed. At
+//! most a minority of the nodes is impaired, counting nodes that are still catching up. At most one
+//! network fault is active. A fault ends when its time is over, or by [`Faults::heal`]. Read
+//! `net.rs` and `fleet.rs` next.
 
 use std::io::{self, Write as _};
 use std::process::Command;

@@ -1,9 +1,8 @@
 //! The nodes of a chaos run: real processes, each in its namespace, on a small disk of its own.
 //!
-//! Owns them from the first start to the end, however that comes: dropping the value kills them,
-//! and the kernel does so should this process be killed. The file systems are mounted in this
-//! process's own view of the mounts (`ip netns exec` gives it one) and go with it. Nothing here
-//! decides what is to be disturbed: see `faults.rs`.
+//! Dropping the fleet kills the nodes; if this process is killed, the kernel does. The file systems
+//! are mounted in this process's mount namespace (from `ip netns exec`) and vanish with it.
+//! `faults.rs` chooses the faults.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! What clients saw: every append with its end, every committed read, every log as read back.
+//! What clients saw: every append with its outcome, every committed read, every log as read back.
 //!
 //! Facts only, gathered by `load.rs` and judged by `checker.rs`: nothing here knows a node, a
 //! socket or a clock. Times are microseconds since the load began. Read `checker.rs` next.

@@ -1,9 +1,8 @@
 //! The clients of a chaos run: producers and readers of the client library, all of it recorded.
 //!
-//! A producer is a thread with a timetable; it gives records to all shards in turn and enters how
-//! each one ended. A reader is a thread that goes through a log, at the leader or at one node, and
-//! keeps what it was given as committed. None of them knows what is being disturbed: they go on
-//! whatever happens, as an application would. Read `history.rs` for what they hand in.
+//! A producer thread sends to all shards in turn, on a schedule, and records each outcome. A reader
+//! thread follows a log, at the leader or at a fixed node, and records the committed records. Like
+//! an application, they know nothing of the faults and keep going. Read `history.rs` next.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -3,9 +3,8 @@
 //! Nodes run in network namespaces that `scripts/chaos` made, on small disks of their own. Clients
 //! append and read while `faults.rs` disturbs one or two nodes at a time, never more than a
 //! minority. Then all is healed, every log is read back from every node, the nodes are stopped and
-//! their files compared. `checker.rs` judges what clients were told; here are the judgements that
-//! need times: how long a shard was without an ack, and whether the cluster came to rest. Read
-//! `history.rs` next.
+//! their files compared. `checker.rs` checks the records. This file checks the times: how long a
+//! shard was without an ack, and whether the cluster settled. Read `history.rs` next.
 
 pub mod checker;
 mod faults;
@@ -60,11 +59,10 @@ const ACKED_PERCENT: u64 = 60;
 pub struct ChaosArgs {
     #[command(flatten)]
     place: Place,
-    /// What the names of the network namespaces begin with, as scripts/chaos made them
+    /// Name prefix of the network namespaces that scripts/chaos created
     #[arg(long)]
     net: String,
-    /// The program millrace built with the feature faults, for clocks that are wrong [default: none
-    /// is]
+    /// A millrace built with the feature faults, to skew clocks [default: no skew]
     #[arg(long)]
     faulty: Option<PathBuf>,
     /// Seconds of disturbance
@@ -79,12 +77,12 @@ pub struct ChaosArgs {
     /// Appends a second [default: 3,000; with --leader-changes 6,000]
     #[arg(long, value_parser = whole(100_u64, 100_000))]
     rate: Option<u64>,
-    /// How long a shard may go without an ack when its leader is killed, with --leader-changes at
-    /// any time, milliseconds: more than the default only where the machine stands still at times
-    /// [default: 3,000; with --leader-changes 5,000]
+    /// Longest gap between a shard's acks after its leader is killed (with --leader-changes: at any
+    /// time), milliseconds. Raise it only on a machine that stalls [default: 3,000; with
+    /// --leader-changes 5,000]
     #[arg(long, value_parser = whole(1_u64, 600_000))]
     gap_ms: Option<u64>,
-    /// Nothing but so many changes of leader, every tenth by a kill, instead of --seconds
+    /// Only change the leader this many times, every tenth by a kill; replaces --seconds
     #[arg(long, value_parser = whole(1_u32, 10_000))]
     leader_changes: Option<u32>,
 }
@@ -172,8 +170,11 @@ fn keep_logs(fleet: &Fleet) {
         ids.try_for_each(|node| std::fs::copy(fleet.log(node), name(node)).map(drop))
     });
     match copied {
-        Ok(()) => say(&format!("what the nodes said is in {}", folder.display())),
-        Err(error) => say(&format!("what the nodes said is lost: {error}")),
+        Ok(()) => say(&format!(
+            "the output of the nodes is in {}",
+            folder.display()
+        )),
+        Err(error) => say(&format!("cannot save the output of the nodes: {error}")),
     }
 }
 

@@ -1,9 +1,9 @@
 //! The network of a chaos run: a namespace for each node, one more for the switch and the clients.
 //!
-//! `scripts/chaos` makes and removes the namespaces; here they are disturbed, by rules of nftables
-//! in the namespace of the node that they concern. Nodes talk to each other directly. Only while a
-//! link is to be slow or to garble what it carries are its connections led through a proxy in the
-//! namespace of the switch, which the existing ones are reset for. Read `fleet.rs` next.
+//! `scripts/chaos` creates and removes the namespaces. This file injects faults with nftables rules
+//! in the affected node's namespace. Nodes normally connect directly. To slow or corrupt a link,
+//! its connections are reset and redirected through a proxy in the switch's namespace. Read
+//! `fleet.rs` next.
 
 use std::fmt::Write as _;
 use std::io::Write as _;

@@ -1,7 +1,7 @@
-//! What a chaos run says at its end: a table of what was done, the figures, the verdict.
+//! The final report of a chaos run: faults, figures and verdict.
 //!
-//! Only judges what `mod.rs` has gathered. Gaps are times between two acks of one shard, of
-//! whatever producer. Read `checker.rs` for the judgement of the records.
+//! `mod.rs` gathers the data. A gap is the time between two acks of one shard, from any producer.
+//! `checker.rs` checks the records.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -69,7 +69,7 @@ pub fn failures(seen: &Seen) -> Vec<String> {
     let mut failures = seen.failures.clone();
     let acks = Acks::of(&seen.history, seen.shards, seen.lasted_us);
     if !seen.verdict.holds() {
-        failures.push("the logs do not hold what clients were told, see above".to_owned());
+        failures.push("the logs contradict the answers to clients, see above".to_owned());
     }
     for (what, is_found) in seen.red {
         if !is_found {
@@ -103,7 +103,7 @@ fn kinds(seen: &Seen, failures: &mut Vec<String>) {
         let times = done(kind).count();
         if times < seen.least_of_a_kind {
             let (name, least) = (kind.name(), seen.least_of_a_kind);
-            failures.push(format!("{name} came about {times} times, not {least}"));
+            failures.push(format!("{name} happened {times} times, not {least}"));
         }
     }
     if done(Kind::Corruption).next().is_some() && seen.flips == 0 {
@@ -129,7 +129,7 @@ fn kills(seen: &Seen, acks: &Acks, failures: &mut Vec<String>) {
 fn changes(seen: &Seen, acks: &Acks, asked: u32, failures: &mut Vec<String>) {
     let done = seen.events.iter().filter(|event| event.is_done).count();
     if done < asked as usize {
-        failures.push(format!("{done} of {asked} changes of leader came about"));
+        failures.push(format!("{done} of {asked} changes of leader happened"));
     }
     let [_, acked, ..] = seen.history.counts();
     let rate = acked * 1_000_000 / seen.lasted_us.max(1);
