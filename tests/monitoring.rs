@@ -1,4 +1,4 @@
-//! The tools that teams watch their machines with, run for real: they read what nodes tell them.
+//! Real monitoring tools against real nodes.
 //!
 //! See `monitoring/prometheus.rs` and `monitoring/browser.rs` for the tools, `examples/monitoring`
 //! for the alerts and the board that are tested here, and `docs/monitoring.md` for the manual.
@@ -16,6 +16,7 @@ use node::{finish, text};
 use prometheus::{Prometheus, python_reads, tool};
 use serde_json::Value;
 use set::{Set, wait_for};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -51,16 +52,50 @@ fn the_parser_of_python_reads_the_whole_page() {
     for node in 0..2 {
         let page = set.get(node, "/metrics").1;
         let families = page.matches("# TYPE ").count();
-        for family in page.split("# TYPE millrace_").skip(1) {
-            let name = family.split(' ').next().unwrap();
-            assert!(
-                MANUAL.contains(&format!("`{name}`")),
-                "the manual lacks {name}"
-            );
-        }
         let read = python_reads(&page, set.places[node].directory.path());
         assert_eq!(read.unwrap_or(families), families, "{page}");
     }
+    the_manual_lists_exactly_the_metrics(&set);
+}
+
+/// Compares both ways. The set needs a leader and a follower: each has metrics of its own.
+fn the_manual_lists_exactly_the_metrics(set: &Set) {
+    let (_, reference) = MANUAL.split_once("\n## Metrics").unwrap();
+    let cells = reference.lines().filter_map(|row| row.split('|').nth(1));
+    let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    let listed: BTreeSet<String> = names.map(str::to_owned).collect();
+    let mut served = bucket_metrics();
+    // Some metrics appear only after a heartbeat or a first measurement.
+    let until = std::time::Instant::now() + node::PATIENCE;
+    while !listed.is_subset(&served) && std::time::Instant::now() < until {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        let pages = set.get(0, "/metrics").1 + &set.get(1, "/metrics").1;
+        for family in pages.split("# TYPE millrace_").skip(1) {
+            served.insert(family.split(' ').next().unwrap().to_owned());
+        }
+    }
+    let (unlisted, stale) = (&served - &listed, &listed - &served);
+    assert!(unlisted.is_empty(), "the manual lacks {unlisted:?}");
+    assert!(stale.is_empty(), "no node serves {stale:?}");
+}
+
+/// Read from the source, because a node serves some of them only while forwarding fails.
+fn bucket_metrics() -> BTreeSet<String> {
+    let source = include_str!("../src/admin/metrics/bucket.rs");
+    let parts: Vec<&str> = source.split('"').collect();
+    let mut names = BTreeSet::new();
+    for pair in parts.windows(2) {
+        let (name, after) = (pair[0], pair[1]);
+        if name.starts_with("forward_") || name.starts_with("bucket_") {
+            let suffix = match after.split(',').nth(1).map(str::trim) {
+                Some("Some(Unit::Seconds)") => "_seconds",
+                Some("Some(Unit::Bytes)") => "_bytes",
+                _ => "",
+            };
+            names.insert(format!("{name}{suffix}"));
+        }
+    }
+    names
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! README and manual against the program: what they must say, and that what they name is there.
 
+use millrace::wire::body::TYPES;
+use millrace::wire::code::Code;
 use std::fs;
 use std::path::Path;
 
@@ -57,15 +59,49 @@ fn the_readme_says_what_is_not_promised() {
     }
 }
 
+/// The anchor of a Markdown heading.
+fn anchor(heading: &str) -> String {
+    let mut text = heading.trim_start_matches(['#', ' ']).to_lowercase();
+    text.retain(|letter| letter.is_alphanumeric() || " -_".contains(letter));
+    text.replace(' ', "-")
+}
+
 #[test]
-fn every_page_that_the_readme_links_is_there() {
-    let readme = page("README.md");
-    for link in readme.split("](docs/").skip(1) {
-        let name = link
-            .split([')', '#'])
-            .next()
-            .expect("a split has a first part");
-        page(&format!("docs/{name}"));
+fn every_link_has_a_target() {
+    for name in manual().into_iter().chain(["README.md".to_owned()]) {
+        for rest in page(&name).split("](").skip(1) {
+            let (link, _) = rest.split_once(')').expect("the link ends");
+            if link.starts_with("https://") {
+                continue;
+            }
+            let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
+            let target = match file {
+                "" => page(&name),
+                _ => page(&Path::new(&name).with_file_name(file).to_string_lossy()),
+            };
+            let mut headings = target.lines().filter(|line| line.starts_with('#'));
+            let found = wanted.is_empty() || headings.any(|line| anchor(line) == wanted);
+            assert!(found, "{name}: {link} names no heading");
+        }
+    }
+}
+
+/// The format tests compare the layouts in `src/wire` with the golden bytes.
+#[test]
+fn the_protocol_page_has_every_layout_frame_and_code() {
+    let manual = plain(&page("docs/protocol.md"));
+    for format in "frame record batch block segment checkpoint producers".split(' ') {
+        let source = page(&format!("src/wire/{format}.rs")).replace("//!", "");
+        let layout = source.split("```").nth(1).expect("a layout");
+        assert!(manual.contains(&plain(layout)), "{format} differs");
+    }
+    for (number, name) in TYPES {
+        let row = format!("| 0x{number:02X} | {name} |");
+        assert!(manual.contains(&row), "the page lacks {row}");
+    }
+    for code in Code::ALL {
+        let entry = format!(" {} `{}`", code.number(), code.name());
+        assert!(manual.contains(&entry), "the page lacks{entry}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! The rules for values, alone and against each other.
 
 use super::*;
+use std::collections::BTreeMap;
 
 fn loaded(set: &[&str], nodes: &[&str]) -> Result<Config, ConfigError> {
     let pair = |text: &&str| {
@@ -422,5 +423,50 @@ fn relative_paths_of_a_file_count_from_its_folder() {
         write(home);
         let error = load(&[]).expect_err("no shell reads this");
         assert_eq!(error.key, "node.data_dir");
+    }
+}
+
+/// The first two cells of each table row under a heading of the configuration reference. A row
+/// with several names in its first cell counts once for each.
+fn reference(heading: &str) -> BTreeMap<&'static str, &'static str> {
+    let mut sections = include_str!("../../docs/configuration.md").split("\n## ");
+    let section = sections.find(|section| section.starts_with(heading));
+    let lines = section.expect("the heading exists").lines();
+    let mut rows = BTreeMap::new();
+    for line in lines.filter(|line| line.starts_with("| `")) {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        for name in cells[1].split('`').skip(1).step_by(2) {
+            rows.insert(name, cells[2]);
+        }
+    }
+    rows
+}
+
+#[test]
+fn the_reference_lists_exactly_the_keys_and_presets() {
+    let scalars = super::KEYS.iter().map(|key| key.name);
+    let presets = super::presets::PRESETS.iter().map(|preset| preset.name);
+    let sections: [(&str, Vec<&str>); 3] = [
+        ("Keys", scalars.chain([super::keys::NODES]).collect()),
+        ("Forwarding", super::forward::KEYS.to_vec()),
+        ("Presets", presets.collect()),
+    ];
+    for (heading, mut names) in sections {
+        names.sort_unstable();
+        let listed: Vec<&str> = reference(heading).into_keys().collect();
+        assert_eq!(listed, names, "docs/configuration.md, {heading}");
+    }
+}
+
+#[test]
+fn the_reference_gives_the_real_defaults() {
+    let listed = reference("Keys");
+    for key in super::KEYS {
+        let default = (key.default)();
+        // The other defaults are descriptions, such as "no bound".
+        let is_value = format!("key = {default}").parse::<toml::Table>().is_ok();
+        if is_value {
+            assert_eq!(listed[key.name], format!("`{default}`"), "{}", key.name);
+        }
     }
 }
