@@ -282,8 +282,7 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
         new_member: arguments.new_member,
     };
     let config = arguments.config.load()?;
-    // Before the first thread: all of them inherit it.
-    runtime::block_signals();
+    let signals = runtime::Signals::catch()?;
     let _flushes = log::start(config.node.log)?;
     let admin = admin::bind(&config).map_err(|error| {
         // Whoever has the port has the directory too, if it is this node.
@@ -294,7 +293,7 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     })?;
     bucket::check_filters(&config)?;
     let of_bucket = config.clone();
-    Ok(runtime::serve(config, options, |board| {
+    Ok(runtime::serve(config, options, signals, |board| {
         bucket::start(&of_bucket, board.clone())?;
         admin.map_or(Ok(()), |admin| admin.start(board))
     })?)

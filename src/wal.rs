@@ -9,6 +9,7 @@
 
 pub mod config;
 pub mod log;
+pub mod offline;
 pub mod op;
 pub mod output;
 

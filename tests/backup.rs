@@ -249,9 +249,9 @@ fn wrong_places_are_refused() {
     let node = Node::start(&config, &place.address());
     let data = place.data();
     let said = prints(&["backup", "--node", &node.address, "--to", path(&data)], 1);
-    assert!(said.contains("is no backup"), "{said}");
+    assert!(said.contains("is not a backup"), "{said}");
     let said = prints(&["backup", "--verify", path(&data)], 1);
-    assert!(said.contains("is no backup"), "{said}");
+    assert!(said.contains("is not a backup"), "{said}");
     let backup = place.directory.path().join("backup");
     let nobody = format!("127.0.0.1:{}", ports::reserve(1));
     let said = prints(&["backup", "--node", &nobody, "--to", path(&backup)], 1);

@@ -14,10 +14,13 @@ use millrace::client::driver::blocking::{Pending, Producer};
 use millrace::client::driver::{Ack, ClientError, ProducerConfig};
 use millrace::client::{Codec, Failure as Refused, NewRecord};
 use millrace::types::{Level, whole};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -178,7 +181,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
@@ -186,18 +189,11 @@ fn is_interrupted() -> bool {
 
 /// From now on the first SIGINT or SIGTERM asks for the end; a second one ends the process.
 fn catch_signals() {
-    extern "C" fn interrupt(_: libc::c_int) {
-        INTERRUPTED.store(true, Ordering::Relaxed);
-    }
-    for signal in [libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: the struct is integers and a set of bits; the handler does nothing but store to
-        // an atomic.
-        unsafe {
-            let mut action: libc::sigaction = std::mem::zeroed();
-            action.sa_sigaction = interrupt as extern "C" fn(libc::c_int) as libc::sighandler_t;
-            action.sa_flags = libc::SA_RESETHAND | libc::SA_RESTART;
-            libc::sigaction(signal, &action, std::ptr::null_mut());
-        }
+    for signal in [SIGINT, SIGTERM] {
+        // In this order: the first signal must find the flag still unset.
+        flag::register_conditional_default(signal, INTERRUPTED.clone())
+            .and_then(|_| flag::register(signal, INTERRUPTED.clone()))
+            .expect("these signals can be caught");
     }
 }
 

@@ -227,7 +227,7 @@ fn a_run_that_does_not_chain_behind_its_cut_is_dropped() {
     );
     let role = lone.shard.role();
     assert_eq!(role, Role::Follower, "the log is still in service");
-    let cut = "cut blocks 1 to 4, records up to 0: epoch 2 has others there";
+    let cut = "truncating blocks 1 to 4, records up to 0: they conflict with epoch 2";
     let told = lone.told.iter().filter(|text| *text == cut);
     assert_eq!(told.count(), 1, "a cut is told once: {:?}", lone.told);
 

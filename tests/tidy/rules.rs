@@ -62,7 +62,7 @@ const ROWS: &[Row] = &[
     shell(
         "runtime",
         &[
-            "types", "limits", "buffers", "wire", "shard", "config", "snapshot",
+            "types", "limits", "buffers", "wire", "wal", "shard", "config", "snapshot",
         ],
     ),
     shell("snapshot", &["types", "wire", "shard", "link"]),
@@ -70,6 +70,7 @@ const ROWS: &[Row] = &[
         "bucket",
         &[
             "types", "limits", "wire", "link", "client", "forward", "config", "snapshot", "faults",
+            "admin",
         ],
     ),
     shell("admin", &["types", "config", "snapshot"]),

@@ -170,12 +170,15 @@ mod tests {
     fn a_cut_is_read_from_a_line() {
         let line =
             |text: &str| format!("2026-01-01T00:00:00Z  WARN {text} id=\"BlocksCut\" log=7-2");
-        let known = line("cut blocks 3 to 9, records 20 to 41: epoch 5 has others there");
+        let known = line("truncating blocks 3 to 9, records 20 to 41: they conflict with epoch 5");
         let cut = |offsets| Some(Cut { shard: 2, offsets });
         assert_eq!(Cut::of(&known), cut(20..41));
-        let old = line("cut blocks 3 to 9, records up to 41: epoch 5 has others there");
+        let old = line("truncating blocks 3 to 9, records up to 41: they conflict with epoch 5");
         assert_eq!(Cut::of(&old), cut(0..41));
-        assert_eq!(Cut::of(&line("begins anew at block 3")), None);
-        assert_eq!(Cut::of("cut blocks 3 to 9, records 20 to 41: of 7-2"), None);
+        assert_eq!(Cut::of(&line("resetting to block 3")), None);
+        assert_eq!(
+            Cut::of("truncating blocks 3 to 9, records 20 to 41: of 7-2"),
+            None
+        );
     }
 }
