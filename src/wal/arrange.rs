@@ -14,14 +14,13 @@ use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::{Checkpoint, LogStart, Memory};
 use crate::wire::segment::{SegmentHeader, file_name};
 
-/// What mends damage. A member that gave up its log counts for no majority until the others have
-/// brought it up, so one more failure meanwhile may take what only the two of them held.
+/// The fix for damage. A member without its log counts for no majority until it has caught up.
 pub const DAMAGE_MEND: &str = "restore the file from a copy; or, while every other member of the \
-    log is up and sound, move the log's directory away and restart the node, which is then brought \
-    up by the others (if another member has failed too, acknowledged records would be lost by it); \
+    log is up and sound, move the log's directory away and restart the node, which then copies the \
+    log back (if another member has failed too, this may lose acknowledged records); \
     or stop the node and see what `millrace salvage --config FILE --log ORIGIN-SHARD` can keep";
 
-/// What mends damage of a log that nobody else holds: moved away it would begin anew, empty.
+/// The fix for damage in a log that no other node holds.
 pub const ALONE_MEND: &str = "restore the file from a copy; or stop the node and see what \
     `millrace salvage --config FILE --log ORIGIN-SHARD` can keep; no other node has this log";
 
@@ -101,7 +100,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     let checkpoint = checkpoint_for(config, &past, &chain);
     let start = checkpoint.log_start;
     let mut frees = trimmed(&mut chain, start.block);
-    // A damaged end that was given up, its file with it, is missed and not missing.
+    // An earlier start may have dropped a damaged end together with its file.
     let given_up = config.repairs && past.memory == RecoveredMemory::Lost && chain.is_empty();
     let files_end = match &past.checkpoint {
         Some(known) if given_up => known.scan_from.max(known.high_watermark),
@@ -132,7 +131,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
         .iter()
         .filter(|(one, _)| one.entry.name != FileName::Next);
     let below = named.filter(|(_, header)| header.base_block < scan_from);
-    // Where a segment continues is read from the one before, if its own header does not say it.
+    // A segment whose header is unknown needs a scan of the segment before it.
     let known = |at: &usize| !chain.get(*at).is_some_and(|(one, _)| one.is_unknown);
     let last = below.count().saturating_sub(1);
     let scan_at = (0..=last).rev().find(known).unwrap_or(0);
@@ -215,8 +214,7 @@ fn sound_segments(
     Ok((chain, None))
 }
 
-/// The header of a segment that lost its own: from the log's start, or from its first block; the
-/// epoch before that is known once the segment before was walked.
+/// Rebuilds a header from the log start or the first block. The scan corrects its epoch.
 fn rebuilt(
     config: &Config,
     one: &Found,

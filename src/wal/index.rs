@@ -15,8 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Bytes of a segment file between two spots at least.
 const SPOT_BYTES: u64 = 1 << 20;
 
-/// Places where loads ended that are remembered: the next load of each link and of many readers
-/// goes on there.
+/// Cursors kept: one for each link, and for many readers.
 const CURSORS: usize = 64;
 
 /// What the next block of a log continues.
@@ -110,8 +109,7 @@ pub(super) struct Index {
     spots: BTreeMap<BlockNo, Spot>,
     /// Where loads ended, newest last, with the CRC of the header before.
     cursors: VecDeque<(Spot, u32)>,
-    /// By the first block of a segment: no record in it is later than this. Only where every block
-    /// of the segment was seen.
+    /// The latest record time of each segment whose blocks were all seen.
     latest: BTreeMap<BlockNo, u64>,
     /// The tails before and after blocks that recovery skipped, if an epoch starts among them.
     hidden: Vec<(Tail, Tail)>,
@@ -311,8 +309,7 @@ impl Index {
         at.ok().map(|at| self.epochs[at].1)
     }
 
-    /// Epoch of the record at an offset below the log end; none if it is older than the epochs
-    /// remembered.
+    /// Epoch of the record at an offset below the log end, if it is still remembered.
     fn epoch_at(&self, offset: Offset) -> Option<Epoch> {
         let at = self.epochs.partition_point(|(.., base)| *base <= offset);
         at.checked_sub(1).map(|at| self.epochs[at].0)

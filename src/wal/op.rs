@@ -140,49 +140,38 @@ pub enum DiskError {
     NoSpace,
 }
 
-/// What mends a device or file system that fails.
-pub const DEVICE_MEND: &str = "see the kernel's log for the device's errors, mend or replace it, \
-    then restart the node";
-
-/// What mends a file that the node may not use.
-pub const PERMISSION_MEND: &str = "give the files of node.data_dir to the user that the node runs \
-    as (chown -R), let it read and write them (chmod -R u+rwX), then restart the node; its log \
-    names the file and the user";
-
-/// What mends a lack of descriptors.
-pub const DESCRIPTORS_MEND: &str = "raise the limit of open files (ulimit -n, LimitNOFILE in the \
-    service): a log needs one for each of its segment files and three more; then restart the node";
-
-/// What mends a file that is not there any more.
-pub const GONE_MEND: &str = "bring the data directory back to where node.data_dir says, as it was, \
-    then restart the node";
+/// The fix for a device or file system that fails.
+pub const DEVICE_MEND: &str = "see the kernel's log for the device's errors, repair or replace the \
+    device, then restart the node";
 
 impl DiskError {
-    /// What it is, and the mend.
+    /// What happened, and the fix.
     pub fn text(self) -> String {
-        let name = match self {
-            DiskError::NoSpace => {
-                return "no space left; mend: free space on the file system of node.data_dir, or \
-                        raise its quota, then restart the node"
-                    .to_owned();
-            }
-            DiskError::Errno(5) => "input/output error",
-            DiskError::Errno(errno @ (1 | 13)) => {
-                return format!("permission denied (errno {errno}); mend: {PERMISSION_MEND}");
-            }
-            DiskError::Errno(errno @ (23 | 24)) => {
-                return format!("no descriptor is left (errno {errno}); mend: {DESCRIPTORS_MEND}");
-            }
-            DiskError::Errno(2) => {
-                return format!("a file of the log is gone (errno 2); mend: {GONE_MEND}");
-            }
-            DiskError::Errno(30) => "the file system is read-only",
-            DiskError::Errno(_) => "an error of the device or file system",
-        };
         let DiskError::Errno(errno) = self else {
-            unreachable!("told above");
+            return "no space left; mend: free space on the file system of node.data_dir, or raise \
+                its quota, then restart the node".to_owned();
         };
-        format!("{name} (errno {errno}); mend: {DEVICE_MEND}")
+        let (what, mend) = match errno {
+            1 | 13 => (
+                "permission denied",
+                "give the files of node.data_dir to the user that the node runs as (chown -R), let \
+                 it read and write them (chmod -R u+rwX), then restart the node; its log names the \
+                 file and the user",
+            ),
+            23 | 24 => (
+                "no descriptor is left",
+                "raise the limit of open files (ulimit -n, LimitNOFILE in the service): a log \
+                 needs one for each of its segment files and three more; then restart the node",
+            ),
+            2 => (
+                "a file of the log is gone",
+                "move the data directory back to node.data_dir, then restart the node",
+            ),
+            5 => ("input/output error", DEVICE_MEND),
+            30 => ("the file system is read-only", DEVICE_MEND),
+            _ => ("an error of the device or file system", DEVICE_MEND),
+        };
+        format!("{what} (errno {errno}); mend: {mend}")
     }
 }
 

@@ -1,8 +1,7 @@
-//! What a log says: outputs, answers and refusals.
+//! The outputs, answers and refusals of a log, as plain data.
 //!
-//! Everything here is plain data. Outputs come in the order in which things happened; an output
-//! never asks for an answer. Positions in blocks are exclusive where they end with `end`. Buffers
-//! named here stay the log's unless the text says otherwise. Read `log.rs` next.
+//! Outputs come in order and need no answer. Every `end` is exclusive. Buffers stay with the log
+//! unless stated otherwise. Read `log.rs` next.
 
 use super::op::DiskError;
 use crate::types::{BlockNo, BufferId, Epoch, NodeId, Offset, Tick, Time, padded};
@@ -24,8 +23,7 @@ pub enum State {
     Open,
     /// A clean stop was asked for and its last writes are under way.
     Stopping,
-    /// Recovery found it damaged or not this log: closed until someone mended it. Nothing was
-    /// changed.
+    /// Recovery found it damaged or foreign, and changed nothing.
     Refused,
     /// A disk operation failed: closed until restart.
     Failed,
@@ -33,12 +31,12 @@ pub enum State {
     Stopped,
 }
 
-/// What recovery may believe of the log's past.
+/// Whether the log still has its history: its votes and its durable blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveredMemory {
-    /// All it ever promised or held durably is here.
+    /// It has all of them.
     Whole,
-    /// It may have promised or held more. The checkpoint says so too.
+    /// It may have lost some. The checkpoint says so too.
     Lost,
     /// Nothing is here: a new disk, or a creation that never completed. `create` comes next.
     Blank,
@@ -56,7 +54,7 @@ pub struct Torn {
 /// A log in service after a start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// What may be believed of its past.
+    /// Whether it still has its history.
     pub memory: RecoveredMemory,
     /// The torn tail that was cut off, if there was one.
     pub torn: Option<Torn>,
@@ -78,9 +76,9 @@ pub struct Recovered {
     pub vote: Option<NodeId>,
     /// Blocks known to be committed; the truth may be further.
     pub high_watermark: BlockNo,
-    /// Damage found on the way, which other nodes can repair.
+    /// The damaged end that was dropped. The scrub reports other damage.
     pub damage: Vec<Damage>,
-    /// What was written anew from what is known of it.
+    /// The segment headers and checkpoint copies that were rewritten.
     pub rewritten: Vec<String>,
 }
 
@@ -137,7 +135,7 @@ pub enum Health {
         /// One past the last.
         end: BlockNo,
     },
-    /// Something that memory knows was damaged and was written anew.
+    /// A damaged segment header or checkpoint copy was rewritten.
     Rewritten(String),
     /// A pass of the scrub ended.
     Scrubbed(ScrubReport),
@@ -159,7 +157,7 @@ pub struct Wanted {
 pub enum RepairRefusal {
     /// Nothing is damaged there, or the log is busy or closed.
     NotWanted,
-    /// They do not chain to the sound block before: the sender's log is another one.
+    /// They contradict a CRC that this log knows: the sender has a different log.
     Differs,
     /// Nothing proves that they are the blocks that stood here.
     Unproven,
@@ -210,8 +208,7 @@ pub struct Appended {
 /// Why an append was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendRefusal {
-    /// No room now: the open block is full and the disk or the buffers have no place for another
-    /// one. The caller keeps the batch and tries again after the next disk completion or release.
+    /// The open block is full. The caller retries after the next disk completion or release.
     Full,
     /// The log is not open, or is cutting.
     Closed,
@@ -252,9 +249,8 @@ pub enum Common {
     Same,
     /// The reader has seen more than this log holds yet.
     Behind,
-    /// They part at this offset, below the reader's: what the reader holds from there on is not in
-    /// this log. With it comes the epoch of the record before it, 0 if there is none here. The
-    /// reader's copy may have parted before.
+    /// The reader's records from this offset on, and perhaps earlier ones, are not in this log.
+    /// The epoch is that of the record before the offset, or 0.
     Parted(Offset, Epoch),
 }
 
@@ -308,7 +304,7 @@ pub enum ReadError {
     NotHeld,
 }
 
-/// A cut is done: blocks may be appended and written again.
+/// A truncation is done: the log takes blocks again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutDone {
     /// Blocks held now; all of them durable if any went away.
@@ -336,8 +332,7 @@ pub enum Output {
         /// Offset behind the last durable record.
         offset: Offset,
     },
-    /// The disk has no space for the next segment file, or has space again. What needs the file
-    /// waits for it; nothing is lost.
+    /// The disk is full, or has space again. Blocks wait for space; none is lost.
     Space {
         /// Whether there is none.
         full: bool,
@@ -353,7 +348,7 @@ pub enum Output {
         /// Their records.
         records: Range<Offset>,
     },
-    /// A cut is done.
+    /// A truncation is done.
     CutDone(CutDone),
     /// A load from disk ended. The buffer belongs to the caller.
     Loaded {

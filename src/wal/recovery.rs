@@ -189,8 +189,7 @@ fn read_headers(found: &mut Found, files: &mut Files, buffers: &dyn Buffers) -> 
     Ok(())
 }
 
-/// A copy of the checkpoint that holds something and is not sound. A crash while it was written
-/// leaves such a one too.
+/// The position of a checkpoint copy that is damaged, or torn by a crash.
 fn rotten_copy(bytes: &[u8]) -> Option<u64> {
     let mut copies = [0, CHECKPOINT_COPY].into_iter();
     let rotten = copies.find(|at| {
@@ -200,9 +199,8 @@ fn rotten_copy(bytes: &[u8]) -> Option<u64> {
     rotten.map(|at| at as u64)
 }
 
-/// Refuses a sound header of a version that is not known here: nothing of it is cut. In
-/// every version the CRC lies at 8, and a block's header says its own length at 6; where the CRC
-/// does not fit it is no version but damage.
+/// Refuses a sound header of an unknown version, so that it is never erased as torn. In
+/// every version the CRC is at byte 8, and the length of a block header at byte 6.
 pub(super) fn refuse_version(
     bytes: &[u8],
     magic: &[u8; 4],

@@ -1,9 +1,8 @@
 //! Writes the checkpoint: both copies, one after the other.
 //!
-//! It owns the two copies in the checkpoint file. A save is done when both are durable; changes
-//! made while a write is under way share the next one. The copy that is older or unsound is written
-//! first, so at every moment at least one sound copy holds everything that was ever reported as
-//! saved. It never decides what a checkpoint says. The format is in `wire/checkpoint.rs`.
+//! A save is done when both copies are durable. Changes made during a write share the next write.
+//! The older or damaged copy is written first, so one sound copy always holds every finished save.
+//! The format is in `wire/checkpoint.rs`.
 
 use super::disk::{Disk, Purpose};
 use super::op::CHECKPOINT_FILE;
@@ -135,9 +134,8 @@ impl Saver {
     }
 }
 
-/// Reads both copies from the checkpoint file's first 8192 bytes: the newer sound one, and which
-/// copy is to be written first. `Err` if neither is sound; then whether a first creation never
-/// completed, which is so while the second copy is all zero.
+/// The newer sound copy, and which copy to write first. If neither is sound, the error says whether
+/// the log was never created: its second copy is then all zero.
 pub(super) fn read_copies(bytes: &[u8]) -> Result<(Checkpoint, u64), bool> {
     let (first, second) = bytes[..2 * CHECKPOINT_COPY].split_at(CHECKPOINT_COPY);
     match (checkpoint::read(first), checkpoint::read(second)) {

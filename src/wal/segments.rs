@@ -1,10 +1,8 @@
 //! The segment files of a log, and the roll into the next one.
 //!
-//! A roll happens in this order: the header block is written into `next.seg`; when it is durable
-//! the file gets its name; when the name is durable another `next.seg` is asked for. Blocks may be
-//! written into the file from the moment the header write was asked for, but none of them counts as
-//! durable before the file is named. At rest every segment holds at least one block. Read
-//! `writer.rs` next.
+//! A roll writes the header into `next.seg`, then renames that file, then asks for a new
+//! `next.seg`. Blocks may be written together with the header, but count as durable only once the
+//! name is. At rest every segment holds at least one block. Read `writer.rs` next.
 
 use super::disk::{Disk, Purpose};
 use super::op::DiskOp;
@@ -117,9 +115,8 @@ impl Segments {
         self.list.back().is_some_and(|one| one.file.is_none())
     }
 
-    /// Whether a block of records of so many bytes may be given a place. Until the next file is
-    /// there, the end of the newest one is kept for blocks of the node's own: an epoch can be
-    /// opened on a full disk.
+    /// Whether there is room for so many bytes of records. Until the next file exists, the end of
+    /// the newest file is reserved, so that a leader can open an epoch on a full disk.
     pub(super) fn takes_records(&self, padded: usize) -> bool {
         let is_next_there = matches!(self.next, Next::Ready(_)) && !self.needs_file();
         let an_eighth = self.segment_bytes / 8 / DISK_ALIGNMENT as u64 * DISK_ALIGNMENT as u64;
@@ -235,8 +232,7 @@ impl Segments {
         }
     }
 
-    /// Drops every segment that holds blocks from `from` on alone, and says where the log now ends:
-    /// `end` is the position behind the last block kept.
+    /// Drops the segments from block `from` on. The last block that stays ends at position `end`.
     pub(super) fn cut(&mut self, from: BlockNo, end: u64) {
         while self.list.back().is_some_and(|last| last.base() >= from) {
             self.list.pop_back();

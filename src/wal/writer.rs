@@ -88,8 +88,7 @@ impl Writer {
         self.in_flight
     }
 
-    /// Forgets what the disk was not asked to write, and what waits behind it: for a log that
-    /// closes.
+    /// Forgets every write that is not durable, for a log that stops.
     pub(super) fn drop_waiting(&mut self) {
         self.jobs.clear();
         self.issued = 0;
