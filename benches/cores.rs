@@ -18,7 +18,8 @@ use glommio::{LocalExecutorBuilder, Placement};
 use millrace::buffers::Buffers;
 use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::{
-    Action, CHECKPOINT_FILE, DiskOp, Event, FileEntry, FileName, Request, Shard, ShardConfig,
+    Action, CHECKPOINT_FILE, DiskOp, Event, FileEntry, FileName, LogSettings, ReplicatedLog,
+    Request,
 };
 use millrace::types::{BufferId, ConnectionId, Level, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wire::body::Body;
@@ -84,7 +85,7 @@ impl Buffers for Pool {
 
 /// One shard with its disk and its clients.
 struct Bench {
-    shard: Shard,
+    shard: ReplicatedLog,
     checkpoint: Vec<u8>,
     ended: VecDeque<Event>,
     in_flight: usize,
@@ -98,14 +99,14 @@ impl Bench {
         let (origin, shard) = (OriginId(1), ShardId(shard));
         let log = LogId { origin, shard };
         let node = NodeId(1);
-        let mut config = ShardConfig::with_defaults(node, node, log, vec![node]);
+        let mut config = LogSettings::with_defaults(node, node, log, vec![node]);
         config.new_member = true;
         let checkpoint = FileEntry {
             name: FileName::Checkpoint,
             len: 2 * CHECKPOINT_COPY as u64,
         };
         Bench {
-            shard: Shard::new(config, vec![checkpoint], now),
+            shard: ReplicatedLog::new(config, vec![checkpoint], now),
             checkpoint: vec![0; 2 * CHECKPOINT_COPY],
             ended: VecDeque::new(),
             in_flight: 0,

@@ -60,8 +60,8 @@ impl Admin {
     pub fn start(self, board: Arc<dyn Board>) -> Result<(), ConfigError> {
         let refused = |error: std::io::Error| {
             let rule = "the HTTP port needs a thread and an event loop";
-            let mend = "raise the limits of processes and files (ulimit -u, ulimit -n)";
-            ConfigError::new("node.admin", error, rule, mend)
+            let fix = "raise the limits of processes and files (ulimit -u, ulimit -n)";
+            ConfigError::new("node.admin", error, rule, fix)
         };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

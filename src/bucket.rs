@@ -91,8 +91,8 @@ fn filters(config: &Config) -> Result<Vec<Filter>, ConfigError> {
         Filter::parse(&task.entries, &task.when).map_err(|error| {
             let key = format!("forward {:?}: entries and when", task.name);
             let value = format!("{:?} and {:?}", task.entries, task.when);
-            let mend = "correct the filter; docs/forward.md has examples";
-            ConfigError::new(key, value, error.to_string(), mend)
+            let fix = "correct the filter; docs/forward.md has examples";
+            ConfigError::new(key, value, error.to_string(), fix)
         })
     };
     config.forward.iter().map(filter).collect()
@@ -154,8 +154,8 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
 
 fn refused(error: std::io::Error) -> ConfigError {
     let rule = "a bucket needs a few threads";
-    let mend = "raise the limit of processes (ulimit -u)";
-    ConfigError::new("bucket.name", error, rule, mend)
+    let fix = "raise the limit of processes (ulimit -u)";
+    ConfigError::new("bucket.name", error, rule, fix)
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
@@ -227,7 +227,7 @@ impl Bucket {
             } else {
                 tracing::error!(
                     id = "BucketClosed",
-                    "{trouble}; until this is mended, records are \
+                    "{trouble}; until this is fixed, records are \
                     neither indexed nor forwarded; the next attempt is in {} s",
                     pause.as_secs()
                 );
@@ -320,7 +320,7 @@ fn keep_on(store: &Store, news: &SyncSender<News>, work: impl Fn() -> Result<(),
                 tracing::error!(
                     id = "BucketPanic",
                     "a thread of the bucket failed, see above; it is \
-                    started again; mend: report this with the lines above"
+                    started again; fix: report this with the lines above"
                 );
             }
             trouble => {

@@ -137,8 +137,8 @@ impl ConfigArguments {
         for text in &self.set {
             let Some((key, value)) = text.split_once('=') else {
                 let rule = "must be KEY=VALUE";
-                let mend = "write for example --set log.sync=none";
-                return Err(ConfigError::new("--set", text, rule, mend));
+                let fix = "write for example --set log.sync=none";
+                return Err(ConfigError::new("--set", text, rule, fix));
             };
             set.push((key.to_owned(), value.to_owned()));
         }

@@ -258,7 +258,7 @@ pub struct ConfigError {
     /// The rule that it breaks.
     pub rule: String,
     /// How to fix it.
-    pub mend: String,
+    pub fix: String,
 }
 
 impl ConfigError {
@@ -267,7 +267,7 @@ impl ConfigError {
         key: impl Into<String>,
         value: impl fmt::Display,
         rule: impl Into<String>,
-        mend: impl Into<String>,
+        fix: impl Into<String>,
     ) -> ConfigError {
         let key = key.into();
         // Whoever wrote no name must see where it should stand.
@@ -276,7 +276,7 @@ impl ConfigError {
             key: if nameless { format!("{key:?}") } else { key },
             value: value.to_string(),
             rule: rule.into(),
-            mend: mend.into(),
+            fix: fix.into(),
         }
     }
 }
@@ -298,9 +298,9 @@ impl fmt::Display for ConfigError {
             key,
             value,
             rule,
-            mend,
+            fix,
         } = self;
-        let line = format!("{key} = {value}: {rule}; mend: {mend}");
+        let line = format!("{key} = {value}: {rule}; fix: {fix}");
         // One line, whatever a parser or a system call had to say.
         f.write_str(&line.split_whitespace().collect::<Vec<_>>().join(" "))
     }

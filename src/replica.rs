@@ -33,13 +33,13 @@ pub use output::{
     Following, Output, Promise, Role, SaveToken, SendRun, ServeFetch, Verdict, with_run,
 };
 pub use pending::Pending;
-pub use repair::{Damaged, Mended};
+pub use repair::{Damaged, RepairResult};
 pub use view::LogView;
 
 use crate::link::Cause;
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, Channel, Error, PauseReason, ReplicaMemory};
+use crate::wire::body::{Body, Channel, Error, PauseReason, ReplicaHistory};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -85,7 +85,7 @@ impl Replica {
         let state = &mut self.state;
         state.set_time(now);
         state.start(promise, committed.min(log.durable_end()));
-        if state.config().new_member && promise.memory == ReplicaMemory::Blank {
+        if state.config().new_member && promise.history == ReplicaHistory::Blank {
             state.save_whole();
         } else if state.config().new_member && state.is_alone_and_lost() {
             let end = log.log_end();
@@ -93,7 +93,7 @@ impl Replica {
             state.notice(Message::LogAdopted, text);
             state.save(Promise {
                 epoch: promise.epoch.max(log.last_epoch()),
-                memory: ReplicaMemory::Whole,
+                history: ReplicaHistory::Whole,
                 ..promise
             });
         }
@@ -170,7 +170,7 @@ impl Replica {
             self.leader.advance(&mut self.state, log);
             self.state.pop()
         });
-        if let Some(Output::CutTail { from }) = output {
+        if let Some(Output::Truncate { from }) = output {
             self.follower.forget_from(from);
         }
         output
@@ -264,7 +264,7 @@ impl Replica {
             && nack.code == Code::BlocksDamaged.number()
         {
             if self.repairs.awaits(connection, nack.first) {
-                return self.mended(Mended::Useless, log);
+                return self.repair_ended(RepairResult::Useless, log);
             }
             if !dialed {
                 // The answer to a repair fetch that has timed out.
@@ -328,7 +328,7 @@ impl Replica {
             Ok(_) => return Verdict::Repair { committed_end },
             Err(code) => Verdict::Refuse(code),
         };
-        self.mended(Mended::Useless, log);
+        self.repair_ended(RepairResult::Useless, log);
         verdict
     }
 
@@ -370,7 +370,7 @@ impl Replica {
     }
 
     /// Fetches damaged blocks from another member, unless a fetch is in flight.
-    pub fn mend(&mut self, now: Time, damaged: &[Damaged]) {
+    pub fn repair(&mut self, now: Time, damaged: &[Damaged]) {
         self.look(now);
         let follows = self.leader.phase() == Phase::Idle;
         let sources = if follows {
@@ -386,28 +386,28 @@ impl Replica {
     }
 
     /// Reports the result of the last [`Verdict::Repair`].
-    pub fn mended(&mut self, result: Mended, log: &dyn LogView) {
+    pub fn repair_ended(&mut self, result: RepairResult, log: &dyn LogView) {
         let Some(from) = self.gives_up(result, log) else {
             return self.repairs.finish(result, &mut self.state);
         };
         // This follower may have acknowledged the blocks it removes. Its votes and acks must not
         // count until it has caught up. The log finishes the save before it erases any block.
         self.state.lose_history();
-        self.state.push(Output::CutTail { from });
+        self.state.push(Output::Truncate { from });
         self.follower.unfollow(Code::Replaced, &mut self.state);
         self.repairs = Repairs::default();
     }
 
     /// The damaged, uncommitted block at which this follower must truncate its log, because the
     /// leader has trimmed the block or may hold a different one.
-    fn gives_up(&self, result: Mended, log: &dyn LogView) -> Option<BlockNo> {
+    fn gives_up(&self, result: RepairResult, log: &dyn LogView) -> Option<BlockNo> {
         let (state, leader) = (&self.state, self.follower.reported());
         let (_, connection) = self.follower.followed()?;
         let from = self.repairs.asked_of_leader(connection)?;
         let hopeless = match result {
-            Mended::Taken => false,
-            Mended::Unproven => true,
-            Mended::Useless | Mended::Differ => from < leader.log_start,
+            RepairResult::Taken => false,
+            RepairResult::Unproven => true,
+            RepairResult::Useless | RepairResult::Differ => from < leader.log_start,
         };
         let uncommitted = log.damaged_from() == Some(from) && from >= state.high_watermark();
         // A save in flight would mark the history as whole again.
@@ -417,12 +417,12 @@ impl Replica {
     }
 
     /// Retries failed repairs without the usual delay.
-    pub fn mend_now(&mut self) {
+    pub fn repair_now(&mut self) {
         self.repairs.new_round();
     }
 
     /// What the repair waits for; empty if there is none.
-    pub fn mends(&self) -> String {
+    pub fn repair_status(&self) -> String {
         self.repairs.status()
     }
 
@@ -620,11 +620,11 @@ mod hostile_tests;
 #[cfg(test)]
 mod link_tests;
 #[cfg(test)]
-mod mending_tests;
-#[cfg(test)]
 mod mesh_tests;
 #[cfg(test)]
 mod opening_tests;
+#[cfg(test)]
+mod repair_tests;
 #[cfg(test)]
 mod soak_tests;
 #[cfg(test)]

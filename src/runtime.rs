@@ -281,8 +281,8 @@ fn make_executor(node: &Node, cpu: usize) -> Result<LocalExecutor, ConfigError> 
     builder.make().map_err(|error| {
         let rule = "an executor must start on its CPU";
         let value = format!("{cpu} ({error})");
-        let mend = preflight::ring_mend(&error.into());
-        ConfigError::new("cores.cpus", value, rule, mend)
+        let fix = preflight::ring_fix(&error.into());
+        ConfigError::new("cores.cpus", value, rule, fix)
     })
 }
 

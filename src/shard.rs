@@ -1,8 +1,8 @@
 //! One replicated log on one node: its WAL, its replica and its clients.
 //!
 //! Production and the simulator both run this code; it has no clock, no I/O and no callbacks. The
-//! shell passes each event to [`Shard::handle`], calls [`Shard::poll_action`] until it returns
-//! `None`, and sends [`Event::Timer`] when [`Shard::poll_timeout`] is due. Payloads stay in the
+//! shell passes each event to [`ReplicatedLog::handle`], calls [`ReplicatedLog::poll_action`] until it returns
+//! `None`, and sends [`Event::Timer`] when [`ReplicatedLog::poll_timeout`] is due. Payloads stay in the
 //! shell's buffers (see `buffers.rs`).
 //!
 //! `wal` makes bytes durable; `replica` decides who leads and which blocks to accept. This file
@@ -28,27 +28,27 @@ use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time}
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
-use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, RecoveredMemory, SaveId, State};
+use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, RecoveredHistory, SaveId, State};
 use crate::wire::block::{self, BlockHeader};
-use crate::wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaMemory};
-use crate::wire::checkpoint::{LogStart, Memory};
+use crate::wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaHistory};
+use crate::wire::checkpoint::{History, LogStart};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::producers::Producer;
 use appends::Appends;
-pub use config::{LinkConfig, ShardConfig};
+pub use config::{LinkConfig, LogSettings};
 use disk::DiskWatch;
 pub use event::{Action, Event, Notice, Part, Request};
 use loading::{Loading, Purpose};
 use reads::Reads;
 use repair::Repair;
-pub use status::{Counters, Following, LinkStatus, LinkView, Role, ShardStatus};
+pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Role};
 use std::collections::VecDeque;
 use view::View;
 
 /// One log on this node.
 #[derive(Debug)]
-pub struct Shard {
+pub struct ReplicatedLog {
     cx: Context,
     appends: Appends,
     reads: Reads,
@@ -69,7 +69,7 @@ pub struct Shard {
 /// The components that appends, reads, repair and the disk watch borrow for each call.
 #[derive(Debug)]
 struct Context {
-    config: ShardConfig,
+    config: LogSettings,
     log: Log,
     replica: Replica,
     loads: Loading,
@@ -82,11 +82,11 @@ struct Context {
 /// An error code for a client, with the two numbers that explain it.
 type Refusal = (Code, [u64; 2]);
 
-impl Shard {
+impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
-    pub fn new(mut config: ShardConfig, files: Vec<FileEntry>, now: Time) -> Shard {
+    pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
         config.wal.repairs = config.wal.members.len() > 1;
-        Shard {
+        ReplicatedLog {
             cx: Context {
                 log: Log::new(config.wal.clone(), &files, now),
                 replica: Replica::new(config.replica()),
@@ -109,7 +109,7 @@ impl Shard {
         }
     }
 
-    /// Handles one event. [`Shard::poll_action`] returns the actions that result.
+    /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
     pub fn handle(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
         self.cx.replica.look(now);
         self.cx.log.look(now);
@@ -191,7 +191,7 @@ impl Shard {
     }
 
     /// The state of the log, for operators.
-    pub fn status(&self, now: Time) -> ShardStatus {
+    pub fn status(&self, now: Time) -> LogStatus {
         let Context { log, replica, .. } = &self.cx;
         let view = View(log);
         let high_watermark = replica.high_watermark();
@@ -200,7 +200,7 @@ impl Shard {
             // The log may have closed during a write or truncation: trust only committed blocks.
             durable_end = durable_end.min(high_watermark);
         }
-        ShardStatus {
+        LogStatus {
             log: self.cx.config.wal.log,
             role: self.role(),
             leader: replica.leader(),
@@ -291,7 +291,7 @@ impl Shard {
                 if read {
                     cx.log.scrub(now);
                 }
-                cx.replica.mend_now();
+                cx.replica.repair_now();
             }
             Event::MemoryShort { bytes } => cx.log.relieve(bytes),
             Event::Stop => self.begin_stop(now, buffers),
@@ -347,7 +347,7 @@ impl Shard {
                     cx.replica.saved(now, token, &view);
                 }
             }
-            Output::CutBegins { blocks, records } => {
+            Output::Truncating { blocks, records } => {
                 cx.counters.blocks_cut += blocks.end.0 - blocks.start.0;
                 // The checker in `chaos/history.rs` parses the range of records.
                 let text = format!(
@@ -356,7 +356,7 @@ impl Shard {
                 );
                 cx.notice(Message::BlocksCut, text);
             }
-            Output::CutDone(_) => {
+            Output::Truncated(_) => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());
                 cx.replica.truncated();
@@ -387,7 +387,7 @@ impl Shard {
                 self.opening = Some(epoch);
                 self.open_epoch(now, buffers);
             }
-            Output::CutTail { from } => {
+            Output::Truncate { from } => {
                 let reason = "they are damaged, and no other member can replace them";
                 self.truncate(from, reason.to_owned());
             }
@@ -426,21 +426,21 @@ impl Shard {
 
     /// Writes the replica's vote to the checkpoint. The first save creates a blank log's files.
     fn save(&mut self, token: SaveToken, promise: Promise) {
-        let memory = match promise.memory {
-            ReplicaMemory::Whole => Memory::Whole,
-            ReplicaMemory::Lost | ReplicaMemory::Blank => Memory::Lost,
+        let history = match promise.history {
+            ReplicaHistory::Whole => History::Whole,
+            ReplicaHistory::Lost | ReplicaHistory::Blank => History::Lost,
         };
         if self.cx.log.is_blank() {
             if self.cx.log.state() != State::Open {
                 // The log stopped or failed before it was created, so the vote is never sent.
                 return;
             }
-            self.cx.log.create(memory);
+            self.cx.log.create(history);
         }
         let id = self.cx.log.save(|checkpoint| {
             checkpoint.promised = promise.epoch;
             checkpoint.vote = promise.leader;
-            checkpoint.memory = memory;
+            checkpoint.history = history;
         });
         self.saves.push_back((id, token));
     }
@@ -572,9 +572,9 @@ impl Shard {
     }
 
     fn truncate(&mut self, from: BlockNo, reason: String) {
-        if !self.cx.log.is_cutting() {
+        if !self.cx.log.is_truncating() {
             self.truncation_reason = reason;
-            self.cx.log.cut(from);
+            self.cx.log.truncate(from);
         }
     }
 
@@ -650,10 +650,10 @@ impl Shard {
         let promise = Promise {
             epoch: recovered.promised,
             leader: recovered.vote,
-            memory: match recovered.memory {
-                RecoveredMemory::Whole => ReplicaMemory::Whole,
-                RecoveredMemory::Lost => ReplicaMemory::Lost,
-                RecoveredMemory::Blank => ReplicaMemory::Blank,
+            history: match recovered.history {
+                RecoveredHistory::Whole => ReplicaHistory::Whole,
+                RecoveredHistory::Lost => ReplicaHistory::Lost,
+                RecoveredHistory::Blank => ReplicaHistory::Blank,
             },
         };
         let Context { log, replica, .. } = &mut self.cx;
@@ -663,7 +663,7 @@ impl Shard {
 
         let cx = &mut self.cx;
         Repair::on_recovered(cx, recovered);
-        if recovered.memory == RecoveredMemory::Lost && cx.config.wal.members.len() > 1 {
+        if recovered.history == RecoveredHistory::Lost && cx.config.wal.members.len() > 1 {
             let text = Message::MemoryLost.meaning().to_owned();
             cx.notice(Message::MemoryLost, text);
         }
@@ -685,8 +685,8 @@ impl Shard {
 
     /// Closes the log until the node restarts.
     fn close(&mut self, now: Time, mut text: String) {
-        if !text.contains("mend: ") {
-            text = format!("{text}; mend: {}", Code::LogFailed.mend());
+        if !text.contains("fix: ") {
+            text = format!("{text}; fix: {}", Code::LogFailed.fix());
         }
         let line = format!("log closed until restart: {text}");
         self.cx.notice(Message::LogClosed, line);

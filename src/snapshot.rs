@@ -9,7 +9,7 @@ mod behind;
 mod bucket;
 pub mod health;
 
-pub use crate::shard::status::{Counters, Following, LinkStatus, LinkView, Role, ShardStatus};
+pub use crate::shard::status::{Counters, Following, LinkStatus, LinkView, LogStatus, Role};
 pub use behind::Behind;
 pub use bucket::{
     BUCKET_THREADS, BucketAnswer, BucketDesk, BucketOrder, BucketReport, BucketWish, TaskReport,
@@ -49,7 +49,7 @@ pub struct Snapshot {
     /// The status, as JSON: what `millrace status --json` prints.
     pub status: serde_json::Value,
     /// Every shard with the links that it leads, by log.
-    pub shards: Vec<ShardStatus>,
+    pub shards: Vec<LogStatus>,
     /// Every core, by index.
     pub cores: Vec<Arc<CoreReport>>,
     /// What the process can run out of; none if it could not be measured lately.

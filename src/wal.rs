@@ -40,8 +40,6 @@ mod writer;
 #[cfg(test)]
 mod append_tests;
 #[cfg(test)]
-mod cut_tests;
-#[cfg(test)]
 mod damaged_start_tests;
 #[cfg(test)]
 mod index_tests;
@@ -61,14 +59,16 @@ mod rig;
 mod scrub_tests;
 #[cfg(test)]
 mod space_tests;
+#[cfg(test)]
+mod truncate_tests;
 
-pub use arrange::{ALONE_MEND, DAMAGE_MEND};
+pub use arrange::{ALONE_FIX, DAMAGE_FIX};
 pub use config::Config;
 pub use log::Log;
 
 pub use output::{
-    AppendRefusal, Appended, Common, CutDone, Damage, From, Health, Held, Load, Loaded, Output,
-    ReadError, Recovered, RecoveredMemory, Refusal, RepairRefusal, SaveId, ScrubReport, State,
-    Torn, Wanted,
+    AppendRefusal, Appended, Common, Damage, From, Health, Held, Load, Loaded, Output, ReadError,
+    Recovered, RecoveredHistory, Refusal, RepairRefusal, SaveId, ScrubReport, State, Torn,
+    Truncated, Wanted,
 };
 pub use producers::Sequence;

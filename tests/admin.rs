@@ -322,7 +322,7 @@ fn a_web_page_gives_no_orders() {
         let headers = if host == address { page } else { &own };
         let (code, body) = order(&format!("host: {host}\r\n{headers}"));
         assert!(
-            code == 403 && body.contains(who) && body.contains("mend: "),
+            code == 403 && body.contains(who) && body.contains("fix: "),
             "{code} {body}"
         );
     }
@@ -341,7 +341,7 @@ fn without_an_http_port_a_link_cannot_be_paused_and_says_why() {
     let output = finish(command);
     assert_eq!(output.status.code(), Some(1));
     let said = text(&output.stderr);
-    assert!(said.contains("mend: set node.admin"), "{said}");
+    assert!(said.contains("fix: set node.admin"), "{said}");
 }
 
 #[test]

@@ -267,7 +267,7 @@ fn a_node_that_stands_still_is_said_not_to_answer() {
     let read = case.command("read", &["--timeout-ms", "1500"]).output();
     let status = case.command("status", &[]).output();
     signal(libc::SIGCONT);
-    let words = ["within 1500 ms: it is connected, but does not answer; mend: "];
+    let words = ["within 1500 ms: it is connected, but does not answer; fix: "];
     ends(&read.unwrap(), 1, &words);
     ends(&status.unwrap(), 1, &["no answer within 5000 ms"]);
 }
@@ -328,7 +328,7 @@ fn a_log_that_is_full_says_so_at_once() {
         "RetentionFull",
         "bytes held: ",
         ", bound: 8388608)",
-        "mend: raise log.retention_bytes, or set log.retention = fifo",
+        "fix: raise log.retention_bytes, or set log.retention = fifo",
     ];
     let lines = "head -c 12000000 /dev/zero | tr '\\0' a | fold -w 100000";
     ends(&case.append(lines, Stdio::piped()), 1, &words);

@@ -239,7 +239,7 @@ fn what_does_not_work_says_why_and_what_mends_it() {
     let one = One::start();
     let fails = |error: ClientError, words: &[&str]| {
         let text = error.to_string();
-        for word in words.iter().chain(&["mend: "]) {
+        for word in words.iter().chain(&["fix: "]) {
             assert!(text.contains(word), "no {word:?} in {text:?}");
         }
     };

@@ -83,7 +83,7 @@ fn a_damaged_log_stays_closed_and_the_others_go_on() {
         .as_str()
         .expect("a text")
         .to_owned();
-    for word in [&name[..], &format!("at {FIRST_BLOCK}"), "block 0", "mend: "] {
+    for word in [&name[..], &format!("at {FIRST_BLOCK}"), "block 0", "fix: "] {
         assert!(said.contains(word), "no `{word}` in: {said}");
     }
     assert_eq!(status["shards"][0]["role"], "failed");
@@ -162,10 +162,7 @@ fn a_segment_that_is_gone_is_named() {
         }
     };
     assert!(said.starts_with(&name), "{said}");
-    assert!(
-        said.contains("missing") && said.contains("mend: "),
-        "{said}"
-    );
+    assert!(said.contains("missing") && said.contains("fix: "), "{said}");
     assert!(node.stop().success());
 }
 
@@ -196,7 +193,7 @@ fn damage_that_a_read_meets_is_counted() {
     assert!(node.stop().success());
 }
 
-/// A node that is alone and lost its checkpoint says what mends that, and the mend works.
+/// A node that is alone and lost its checkpoint says what fixes that, and the fix works.
 #[test]
 fn a_lost_checkpoint_of_a_single_node_is_told_and_mended() {
     let place = Place::new();

@@ -184,7 +184,7 @@ fn the_page_shows_a_node_that_is_killed_and_back() {
         || !browser.text().contains("not connected") && !browser.text().contains("behind");
     wait_for("the page shows that the node is back", is_back);
     // A text of somebody else is a text, whatever it holds.
-    let evil = "<img src=x onerror=alert(1)>; mend: `<b>x</b>`";
+    let evil = "<img src=x onerror=alert(1)>; fix: `<b>x</b>`";
     let script = format!("document.getElementById('all').append(reason({evil:?})); return 1");
     browser.run(&script);
     browser.wait_for("<img src=x onerror=alert(1)>");

@@ -250,7 +250,7 @@ fn a_blank_disk_is_refilled() {
     let roles = cluster.roles(3);
     assert!(
         roles.len() == 3 && roles[2] != "leader",
-        "leads without a memory: {roles:?}"
+        "leads without a history: {roles:?}"
     );
 
     cluster.start_node(2);

@@ -124,7 +124,7 @@ fn check_register(text: &str, ids: &[String]) -> (Register, Vec<String>) {
         Ok(table) => table,
         Err(error) => {
             let error = error.to_string().replace('\n', " ");
-            problems.push(format!("the register is no TOML: {error}; mend it"));
+            problems.push(format!("the register is no TOML: {error}; fix it"));
             return (register, problems);
         }
     };
@@ -305,7 +305,7 @@ fn check_tests(register: &Register, ids: &[String], functions: &[Function]) -> V
         }
         for id in &function.ids {
             if !known.contains(id.as_str()) {
-                problems.push(format!("{proof}: names {id}, in no list; mend it"));
+                problems.push(format!("{proof}: names {id}, in no list; fix it"));
             } else if register
                 .get(id)
                 .is_none_or(|proofs| !proofs.contains(&proof))

@@ -220,7 +220,7 @@ fn a_member_of_another_configuration_is_named_by_both_sides() {
         causes.push(of_one["shards"][1]["following"].clone());
         let refused = |link: &serde_json::Value| {
             let cause = link["cause"].as_str().unwrap();
-            link["status"] == "disconnected" && cause.contains(words) && cause.contains("; mend: ")
+            link["status"] == "disconnected" && cause.contains(words) && cause.contains("; fix: ")
         };
         assert_eq!(causes.len(), 6);
         let lacks = lag["records"].as_u64() >= Some(4000) && lag["bytes"].as_u64() > Some(100_000);

@@ -236,7 +236,7 @@ fn refuse_running(data: &Path) -> Result<(), Failure> {
     while let Err(TryLockError::WouldBlock) = lock.try_lock() {
         if began.elapsed() > LOCK_PATIENCE {
             return Err(Failure::BadInput(format!(
-                "{}: a node runs on this directory; mend: stop it first",
+                "{}: a node runs on this directory; fix: stop it first",
                 data.display()
             )));
         }

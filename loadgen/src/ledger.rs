@@ -244,7 +244,7 @@ fn parse_header(bytes: &[u8]) -> Result<(Ledger, Vec<OriginId>, u64), LedgerErro
     let damaged = LedgerError::Damaged;
     if bytes.is_empty() {
         return Err(damaged(
-            "it is empty: its run did not end, so what was acked is not known; mend: run again and \
+            "it is empty: its run did not end, so what was acked is not known; fix: run again and \
              let it end, or stop it by SIGINT or SIGTERM, after which it writes its ledger",
         ));
     }

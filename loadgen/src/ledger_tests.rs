@@ -115,6 +115,6 @@ fn a_ledger_of_a_run_that_did_not_end_says_so() {
     let path = folder.path().join("run.ledger");
     fs::write(&path, b"").expect("written");
     let error = Ledger::read(&path).expect_err("no ledger").to_string();
-    let words = ["its run did not end", "mend: run again", "SIGTERM"];
+    let words = ["its run did not end", "fix: run again", "SIGTERM"];
     assert!(words.iter().all(|word| error.contains(word)), "{error}");
 }

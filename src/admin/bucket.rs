@@ -96,7 +96,7 @@ fn patterns(text: &str) -> Vec<String> {
 async fn give(desk: &Desk, wish: BucketWish) -> Response {
     let (answer, told) = oneshot::channel();
     if !desk.board.bucket().leave(BucketOrder { wish, answer }) {
-        let text = "this node has no bucket; mend: set bucket.name and restart it";
+        let text = "this node has no bucket; fix: set bucket.name and restart it";
         return refuse(StatusCode::NOT_FOUND, text.to_owned());
     }
     match timeout(PATIENCE, told).await {

@@ -37,7 +37,7 @@ impl Names {
         if other_site || other_origin.is_some() {
             let page = other_origin.unwrap_or("another site");
             return Some(format!(
-                "a web page of {page} sent this order, and it was not carried out; mend: if you \
+                "a web page of {page} sent this order, and it was not carried out; fix: if you \
                  wanted it, use `millrace` or curl, and close that page if you did not"
             ));
         }
@@ -46,7 +46,7 @@ impl Names {
         strange.map(|name| {
             format!(
                 "{name} is not a host name of this cluster, so a web page may have sent this \
-                 order; mend: use the node's IP address or its name in cluster.nodes"
+                 order; fix: use the node's IP address or its name in cluster.nodes"
             )
         })
     }

@@ -30,7 +30,7 @@ const LIMITS: Limits = Limits {
 };
 
 pub(super) const ONLY_SHOWS: &str =
-    "this port is read-only; mend: set node.admin_control = true and restart";
+    "this port is read-only; fix: set node.admin_control = true and restart";
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -167,11 +167,11 @@ async fn promote(
     match give(&desk, Wish::Promote { shard, to }).await {
         Err(text) => refuse(StatusCode::SERVICE_UNAVAILABLE, text.to_owned()),
         Ok(logs) if logs.is_empty() => conflict(match leader_of(&desk, shard) {
-            None => format!("there is no shard {shard}; mend: see `millrace status`"),
-            Some(None) => format!("shard {shard} has no leader; mend: retry after the election"),
-            Some(Some(leader)) => format!(
-                "this node does not lead shard {shard}; mend: ask node {leader}, which does"
-            ),
+            None => format!("there is no shard {shard}; fix: see `millrace status`"),
+            Some(None) => format!("shard {shard} has no leader; fix: retry after the election"),
+            Some(Some(leader)) => {
+                format!("this node does not lead shard {shard}; fix: ask node {leader}, which does")
+            }
         }),
         Ok(_) if desk.board.snapshot().status["node"] == to.0 => {
             conflict(format!("node {to} leads shard {shard} already"))
@@ -186,7 +186,7 @@ async fn promote(
         Ok(_) => conflict(match desk.board.why_no_hand_over(to) {
             Some(why) => format!("shard {shard} cannot be handed over: {why}"),
             None => format!(
-                "node {to} cannot take shard {shard} over now; mend: name a follower that is \
+                "node {to} cannot take shard {shard} over now; fix: name a follower that is \
                  replicating and has caught up, in a set that elects its leaders"
             ),
         }),
@@ -238,7 +238,7 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
         Err(text) => refuse(StatusCode::SERVICE_UNAVAILABLE, text.to_owned()),
         Ok(logs) if logs.is_empty() => {
             let text = "no log of this node is scrubbed: none is open, or no other node holds \
-                        them; mend: see `millrace status`";
+                        them; fix: see `millrace status`";
             refuse(StatusCode::CONFLICT, text.to_owned())
         }
         Ok(logs) => {

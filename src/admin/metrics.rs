@@ -6,7 +6,7 @@
 
 mod bucket;
 
-use crate::snapshot::{LinkStatus, LinkUsage, LinkView, Role, ShardStatus, ShardUsage, Snapshot};
+use crate::snapshot::{LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot};
 use crate::types::{Buckets, LogId, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
@@ -101,7 +101,7 @@ type LinkGauge = (
     fn(&LinkView) -> Option<Sample>,
 );
 
-type ShardRow = (&'static str, &'static str, fn(&ShardStatus) -> u64);
+type ShardRow = (&'static str, &'static str, fn(&LogStatus) -> u64);
 
 /// Gauges of each log: name on the page, help, value.
 const SHARD_GAUGES: &[ShardRow] = &[
@@ -409,8 +409,8 @@ fn of_log(log: LogId) -> Labels {
 }
 
 fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
-    let all = |value: fn(&ShardStatus) -> u64| -> Rows {
-        let row = |shard: &ShardStatus| (of_log(shard.log), Sample::Whole(value(shard)));
+    let all = |value: fn(&LogStatus) -> u64| -> Rows {
+        let row = |shard: &LogStatus| (of_log(shard.log), Sample::Whole(value(shard)));
         look.shards.iter().map(row).collect()
     };
     let roles = [

@@ -92,8 +92,8 @@ pub(super) fn token(config: &Config) -> Result<Option<String>, ConfigError> {
         .and_then(|bucket| bucket.token_file.as_deref());
     target::token(path).map_err(|error| {
         let rule = "the file must be readable and hold the token";
-        let mend = "write the token into it, for example with `openssl rand -hex 32`";
-        ConfigError::new("bucket.token_file", error, rule, mend)
+        let fix = "write the token into it, for example with `openssl rand -hex 32`";
+        ConfigError::new("bucket.token_file", error, rule, fix)
     })
 }
 
@@ -102,8 +102,8 @@ impl Api {
     pub(super) fn start(self, bucket: Arc<Bucket>) -> Result<(), ConfigError> {
         let refused = |error: std::io::Error| {
             let rule = "the HTTP API of the bucket needs threads and an event loop";
-            let mend = "raise the limits of processes and files (ulimit -u, ulimit -n)";
-            ConfigError::new("bucket.listen", error, rule, mend)
+            let fix = "raise the limits of processes and files (ulimit -u, ulimit -n)";
+            ConfigError::new("bucket.listen", error, rule, fix)
         };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -170,7 +170,7 @@ impl Server {
         if let Some(encoding) = head.headers.get(header::CONTENT_ENCODING)
             && encoding != "identity"
         {
-            let text = "compressed bodies are not supported; mend: send the values as they are";
+            let text = "compressed bodies are not supported; fix: send the values as they are";
             return Err(Refusal::new(415, text));
         }
         match address {
@@ -237,7 +237,7 @@ impl Server {
 fn refuse_method(method: &Method) -> Refusal {
     let text = match *method {
         Method::DELETE => {
-            "records are deleted by retention only; mend: set log.retention, and wait".to_owned()
+            "records are deleted by retention only; fix: set log.retention, and wait".to_owned()
         }
         _ => format!("{method} does nothing here"),
     };

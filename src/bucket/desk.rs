@@ -229,7 +229,7 @@ pub(super) fn open(bucket: &Bucket) -> Result<std::sync::Arc<Store>, String> {
     let store = store.filter(|store| !store.rebuilds.load(Ordering::Acquire));
     store.ok_or_else(|| match &*lock(&bucket.problem) {
         Some(problem) => format!("the index is closed: {problem}"),
-        None => "the index is being rebuilt from the logs; mend: try again in a moment".to_owned(),
+        None => "the index is being rebuilt from the logs; fix: try again in a moment".to_owned(),
     })
 }
 
@@ -263,7 +263,7 @@ fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
 fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
     if place_of(bucket, name).is_ok() {
         return Err(format!(
-            "{name} is configured; mend: remove its [[forward]] and restart the node first"
+            "{name} is configured; fix: remove its [[forward]] and restart the node first"
         ));
     }
     let store = open(bucket)?;
@@ -309,14 +309,14 @@ fn backfill(
     let task = place_of(bucket, name)?;
     let store = open(bucket)?;
     if from > to {
-        return Err("the first time is after the last one; mend: exchange them".to_owned());
+        return Err("the first time is after the last one; fix: exchange them".to_owned());
     }
     let parsed = Entries::parse(entries).map_err(|error| error.to_string())?;
     let mut copies = lock(&bucket.base.copies);
     let before = copies.iter().find(|copying| copying.task == task);
     if before.is_some_and(|copying| !copying.is_queued) {
         return Err(format!(
-            "{name} is still queueing an earlier backfill; mend: wait for it"
+            "{name} is still queueing an earlier backfill; fix: wait for it"
         ));
     }
     copies.retain(|copying| copying.task != task);

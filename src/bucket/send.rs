@@ -177,10 +177,10 @@ impl Sending<'_> {
             let (task, cause, fix) = (&self.task.config.name, &status.cause, status.fix);
             match status.word {
                 LinkStatus::Disconnected => {
-                    tracing::warn!(id = "ForwardDisconnected", %task, "{cause}; mend: {fix}");
+                    tracing::warn!(id = "ForwardDisconnected", %task, "{cause}; fix: {fix}");
                 }
                 LinkStatus::WaitingForCredit => {
-                    tracing::warn!(id = "ForwardWaits", %task, "{cause}; mend: {fix}");
+                    tracing::warn!(id = "ForwardWaits", %task, "{cause}; fix: {fix}");
                 }
                 word => tracing::info!(id = "ForwardStatus", %task, "{}", word.name()),
             }
@@ -229,7 +229,7 @@ impl Sending<'_> {
                 });
                 if is_first {
                     tracing::warn!(id = "ForwardConflict", %task, %entry,
-                        "the target has other records of this entry with the same times; mend: set \
+                        "the target has other records of this entry with the same times; fix: set \
                          prefix if several devices write the same entries");
                 }
             }

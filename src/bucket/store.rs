@@ -136,7 +136,7 @@ impl Base {
         let place = LeftOut::ALL.iter().position(|(known, _)| *known == reason);
         let before = self.left_out[place.unwrap_or(0)].fetch_add(count, Ordering::Relaxed);
         if before == 0 && count > 0 {
-            let (why, mend) = match reason {
+            let (why, fix) = match reason {
                 LeftOut::Key => (
                     "a key is not a valid entry name",
                     "use letters, digits, _ and -, and / between parts",
@@ -163,7 +163,7 @@ impl Base {
                     "use fewer keys, or name the entries that matter in the task",
                 ),
             };
-            tracing::warn!(id = "BucketLeftOut", "{why}; mend: {mend}");
+            tracing::warn!(id = "BucketLeftOut", "{why}; fix: {fix}");
         }
     }
 

@@ -150,7 +150,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let shards = producer.cluster().leaders.len();
     if usize::from(arguments.shard) >= shards {
         let shard = arguments.shard;
-        let text = format!("--shard {shard}: must be below {shards}; mend: choose another one");
+        let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));
     }
     // A batch holds its records and more.
@@ -233,7 +233,7 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
     match Level::from_name(name) {
         Some(level) => Ok(config.level(level)),
         None => Err(Failure::Input(format!(
-            "--level {name}: must be local, leader or quorum; mend: name one"
+            "--level {name}: must be local, leader or quorum; fix: name one"
         ))),
     }
 }
@@ -261,7 +261,7 @@ fn send_lines(
             Next::Line(Line::TooLong { most }) => {
                 counts.failed += 1;
                 counts.why.get_or_insert(format!(
-                    "line {} has more than {most} bytes and does not fit into a batch; mend: make \
+                    "line {} has more than {most} bytes and does not fit into a batch; fix: make \
                      it smaller or raise link.max_batch_bytes on all nodes",
                     number + 1
                 ));

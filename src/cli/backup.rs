@@ -77,7 +77,7 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
 /// Where a backup is damaged, and what to do.
 pub(super) fn damaged(damage: &Damage) -> String {
     format!(
-        "{} is damaged at {}, block {}: {}; mend: take another copy of this backup, or begin a \
+        "{} is damaged at {}, block {}: {}; fix: take another copy of this backup, or begin a \
          new one in an empty directory",
         damage.file.display(),
         damage.position,
@@ -181,7 +181,7 @@ impl<'a> Run<'a> {
             self.ask(&mut client, &address)?;
         }
         if self.backup.is_none() {
-            let text = "no node answered: nothing was copied; mend: name a node that runs";
+            let text = "no node answered: nothing was copied; fix: name a node that runs";
             return Err(Failure::Failed(text.to_owned()));
         }
         self.end()
@@ -244,14 +244,14 @@ impl<'a> Run<'a> {
             let reaches = one.target.is_some_and(|target| held.end.block >= target);
             if !reaches {
                 eprintln!(
-                    "millrace: log {log}: no node returned the whole log; mend: see above, and run \
+                    "millrace: log {log}: no node returned the whole log; fix: see above, and run \
                      the command again"
                 );
             } else if one.committed_end < held.end.block {
                 let end = one.committed_end;
                 eprintln!(
                     "millrace: log {log}: the cluster has blocks up to {end} only, fewer than the \
-                     backup; mend: if the cluster was restored or lost records, keep this backup \
+                     backup; fix: if the cluster was restored or lost records, keep this backup \
                      and begin a new one in an empty directory; else run the command again"
                 );
                 one.is_wrong = true;
@@ -328,14 +328,14 @@ impl OneLog {
         self.copy.add(run).map_err(|refused| match refused {
             Refused::Files(error) => Stopped::Backup(error.to_string()),
             Refused::Unsound(block) => Stopped::Node(format!(
-                "block {block} arrived damaged; mend: run the command again, and `millrace scrub` \
+                "block {block} arrived damaged; fix: run the command again, and `millrace scrub` \
                  on that node if it repeats"
             )),
             Refused::Parted(block) => {
                 self.is_wrong = true;
                 Stopped::Node(format!(
                     "block {block} differs from the backup: this is another cluster, or it lost \
-                     records; mend: begin a new backup in an empty directory, and keep this one"
+                     records; fix: begin a new backup in an empty directory, and keep this one"
                 ))
             }
         })
@@ -357,7 +357,7 @@ fn code_of(error: &ClientError) -> Option<Code> {
 fn explain(error: &ClientError) -> String {
     match code_of(error) {
         Some(Code::Unsupported) => "this node runs an older version of millrace, which cannot \
-                                    serve backups; mend: upgrade it, or name a newer node"
+                                    serve backups; fix: upgrade it, or name a newer node"
             .to_owned(),
         _ => error.to_string(),
     }

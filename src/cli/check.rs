@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         .map(|config| config.node.data_dir.clone())
         .or(given);
     let Some(directory) = directory else {
-        let text = "check: nothing to check; mend: pass --config FILE or --data-dir DIRECTORY";
+        let text = "check: nothing to check; fix: pass --config FILE or --data-dir DIRECTORY";
         return Err(Failure::Input(text.to_owned()));
     };
     let checks = checks(config.as_ref(), &directory);
@@ -149,11 +149,7 @@ fn members(config: &Config, listens: &[SocketAddr]) -> Result<String, ConfigErro
         return Ok(String::new());
     }
     let message = Message::OnlyLoopback;
-    Ok(format!(
-        "but {}; mend: {}",
-        message.meaning(),
-        message.mend()
-    ))
+    Ok(format!("but {}; fix: {}", message.meaning(), message.fix()))
 }
 
 fn print(checks: &[Check], speed: Option<&DiskSpeed>) -> io::Result<()> {

@@ -70,7 +70,7 @@ impl Committed {
         }
         Err(Failure::Failed(format!(
             "records are missing: this node has those below {readable}, and {} were committed when \
-             the command began; mend: read at another node, or see `millrace status` for why this \
+             the command began; fix: read at another node, or see `millrace status` for why this \
              one is behind",
             self.end
         )))

@@ -233,7 +233,7 @@ fn run_resolve(resolve: &Resolve) -> Result<ExitCode, Failure> {
     }
     if own.0 == resolve.keep {
         let text = format!(
-            "node {own}'s blocks are to stay, and this is its data directory; mend: run the \
+            "node {own}'s blocks are to stay, and this is its data directory; fix: run the \
              command on each node that must discard its blocks"
         );
         return Err(Failure::Input(text));

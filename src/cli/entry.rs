@@ -19,7 +19,7 @@ pub(super) fn read(
     format: Format,
 ) -> Result<ExitCode, Failure> {
     if from > to {
-        let text = "--to-time: must not be before --from-time; mend: exchange them";
+        let text = "--to-time: must not be before --from-time; fix: exchange them";
         return Err(Failure::Input(text.to_owned()));
     }
     let node = nodes.first()?.address;

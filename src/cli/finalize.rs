@@ -82,7 +82,7 @@ fn give(members: &[Member]) -> Result<(), Failure> {
         let said = member.said.as_ref().ok();
         if said.is_none_or(|said| said["admin"]["control"] != true) {
             return Err(Failure::Failed(format!(
-                "node {node} takes no orders; mend: set node.admin_control = true and restart it"
+                "node {node} takes no orders; fix: set node.admin_control = true and restart it"
             )));
         }
         ports.push((node, port));
@@ -127,14 +127,14 @@ fn hinders(member: &Member, able: &BTreeSet<String>) -> Option<String> {
     if let Err(why) = &member.said {
         let address = &member.address;
         return Some(format!(
-            "node {node} ({address}) cannot be reached: {why}; mend: start it and try again"
+            "node {node} ({address}) cannot be reached: {why}; fix: start it and try again"
         ));
     }
     let has = names(member, "capabilities");
     let lacks: Vec<&str> = able.difference(&has).map(String::as_str).collect();
     (!lacks.is_empty()).then(|| {
         let lacks = lacks.join(" ");
-        format!("node {node} lacks {lacks}; mend: upgrade it and try again")
+        format!("node {node} lacks {lacks}; fix: upgrade it and try again")
     })
 }
 

@@ -93,7 +93,7 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
     let status = nodes.first()?.status;
     let bucket = &status["bucket"];
     if bucket.is_null() {
-        let text = "this node has no bucket; mend: set bucket.name and restart it";
+        let text = "this node has no bucket; fix: set bucket.name and restart it";
         return Err(Failure::Failed(text.to_owned()));
     }
     if let Some(problem) = bucket["problem"].as_str() {

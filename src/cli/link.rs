@@ -104,7 +104,7 @@ pub(super) fn admin_port(node: &str) -> Result<String, Failure> {
 /// host. One on loopback is another node's if this is another machine.
 fn admin_port_of(node: &str, status: &Value) -> Result<String, Failure> {
     let Some(address) = status["admin"]["address"].as_str() else {
-        let text = "the node has no HTTP port; mend: set node.admin, for example to \
+        let text = "the node has no HTTP port; fix: set node.admin, for example to \
                     127.0.0.1:7900, and node.admin_control = true, and restart it";
         return Err(Failure::Failed(text.to_owned()));
     };
@@ -127,7 +127,7 @@ fn admin_port_of(node: &str, status: &Value) -> Result<String, Failure> {
         {
             return Err(Failure::Failed(format!(
                 "the HTTP port of the node at {node} is {address}, open on its own machine only; \
-                 mend: run the command there, or set node.admin to an address that this machine \
+                 fix: run the command there, or set node.admin to an address that this machine \
                  reaches"
             )));
         }

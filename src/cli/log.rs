@@ -59,8 +59,8 @@ fn filter() -> Result<EnvFilter, ConfigError> {
     filter.ok_or_else(|| {
         let levels = LEVELS.join(", ");
         let rule = format!("must be one of {levels}, or MODULE=LEVEL, separated by commas");
-        let mend = "write for example info or info,glommio=error, or unset it";
-        ConfigError::new("MILLRACE_LOG", &text, rule, mend)
+        let fix = "write for example info or info,glommio=error, or unset it";
+        ConfigError::new("MILLRACE_LOG", &text, rule, fix)
     })
 }
 

@@ -204,11 +204,11 @@ fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCo
     let behind = ends.map(behind).unwrap_or_default();
     match arguments.to {
         Some(to) if held > readable => Err(Failure::Failed(format!(
-            "the readable records end at {readable}, before --to {to}: {behind}; mend: check this \
+            "the readable records end at {readable}, before --to {to}: {behind}; fix: check this \
              node's link to its leader with `millrace status`, or wait with --follow"
         ))),
         Some(to) => Err(Failure::Failed(format!(
-            "the readable records end at {readable}, before --to {to}; mend: --follow waits for \
+            "the readable records end at {readable}, before --to {to}; fix: --follow waits for \
              more"
         ))),
         None if held > readable => {
@@ -226,7 +226,7 @@ fn tell_start(arguments: &Arguments, start: u64) -> Result<(), Failure> {
     }
     match arguments.to {
         Some(to) if to <= start => Err(Failure::Failed(format!(
-            "--to {to}: the log begins at {start}, earlier records were trimmed; mend: name a \
+            "--to {to}: the log begins at {start}, earlier records were trimmed; fix: name a \
              higher one"
         ))),
         _ => {
@@ -246,7 +246,7 @@ fn refuse_unknown_origin(arguments: &Arguments, known: &[OriginId]) -> Result<()
     };
     let known: Vec<String> = known.iter().map(OriginId::to_string).collect();
     Err(Failure::Input(format!(
-        "--origin {origin}: must be one of {}; mend: choose another one",
+        "--origin {origin}: must be one of {}; fix: choose another one",
         known.join(", ")
     )))
 }
@@ -255,12 +255,12 @@ fn refuse_unknown_origin(arguments: &Arguments, known: &[OriginId]) -> Result<()
 fn refuse_bad_range(arguments: &Arguments, shards: usize) -> Result<(), Failure> {
     let (shard, from) = (arguments.shard, arguments.from.unwrap_or(0));
     if usize::from(shard) >= shards {
-        let text = format!("--shard {shard}: must be below {shards}; mend: choose another one");
+        let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));
     }
     match arguments.to {
         Some(to) if to < from => Err(Failure::Input(format!(
-            "--to {to}: must not be below --from {from}; mend: exchange them"
+            "--to {to}: must not be below --from {from}; fix: exchange them"
         ))),
         _ => Ok(()),
     }

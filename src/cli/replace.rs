@@ -39,7 +39,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let node = config.node.id;
     if node.0 != arguments.node {
         let text = format!(
-            "replace: the configuration is that of node {node}, not of node {}; mend: run it on \
+            "replace: the configuration is that of node {node}, not of node {}; fix: run it on \
              the new machine, with the configuration that its node starts with",
             arguments.node
         );
@@ -79,7 +79,7 @@ fn tell_all(config: &Config) -> Result<(), Failure> {
     let (told, needed) = (all - 1 - refused.len(), (all / 2 + 1).min(all - 1));
     if told < needed {
         let text = format!(
-            "{told} nodes accept the new disk, {needed} are needed; mend: see above, then repeat \
+            "{told} nodes accept the new disk, {needed} are needed; fix: see above, then repeat \
              the command"
         );
         return Err(Failure::Failed(text));

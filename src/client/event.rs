@@ -164,7 +164,7 @@ impl fmt::Display for Failure {
             } => f.write_str(&code.explain(*details)),
             Failure::Refused { code: None, .. } => f.write_str(
                 "refused with a code that this version does not know; \
-                 mend: use a client of the node's version",
+                 fix: use a client of the node's version",
             ),
             Failure::NotTaken {
                 code: Some(code),
@@ -173,7 +173,7 @@ impl fmt::Display for Failure {
             } => write!(f, "timed out; last error: {}", code.explain(*details)),
             Failure::NotTaken { problem, .. } => write!(
                 f,
-                "timed out before any node accepted the request: {}; mend: check that the nodes \
+                "timed out before any node accepted the request: {}; fix: check that the nodes \
                  run and can be reached",
                 if problem.is_empty() {
                     "no leader is known"
@@ -198,44 +198,44 @@ impl Failure {
             } => write!(
                 f,
                 "the record takes {bytes} bytes, at most {most} fit a batch here; \
-                 mend: make it smaller or raise {}",
+                 fix: make it smaller or raise {}",
                 match is_own {
                     true => "max_batch_bytes of the producer",
                     false => "link.max_batch_bytes on all nodes",
                 }
             ),
             Failure::FieldTooLong => f.write_str(
-                "a key, a label or the number of labels is above 65,535; mend: put it in the value",
+                "a key, a label or the number of labels is above 65,535; fix: put it in the value",
             ),
             Failure::NoSuchShard { shard, shards } => write!(
                 f,
                 "shard {shard} is not below {shards}, the cluster's number of shards; \
-                 mend: choose another one"
+                 fix: choose another one"
             ),
             Failure::Stopped => f.write_str(
-                "not sent, because an earlier record failed; mend: resolve that \
+                "not sent, because an earlier record failed; fix: resolve that \
                              failure first",
             ),
             Failure::OtherCluster { known, found } => write!(
                 f,
                 "a node of cluster {found} answered, not of cluster {known}; \
-                 mend: correct the addresses"
+                 fix: correct the addresses"
             ),
             Failure::Truncated { last_common } => write!(
                 f,
                 "records already read were truncated from this node's log, which differs from \
-                 {last_common} on; mend: discard the records from that offset on, then seek to \
+                 {last_common} on; fix: discard the records from that offset on, then seek to \
                  it"
             ),
             Failure::OutOfRange { offset, start, end } => write!(
                 f,
                 "offset {offset} is not in the log, which holds {start} to {end}; \
-                 mend: seek to one in between"
+                 fix: seek to one in between"
             ),
             Failure::Damaged { offset, what } => write!(
                 f,
                 "the batch at offset {offset} cannot be read: {what}; \
-                 mend: read it at another node, or with a newer client"
+                 fix: read it at another node, or with a newer client"
             ),
             _ => unreachable!("the others are written by fmt"),
         }

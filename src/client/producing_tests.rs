@@ -528,7 +528,7 @@ fn what_fits_nowhere_is_refused_at_once() {
     assert_eq!(nowhere, Err(Failure::NoSuchShard { shard, shards }));
     for failure in [large, long, nowhere] {
         let text = failure.unwrap_err().to_string();
-        assert!(text.contains("mend: "), "{text}");
+        assert!(text.contains("fix: "), "{text}");
     }
 }
 

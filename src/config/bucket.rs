@@ -48,9 +48,9 @@ pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<O
             let keys = "bucket.listen and bucket.token_file";
             let value = format!("{listen} and (not set)");
             let rule = "other machines can reach this address, and no token protects it";
-            let mend = "write a token into a file and set bucket.token_file to its path, or listen \
+            let fix = "write a token into a file and set bucket.token_file to its path, or listen \
                         on 127.0.0.1";
-            return Err(ConfigError::new(keys, value, rule, mend));
+            return Err(ConfigError::new(keys, value, rule, fix));
         }
         port_is_free(listen, node, cores)?;
     }
@@ -66,8 +66,8 @@ pub(super) fn no_bucket(key: &str, value: &str) -> ConfigError {
     let keys = format!("{key} and bucket.name");
     let value = format!("{value} and (not set)");
     let rule = "this node has no bucket, because bucket.name is not set";
-    let mend = "set bucket.name, for example to \"edge\"";
-    ConfigError::new(keys, value, rule, mend)
+    let fix = "set bucket.name, for example to \"edge\"";
+    ConfigError::new(keys, value, rule, fix)
 }
 
 /// The path of a file; an empty one means that there is none.
@@ -87,12 +87,12 @@ pub(super) fn is_name(text: &str) -> bool {
 
 fn check_name(name: &str) -> Checked<()> {
     let refused = |rule: String| {
-        let mend = "choose another name, for example \"edge\"";
+        let fix = "choose another name, for example \"edge\"";
         Err(ConfigError::new(
             "bucket.name",
             format!("{name:?}"),
             rule,
-            mend,
+            fix,
         ))
     };
     let most = limits::BUCKET_NAME_BYTES;
@@ -125,8 +125,8 @@ fn port_is_free(listen: &str, node: &Node, cores: usize) -> Checked<()> {
                 "node.admin" => "two HTTP ports need two addresses".to_owned(),
                 _ => format!("the node listens on port..port+{cores} (cores.count) itself"),
             };
-            let mend = "choose another port for bucket.listen, or \"off\"";
-            return Err(ConfigError::new(keys, value, rule, mend));
+            let fix = "choose another port for bucket.listen, or \"off\"";
+            return Err(ConfigError::new(keys, value, rule, fix));
         }
     }
     Ok(())

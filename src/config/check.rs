@@ -67,8 +67,8 @@ pub(super) fn or(
         .map_or(Ok(default), |value| number(key, value, least, most))
 }
 
-pub(super) fn missing(key: &str, mend: &str) -> ConfigError {
-    ConfigError::new(key, "(not set)", "is needed and has no default", mend)
+pub(super) fn missing(key: &str, fix: &str) -> ConfigError {
+    ConfigError::new(key, "(not set)", "is needed and has no default", fix)
 }
 
 fn cluster(file: &file::Cluster) -> Checked<Cluster> {
@@ -111,8 +111,8 @@ fn election(set: Option<bool>, kind: Kind, nodes: usize) -> Checked<bool> {
     let possible = kind == Kind::Set && nodes >= 3;
     if set == Some(true) && !possible {
         let rule = "needs a set of at least three nodes";
-        let mend = "remove it, or list three nodes in [[cluster.nodes]] of a set";
-        return Err(ConfigError::new("cluster.election", true, rule, mend));
+        let fix = "remove it, or list three nodes in [[cluster.nodes]] of a set";
+        return Err(ConfigError::new("cluster.election", true, rule, fix));
     }
     Ok(set.unwrap_or(possible))
 }
@@ -123,8 +123,8 @@ pub(super) fn no_home(key: &str, path: &str) -> Checked<()> {
         return Ok(());
     }
     let rule = "~ is not replaced by a home directory here";
-    let mend = "write the whole path; a directory whose name begins with ~ is written ./~";
-    Err(ConfigError::new(key, format!("{path:?}"), rule, mend))
+    let fix = "write the whole path; a directory whose name begins with ~ is written ./~";
+    Err(ConfigError::new(key, format!("{path:?}"), rule, fix))
 }
 
 /// One file, or while the secret is changed two.
@@ -139,10 +139,10 @@ fn secret_files(paths: Option<&Paths>) -> Checked<Vec<PathBuf>> {
     }
     if !(1..=2).contains(&paths.len()) || !apart || !named {
         let rule = "must be the path of a file, or two different ones while the secret is changed";
-        let mend = "list the secret that this node uses first, and the other accepted secret \
+        let fix = "list the secret that this node uses first, and the other accepted secret \
                     second";
         let value = format!("{paths:?}");
-        return Err(ConfigError::new("cluster.secret_file", value, rule, mend));
+        return Err(ConfigError::new("cluster.secret_file", value, rule, fix));
     }
     Ok(paths.iter().map(PathBuf::from).collect())
 }
@@ -165,8 +165,8 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
     let count = list.len();
     if count == 0 || count > limits::MAX_NODES {
         let rule = format!("must be 1 to {} tables", limits::MAX_NODES);
-        let mend = "list every node with id and address, the same list on every node";
-        return Err(ConfigError::new("cluster.nodes", count, rule, mend));
+        let fix = "list every node with id and address, the same list on every node";
+        return Err(ConfigError::new("cluster.nodes", count, rule, fix));
     }
     let mut found = BTreeMap::new();
     for (index, entry) in list.iter().enumerate() {
@@ -235,8 +235,8 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
     if admin_control && admin.is_none() {
         let keys = "node.admin_control and node.admin";
         let rule = "control needs the HTTP port, which is off";
-        let mend = "set node.admin, for example to 127.0.0.1:7900, or remove node.admin_control";
-        return Err(ConfigError::new(keys, "true and off", rule, mend));
+        let fix = "set node.admin, for example to 127.0.0.1:7900, or remove node.admin_control";
+        return Err(ConfigError::new(keys, "true and off", rule, fix));
     }
     let log = match file.log.as_deref() {
         None | Some("text") => LogFormat::Text,
@@ -267,9 +267,9 @@ fn admin_port_is_free(node: &Node, cores: usize) -> Checked<()> {
     if host == admin_host && taken.contains(&usize::from(admin_port)) {
         let value = format!("{admin} and {}", node.address);
         let rule = format!("the node listens on port..port+{cores} (cores.count) itself");
-        let mend = "choose another port for node.admin";
+        let fix = "choose another port for node.admin";
         let keys = "node.admin and node.address";
-        return Err(ConfigError::new(keys, value, rule, mend));
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     Ok(())
 }
@@ -324,7 +324,7 @@ fn retention(file: &file::Log, segment_bytes: u64) -> Checked<Retention> {
         .map(|age_s| number("log.retention_age_s", age_s, 1, 100 * 366 * 86_400));
     let age_s = age_s.transpose()?;
     let keys = "log.retention, log.retention_bytes and log.retention_age_s";
-    let refuse = |rule: &str, mend: &str| Err(ConfigError::new(keys, kind, rule, mend));
+    let refuse = |rule: &str, fix: &str| Err(ConfigError::new(keys, kind, rule, fix));
     let age = Retention {
         age_s,
         ..Retention::default()
@@ -391,8 +391,8 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         Some("none") => false,
         Some(other) => {
             let rule = "must be \"dsync\" or \"none\"";
-            let mend = "use none only on drives with power-loss protection";
-            return Err(ConfigError::new("log.sync", other, rule, mend));
+            let fix = "use none only on drives with power-loss protection";
+            return Err(ConfigError::new("log.sync", other, rule, fix));
         }
     };
     let retention = retention(file, segment_bytes)?;
@@ -524,8 +524,8 @@ fn ports(cluster: &Cluster, cores: usize) -> Checked<()> {
                     format!("cluster.nodes[{first}].address and cluster.nodes[{second}].address");
                 let value = format!("{host}:{port} and {other_host}:{other}");
                 let rule = format!("the ranges port..port+{cores} (cores.count) overlap");
-                let mend = "keep the base ports of nodes on one host at least cores.count apart";
-                return Err(ConfigError::new(keys, value, rule, mend));
+                let fix = "keep the base ports of nodes on one host at least cores.count apart";
+                return Err(ConfigError::new(keys, value, rule, fix));
             }
         }
     }
@@ -562,21 +562,21 @@ fn credit_carries_blocks(log: &Log, link: &Link) -> Checked<()> {
         let keys = "link.initial_credit_bytes and log.max_block_bytes";
         let value = format!("{} and {}", link.initial_credit_bytes, log.max_block_bytes);
         let rule = "the credit must carry one whole block";
-        let mend = format!(
+        let fix = format!(
             "raise link.initial_credit_bytes to {} or lower the block size",
             padded(log.max_block_bytes)
         );
-        return Err(ConfigError::new(keys, value, rule, mend));
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     if link.initial_credit < u64::from(log.max_block_records) {
         let keys = "link.initial_credit and log.max_block_records (link.max_batch_size)";
         let value = format!("{} and {}", link.initial_credit, log.max_block_records);
         let rule = "the credit must carry the records of one whole block";
-        let mend = format!(
+        let fix = format!(
             "raise link.initial_credit to {}, better to twice that, or lower link.max_batch_size",
             log.max_block_records
         );
-        return Err(ConfigError::new(keys, value, rule, mend));
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     Ok(())
 }

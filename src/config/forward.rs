@@ -105,8 +105,8 @@ pub(super) fn check(tasks: &[Task], has_bucket: bool) -> Checked<Vec<Forward>> {
     }
     if count > most {
         let rule = format!("a node has at most {most} tasks");
-        let mend = "remove or merge tasks";
-        return Err(ConfigError::new(FORWARD, count, rule, mend));
+        let fix = "remove or merge tasks";
+        return Err(ConfigError::new(FORWARD, count, rule, fix));
     }
     let mut finished: Vec<Forward> = Vec::new();
     for (index, task) in tasks.iter().enumerate() {
@@ -166,18 +166,12 @@ impl Reader<'_> {
         })
     }
 
-    fn refused<T>(
-        &self,
-        key: &str,
-        value: impl fmt::Display,
-        rule: &str,
-        mend: &str,
-    ) -> Checked<T> {
+    fn refused<T>(&self, key: &str, value: impl fmt::Display, rule: &str, fix: &str) -> Checked<T> {
         Err(ConfigError::new(
             full_name(self.index, key),
             value,
             rule,
-            mend,
+            fix,
         ))
     }
 
@@ -187,17 +181,17 @@ impl Reader<'_> {
             return Ok(None);
         };
         value.clone().try_into().map(Some).or_else(|error| {
-            let mend = match key {
+            let fix = match key {
                 "entries" => "write a list, for example [\"camera-*\"]",
                 _ => "correct or remove it",
             };
-            self.refused(key, shown(key, value), error.message(), mend)
+            self.refused(key, shown(key, value), error.message(), fix)
         })
     }
 
-    fn needed(&self, key: &str, mend: &str) -> Checked<String> {
+    fn needed(&self, key: &str, fix: &str) -> Checked<String> {
         let value = self.get(key)?;
-        value.ok_or_else(|| missing(&full_name(self.index, key), mend))
+        value.ok_or_else(|| missing(&full_name(self.index, key), fix))
     }
 
     fn number(&self, key: &str, default: u64, least: u64, most: u64) -> Checked<u64> {
@@ -217,24 +211,24 @@ impl Reader<'_> {
             return Ok(name);
         }
         let rule = format!("must be 1 to {most} letters, digits, _ and -");
-        let mend = "write for example \"copy-to-cloud\"";
-        self.refused("name", format!("{name:?}"), &rule, mend)
+        let fix = "write for example \"copy-to-cloud\"";
+        self.refused("name", format!("{name:?}"), &rule, fix)
     }
 
     fn url(&self) -> Checked<String> {
         const EXAMPLE: &str = "write for example \"https://central.example:8383\"";
         let url = self.needed("url", EXAMPLE)?;
         let shown = format!("{url:?}");
-        let refused = |rule, mend| self.refused("url", shown_url(&shown), rule, mend);
+        let refused = |rule, fix| self.refused("url", shown_url(&shown), rule, fix);
         if url.contains('@') {
             let rule = "must hold no user name and no password";
-            let mend = "write the target's token into a file, and set token_file to its path";
-            return refused(rule, mend);
+            let fix = "write the target's token into a file, and set token_file to its path";
+            return refused(rule, fix);
         }
         if url.contains(['?', '#']) {
             let rule = "must hold no query and no fragment";
-            let mend = "remove what begins with ? or #; for a token there is token_file";
-            return refused(rule, mend);
+            let fix = "remove what begins with ? or #; for a token there is token_file";
+            return refused(rule, fix);
         }
         let mut schemes = ["https://", "http://"].into_iter();
         let Some(rest) = schemes.find_map(|scheme| url.strip_prefix(scheme)) else {
@@ -260,8 +254,8 @@ impl Reader<'_> {
             return Ok(bucket);
         }
         let rule = "must be letters, digits, _ and -";
-        let mend = "write the bucket's name at the target";
-        self.refused("bucket", format!("{bucket:?}"), rule, mend)
+        let fix = "write the bucket's name at the target";
+        self.refused("bucket", format!("{bucket:?}"), rule, fix)
     }
 
     fn when(&self) -> Checked<String> {
@@ -281,8 +275,8 @@ impl Reader<'_> {
             return Ok(prefix);
         }
         let rule = "must be letters, digits, _ and -, in parts divided by single slashes";
-        let mend = "write for example \"robot-7\", without a slash at either end";
-        self.refused("prefix", format!("{prefix:?}"), rule, mend)
+        let fix = "write for example \"robot-7\", without a slash at either end";
+        self.refused("prefix", format!("{prefix:?}"), rule, fix)
     }
 
     fn mode(&self) -> Checked<Mode> {

@@ -80,7 +80,7 @@ fn without_a_name_there_is_no_bucket() {
     ] {
         let error = with(more).expect_err("needs a bucket");
         assert_eq!(error.key, format!("{key} and bucket.name"));
-        assert!(error.mend.contains("set bucket.name"), "{error}");
+        assert!(error.fix.contains("set bucket.name"), "{error}");
     }
 }
 
@@ -314,7 +314,7 @@ fn secrets_in_the_wrong_place_are_not_shown() {
     }
     let error = with_bucket("token = \"hush\"\n").unwrap_err();
     assert!(!error.to_string().contains("hush"), "{error}");
-    assert!(error.mend.contains("bucket.token_file"), "{error}");
+    assert!(error.fix.contains("bucket.token_file"), "{error}");
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn unknown_keys_of_a_task_are_refused_with_their_line() {
     let error = with_task("prefx = \"a\"").unwrap_err();
     assert_eq!((&*error.key, &*error.value), ("forward[0].prefx", "\"a\""));
     assert!(error.rule.contains("node.toml:15"), "{error}");
-    assert!(error.mend.contains("did you mean prefix?"), "{error}");
+    assert!(error.fix.contains("did you mean prefix?"), "{error}");
 }
 
 #[test]
@@ -343,10 +343,10 @@ fn tasks_are_a_list_of_tables() {
     let single = TASK.replace("[[forward]]", "[forward]");
     for wrong in [&single, &format!("{single}{single}")] {
         let error = with(&format!("{BUCKET}{wrong}")).unwrap_err();
-        assert!(error.mend.contains("write [[forward]]"), "{error}");
+        assert!(error.fix.contains("write [[forward]]"), "{error}");
     }
     let error = with("[[forwards]]\nname = \"up\"\n").unwrap_err();
-    assert!(error.mend.contains("[bucket] or [[forward]]"), "{error}");
+    assert!(error.fix.contains("[bucket] or [[forward]]"), "{error}");
     let place = Place::new(BUCKET);
     let file = std::fs::read_to_string(place.file()).unwrap();
     for wrong in ["forward = 7\n", "forward = [7]\n"] {
@@ -361,7 +361,7 @@ fn tasks_are_set_in_the_file_only() {
     for key in ["forward", "forward.url"] {
         let error = place.load(&[&format!("{key}=hush")]).expect_err(key);
         assert_eq!(error.key, format!("--set {key}"));
-        assert!(error.mend.contains("[[forward]]"), "{error}");
+        assert!(error.fix.contains("[[forward]]"), "{error}");
     }
     let variable = |name: &str, text: &str| {
         let environment = std::iter::once((name.to_owned(), text.to_owned()));

@@ -158,8 +158,8 @@ impl Layers {
         let found = named.as_str().and_then(presets::find);
         let Some(preset) = found else {
             let rule = format!("must be one of {}", presets::names());
-            let mend = "name one of them or remove the key";
-            return Err(ConfigError::new("link.preset", named, rule, mend));
+            let fix = "name one of them or remove the key";
+            return Err(ConfigError::new("link.preset", named, rule, fix));
         };
         for (key, value) in preset.values {
             let names = [Some(*key), other_name(key)];
@@ -183,16 +183,16 @@ impl Layers {
                 let refused = alone.try_into::<Document>().err()?;
                 Some((*key, value.to_string(), source, refused))
             });
-            let mend = match bad {
+            let fix = match bad {
                 Some(("cores.cpus", ..)) => "write a list, for example [0, 1]",
                 _ => "correct or remove it",
             };
             match bad {
                 Some((key, value, source, refused)) => {
                     let rule = format!("{} ({source})", refused.message());
-                    ConfigError::new(key, value, rule, mend)
+                    ConfigError::new(key, value, rule, fix)
                 }
-                None => ConfigError::new("configuration", "(all)", error.message(), mend),
+                None => ConfigError::new("configuration", "(all)", error.message(), fix),
             }
         })
     }
@@ -274,8 +274,8 @@ fn insert(table: &mut Table, name: &str, value: toml::Value) -> Result<(), Confi
     match entry.as_table_mut() {
         Some(section) => section.insert(key.to_owned(), value),
         None => {
-            let mend = format!("write it as a table: [{section}]");
-            return Err(ConfigError::new(section, entry, "must be a table", mend));
+            let fix = format!("write it as a table: [{section}]");
+            return Err(ConfigError::new(section, entry, "must be a table", fix));
         }
     };
     Ok(())
@@ -329,23 +329,23 @@ fn is_of_service(name: &str, text: &str) -> bool {
 fn unknown(name: &str, text: &str, nearest: Option<&str>) -> ConfigError {
     let rule = "there is no such key";
     let nearest = nearest.unwrap_or("another one");
-    let mend = format!("did you mean {nearest}? `millrace config` lists every key");
-    ConfigError::new(name, shown(name, text), rule, mend)
+    let fix = format!("did you mean {nearest}? `millrace config` lists every key");
+    ConfigError::new(name, shown(name, text), rule, fix)
 }
 
 /// The list of nodes is no single value.
 fn no_scalar(name: &str, text: &str) -> ConfigError {
     let rule = "the list of nodes is set in the file or by --nodes only";
-    let mend = "write [[cluster.nodes]] with id and address for each node, or pass \
+    let fix = "write [[cluster.nodes]] with id and address for each node, or pass \
                 --nodes ID=HOST:PORT once for each";
-    ConfigError::new(name, text, rule, mend)
+    ConfigError::new(name, text, rule, fix)
 }
 
 /// Nor are the tasks. What was written may hold a token.
 fn no_task(name: &str) -> ConfigError {
     let rule = "forwarding tasks are set in the file only";
-    let mend = "write [[forward]] with name, url and bucket for each task";
-    ConfigError::new(name, "(not shown)", rule, mend)
+    let fix = "write [[forward]] with name, url and bucket for each task";
+    ConfigError::new(name, "(not shown)", rule, fix)
 }
 
 fn nodes(list: &[String]) -> Result<toml::Value, ConfigError> {
@@ -355,8 +355,8 @@ fn nodes(list: &[String]) -> Result<toml::Value, ConfigError> {
         let parts = parts.filter(|(id, _)| whole(id));
         let Some((id, address)) = parts else {
             let rule = "must be ID=HOST:PORT";
-            let mend = "write for example --nodes 1=127.0.0.1:7000";
-            return Err(ConfigError::new("--nodes", text, rule, mend));
+            let fix = "write for example --nodes 1=127.0.0.1:7000";
+            return Err(ConfigError::new("--nodes", text, rule, fix));
         };
         let mut table = Table::new();
         table.insert("id".to_owned(), scalar(id));

@@ -67,11 +67,11 @@ fn place_one(
         let rule = "the path exists in two places: beside the configuration file and in the \
                     working directory";
         let value = format!("{path:?} ({new} and {old})");
-        let mend = "write the whole path of the right one";
-        return Err(ConfigError::new(key, value, rule, mend));
+        let fix = "write the whole path of the right one";
+        return Err(ConfigError::new(key, value, rule, fix));
     }
     warnings.push(format!(
-        "{key} = {path:?} is found below the working directory: {old} is used; mend: write the \
+        "{key} = {path:?} is found below the working directory: {old} is used; fix: write the \
          whole path, or the node looks for {new} when it is started from another folder"
     ));
     Ok(old)

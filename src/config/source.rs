@@ -79,8 +79,8 @@ impl Text {
         let read = file.take(MOST_BYTES + 1).read_to_string(&mut text);
         if read.map_err(unreadable)? as u64 > MOST_BYTES {
             let rule = format!("a configuration has at most {MOST_BYTES} bytes");
-            let mend = "name the right file";
-            return Err(ConfigError::new("--config", &name, rule, mend));
+            let fix = "name the right file";
+            return Err(ConfigError::new("--config", &name, rule, fix));
         }
         Ok(Text { name, text })
     }
@@ -109,12 +109,12 @@ impl Text {
         // TOML calls the second one a duplicate key.
         let text = self.text.lines().nth(line.saturating_sub(1));
         let is_single = text.is_some_and(|text| text.trim_start().starts_with("[forward]"));
-        let mend = if is_single {
+        let fix = if is_single {
             "write [[forward]] above the keys of each task"
         } else {
             "correct that line"
         };
-        ConfigError::new("--config", &self.name, rule, mend)
+        ConfigError::new("--config", &self.name, rule, fix)
     }
 
     /// Notes where the keys of a section stand. Refuses keys and sections that do not exist.
@@ -130,16 +130,16 @@ impl Text {
             .any(|key| key.name.split('.').next() == Some(section));
         let no_section = |value: &str| {
             let rule = format!("there is no such section ({place})");
-            let mend = "write [node], [cluster], [cores], [log], [link], [bucket] or [[forward]]";
-            Err(ConfigError::new(section, value, rule, mend))
+            let fix = "write [node], [cluster], [cores], [log], [link], [bucket] or [[forward]]";
+            Err(ConfigError::new(section, value, rule, fix))
         };
         let keys = match value.get_ref() {
             DeValue::Table(keys) => keys,
             DeValue::Array(_) if !is_known => return no_section("(a list)"),
             _ => {
                 let rule = format!("must be a section ({place})");
-                let mend = format!("write it as a table: [{section}]");
-                return Err(ConfigError::new(section, self.written(value), rule, mend));
+                let fix = format!("write it as a table: [{section}]");
+                return Err(ConfigError::new(section, self.written(value), rule, fix));
             }
         };
         for (key, value) in keys {
@@ -150,8 +150,8 @@ impl Text {
                 let value = shown(&full, self.written(value));
                 let rule = format!("there is no such key ({place})");
                 let nearest = nearest(&full, known).unwrap_or("another one");
-                let mend = format!("did you mean {nearest}? `millrace config` lists every key");
-                return Err(ConfigError::new(&full, value, rule, mend));
+                let fix = format!("did you mean {nearest}? `millrace config` lists every key");
+                return Err(ConfigError::new(&full, value, rule, fix));
             };
             sources.insert(found, place);
         }
@@ -169,8 +169,8 @@ impl Text {
                 "must be a list of tables ({})",
                 self.source(value.span().start)
             );
-            let mend = "write [[forward]], not [forward], above the keys of each task";
-            ConfigError::new(FORWARD, "(no list of tables)", rule, mend)
+            let fix = "write [[forward]], not [forward], above the keys of each task";
+            ConfigError::new(FORWARD, "(no list of tables)", rule, fix)
         };
         let DeValue::Array(tasks) = value.get_ref() else {
             return Err(no_list(value));
@@ -187,9 +187,9 @@ impl Text {
                     let rule = format!("there is no such key ({place})");
                     let nearest = nearest(key, forward::KEYS.into_iter()).unwrap_or_default();
                     let all = forward::KEYS.join(", ");
-                    let mend = format!("did you mean {nearest}? The keys of a task are {all}");
+                    let fix = format!("did you mean {nearest}? The keys of a task are {all}");
                     let key = forward::full_name(index, key);
-                    return Err(ConfigError::new(key, value, rule, mend));
+                    return Err(ConfigError::new(key, value, rule, fix));
                 }
             }
             places.push(self.source(task.span().start));

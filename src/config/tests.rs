@@ -315,8 +315,8 @@ fn sets_of_three_elect_their_leaders() {
 
 #[test]
 fn a_refusal_is_one_line() {
-    let error = ConfigError::new("key", "a\nvalue", "a\n  rule", "mend");
-    assert_eq!(error.to_string(), "key = a value: a rule; mend: mend");
+    let error = ConfigError::new("key", "a\nvalue", "a\n  rule", "fix");
+    assert_eq!(error.to_string(), "key = a value: a rule; fix: fix");
 }
 
 #[test]

@@ -234,7 +234,7 @@ fn every_row_of_the_table() {
     }
 }
 
-/// In a mesh a log has one leader for ever: a conflict is never mended by a cut.
+/// In a mesh a log has one leader for ever: a conflict is never fixed by a cut.
 #[test]
 fn mesh_follower_never_truncates() {
     for case in cases() {
@@ -295,7 +295,7 @@ fn trimmed_blocks_count_as_held() {
     run.prev_epoch = Epoch(2);
     let found = place(&run, Ok(&headers), &held, BlockNo(4), true);
     assert_eq!(found, Place::Diverged(BlockNo(1)));
-    held.0.cut(BlockNo(3));
+    held.0.truncate(BlockNo(3));
     let (run, headers) = run_of(&sender, 1, 5);
     let found = place(&run, Ok(&headers), &held, BlockNo(3), true);
     assert_eq!(found, out_of_sync(3, 1, 2));
@@ -452,7 +452,7 @@ fn converge(leader: &[u32], follower: &[u32], start: u64) {
         match place(&run, Ok(&headers), &held, BlockNo(0), true) {
             found @ (Place::Next | Place::Truncate(_)) => {
                 if let Place::Truncate(from) = found {
-                    held.cut(from);
+                    held.truncate(from);
                 }
                 assert_eq!(check_chain(&run, &headers, &held), Ok(()));
                 headers.iter().for_each(|header| held.push(header));

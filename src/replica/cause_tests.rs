@@ -4,7 +4,7 @@ use super::test_kit::{Net, TestLog, credit};
 use crate::limits::RETRY_BACKOFF_MS;
 use crate::link::LinkStatus;
 use crate::types::{Epoch, NodeId};
-use crate::wire::body::ReplicaMemory;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::code::Code;
 
 const BACKOFF_US: u64 = RETRY_BACKOFF_MS * 1000;
@@ -32,7 +32,7 @@ fn a_refused_connection_says_why_on_both_sides() {
     let link = net.link(2);
     assert_eq!(link.status, LinkStatus::Disconnected);
     let words = "refused: WrongFingerprint: shards, limits or node list differ between the nodes \
-                 (the refusing side's: 00000001, the refused side's: 00000002); mend: ";
+                 (the refusing side's: 00000001, the refused side's: 00000002); fix: ";
     assert!(link.cause.starts_with(words), "{}", link.cause);
     assert_eq!((link.lag_records, link.lag_bytes), (2, Some(8192)));
     assert_eq!(told(&mut net, "WrongFingerprint"), 1);
@@ -66,7 +66,7 @@ fn a_refused_connection_says_why_on_both_sides() {
     net.assert_converged();
 }
 
-/// A follower whose memory is gone says so, and so does the link, until it is brought up.
+/// A follower whose history is gone says so, and so does the link, until it is brought up.
 #[test]
 fn a_lost_memory_is_a_cause_on_both_sides() {
     let mut net = Net::founded(3);
@@ -76,7 +76,7 @@ fn a_lost_memory_is_a_cause_on_both_sides() {
     let it = net.node(2);
     it.log = TestLog::default();
     it.promise.epoch = Epoch(0);
-    it.promise.memory = ReplicaMemory::Blank;
+    it.promise.history = ReplicaHistory::Blank;
     net.restart(2);
     net.node(2).hold_durable = true;
     net.advance(2_000_000);

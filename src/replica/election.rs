@@ -9,7 +9,7 @@
 
 use super::{Config, Promise};
 use crate::types::{Epoch, LogId, NodeId, Time};
-use crate::wire::body::ReplicaMemory;
+use crate::wire::body::ReplicaHistory;
 
 /// Timeouts for which a new member waits, so that members with blocks start an election first.
 const NEW_MEMBER_TIMEOUTS: u64 = 4;
@@ -51,7 +51,7 @@ impl Election {
     /// Starts the timer after recovery. The preferred leader goes first, and gets one more timeout
     /// of head start on a log that never had an epoch.
     pub fn start(&mut self, now: Time, promise: Promise, config: &Config) {
-        if config.new_member && promise.memory == ReplicaMemory::Blank {
+        if config.new_member && promise.history == ReplicaHistory::Blank {
             self.wait(now.plus_us(NEW_MEMBER_TIMEOUTS * self.shortest_us));
         } else if config.leader == config.node {
             self.due = now;

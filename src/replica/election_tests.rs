@@ -6,7 +6,7 @@ use super::{Config, LogView, Output, Promise, Replica, Role, SaveToken};
 use crate::limits::HANDOVER_MS;
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::body::{
-    Body, Channel, CreditLimits, Nack, Ping, Position, ReplicaMemory, TakeOver, Where,
+    Body, Channel, CreditLimits, Nack, Ping, Position, ReplicaHistory, TakeOver, Where,
 };
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
@@ -38,11 +38,11 @@ struct Voter {
 
 impl Voter {
     /// It holds blocks of epochs 1, 1 and 2, and has promised epoch 2 to node 1.
-    fn new(memory: ReplicaMemory) -> Voter {
+    fn new(history: ReplicaHistory) -> Voter {
         let promise = Promise {
             epoch: Epoch(2),
             leader: Some(NodeId(1)),
-            memory,
+            history,
         };
         let mut voter = Voter {
             now: NOW,
@@ -143,13 +143,13 @@ fn refusal(bodies: &[Body]) -> Code {
 #[test]
 fn a_vote_is_given_to_a_log_at_least_as_up_to_date() {
     for (last_epoch, log_end) in [(1, 9), (2, 2), (0, 0)] {
-        let mut voter = Voter::new(ReplicaMemory::Whole);
+        let mut voter = Voter::new(ReplicaHistory::Whole);
         let said = voter.tell(DATA[1], asks(3, last_epoch, log_end));
         assert_eq!(refusal(&said), Code::LogBehind, "{last_epoch} {log_end}");
         assert!(voter.saves.is_empty(), "nothing is promised");
     }
     for (last_epoch, log_end) in [(2, 3), (2, 4), (3, 1)] {
-        let mut voter = Voter::new(ReplicaMemory::Whole);
+        let mut voter = Voter::new(ReplicaHistory::Whole);
         assert_eq!(voter.tell(DATA[1], asks(3, last_epoch, log_end)), []);
         let (promise, said) = voter.save();
         assert_eq!((promise.epoch, promise.leader), (Epoch(3), Some(NodeId(3))));
@@ -161,7 +161,7 @@ fn a_vote_is_given_to_a_log_at_least_as_up_to_date() {
 /// the same.
 #[test]
 fn an_epoch_is_promised_once() {
-    let mut voter = Voter::new(ReplicaMemory::Whole);
+    let mut voter = Voter::new(ReplicaHistory::Whole);
     assert_eq!(voter.tell(DATA[1], asks(3, 2, 3)), []);
     assert_eq!(
         voter.tell(DATA[0], asks(3, 2, 9)),
@@ -189,7 +189,7 @@ fn an_epoch_is_promised_once() {
 /// Who hears a leader says so to everybody but that leader.
 #[test]
 fn a_position_tells_whether_a_leader_is_heard() {
-    let mut voter = Voter::new(ReplicaMemory::Whole);
+    let mut voter = Voter::new(ReplicaHistory::Whole);
     assert_eq!(
         voter.position(DATA[1]).hears_leader,
         0,
@@ -213,7 +213,7 @@ fn a_position_tells_whether_a_leader_is_heard() {
 /// Credit is the followed leader's: who only asks gets none, and a former leader's connection ends.
 #[test]
 fn credit_goes_to_the_leader_that_is_followed() {
-    let mut voter = Voter::new(ReplicaMemory::Whole);
+    let mut voter = Voter::new(ReplicaHistory::Whole);
     assert_eq!(voter.position(DATA[0]).limits, CreditLimits::default());
     voter.tell(DATA[0], asks(3, 2, 3));
     voter.save();
@@ -227,7 +227,7 @@ fn credit_goes_to_the_leader_that_is_followed() {
 
 #[test]
 fn a_member_stands_after_a_silence_of_its_timeout() {
-    let mut voter = Voter::new(ReplicaMemory::Whole);
+    let mut voter = Voter::new(ReplicaHistory::Whole);
     for _ in 0..50 {
         voter.ping(CONTROL[0], 2);
         voter.wait(100_000);
@@ -248,13 +248,13 @@ fn a_member_stands_after_a_silence_of_its_timeout() {
     assert!(voter.dials.is_empty(), "it hears a leader again");
 }
 
-/// A log that lost its memory, or is closed, neither stands nor votes.
+/// A log that lost its history, or is closed, neither stands nor votes.
 #[test]
 fn who_lost_its_memory_does_not_stand() {
-    let mut voter = Voter::new(ReplicaMemory::Lost);
+    let mut voter = Voter::new(ReplicaHistory::Lost);
     voter.wait(10 * TIMEOUT_US);
     assert!(voter.dials.is_empty());
-    let mut voter = Voter::new(ReplicaMemory::Whole);
+    let mut voter = Voter::new(ReplicaHistory::Whole);
     voter.replica.latched(voter.now);
     voter.wait(10 * TIMEOUT_US);
     assert!(voter.dials.is_empty());
@@ -266,7 +266,7 @@ fn who_lost_its_memory_does_not_stand() {
 
 #[test]
 fn who_is_told_to_take_over_asks_nobody_for_a_leader() {
-    let mut voter = Voter::new(ReplicaMemory::Whole);
+    let mut voter = Voter::new(ReplicaHistory::Whole);
     voter.tell(DATA[0], asks(3, 2, 3));
     voter.save();
     voter.tell(DATA[0], TakeOver { epoch: Epoch(2) });
@@ -509,9 +509,9 @@ fn others_wait_longer_at_the_first_start() {
         let promise = Promise {
             epoch: Epoch(u32::from(!new)),
             leader: None,
-            memory: match new {
-                true => ReplicaMemory::Blank,
-                false => ReplicaMemory::Whole,
+            history: match new {
+                true => ReplicaHistory::Blank,
+                false => ReplicaHistory::Whole,
             },
         };
         replica.started(NOW, promise, BlockNo(0), &log);

@@ -18,7 +18,7 @@ use crate::link::{Cause, LinkStatus, Pace, Refused};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
-    Body, CreditLimits, Fetch, Limits, Nack, Pause, PauseReason, Ping, Pong, ReplicaMemory,
+    Body, CreditLimits, Fetch, Limits, Nack, Pause, PauseReason, Ping, Pong, ReplicaHistory,
     Replicate, ReplicateOk, Resume, Stopped,
 };
 use crate::wire::code::Code;
@@ -230,7 +230,7 @@ impl Follower {
                 epoch: self.epoch,
                 durable_end,
                 durable_offset: log.end_offset_of(durable_end).unwrap_or_default(),
-                memory: state.promise().memory,
+                history: state.promise().history,
                 limits: self.credit.limit(),
             };
             state.send(connection, ack);
@@ -701,10 +701,10 @@ impl Follower {
     }
 
     fn wait_cause(&self, state: &State) -> String {
-        let text = match (self.following, state.promise().memory, self.whole_at) {
-            (None, ReplicaMemory::Lost, _) => "lost its history; waiting for the leader",
-            (None, ReplicaMemory::Blank, _) => "holds nothing yet; waiting for the leader",
-            (None, ReplicaMemory::Whole, _) => "waiting for the leader to open an epoch",
+        let text = match (self.following, state.promise().history, self.whole_at) {
+            (None, ReplicaHistory::Lost, _) => "lost its history; waiting for the leader",
+            (None, ReplicaHistory::Blank, _) => "holds nothing yet; waiting for the leader",
+            (None, ReplicaHistory::Whole, _) => "waiting for the leader to open an epoch",
             (.., Some(end)) => &format!("lost its history; catching up to block {end}"),
             _ if self.full => "its disk is full",
             _ => "",

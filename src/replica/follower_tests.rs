@@ -5,7 +5,7 @@ use super::{Config, LogView, Output, Promise, Replica, SaveToken, Verdict, with_
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
-    Body, Channel, CreditLimits, Fetch, Nack, Ping, Position, ReplicaMemory, Replicate,
+    Body, Channel, CreditLimits, Fetch, Nack, Ping, Position, ReplicaHistory, Replicate,
     ReplicateOk, Where,
 };
 use crate::wire::code::Code;
@@ -30,12 +30,12 @@ struct Lone {
 }
 
 impl Lone {
-    /// A follower that holds blocks of these epochs, the last one promised, a whole memory.
+    /// A follower that holds blocks of these epochs, the last one promised, a whole history.
     fn holding(epochs: &[u32]) -> Lone {
         let promise = Promise {
             epoch: Epoch(epochs.last().copied().unwrap_or_default()),
             leader: Some(NodeId(1)),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
         };
         Lone::with(config(2, 3), TestLog::of(epochs), promise)
     }
@@ -65,7 +65,7 @@ impl Lone {
                 Output::Save { token, promise } => self.saves.push((token, promise)),
                 Output::Close { code, .. } => self.closed.push(code),
                 Output::Notice { text, .. } => self.notices.push(text),
-                Output::CutTail { from } => self.log.cut(from),
+                Output::Truncate { from } => self.log.truncate(from),
                 Output::Committed { .. } | Output::ServeFetch(_) => {}
                 other => panic!("a follower never says {other:?}"),
             }
@@ -124,7 +124,7 @@ impl Lone {
             .on_run(NOW, connection, &body, headers.as_deref(), &self.log);
         match verdict {
             Verdict::Write => headers.iter().flatten().for_each(|h| self.log.push(h)),
-            Verdict::Truncate { from } => self.log.cut(from),
+            Verdict::Truncate { from } => self.log.truncate(from),
             _ => {}
         }
         self.act();
@@ -224,7 +224,7 @@ fn an_epoch_is_promised_to_one_leader() {
         let promise = Promise {
             epoch: Epoch(5),
             leader: Some(NodeId(1)),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
         };
         replica.started(NOW, promise, BlockNo(0), &lone.log);
         replica.peer_up(NOW, NodeId(3), DATA, Channel::Data, false);
@@ -429,7 +429,7 @@ fn refused_frames_do_not_leak_credit() {
     let promise = Promise {
         epoch: Epoch(1),
         leader: Some(NodeId(1)),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
     };
     let mut lone = Lone::with(small, TestLog::of(&[1]), promise);
     lone.adopt(2);
@@ -460,7 +460,7 @@ fn more_than_granted_closes_the_connection() {
     let promise = Promise {
         epoch: Epoch(1),
         leader: Some(NodeId(1)),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
     };
     let mut lone = Lone::with(small, TestLog::of(&[1]), promise);
     lone.adopt(1);
@@ -532,7 +532,7 @@ fn other_nodes_are_refused() {
     assert!(lone.saves.is_empty());
 }
 
-/// A follower whose log lost its memory promises, but says so, until its leader brought it up.
+/// A follower whose log lost its history promises, but says so, until its leader brought it up.
 ///
 ///
 #[test]
@@ -540,10 +540,10 @@ fn a_lost_memory_comes_back_at_the_leaders_end() {
     let promise = Promise {
         epoch: Epoch(0),
         leader: None,
-        memory: ReplicaMemory::Blank,
+        history: ReplicaHistory::Blank,
     };
     let mut lone = Lone::with(config(2, 3), TestLog::default(), promise);
-    assert_eq!(position(&lone.ask(DATA, 0)).memory, ReplicaMemory::Blank);
+    assert_eq!(position(&lone.ask(DATA, 0)).history, ReplicaHistory::Blank);
     let body = Where {
         epoch: Epoch(4),
         log_end: BlockNo(3),
@@ -552,20 +552,18 @@ fn a_lost_memory_comes_back_at_the_leaders_end() {
         won: 0,
     };
     lone.tell(DATA, body);
-    assert_eq!(position(&lone.save()).memory, ReplicaMemory::Lost);
+    assert_eq!(position(&lone.save()).history, ReplicaHistory::Lost);
     let mut leader = TestLog::of(&[1, 1]);
     leader.seal(Epoch(4), 1, 0, Tick(0));
     lone.push(&leader, 4, 0, 2);
-    assert!(
-        lone.durable(2).iter().all(|body| {
-            matches!(body, Body::ReplicateOk(ok) if ok.memory == ReplicaMemory::Lost)
-        })
-    );
+    assert!(lone.durable(2).iter().all(|body| {
+        matches!(body, Body::ReplicateOk(ok) if ok.history == ReplicaHistory::Lost)
+    }));
     assert!(lone.saves.is_empty());
     lone.push(&leader, 4, 2, 3);
     lone.durable(3);
-    assert_eq!(lone.saves[0].1.memory, ReplicaMemory::Whole);
+    assert_eq!(lone.saves[0].1.history, ReplicaHistory::Whole);
     let said = lone.save();
-    assert!(matches!(&said[..], [Body::ReplicateOk(ok)] if ok.memory == ReplicaMemory::Whole));
+    assert!(matches!(&said[..], [Body::ReplicateOk(ok)] if ok.history == ReplicaHistory::Whole));
     assert_eq!(LOG, leader.blocks[0].log);
 }

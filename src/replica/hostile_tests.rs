@@ -6,7 +6,7 @@ use crate::limits::{EPOCH_MAX, POSITION_MAX};
 use crate::types::{BlockNo, Epoch, NodeId, Offset};
 use crate::wire::body::{
     Body, Channel, CreditLimits, Fetch, FetchOk, Limits, Nack, Pause, PauseReason, Ping, Pong,
-    Position, ReplicaMemory, Replicate, ReplicateOk, Resume, Sealed, Where,
+    Position, ReplicaHistory, Replicate, ReplicateOk, Resume, Sealed, Where,
 };
 use crate::wire::code::Code;
 
@@ -36,7 +36,7 @@ fn position(epoch: u32, last_epoch: u32, next: u64, durable_end: u64) -> Positio
         durable_end: BlockNo(durable_end),
         committed_end: BlockNo(0),
         log_start: BlockNo(0),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
         hears_leader: 0,
         limits: CreditLimits {
             records: u64::MAX,
@@ -99,7 +99,7 @@ fn there_is_no_epoch_above_the_last() {
     net.advance(10_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Opening);
     let told = net.node(1).notices.iter();
-    let told = told.filter(|text| text.contains("none is above it") && text.contains("mend"));
+    let told = told.filter(|text| text.contains("none is above it") && text.contains("fix"));
     assert_eq!(told.count(), 1);
 }
 
@@ -162,11 +162,11 @@ impl Draw {
         }
     }
 
-    fn memory(&mut self) -> ReplicaMemory {
+    fn history(&mut self) -> ReplicaHistory {
         self.of(&[
-            ReplicaMemory::Whole,
-            ReplicaMemory::Lost,
-            ReplicaMemory::Blank,
+            ReplicaHistory::Whole,
+            ReplicaHistory::Lost,
+            ReplicaHistory::Blank,
         ])
     }
 
@@ -182,7 +182,7 @@ impl Draw {
                 durable_end: self.block(at),
                 committed_end: self.block(at),
                 log_start: self.block(at),
-                memory: self.memory(),
+                history: self.history(),
                 hears_leader: 0,
                 limits: self.limits(),
             }
@@ -191,7 +191,7 @@ impl Draw {
                 epoch: self.epoch(),
                 durable_end: self.block(at),
                 durable_offset: Offset(self.of(at)),
-                memory: self.memory(),
+                history: self.history(),
                 limits: self.limits(),
             }
             .into(),

@@ -18,7 +18,7 @@ use crate::link::{Cause, Link, Mode, Refusal, credit};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
-    Body, CreditLimits, Error, Nack, Ping, Position, ReplicaMemory, Replicate, ReplicateOk, Where,
+    Body, CreditLimits, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
 };
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -212,7 +212,7 @@ impl Leader {
             link.record_lag(state.now().0.saturating_sub(tick.0));
         }
         link.acked(state.now(), acked);
-        member.on_history(ack.memory, state);
+        member.on_history(ack.history, state);
         self.commit(state, log);
     }
 
@@ -457,7 +457,8 @@ impl Leader {
     fn on_election_timeout(&mut self, state: &mut State, log: &dyn LogView) {
         let (now, timeout_ms) = (state.now(), state.config().election_timeout_us / 1000);
         state.election_mut().wait(now);
-        let is_new = state.promise().memory == ReplicaMemory::Blank && log.log_end() == BlockNo(0);
+        let is_new =
+            state.promise().history == ReplicaHistory::Blank && log.log_end() == BlockNo(0);
         let able = (state.is_whole() || is_new) && !self.disk_hangs && !self.stopping;
         if able && state.heard_leader().is_none() {
             let text = format!("no leader heard in the last {timeout_ms} ms: starting an election");

@@ -5,7 +5,7 @@ use super::test_kit::{Net, credit};
 use crate::limits::{HEARTBEAT_MS, RETRY_BACKOFF_MS, RPC_TIMEOUT_MS};
 use crate::link::LinkStatus;
 use crate::types::{BlockNo, Epoch, NodeId};
-use crate::wire::body::{Body, Channel, PauseReason, ReplicaMemory, ReplicateOk, Resume};
+use crate::wire::body::{Body, Channel, PauseReason, ReplicaHistory, ReplicateOk, Resume};
 use crate::wire::code::Code;
 
 const TIMEOUT_US: u64 = RPC_TIMEOUT_MS * 1000;
@@ -389,7 +389,7 @@ fn old_acks_change_nothing() {
             epoch: Epoch(epoch),
             durable_end: BlockNo(end),
             durable_offset: Default::default(),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
             limits: credit(1, 1),
         });
         let it = net.node(1);
@@ -411,7 +411,7 @@ fn an_ack_past_the_log_closes_the_link() {
         epoch: Epoch(1),
         durable_end: BlockNo(50),
         durable_offset: Default::default(),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
         limits: credit(100, 1 << 20),
     });
     it.replica.on_body(now, data, &ack, &it.log);
@@ -510,14 +510,14 @@ fn lost_state_is_reported() {
     let mut net = Net::founded(3);
     net.append(1, &[1, 1, 1]);
     net.run();
-    net.node(2).log.cut(BlockNo(2));
+    net.node(2).log.truncate(BlockNo(2));
     net.restart(2);
     net.advance(2 * BACKOFF_US);
     assert_eq!(told(&mut net, "lost state"), 1);
     net.assert_converged();
 }
 
-/// A refusal that the link cannot mend closes it; it is tried again after the backoff.
+/// A refusal that the link cannot fix closes it; it is tried again after the backoff.
 #[test]
 fn a_failed_follower_is_tried_again_later() {
     let mut net = Net::founded(3);

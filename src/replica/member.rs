@@ -9,7 +9,7 @@ use super::{LogView, State};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, LinkView, Mode};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
-use crate::wire::body::{Ping, Pong, Position, ReplicaMemory, Sealed, Stopped, Where};
+use crate::wire::body::{Ping, Pong, Position, ReplicaHistory, Sealed, Stopped, Where};
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -48,7 +48,7 @@ pub struct Member {
     /// When the position became known.
     known_at: Time,
     /// The state of its history, as last reported.
-    memory: Option<ReplicaMemory>,
+    history: Option<ReplicaHistory>,
     /// The last epoch for which it gave this node its vote, and the last for which it refused.
     promised: Epoch,
     refused: Epoch,
@@ -95,7 +95,7 @@ impl Member {
     }
 
     pub fn is_whole(&self) -> bool {
-        self.memory == Some(ReplicaMemory::Whole)
+        self.history == Some(ReplicaHistory::Whole)
     }
 
     /// Whether the member counts towards a majority in `epoch`.
@@ -195,7 +195,7 @@ impl Member {
     pub fn on_position(&mut self, now: Time, position: &Position, epoch: Epoch) {
         self.link.raise(position.limits);
         self.link.await_answer(None);
-        self.memory = Some(position.memory);
+        self.history = Some(position.history);
         self.position = Some(position.clone());
         match self.stage {
             Stage::Asking => (self.stage, self.known_at) = (Stage::Known, now),
@@ -213,10 +213,10 @@ impl Member {
     }
 
     /// An ack reported the state of the member's history.
-    pub fn on_history(&mut self, memory: ReplicaMemory, state: &mut State) {
-        if self.memory.replace(memory) != Some(memory) {
-            let news = match memory {
-                ReplicaMemory::Whole => "has caught up and counts towards majorities again",
+    pub fn on_history(&mut self, history: ReplicaHistory, state: &mut State) {
+        if self.history.replace(history) != Some(history) {
+            let news = match history {
+                ReplicaHistory::Whole => "has caught up and counts towards majorities again",
                 _ => "lost its history and must catch up before it counts towards majorities",
             };
             state.notice(Message::MemoryChanged, format!("node {} {news}", self.id()));
@@ -297,8 +297,8 @@ impl Member {
     /// Updates the public status of the link, and logs a change.
     pub fn update_status(&mut self, lacks_credit: bool, state: &mut State) {
         let (now, quiet_us) = (state.now(), state.config().retry_backoff_us);
-        let remark = match self.memory {
-            Some(ReplicaMemory::Whole) => Cause::None,
+        let remark = match self.history {
+            Some(ReplicaHistory::Whole) => Cause::None,
             _ => Cause::Protocol("the follower lost its history and is catching up"),
         };
         self.link.update_status(now, lacks_credit, remark);

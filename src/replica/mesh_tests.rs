@@ -4,7 +4,7 @@ use super::Role;
 use super::test_kit::{Net, TestLog};
 use crate::link::LinkStatus;
 use crate::types::{BlockNo, Epoch, NodeId};
-use crate::wire::body::ReplicaMemory;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::code::Code;
 
 fn mesh(members: u32) -> Net {
@@ -28,7 +28,7 @@ fn lose_disk(net: &mut Net, node: u32) {
     let it = net.node(node);
     it.log = TestLog::default();
     it.promise.epoch = Epoch(0);
-    it.promise.memory = ReplicaMemory::Blank;
+    it.promise.history = ReplicaHistory::Blank;
 }
 
 /// S-1, S-138: with no follower reachable the leader opens after a restart and takes appends.
@@ -100,7 +100,7 @@ fn a_lost_disk_is_copied_back_from_whoever_holds_most() {
     net.advance(3_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Leader);
     assert_eq!(net.node(1).log.blocks[..held.len()], held[..]);
-    assert_eq!(net.node(1).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(1).promise.history, ReplicaHistory::Whole);
     net.append(1, &[1]);
     net.assert_converged();
 }
@@ -138,7 +138,7 @@ fn a_blank_follower_is_brought_up_by_the_leader_alone() {
     lose_disk(&mut net, 2);
     net.restart(2);
     net.advance(3_000_000);
-    assert_eq!(net.node(2).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(2).promise.history, ReplicaHistory::Whole);
     net.append(1, &[1]);
     net.assert_converged();
 }

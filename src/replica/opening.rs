@@ -15,7 +15,7 @@ use crate::limits::{EPOCH_MAX, MAX_NODES};
 use crate::link::Backoff;
 use crate::types::{BlockNo, Epoch, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Nack, Position, ReplicaMemory, Where};
+use crate::wire::body::{Nack, Position, ReplicaHistory, Where};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use core::cmp::Reverse;
@@ -279,17 +279,17 @@ impl Opening {
             .flat_map(|position| [position.promised, position.last_epoch])
             .chain([state.promise().epoch, log.last_epoch()])
             .fold(self.highest, Epoch::max);
-        let (memory, step) = if state.is_whole() || self.founding {
-            (ReplicaMemory::Whole, 1)
+        let (history, step) = if state.is_whole() || self.founding {
+            (ReplicaHistory::Whole, 1)
         } else if state.config().mesh {
-            (ReplicaMemory::Lost, UNHEARD_EPOCHS)
+            (ReplicaHistory::Lost, UNHEARD_EPOCHS)
         } else {
-            (ReplicaMemory::Lost, 1)
+            (ReplicaHistory::Lost, 1)
         };
         if highest.0 > EPOCH_MAX - step {
             let text = format!(
                 "cannot open an epoch: a member promised epoch {highest} and none is above it; \
-                 mend: restart that member with an empty data directory"
+                 fix: restart that member with an empty data directory"
             );
             return self.log_wait(Message::CannotLead, text, state);
         }
@@ -299,7 +299,7 @@ impl Opening {
         state.save(Promise {
             epoch: self.epoch,
             leader: Some(state.config().node),
-            memory,
+            history,
         });
     }
 
@@ -419,7 +419,7 @@ impl Opening {
             // Earlier damage in the same segment must be repaired first.
             Some(from) if !log.can_truncate(from) => {}
             Some(from) if self.was_never_committed(from, members, state) => {
-                state.push(Output::CutTail { from });
+                state.push(Output::Truncate { from });
             }
             // The damaged block may be committed: wait for its repair.
             Some(_) => {}
@@ -473,11 +473,11 @@ fn is_enough(votes: usize, state: &State) -> bool {
 /// Whether no member holds a block or lost its history, and at least one is blank.
 fn is_new_log(members: &[Member], state: &State, log: &dyn LogView) -> bool {
     let positions = members.iter().filter_map(Member::position);
-    let others = positions.map(|position| (position.next, position.memory));
-    let mut all = others.chain([(log.log_end(), state.promise().memory)]);
+    let others = positions.map(|position| (position.next, position.history));
+    let mut all = others.chain([(log.log_end(), state.promise().history)]);
     all.clone()
-        .all(|(end, memory)| end == BlockNo(0) && memory != ReplicaMemory::Lost)
-        && all.any(|(_, memory)| memory == ReplicaMemory::Blank)
+        .all(|(end, history)| end == BlockNo(0) && history != ReplicaHistory::Lost)
+        && all.any(|(_, history)| history == ReplicaHistory::Blank)
 }
 
 /// The log line for a candidate with too few voters.
@@ -489,11 +489,11 @@ fn explain_wait(
 ) -> (Message, String) {
     if state.is_alone_and_lost() {
         let text = "cannot open an epoch: the checkpoint is lost, so records may be missing; \
-            mend: restore the log's directory from a copy, or start this node once with \
+            fix: restore the log's directory from a copy, or start this node once with \
             --new-member to accept the records on disk as the complete log";
         return (Message::CheckpointLost, text.to_owned());
     }
-    let blank = |at: &Position| at.memory == ReplicaMemory::Blank;
+    let blank = |at: &Position| at.history == ReplicaHistory::Blank;
     let detail = if state.config().mesh {
         "all must answer, because any of them may hold earlier records of this node; if it never \
          wrote any, start this node with --new-member"
@@ -501,7 +501,7 @@ fn explain_wait(
         "this node has no complete history, so its own vote does not count"
     } else if members.iter().all(|m| m.position().is_some_and(blank)) {
         // This happens after a backup was restored to one node.
-        "mend: if the other nodes are new, restart one of them with --new-member"
+        "fix: if the other nodes are new, restart one of them with --new-member"
     } else {
         "a majority is needed"
     };

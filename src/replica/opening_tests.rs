@@ -1,20 +1,20 @@
-//! Who may lead, what a leader needs before it does, what a lost memory costs.
+//! Who may lead, what a leader needs before it does, what a lost history costs.
 
 use super::Role;
 use super::test_kit::{Net, TestLog};
 use crate::types::{BlockNo, Epoch, NodeId, Tick};
-use crate::wire::body::{Body, Channel, Pong, ReplicaMemory};
+use crate::wire::body::{Body, Channel, Pong, ReplicaHistory};
 use crate::wire::code::Code;
 
 fn blank(net: &mut Net, node: u32) {
     let it = net.node(node);
     it.log = TestLog::default();
     it.promise.epoch = Epoch(0);
-    it.promise.memory = ReplicaMemory::Blank;
+    it.promise.history = ReplicaHistory::Blank;
 }
 
 fn lost(net: &mut Net, node: u32) {
-    net.node(node).promise.memory = ReplicaMemory::Lost;
+    net.node(node).promise.history = ReplicaHistory::Lost;
 }
 
 /// Without a word of the operator a log is new only if every member says so.
@@ -52,7 +52,7 @@ fn new_members_need_a_majority_only() {
     net.start(2, 0);
     net.advance(2_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Leader);
-    assert_eq!(net.node(1).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(1).promise.history, ReplicaHistory::Whole);
 }
 
 /// More disks are called new than a majority needs, and the preferred member's is one of them: the
@@ -104,7 +104,7 @@ fn a_damaged_end_that_nobody_else_can_hold_is_cut() {
     net.assert_converged();
 }
 
-/// Nobody can give a member that is alone its memory back: it says so with the mend, and takes the
+/// Nobody can give a member that is alone its history back: it says so with the fix, and takes the
 /// operator's word.
 #[test]
 fn a_member_that_is_alone_and_lost_takes_the_operators_word() {
@@ -119,7 +119,7 @@ fn a_member_that_is_alone_and_lost_takes_the_operators_word() {
     net.advance(5_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Opening);
     let waits_for = net.node(1).replica.waits_for().to_owned();
-    assert!(waits_for.contains("mend: ") && waits_for.contains("--new-member"));
+    assert!(waits_for.contains("fix: ") && waits_for.contains("--new-member"));
     net.kill(1);
     net.node(1).config.new_member = true;
     net.restart(1);
@@ -127,7 +127,7 @@ fn a_member_that_is_alone_and_lost_takes_the_operators_word() {
     let it = net.node(1);
     assert_eq!(it.replica.role(), Role::Leader);
     assert_eq!(it.replica.waits_for(), "");
-    assert_eq!(it.promise.memory, ReplicaMemory::Whole);
+    assert_eq!(it.promise.history, ReplicaHistory::Whole);
     assert_eq!(it.log.blocks.len(), before + 1, "nothing is gone");
 }
 
@@ -145,7 +145,7 @@ fn blank_disk_does_not_vote() {
     assert_eq!(
         net.node(1).replica.role(),
         Role::Opening,
-        "one whole memory of three"
+        "one whole history of three"
     );
     net.start(3, 0);
     net.advance(3_000_000);
@@ -155,7 +155,7 @@ fn blank_disk_does_not_vote() {
         [1, 1, 1, 1, 2],
         "and the longest log was copied"
     );
-    assert_eq!(net.node(2).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(2).promise.history, ReplicaHistory::Whole);
     net.kill(3);
     net.append(1, &[1]);
     net.run();
@@ -187,11 +187,11 @@ fn acks_of_a_lost_memory_do_not_count() {
     let end = net.node(2).log.blocks.len() as u64;
     net.make_durable(2, end);
     net.run();
-    assert_eq!(net.node(2).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(2).promise.history, ReplicaHistory::Whole);
     assert_eq!(net.node(1).replica.high_watermark(), BlockNo(end));
 }
 
-/// A leader may bring up a replica that lost its memory only while it is leader: the others must
+/// A leader may bring up a replica that lost its history only while it is leader: the others must
 /// say so after they were asked.
 #[test]
 fn a_lost_memory_waits_for_the_rest_of_the_set() {
@@ -204,15 +204,15 @@ fn a_lost_memory_waits_for_the_rest_of_the_set() {
     net.restart(2);
     net.advance(3_000_000);
     assert_eq!(
-        net.node(2).promise.memory,
-        ReplicaMemory::Blank,
+        net.node(2).promise.history,
+        ReplicaHistory::Blank,
         "node 3 might know better"
     );
     let cause = net.link(2).cause;
     assert!(cause.contains("majority of the others"), "{cause}");
     net.restart(3);
     net.advance(3_000_000);
-    assert_eq!(net.node(2).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(2).promise.history, ReplicaHistory::Whole);
     net.assert_converged();
 }
 
@@ -226,12 +226,12 @@ fn a_set_of_two_replaces_its_follower() {
     blank(&mut net, 2);
     net.restart(2);
     net.advance(3_000_000);
-    assert_eq!(net.node(2).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(2).promise.history, ReplicaHistory::Whole);
     net.assert_converged();
 }
 
-/// A leader that lost its memory hears a majority of the others, copies what they hold, and only
-/// then has a memory again.
+/// A leader that lost its history hears a majority of the others, copies what they hold, and only
+/// then has a history again.
 ///
 ///
 #[test]
@@ -252,7 +252,7 @@ fn a_leader_without_memory_copies_from_the_others() {
     net.start(3, 0);
     net.advance(2_000_000);
     assert_eq!(net.node(1).log.list(), [1, 1, 2, 3]);
-    assert_eq!(net.node(1).promise.memory, ReplicaMemory::Whole);
+    assert_eq!(net.node(1).promise.history, ReplicaHistory::Whole);
     net.assert_converged();
 }
 

@@ -6,7 +6,7 @@
 use crate::link::{LinkStatus, credit};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, CreditLimits, FetchOk, ReplicaMemory, Replicate};
+use crate::wire::body::{Body, CreditLimits, FetchOk, ReplicaHistory, Replicate};
 use crate::wire::checkpoint::LogStart;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -19,7 +19,7 @@ pub struct Promise {
     /// Node to which it was promised: nobody else may lead in that epoch.
     pub leader: Option<NodeId>,
     /// Whether the replica has its whole history. `Blank` means no checkpoint, and is never saved.
-    pub memory: ReplicaMemory,
+    pub history: ReplicaHistory,
 }
 
 /// Names one save; rises by one with each.
@@ -54,7 +54,7 @@ pub enum Output {
         epoch: Epoch,
     },
     /// Truncate the log before a damaged block that is not known to be committed.
-    CutTail {
+    Truncate {
         /// First block to remove.
         from: BlockNo,
     },
@@ -171,7 +171,7 @@ pub enum Verdict {
         /// The new log start.
         start: LogStart,
     },
-    /// Give the run to the log to repair damaged blocks, and report the result with `mended`.
+    /// Give the run to the log to repair damaged blocks, and report the result with `repair_ended`.
     Repair {
         /// The sender's high watermark.
         committed_end: BlockNo,

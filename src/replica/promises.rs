@@ -7,7 +7,7 @@
 use super::{LogView, Promise, State};
 use crate::faults::{Fault, active};
 use crate::types::{BlockNo, ConnectionId, NodeId};
-use crate::wire::body::{CreditLimits, Position, ReplicaMemory, Where};
+use crate::wire::body::{CreditLimits, Position, ReplicaHistory, Where};
 use crate::wire::code::Code;
 
 /// A request for this replica's position (epoch 0) or promise.
@@ -54,16 +54,16 @@ impl Request {
             return None;
         }
         let is_new_log = self.body.founding != 0 && log.log_end() == BlockNo(0);
-        let memory = match state.promise().memory {
+        let history = match state.promise().history {
             // A new log has no history to lose.
-            ReplicaMemory::Blank if is_new_log => ReplicaMemory::Whole,
-            ReplicaMemory::Blank => ReplicaMemory::Lost,
-            memory => memory,
+            ReplicaHistory::Blank if is_new_log => ReplicaHistory::Whole,
+            ReplicaHistory::Blank => ReplicaHistory::Lost,
+            history => history,
         };
         let promise = Promise {
             epoch: self.body.epoch,
             leader: Some(self.peer),
-            memory,
+            history,
         };
         (promise != state.promise()).then_some(promise)
     }
@@ -79,7 +79,7 @@ impl Request {
             durable_end: log.durable_end(),
             committed_end: state.high_watermark(),
             log_start: log.log_start(),
-            memory: state.promise().memory,
+            history: state.promise().history,
             hears_leader: u8::from(leader.is_some()),
             limits,
         }

@@ -26,7 +26,7 @@ pub struct Damaged {
 
 /// What the log did with the blocks fetched for a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mended {
+pub enum RepairResult {
     /// They are being written.
     Taken,
     /// They are corrupt, or no longer needed.
@@ -74,7 +74,7 @@ impl Repairs {
             return None;
         }
         if self.request.is_some_and(|request| now >= request.until) {
-            self.finish(Mended::Useless, state);
+            self.finish(RepairResult::Useless, state);
         }
         if self.retry_at.is_some_and(|at| now >= at) {
             self.new_round();
@@ -135,17 +135,17 @@ impl Repairs {
     }
 
     /// Ends the fetch in flight.
-    pub fn finish(&mut self, result: Mended, state: &mut State) {
+    pub fn finish(&mut self, result: RepairResult, state: &mut State) {
         let Some(Request { peer, first, .. }) = self.request.take() else {
             return;
         };
-        if result == Mended::Taken {
+        if result == RepairResult::Taken {
             self.failed.retain(|(block, _)| *block != first);
             self.logged = None;
             return;
         }
         self.failed.insert((first, peer));
-        if result == Mended::Differ {
+        if result == RepairResult::Differ {
             let text = format!(
                 "node {peer} holds other blocks at block {first}: they do not chain to the intact \
                  blocks here; nothing is overwritten"

@@ -7,7 +7,7 @@ use super::test_kit::{Net, Node, TestLog, credit};
 use super::{LogView, Promise, Role};
 use crate::types::{Epoch, NodeId};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::ReplicaMemory;
+use crate::wire::body::ReplicaHistory;
 
 struct Draw(u64);
 
@@ -103,7 +103,7 @@ fn append_everywhere(net: &mut Net, draw: &mut Draw) {
 
 /// Replaces a disk, unless another one is not whole again yet.
 fn wipe(net: &mut Net, node: u32) {
-    let whole = |it: &Node| it.promise.memory == ReplicaMemory::Whole;
+    let whole = |it: &Node| it.promise.history == ReplicaHistory::Whole;
     if net.nodes.values().all(whole) {
         net.kill(node);
         let it = net.node(node);
@@ -111,7 +111,7 @@ fn wipe(net: &mut Net, node: u32) {
         it.promise = Promise {
             epoch: Epoch(0),
             leader: None,
-            memory: ReplicaMemory::Blank,
+            history: ReplicaHistory::Blank,
         };
         net.restart(node);
     }

@@ -6,7 +6,7 @@
 use super::election::{Election, Heard};
 use super::{Config, Output, Promise, SaveToken};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
-use crate::wire::body::{Body, CreditLimits, Nack, ReplicaMemory};
+use crate::wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ impl State {
             promise: Promise {
                 epoch: Epoch(0),
                 leader: None,
-                memory: ReplicaMemory::Blank,
+                history: ReplicaHistory::Blank,
             },
             saving: None,
             next_token: 0,
@@ -117,24 +117,24 @@ impl State {
 
     /// Whether this replica has its whole history: all its votes and acknowledged blocks.
     pub fn is_whole(&self) -> bool {
-        self.promise.memory == ReplicaMemory::Whole
+        self.promise.history == ReplicaHistory::Whole
     }
 
     /// Whether this replica lost its history and has no other member to catch up from.
     pub fn is_alone_and_lost(&self) -> bool {
-        self.config.members.len() == 1 && self.promise.memory == ReplicaMemory::Lost
+        self.config.members.len() == 1 && self.promise.history == ReplicaHistory::Lost
     }
 
     /// Marks the history as lost. Unlike a promise this counts at once, before it is saved.
     pub fn lose_history(&mut self) {
-        self.promise.memory = ReplicaMemory::Lost;
+        self.promise.history = ReplicaHistory::Lost;
         self.save(self.promise);
     }
 
     /// Saves that the history is whole.
     pub fn save_whole(&mut self) {
         self.save(Promise {
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
             ..self.promise
         });
     }

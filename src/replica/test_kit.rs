@@ -12,7 +12,7 @@ use crate::limits::MAX_BLOCK_BYTES;
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId};
 use crate::types::{Tick, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, Channel, CreditLimits, ReplicaMemory};
+use crate::wire::body::{Body, Channel, CreditLimits, ReplicaHistory};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,7 +47,7 @@ impl Node {
             promise: Promise {
                 epoch: Epoch(0),
                 leader: None,
-                memory: ReplicaMemory::Blank,
+                history: ReplicaHistory::Blank,
             },
             hold_saves: false,
             hold_durable: false,
@@ -139,14 +139,14 @@ impl Net {
         self.nodes.get_mut(&NodeId(node)).expect("a node")
     }
 
-    /// Gives a node a history: blocks of these epochs, all durable, `promised`, memory whole.
+    /// Gives a node a history: blocks of these epochs, all durable, `promised`, history whole.
     pub fn holds(&mut self, node: u32, epochs: &[u32], promised: u32) {
         let node = self.node(node);
         node.log = TestLog::of(epochs);
         node.promise = Promise {
             epoch: Epoch(promised),
             leader: Some(NodeId(1)),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
         };
     }
 
@@ -194,7 +194,7 @@ impl Net {
         let it = self.node(node);
         it.alive = false;
         let end = it.log.durable_end;
-        it.log.cut(end);
+        it.log.truncate(end);
         self.disconnect(node, None);
     }
 
@@ -415,9 +415,9 @@ impl Net {
                 it.replica.sealed(now, &header, &it.log);
                 self.settle(id.0);
             }
-            Output::CutTail { from } => {
+            Output::Truncate { from } => {
                 if from < it.log.log_end() {
-                    it.log.cut(from);
+                    it.log.truncate(from);
                     it.replica.truncated();
                 }
             }
@@ -485,7 +485,7 @@ impl Net {
                 self.settle(frame.to.0);
             }
             Verdict::Truncate { from } => {
-                it.log.cut(from);
+                it.log.truncate(from);
                 it.log.truncating = it.hold_truncation;
                 if !it.hold_truncation {
                     it.replica.truncated();

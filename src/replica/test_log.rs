@@ -72,7 +72,7 @@ impl TestLog {
         self.blocks.push(*header);
     }
 
-    pub fn cut(&mut self, from: BlockNo) {
+    pub fn truncate(&mut self, from: BlockNo) {
         self.blocks.truncate(from.0 as usize);
         self.durable_end = self.durable_end.min(from);
         self.damaged_from = self.damaged_from.filter(|damaged| *damaged < from);

@@ -1,7 +1,7 @@
 //! A follower truncates its log: for a conflicting run, or before a block that cannot be repaired.
 
 use super::super::test_kit::Net;
-use super::super::{Damaged, Mended};
+use super::super::{Damaged, RepairResult};
 use super::*;
 use crate::link::LinkStatus;
 
@@ -66,7 +66,7 @@ fn repairing(mesh: bool, leader_start: Option<u64>) -> Lone {
         prev_epoch: Epoch(1),
         max_bytes: 4096,
     };
-    lone.replica.mend(NOW, &[damaged]);
+    lone.replica.repair(NOW, &[damaged]);
     lone.act();
     assert!(matches!(lone.sent.pop(), Some(Body::Fetch(_))));
     lone
@@ -74,12 +74,12 @@ fn repairing(mesh: bool, leader_start: Option<u64>) -> Lone {
 
 #[test]
 fn a_follower_gives_up_a_block_that_its_leader_cannot_replace() {
-    for (leader_start, result) in [(0, Mended::Unproven), (3, Mended::Useless)] {
+    for (leader_start, result) in [(0, RepairResult::Unproven), (3, RepairResult::Useless)] {
         let mut lone = repairing(false, Some(leader_start));
-        lone.replica.mended(result, &lone.log);
-        assert_eq!(lone.replica.promise().memory, ReplicaMemory::Lost);
+        lone.replica.repair_ended(result, &lone.log);
+        assert_eq!(lone.replica.promise().history, ReplicaHistory::Lost);
         lone.act();
-        assert_eq!(lone.saves[0].1.memory, ReplicaMemory::Lost);
+        assert_eq!(lone.saves[0].1.history, ReplicaHistory::Lost);
         lone.save();
         assert_eq!(lone.log.list(), [1, 1]);
         assert_eq!(lone.replica.verified_end(), BlockNo(2));
@@ -91,22 +91,30 @@ fn a_follower_gives_up_a_block_that_its_leader_cannot_replace() {
 #[test]
 fn a_follower_keeps_a_damaged_block_in_all_other_cases() {
     let keeps = |mut lone: Lone, result, case: &str| {
-        lone.replica.mended(result, &lone.log);
+        lone.replica.repair_ended(result, &lone.log);
         lone.act();
         assert_eq!(lone.log.list(), [1; 4], "{case}");
-        assert_eq!(lone.replica.promise().memory, ReplicaMemory::Whole);
+        assert_eq!(lone.replica.promise().history, ReplicaHistory::Whole);
     };
-    keeps(repairing(false, Some(2)), Mended::Useless, "not trimmed");
-    keeps(repairing(false, Some(3)), Mended::Taken, "repaired");
-    keeps(repairing(false, None), Mended::Unproven, "epoch not open");
-    keeps(repairing(true, Some(3)), Mended::Unproven, "mesh");
+    keeps(
+        repairing(false, Some(2)),
+        RepairResult::Useless,
+        "not trimmed",
+    );
+    keeps(repairing(false, Some(3)), RepairResult::Taken, "repaired");
+    keeps(
+        repairing(false, None),
+        RepairResult::Unproven,
+        "epoch not open",
+    );
+    keeps(repairing(true, Some(3)), RepairResult::Unproven, "mesh");
     let mut lone = repairing(false, Some(3));
     lone.log.damaged_from = None;
-    keeps(lone, Mended::Unproven, "committed");
+    keeps(lone, RepairResult::Unproven, "committed");
     let mut lone = repairing(false, Some(3));
     lone.log.truncating = true;
-    keeps(lone, Mended::Unproven, "truncating");
+    keeps(lone, RepairResult::Unproven, "truncating");
     let mut lone = repairing(false, Some(3));
     lone.ask(DATA, 2);
-    keeps(lone, Mended::Unproven, "saving a promise");
+    keeps(lone, RepairResult::Unproven, "saving a promise");
 }

@@ -109,7 +109,7 @@ impl Backup {
                 .filter(|parent| !parent.as_os_str().is_empty());
             if let Some(parent) = parent.filter(|parent| !parent.is_dir()) {
                 let text = format!(
-                    "{} does not exist; mend: mount the disk of the backups, or create the \
+                    "{} does not exist; fix: mount the disk of the backups, or create the \
                      directory",
                     parent.display()
                 );
@@ -123,7 +123,7 @@ impl Backup {
                     .any(|own| name == *own)
                 {
                     let text = format!(
-                        "{} holds {} and is not a backup; mend: name an empty directory",
+                        "{} holds {} and is not a backup; fix: name an empty directory",
                         directory.display(),
                         name.display()
                     );
@@ -133,7 +133,7 @@ impl Backup {
         }
         let Some(lock) = lock(directory)? else {
             let text = format!(
-                "{} cannot be written; mend: run this as its owner, or name another directory",
+                "{} cannot be written; fix: run this as its owner, or name another directory",
                 directory.display()
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
@@ -162,7 +162,7 @@ impl Backup {
         }
         let text = format!(
             "{} is the backup of cluster {} with {} shards, and this is cluster {cluster} with \
-             {shards}; mend: name another directory",
+             {shards}; fix: name another directory",
             self.directory.display(),
             found.cluster,
             found.shards
@@ -195,7 +195,7 @@ impl Backup {
         match facts.format {
             FORMAT => Ok(facts),
             other => Err(bad(&format!(
-                "its format is {other}, known here is {FORMAT}; mend: use the version of millrace \
+                "its format is {other}, known here is {FORMAT}; fix: use the version of millrace \
                  that wrote it, or a newer one"
             ))),
         }
@@ -497,7 +497,7 @@ fn lock(directory: &Path) -> io::Result<Option<File>> {
     };
     file.try_lock().map_err(|error| {
         let text = format!(
-            "{} is in use by another millrace ({error}); mend: wait until that has ended",
+            "{} is in use by another millrace ({error}); fix: wait until that has ended",
             directory.display()
         );
         io::Error::new(io::ErrorKind::ResourceBusy, text)

@@ -140,7 +140,7 @@ pub(super) async fn control(
             Err(refusal) => {
                 control_refused(&core, node, &refusal);
                 if matches!(refusal, Refusal::There(_) | Refusal::Here(_)) {
-                    // Only an operator mends this.
+                    // Only an operator fixes this.
                     backoff = longest;
                 }
             }

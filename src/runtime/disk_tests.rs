@@ -290,7 +290,7 @@ fn more_operations_than_the_ring_holds_all_end() {
     assert_eq!(tickets.len() as u64, count);
 }
 
-/// A file that may not be used is no broken disk: it is named, with the user and what mends it.
+/// A file that may not be used is no broken disk: it is named, with the user and what fixes it.
 #[test]
 fn a_file_that_may_not_be_used_is_named() {
     let path = Path::new("/data/7-0/checkpoint");

@@ -17,7 +17,7 @@ use super::twins::Twins;
 use super::usage::{Usage, thread_cpu_ns};
 use crate::limits;
 use crate::shard::status::Refused;
-use crate::shard::{Action, Event, Notice, Part, Request, Shard, ShardStatus};
+use crate::shard::{Action, Event, LogStatus, Notice, Part, ReplicatedLog, Request};
 use crate::snapshot::{CoreReport, Order, ShardUsage, Wish};
 use crate::types::{ConnectionId, Epoch, LogId, NodeId, Time};
 use crate::wire::body::{Body, Channel};
@@ -88,7 +88,7 @@ pub(super) struct Dials {
 }
 
 struct Local {
-    shard: Shard,
+    shard: ReplicatedLog,
     ready: bool,
     stopped: bool,
 }
@@ -98,7 +98,7 @@ impl Core {
         index: usize,
         node: Arc<Node>,
         (pool, disk, handoffs): (Pool, Disk, Handoffs),
-        shards: Vec<(LogId, Shard)>,
+        shards: Vec<(LogId, ReplicatedLog)>,
         clock: Clock,
     ) -> Core {
         let logs: Vec<LogId> = shards.iter().map(|(log, _)| *log).collect();
@@ -186,7 +186,7 @@ impl Core {
     }
 
     /// What the shards of this core say of themselves.
-    pub(super) fn statuses(&self) -> Vec<ShardStatus> {
+    pub(super) fn statuses(&self) -> Vec<LogStatus> {
         let now = self.clock.now();
         let shards = self.shards.borrow();
         shards.iter().map(|local| local.shard.status(now)).collect()
@@ -554,13 +554,13 @@ impl Core {
         };
         if self.twins.note(node, log, self.clock.now()) && self.may_complain() {
             let message = Message::TwoOfOneId;
-            let (id, mend) = (message.name(), message.mend());
+            let (id, fix) = (message.name(), message.fix());
             tracing::error!(
                 id,
                 %log,
                 %older,
                 %newer,
-                "two processes seem to be node {node}: {}; mend: {mend}",
+                "two processes seem to be node {node}: {}; fix: {fix}",
                 message.meaning()
             );
         }

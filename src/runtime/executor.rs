@@ -18,7 +18,9 @@ use super::ring::Ring;
 use super::server;
 use crate::config::{ConfigError, Kind};
 use crate::limits;
-use crate::shard::{FileEntry, FileName, LinkConfig, Retention, Shard, ShardConfig, WalConfig};
+use crate::shard::{
+    FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
+};
 use crate::types::LogId;
 use glommio::io::BufferedFile;
 use glommio::net::TcpListener;
@@ -58,8 +60,8 @@ pub(super) async fn run(
 ) -> Result<(), ConfigError> {
     let fail = |error: io::Error| {
         let rule = "io_uring and eventfd must work";
-        let mend = preflight::ring_mend(&error);
-        ConfigError::new("io_uring", error, rule, mend)
+        let fix = preflight::ring_fix(&error);
+        ConfigError::new("io_uring", error, rule, fix)
     };
     // Before anything else waits: only the metronome gets an executor going that parks too soon.
     let started = listen_to_metronome(&node.metronomes[index]);
@@ -108,7 +110,7 @@ fn build(
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
         disk.add_log(log.place, checkpoint);
         let config = shard_config(&node, log.log);
-        shards.push((log.log, Shard::new(config, log.files, clock.now())));
+        shards.push((log.log, ReplicatedLog::new(config, log.files, clock.now())));
     }
     let config = &node.config;
     let block = (config.log.max_batch_bytes + limits::BLOCK_HEADER).max(config.log.max_block_bytes);
@@ -125,7 +127,7 @@ fn build(
     Ok(Rc::new(core))
 }
 
-fn shard_config(node: &Node, log: LogId) -> ShardConfig {
+fn shard_config(node: &Node, log: LogId) -> LogSettings {
     let config = &node.config;
     let link = LinkConfig {
         initial_credit: config.link.initial_credit,
@@ -154,7 +156,7 @@ fn shard_config(node: &Node, log: LogId) -> ShardConfig {
         writes_survive: config.log.dsync,
         ..WalConfig::with_defaults(log, config.cluster.members())
     };
-    ShardConfig {
+    LogSettings {
         node: config.node.id,
         leader: config.cluster.leader(log),
         electing: config.cluster.election,

@@ -93,7 +93,7 @@ impl Place {
             if can_wait && is_out_of_descriptors(&error) {
                 if !spares.out_of_descriptors.swap(true, Ordering::Relaxed) {
                     tracing::error!(%error, "no descriptor is left for the next segment: the logs \
-                        of this node refuse appends until there is one, and can be read; mend: \
+                        of this node refuse appends until there is one, and can be read; fix: \
                         raise the limit of open files (LimitNOFILE in the service, or prlimit for \
                         the running node)");
                 }
@@ -102,7 +102,7 @@ impl Place {
             let failed = disk_error(&error);
             // A full disk is told of once, by the log that needs the space.
             if let Some(denied) = denied(&self.directory.join(job.file()), &error) {
-                tracing::error!("{denied}; mend: {}", OWNER_MEND);
+                tracing::error!("{denied}; fix: {}", OWNER_FIX);
             } else if failed != DiskError::NoSpace {
                 let directory = self.directory.display();
                 tracing::error!(%error, ?job, %directory, "a file operation failed");
@@ -224,8 +224,8 @@ pub(super) fn parse_name(name: &str) -> Option<FileName> {
     }
 }
 
-/// What mends a file that the node may not use.
-pub(super) const OWNER_MEND: &str =
+/// What fixes a file that the node may not use.
+pub(super) const OWNER_FIX: &str =
     "give the file to that user (chown), or let it read and write (chmod u+rw)";
 
 /// That a file may not be used, with its name and the user, if that is what the error says.
@@ -240,20 +240,20 @@ pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
 pub(super) fn refused_file(path: &Path, error: &io::Error, rule: &str) -> ConfigError {
     if let Some(denied) = denied(path, error) {
         let rule = "the node's user must own these files";
-        return ConfigError::new("node.data_dir", denied, rule, OWNER_MEND);
+        return ConfigError::new("node.data_dir", denied, rule, OWNER_FIX);
     }
     if error.raw_os_error() == Some(libc::EXDEV) {
         let value = format!("{}, which lies on another file system", path.display());
         let rule = "the node moves segment files between the directories of its data";
-        let mend = "put all of node.data_dir on one file system, without symlinks or mounts in it";
-        return ConfigError::new("node.data_dir", value, rule, mend);
+        let fix = "put all of node.data_dir on one file system, without symlinks or mounts in it";
+        return ConfigError::new("node.data_dir", value, rule, fix);
     }
-    let mend = match error.raw_os_error() {
+    let fix = match error.raw_os_error() {
         Some(libc::EINVAL | libc::EOPNOTSUPP) => "use a file system with O_DIRECT: ext4 or xfs",
         _ => "see the error and the kernel's log: correct the path or the disk",
     };
     let value = format!("{} ({error})", path.display());
-    ConfigError::new("node.data_dir", value, rule, mend)
+    ConfigError::new("node.data_dir", value, rule, fix)
 }
 
 fn is_out_of_descriptors(error: &io::Error) -> bool {

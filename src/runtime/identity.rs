@@ -79,8 +79,8 @@ pub fn is_in_use(directory: &Path) -> bool {
 
 /// Takes the directory for this process, as long as the file is open.
 pub fn lock(directory: &Path) -> Result<File, ConfigError> {
-    let fail = |value: String, rule: &str, mend: &str| {
-        Err(ConfigError::new("node.data_dir", value, rule, mend))
+    let fail = |value: String, rule: &str, fix: &str| {
+        Err(ConfigError::new("node.data_dir", value, rule, fix))
     };
     let path = directory.join("lock");
     let file = OpenOptions::new()
@@ -117,19 +117,15 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
     let directory = &config.node.data_dir;
     let ours = of(config, Capabilities::NONE);
     let path = directory.join("node.toml");
-    let fail = |error: &dyn std::fmt::Display, rule: &str, mend: &str| {
+    let fail = |error: &dyn std::fmt::Display, rule: &str, fix: &str| {
         let value = format!("{} ({error})", path.display());
-        ConfigError::new("node.data_dir", value, rule, mend)
+        ConfigError::new("node.data_dir", value, rule, fix)
     };
     match fs::read_to_string(&path) {
         Ok(text) => {
             let found: Identity = toml::from_str(&text).map_err(|error| {
-                let mend = "restore it from what `millrace status` last said";
-                fail(
-                    &error.message(),
-                    "node.toml must be as it was written",
-                    mend,
-                )
+                let fix = "restore it from what `millrace status` last said";
+                fail(&error.message(), "node.toml must be as it was written", fix)
             })?;
             compare(directory, &found, &ours)?;
             let finalized = finalized(&path, &found)?;
@@ -181,9 +177,9 @@ fn check_members(config: &Config, write: bool) -> Result<(), ConfigError> {
     made().map_err(|error| {
         let value = format!("{} ({error})", path.display());
         let rule = "members.toml must be readable and as it was written";
-        let mend = "correct its owner or its disk; if it is damaged, start this node with an empty \
+        let fix = "correct its owner or its disk; if it is damaged, start this node with an empty \
                     data directory while all others run";
-        ConfigError::new("node.data_dir", value, rule, mend)
+        ConfigError::new("node.data_dir", value, rule, fix)
     })
 }
 
@@ -287,9 +283,9 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
              one",
             env!("CARGO_PKG_VERSION")
         );
-        let mend = "start the version that finalized the cluster, or a newer one; nothing was \
+        let fix = "start the version that finalized the cluster, or a newer one; nothing was \
                     changed";
-        ConfigError::new("node.data_dir", value, &rule, mend)
+        ConfigError::new("node.data_dir", value, &rule, fix)
     })
 }
 
@@ -325,8 +321,8 @@ fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), Co
             let directory = directory.display();
             let value = format!("{directory} (its {what} is {theirs}, {key} is {ours})");
             let rule = "a data directory belongs to one node of one cluster";
-            let mend = format!("name another directory or correct {key}");
-            return Err(ConfigError::new("node.data_dir", value, rule, mend));
+            let fix = format!("name another directory or correct {key}");
+            return Err(ConfigError::new("node.data_dir", value, rule, fix));
         }
     }
     Ok(())

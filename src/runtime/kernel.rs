@@ -16,7 +16,7 @@ pub(super) fn boot_id(dsync: bool) -> [u8; 16] {
             tracing::warn!(
                 "{BOOT_ID} cannot be read: with log.sync = \"none\" each start after a crash \
                  counts as one after a loss of power, and this node may have to catch up before \
-                 it leads; mend: let the service read it (systemd: ProcSubset=all)"
+                 it leads; fix: let the service read it (systemd: ProcSubset=all)"
             );
         }
         new_boot_id()
@@ -54,7 +54,7 @@ pub(super) fn warn_of_stalls() {
         let (major, minor, patch) = version;
         tracing::warn!(
             "Linux {major}.{minor}.{patch} can stall writes through io_uring: a log may stop until \
-             the node is restarted; mend: update to Linux 5.14.19, 5.15.3 or later"
+             the node is restarted; fix: update to Linux 5.14.19, 5.15.3 or later"
         );
     }
 }

@@ -125,7 +125,7 @@ async fn write(
     written.inspect_err(|error| {
         let path = core.node.config.node.data_dir.join("members.toml");
         let path = path.display();
-        tracing::error!("{path}: {error}; mend: correct its owner or its disk");
+        tracing::error!("{path}: {error}; fix: correct its owner or its disk");
     })
 }
 

@@ -57,7 +57,7 @@ fn tell(here: NodeId, before: &Membership, after: &Membership) {
         tracing::info!(cluster, "all nodes know one another's disks from now on");
         if after.of(here).is_some_and(|own| own.generation > 0) {
             let id = Message::NewDisk;
-            tracing::warn!(id = id.name(), "{}; mend: {}", id.meaning(), id.mend());
+            tracing::warn!(id = id.name(), "{}; fix: {}", id.meaning(), id.fix());
         }
     }
     for member in &after.members {
@@ -71,7 +71,7 @@ fn tell(here: NodeId, before: &Membership, after: &Membership) {
         } else if node == here {
             tracing::error!(
                 "disk {disk:016x} has replaced this node's disk {former:016x}: the others refuse \
-                 this node; mend: stop it, the node runs with the new disk"
+                 this node; fix: stop it, the node runs with the new disk"
             );
         } else {
             let address = &member.address;
@@ -264,7 +264,7 @@ impl Members {
         (!said.has(needed)).then(|| {
             let (name, since) = (needed.name(), needed.since());
             format!(
-                "node {to} does not know the capability {name}, which millrace {since} has; mend: \
+                "node {to} does not know the capability {name}, which millrace {since} has; fix: \
                  upgrade it, or stop this node: then the others elect a leader"
             )
         })
@@ -284,7 +284,7 @@ impl Members {
             written.map_err(|error| {
                 let file = config.node.data_dir.join("node.toml");
                 format!(
-                    "{}: {error}; mend: correct its owner or its disk",
+                    "{}: {error}; fix: correct its owner or its disk",
                     file.display()
                 )
             })
@@ -311,13 +311,13 @@ impl Members {
             let lacks = all.without(member.capabilities().unwrap_or_default());
             if member.connections.load(Ordering::SeqCst) == 0 {
                 return Err(format!(
-                    "it is not connected to node {node}; mend: start that node, or the network \
+                    "it is not connected to node {node}; fix: start that node, or the network \
                      between the two, and try again"
                 ));
             }
             if !lacks.is_empty() {
                 return Err(format!(
-                    "node {node} lacks {}; mend: upgrade that node and try again",
+                    "node {node} lacks {}; fix: upgrade that node and try again",
                     lacks.names().join(" ")
                 ));
             }

@@ -8,7 +8,7 @@ use super::metronome::Metronome;
 use super::preflight::Connections;
 use super::spares::Spares;
 use crate::config::Config;
-use crate::shard::ShardStatus;
+use crate::shard::LogStatus;
 use crate::snapshot::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot};
 use crate::types::NodeId;
 use crate::wire::trust::Secrets;
@@ -32,7 +32,7 @@ pub(super) struct Node {
     /// One for each core.
     pub(super) metronomes: Vec<Arc<Metronome>>,
     /// What each core last said of its shards.
-    pub(super) published: Vec<Slot<Vec<ShardStatus>>>,
+    pub(super) published: Vec<Slot<Vec<LogStatus>>>,
     /// What each core last said of itself.
     pub(super) reports: Vec<Slot<CoreReport>>,
     /// Orders for each core.

@@ -42,7 +42,7 @@ pub fn io_uring() -> Result<(), ConfigError> {
     let rule = "io_uring must be allowed (Linux 5.8 or newer)";
     let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
     let disabled = disabled.unwrap_or_default().trim().to_owned();
-    let mend = match error.raw_os_error() {
+    let fix = match error.raw_os_error() {
         Some(libc::ENOSYS) => "use a newer kernel, or a seccomp profile that allows io_uring",
         Some(libc::EPERM | libc::EACCES) if !matches!(disabled.as_str(), "" | "0") => {
             "set sysctl kernel.io_uring_disabled=0"
@@ -50,9 +50,9 @@ pub fn io_uring() -> Result<(), ConfigError> {
         Some(libc::EPERM | libc::EACCES) => {
             "allow io_uring in the seccomp profile of the container or service"
         }
-        _ => ring_mend(&error),
+        _ => ring_fix(&error),
     };
-    Err(ConfigError::new("io_uring", error, rule, mend))
+    Err(ConfigError::new("io_uring", error, rule, fix))
 }
 
 /// What the executor and the rings of the disk ask of the kernel.
@@ -98,14 +98,14 @@ fn operations(knows: impl Fn(u8) -> bool) -> Result<(), ConfigError> {
     ))
 }
 
-/// What mends a ring that the kernel refused for want of locked memory.
-const MEMLOCK_MEND: &str = "raise the limit of locked memory (ulimit -l, or LimitMEMLOCK in the \
+/// What fixes a ring that the kernel refused for want of locked memory.
+const MEMLOCK_FIX: &str = "raise the limit of locked memory (ulimit -l, or LimitMEMLOCK in the \
                             service): all processes of the user share this limit";
 
-/// What mends an error of io_uring.
-pub fn ring_mend(error: &io::Error) -> &'static str {
+/// What fixes an error of io_uring.
+pub fn ring_fix(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
-        Some(libc::ENOMEM) => MEMLOCK_MEND,
+        Some(libc::ENOMEM) => MEMLOCK_FIX,
         Some(libc::EMFILE | libc::ENFILE) => "raise the limit of open files (ulimit -n)",
         _ => "see the error",
     }
@@ -124,11 +124,11 @@ pub fn memlock(cores: usize) -> Result<(), ConfigError> {
         let value = format!("{limit} bytes");
         let rule = format!("io_uring needs {needed} bytes of locked memory for {cores} cores here");
         let kib = needed.div_ceil(1024);
-        let mend = format!(
+        let fix = format!(
             "raise it to that at least (ulimit -l {kib}, or LimitMEMLOCK={kib}K in the service): \
              all processes of the user share this limit"
         );
-        return Err(ConfigError::new("memlock limit", value, rule, mend));
+        return Err(ConfigError::new("memlock limit", value, rule, fix));
     }
     Ok(())
 }
@@ -204,8 +204,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
         let rule = format!(
             "the logs and ports of this node take {own} descriptors, and each connection two more"
         );
-        let mend = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
-        return Err(ConfigError::new("limit of open files", value, rule, mend));
+        let fix = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
+        return Err(ConfigError::new("limit of open files", value, rule, fix));
     }
     let clients = all - CORE_CONNECTIONS_MORE.min(all / 2);
     if all < usual {
@@ -213,7 +213,7 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
             most,
             own,
             clients,
-            "the limit of open files is low, so the node accepts fewer clients; mend: raise it \
+            "the limit of open files is low, so the node accepts fewer clients; fix: raise it \
              (ulimit -Hn, or LimitNOFILE in the service)"
         );
     }
@@ -238,13 +238,13 @@ pub fn cpus(config: &Config) -> Result<(Vec<usize>, Vec<usize>), ConfigError> {
         let value = format!("{} and CPUs {}", cores.count, list(&allowed));
         let keys = "cores.count and the process's CPU mask";
         let rule = "each executor has a CPU of its own";
-        let mend = "lower cores.count or widen the mask (taskset, cpuset)";
-        return Err(ConfigError::new(keys, value, rule, mend));
+        let fix = "lower cores.count or widen the mask (taskset, cpuset)";
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     if let Some(cpu) = cores.cpus.iter().find(|cpu| !allowed.contains(cpu)) {
         let rule = format!("the process may only use CPUs {}", list(&allowed));
-        let mend = "name one of them or widen the mask";
-        return Err(ConfigError::new("cores.cpus", cpu, rule, mend));
+        let fix = "name one of them or widen the mask";
+        return Err(ConfigError::new("cores.cpus", cpu, rule, fix));
     }
     let chosen = if cores.cpus.is_empty() {
         // Several nodes on one machine start at different CPUs, so that they share evenly.
@@ -260,12 +260,12 @@ pub fn cpus(config: &Config) -> Result<(Vec<usize>, Vec<usize>), ConfigError> {
 /// Whether the data directory can be made, written and read with direct I/O.
 pub fn data_directory(path: &Path) -> Result<(), ConfigError> {
     create_directory(path).map_err(|error| {
-        let mend = "create it, or correct its owner";
+        let fix = "create it, or correct its owner";
         refused_directory(
             path,
             &error,
             "must be a directory that this user can write",
-            mend,
+            fix,
         )
     })?;
     existing_directory(path)
@@ -288,7 +288,7 @@ fn gone(error: &io::Error) -> bool {
 /// Whether a directory can be written and read with direct I/O. Leaves nothing in it.
 pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
     direct_io(path).map_err(|error| {
-        let (rule, mend) = match error.raw_os_error() {
+        let (rule, fix) = match error.raw_os_error() {
             Some(libc::EINVAL | libc::EOPNOTSUPP) => (
                 "its file system must support O_DIRECT",
                 "use a directory on ext4 or xfs",
@@ -300,13 +300,13 @@ pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
                 "correct its owner or its mount options",
             ),
         };
-        refused_directory(path, &error, rule, mend)
+        refused_directory(path, &error, rule, fix)
     })
 }
 
-fn refused_directory(path: &Path, error: &io::Error, rule: &str, mend: &str) -> ConfigError {
+fn refused_directory(path: &Path, error: &io::Error, rule: &str, fix: &str) -> ConfigError {
     let value = format!("{} ({error})", path.display());
-    ConfigError::new("node.data_dir", value, rule, mend)
+    ConfigError::new("node.data_dir", value, rule, fix)
 }
 
 /// Writes and reads one aligned block of a file without a name.
@@ -336,8 +336,8 @@ pub fn addresses(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
     let found = names::resolve(address).map_err(|error| {
         let value = format!("{address} ({error})");
         let rule = "the host must have an address";
-        let mend = "use an IP address or a name that resolves";
-        ConfigError::new("node.address", value, rule, mend)
+        let fix = "use an IP address or a name that resolves";
+        ConfigError::new("node.address", value, rule, fix)
     })?;
     let outside = found.iter().find(|address| !address.ip().is_loopback());
     let base = *outside.unwrap_or(&found[0]);
@@ -360,8 +360,8 @@ pub fn members(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
         all.extend(found.map_err(|error| {
             let value = format!("{address} of node {} ({error})", node.id);
             let rule = "each node must have an address that this machine can look up";
-            let mend = "correct the name, or see whether the name server answers";
-            ConfigError::new("cluster.nodes", value, rule, mend)
+            let fix = "correct the name, or see whether the name server answers";
+            ConfigError::new("cluster.nodes", value, rule, fix)
         })?);
     }
     Ok(all)
@@ -382,9 +382,9 @@ pub(super) fn warn(config: &Config, listens: &[SocketAddr]) {
     let has_log = |log: LogId| directory.join(log.to_string()).exists();
     if config.cluster.nodes.len() == 1 && !config.cluster.logs().any(has_log) {
         let message = Message::EmptyLog;
-        let (id, mend) = (message.name(), message.mend());
+        let (id, fix) = (message.name(), message.fix());
         let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
-        tracing::warn!(id, ?directory, "{}; mend: {mend}", message.meaning());
+        tracing::warn!(id, ?directory, "{}; fix: {fix}", message.meaning());
     }
     if listens.iter().all(|address| address.ip().is_loopback()) {
         warn_if_cut_off(config, listens.to_vec());
@@ -401,8 +401,8 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
         let members = found.into_iter().filter_map(|(_, found)| found.ok());
         if is_cut_off(&listens, &members.flatten().collect::<Vec<_>>()) {
             let message = Message::OnlyLoopback;
-            let (id, mend, address) = (message.name(), message.mend(), listens[0]);
-            tracing::warn!(id, %address, "{}; mend: {mend}", message.meaning());
+            let (id, fix, address) = (message.name(), message.fix(), listens[0]);
+            tracing::warn!(id, %address, "{}; fix: {fix}", message.meaning());
         }
     };
     let thread = std::thread::Builder::new().name("names".to_owned());
@@ -438,7 +438,7 @@ fn try_bind(address: SocketAddr) -> io::Result<Socket> {
 
 /// Why a socket could not be bound, or not listen.
 pub fn refused_address(address: SocketAddr, error: &io::Error) -> ConfigError {
-    let (rule, mend) = match error.raw_os_error() {
+    let (rule, fix) = match error.raw_os_error() {
         Some(libc::EADDRINUSE) => (
             "the port must be free",
             "stop what listens there (ss -ltnp), or choose another port",
@@ -453,7 +453,7 @@ pub fn refused_address(address: SocketAddr, error: &io::Error) -> ConfigError {
         ),
         _ => ("must be an address to listen on", "see the error"),
     };
-    ConfigError::new("node.address", format!("{address} ({error})"), rule, mend)
+    ConfigError::new("node.address", format!("{address} ({error})"), rule, fix)
 }
 
 #[cfg(test)]

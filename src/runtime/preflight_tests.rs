@@ -3,13 +3,13 @@
 use super::{OPERATIONS, io_uring, memlock_needed, operations};
 
 /// this kernel has all; one without an operation is refused by the operation's name, with the
-/// mend; one that cannot even be asked lacks them all.
+/// fix; one that cannot even be asked lacks them all.
 #[test]
 fn an_operation_that_the_kernel_does_not_know_is_named() {
     assert!(io_uring().is_ok(), "{:?}", io_uring());
     for (code, name) in OPERATIONS {
         let said = operations(|asked| asked != code).unwrap_err().to_string();
-        for word in ["io_uring", &format!("no {name}"), "mend: use Linux 5.8"] {
+        for word in ["io_uring", &format!("no {name}"), "fix: use Linux 5.8"] {
             assert!(said.contains(word), "no `{word}` in: {said}");
         }
     }

@@ -33,12 +33,12 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
     }
     identity::standing(config).map_err(|error| {
         let rule = "members.toml must be readable";
-        let mend = "correct its owner or its disk";
+        let fix = "correct its owner or its disk";
         ConfigError::new(
             "node.data_dir",
             format!("{} ({error})", directory.display()),
             rule,
-            mend,
+            fix,
         )
     })
 }
@@ -71,7 +71,7 @@ pub fn order(
             ..standing.says()
         })?;
     }
-    Err("it refused the order; mend: try again".to_owned())
+    Err("it refused the order; fix: try again".to_owned())
 }
 
 /// A connection as a member.
@@ -173,7 +173,7 @@ impl Wire {
         match Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
             true => Ok(()),
             false => {
-                Err("it runs an older version, which does not track disks; mend: upgrade it".into())
+                Err("it runs an older version, which does not track disks; fix: upgrade it".into())
             }
         }
     }

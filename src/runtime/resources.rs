@@ -50,7 +50,7 @@ fn measure_for_ever(directory: &Path) {
         let is_gone = is_gone(directory);
         if is_gone && !is_told {
             let (id, directory) = (Message::DataGone, directory.display());
-            tracing::error!(id = id.name(), %directory, "{}; mend: {}", id.meaning(), id.mend());
+            tracing::error!(id = id.name(), %directory, "{}; fix: {}", id.meaning(), id.fix());
         }
         is_told = is_gone;
         let found = match is_gone {
@@ -86,10 +86,10 @@ fn warn_of_disk(directory: &Path, found: &Resources) {
     tracing::warn!(
         id = id.name(),
         "{} MB ({percent} percent) are free on the disk of {}: when it is full, appends are \
-         refused; mend: {}",
+         refused; fix: {}",
         found.disk_free_bytes / 1_000_000,
         directory.display(),
-        id.mend()
+        id.fix()
     );
 }
 
@@ -97,10 +97,10 @@ fn warn_of_files(found: &Resources) {
     let id = Message::OpenFilesLow;
     tracing::warn!(
         id = id.name(),
-        "{} of {} files are open: without a free one, no log can begin its next segment; mend: {}",
+        "{} of {} files are open: without a free one, no log can begin its next segment; fix: {}",
         found.open_files,
         found.open_files_limit,
-        id.mend()
+        id.fix()
     );
 }
 

@@ -10,7 +10,7 @@ use super::identity;
 use super::offline::Damage;
 use crate::config::{Config, ConfigError};
 use crate::types::LogId;
-use crate::wire::checkpoint::{Checkpoint, Memory};
+use crate::wire::checkpoint::{Checkpoint, History};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ fn copy(look: &Look, directory: &Path, config: &Config) -> io::Result<()> {
         log_start: start,
         scan_from: end.block,
         high_watermark: end.block,
-        memory: Memory::Whole,
+        history: History::Whole,
         clean: true,
         ..Checkpoint::default()
     };
@@ -136,9 +136,9 @@ fn refuse_other_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError>
         "the new cluster must have the logs of the backup, which are {}",
         names(logs)
     );
-    let mend = "take cluster.id, cluster.kind and cluster.shards, and in a mesh the ids of the \
+    let fix = "take cluster.id, cluster.kind and cluster.shards, and in a mesh the ids of the \
                 nodes, from the configuration of the old cluster";
-    Err(ConfigError::new("cluster.id", value, &rule, mend))
+    Err(ConfigError::new("cluster.id", value, &rule, fix))
 }
 
 /// Refuses a directory that holds anything but what an interrupted restore left.
@@ -150,8 +150,8 @@ fn refuse_taken(directory: &Path) -> Result<(), RestoreError> {
         Some(first) if !is_ours => {
             let value = format!("{} (it holds {})", directory.display(), first.display());
             let rule = "a backup is restored into an empty directory only";
-            let mend = "name another directory, or move away its contents";
-            Err(ConfigError::new("node.data_dir", value, rule, mend).into())
+            let fix = "name another directory, or move away its contents";
+            Err(ConfigError::new("node.data_dir", value, rule, fix).into())
         }
         _ => Ok(()),
     }

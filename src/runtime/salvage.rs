@@ -15,9 +15,9 @@ use super::offline::{Headers, Segment, dry_run, search, segments, walk};
 use super::unreadable::read_at;
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, NodeId, Offset};
-use crate::wal::{ALONE_MEND, Config};
+use crate::wal::{ALONE_FIX, Config};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::{self, Checkpoint, LogStart, Memory};
+use crate::wire::checkpoint::{self, Checkpoint, History, LogStart};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -75,7 +75,7 @@ pub fn survey(directory: &Path, log: LogId, members: Vec<NodeId>) -> io::Result<
     let verdict = dry_run(directory, config)?;
     let end = match &verdict {
         Ok(recovered) => recovered.log_end,
-        Err(refusal) if refusal.mend == ALONE_MEND && refusal.block >= start.block => refusal.block,
+        Err(refusal) if refusal.fix == ALONE_FIX && refusal.block >= start.block => refusal.block,
         // Truncating does not help, for example against a newer format.
         Err(refusal) => return Err(io::Error::other(refusal.to_string())),
     };
@@ -177,7 +177,7 @@ fn begun(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     Checkpoint {
         sequence: known.sequence + 1,
         high_watermark,
-        memory: if lost { Memory::Lost } else { known.memory },
+        history: if lost { History::Lost } else { known.history },
         clean: false,
         ..known
     }
@@ -185,7 +185,7 @@ fn begun(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
 
 /// The checkpoint of a log that ends at `from` now.
 fn ended(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
-    let memory = if lost { Memory::Lost } else { known.memory };
+    let history = if lost { History::Lost } else { known.history };
     let mut faulty = known.faulty.clone();
     faulty.retain(|(_, end)| *end <= from);
     Checkpoint {
@@ -193,7 +193,7 @@ fn ended(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
         sequence: known.sequence + 2,
         scan_from: known.scan_from.min(from),
         high_watermark: known.high_watermark.min(from),
-        memory,
+        history,
         clean: false,
         faulty,
         ..known
@@ -284,23 +284,23 @@ mod tests {
     use super::*;
 
     /// After the first of its two checkpoints and before the second, a member of a set has lost its
-    /// memory, and a log without peers ends before what it says that it had.
+    /// history, and a log without peers ends before what it says that it had.
     #[test]
     fn an_interrupted_cut_is_known_by_its_checkpoint() {
         let known = Checkpoint {
             sequence: 7,
             scan_from: BlockNo(3),
             high_watermark: BlockNo(3),
-            memory: Memory::Whole,
+            history: History::Whole,
             clean: true,
             ..Checkpoint::default()
         };
         let from = BlockNo(20);
         let member = begun(&known, from, true);
-        assert_eq!((member.memory, member.clean), (Memory::Lost, false));
+        assert_eq!((member.history, member.clean), (History::Lost, false));
         assert_eq!(member.high_watermark, BlockNo(3), "nothing is claimed");
         let alone = begun(&known, from, false);
-        assert_eq!((alone.memory, alone.clean), (Memory::Whole, false));
+        assert_eq!((alone.history, alone.clean), (History::Whole, false));
         assert!(alone.high_watermark > from, "the log does not start");
         for (begun, lost) in [(member, true), (alone, false)] {
             let ended = ended(begun.clone(), from, lost);

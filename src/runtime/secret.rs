@@ -27,15 +27,15 @@ pub fn read(config: &Config) -> Result<Option<Secrets>, ConfigError> {
 }
 
 fn read_one(path: &Path) -> Result<Secret, ConfigError> {
-    let refused = |why: String, rule: &str, mend: String| {
+    let refused = |why: String, rule: &str, fix: String| {
         let value = format!("{} ({why})", path.display());
-        ConfigError::new("cluster.secret_file", value, rule, mend)
+        ConfigError::new("cluster.secret_file", value, rule, fix)
     };
     let failed = |error: io::Error| {
         let rule = "must be a file that the user of the node can read";
-        let mend = "give all nodes a copy of one file, made for example by `head -c 32 \
+        let fix = "give all nodes a copy of one file, made for example by `head -c 32 \
                     /dev/urandom`, and mode 0600";
-        refused(error.to_string(), rule, mend.to_owned())
+        refused(error.to_string(), rule, fix.to_owned())
     };
     // A pipe would wait for somebody who writes into it.
     let mut options = OpenOptions::new();
@@ -43,11 +43,11 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
     let file = file.map_err(failed)?;
     let facts = file.metadata().map_err(failed)?;
     if !facts.is_file() {
-        let mend = "name a regular file".to_owned();
+        let fix = "name a regular file".to_owned();
         return Err(refused(
             "not a regular file".to_owned(),
             "must be a file",
-            mend,
+            fix,
         ));
     }
     let mode = facts.mode() & 0o7777;
@@ -59,26 +59,26 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
     };
     if mode & 0o077 & !allowed != 0 {
         let rule = "only its owner, and the group of root or of the node, may read it";
-        let mend = format!("chmod 600 {}", path.display());
-        return Err(refused(format!("mode {mode:04o}"), rule, mend));
+        let fix = format!("chmod 600 {}", path.display());
+        return Err(refused(format!("mode {mode:04o}"), rule, fix));
     }
     let user = rustix::process::geteuid().as_raw();
     if facts.uid() != user && facts.uid() != 0 {
         let rule = "must belong to the user of the node or to root";
-        let mend = format!("chown {user} {}", path.display());
-        return Err(refused(format!("owner {}", facts.uid()), rule, mend));
+        let fix = format!("chown {user} {}", path.display());
+        return Err(refused(format!("owner {}", facts.uid()), rule, fix));
     }
     let mut bytes = Vec::new();
     let most = SECRET_BYTES_MAX as u64 + 1;
     file.take(most).read_to_end(&mut bytes).map_err(failed)?;
     Secret::new(&bytes).ok_or_else(|| {
         let rule = format!("must hold {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes");
-        let mend = "make one for all nodes, for example by `head -c 32 /dev/urandom`";
+        let fix = "make one for all nodes, for example by `head -c 32 /dev/urandom`";
         let held = match bytes.len() {
             len if len > SECRET_BYTES_MAX => "more".to_owned(),
             len => format!("{len} bytes"),
         };
-        refused(held, &rule, mend.to_owned())
+        refused(held, &rule, fix.to_owned())
     })
 }
 
@@ -90,8 +90,8 @@ pub(super) fn warn_of_none(config: &Config, listens: &[SocketAddr]) {
         return;
     };
     let message = Message::NoSecret;
-    let (id, mend) = (message.name(), message.mend());
-    tracing::warn!(id, %address, "{}; mend: {mend}", message.meaning());
+    let (id, fix) = (message.name(), message.fix());
+    tracing::warn!(id, %address, "{}; fix: {fix}", message.meaning());
 }
 
 #[cfg(test)]

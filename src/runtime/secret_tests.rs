@@ -20,7 +20,7 @@ fn refusal(path: &Path, words: &[&str]) {
     let text = error.to_string();
     assert!(text.starts_with("cluster.secret_file = "), "{text}");
     assert!(text.contains(path.to_str().expect("a name")), "{text}");
-    for word in words.iter().chain(&["; mend: "]) {
+    for word in words.iter().chain(&["; fix: "]) {
         assert!(text.contains(word), "{text}");
     }
     assert!(!text.contains("nobody may read anywhere"), "{text}");

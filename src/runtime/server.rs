@@ -112,13 +112,13 @@ fn note_not_accepted(core: &Core, error: &str) {
         return;
     };
     let message = Message::NotAccepted;
-    let (id, mend, core) = (message.name(), message.mend(), core.index);
+    let (id, fix, core) = (message.name(), message.fix(), core.index);
     tracing::warn!(
         id,
         core,
         error,
         refused,
-        "{}; mend: {mend}",
+        "{}; fix: {fix}",
         message.meaning()
     );
 }
@@ -130,16 +130,9 @@ fn note_full(core: &Core) {
     };
     let message = Message::ConnectionsFull;
     let (id, most) = (message.name(), core.node.connections.clients);
-    let mend = message.mend();
+    let fix = message.fix();
     let core = core.index;
-    tracing::warn!(
-        id,
-        core,
-        most,
-        refused,
-        "{}; mend: {mend}",
-        message.meaning()
-    );
+    tracing::warn!(id, core, most, refused, "{}; fix: {fix}", message.meaning());
 }
 
 /// Sets what every connection wants.

@@ -6,7 +6,7 @@
 
 use super::node::Node;
 use super::resources;
-use crate::shard::ShardStatus;
+use crate::shard::LogStatus;
 use crate::shard::status::{Account, DamageView, LinkView, Role, ScrubView};
 use crate::snapshot::{CoreReport, Resources, ShardUsage, Slot, Snapshot, health};
 use crate::types::{BlockNo, LogId};
@@ -22,7 +22,7 @@ use std::time::Instant;
 pub(super) fn snapshot(node: &Node) -> Snapshot {
     let cores: Vec<_> = node.reports.iter().map(Slot::read).collect();
     let published = node.published.iter().map(Slot::read);
-    let mut shards: Vec<ShardStatus> = published.flat_map(|shards| shards.to_vec()).collect();
+    let mut shards: Vec<LogStatus> = published.flat_map(|shards| shards.to_vec()).collect();
     shards.sort_by_key(|status| status.log);
     let resources = resources::last();
     let mut snapshot = Snapshot {
@@ -41,7 +41,7 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
 
 fn json(
     node: &Node,
-    statuses: &[ShardStatus],
+    statuses: &[LogStatus],
     cores: &[Arc<CoreReport>],
     resources: Option<Resources>,
 ) -> Value {
@@ -101,7 +101,7 @@ fn json(
     })
 }
 
-fn shard(status: &ShardStatus, usage: Option<&ShardUsage>) -> Value {
+fn shard(status: &LogStatus, usage: Option<&ShardUsage>) -> Value {
     let role = match status.role {
         Role::Recovering => "recovering",
         Role::Opening => "opening",
@@ -191,7 +191,7 @@ fn damage(view: &DamageView) -> Value {
     })
 }
 
-fn link(status: &ShardStatus, view: &LinkView, usage: Option<&ShardUsage>) -> Value {
+fn link(status: &LogStatus, view: &LinkView, usage: Option<&ShardUsage>) -> Value {
     let usage = usage.and_then(|usage| usage.links.get(&view.peer));
     let usage = usage.copied().unwrap_or_default();
     let [p50, p95, p99] = view.lag_percentiles_us;

@@ -10,7 +10,7 @@ use crate::wire::body::CreditLimits;
 
 /// Settings of a shard.
 #[derive(Clone, Debug)]
-pub struct ShardConfig {
+pub struct LogSettings {
     /// This node.
     pub node: NodeId,
     /// The configured leader: the only candidate, or the preferred one if the set holds elections.
@@ -74,15 +74,15 @@ impl Default for LinkConfig {
     }
 }
 
-impl ShardConfig {
+impl LogSettings {
     /// A set's shard with every setting at its default.
     pub fn with_defaults(
         node: NodeId,
         leader: NodeId,
         log: LogId,
         members: Vec<NodeId>,
-    ) -> ShardConfig {
-        ShardConfig {
+    ) -> LogSettings {
+        LogSettings {
             node,
             leader,
             electing: false,

@@ -6,9 +6,9 @@
 
 use super::status::{DamageView, ScrubView};
 use super::{Context, View};
-use crate::replica::{Damaged, Mended};
+use crate::replica::{Damaged, RepairResult};
 use crate::types::{BlockNo, BufferId, Time};
-use crate::wal::{ALONE_MEND, Health, ReadError, Recovered, RepairRefusal};
+use crate::wal::{ALONE_FIX, Health, ReadError, Recovered, RepairRefusal};
 use crate::wire::block::BlockHeader;
 use crate::wire::message::Message;
 use crate::wire::segment::file_name;
@@ -43,7 +43,7 @@ impl Repair {
         let wanted: Vec<Damaged> = wanted.collect();
         if !wanted.is_empty() || self.fetching {
             self.fetching = !wanted.is_empty();
-            cx.replica.mend(now, &wanted);
+            cx.replica.repair(now, &wanted);
         }
         shrunk
     }
@@ -52,15 +52,15 @@ impl Repair {
     pub fn on_run(cx: &mut Context, buffer: BufferId, headers: &[BlockHeader], committed: BlockNo) {
         let result = cx.log.repair(buffer, headers, committed);
         let outcome = match result {
-            Ok(()) => Mended::Taken,
-            Err(RepairRefusal::NotWanted) => Mended::Useless,
-            Err(RepairRefusal::Unproven) => Mended::Unproven,
-            Err(RepairRefusal::Differs) => Mended::Differ,
+            Ok(()) => RepairResult::Taken,
+            Err(RepairRefusal::NotWanted) => RepairResult::Useless,
+            Err(RepairRefusal::Unproven) => RepairResult::Unproven,
+            Err(RepairRefusal::Differs) => RepairResult::Differ,
         };
         if result.is_err() {
             cx.release(buffer);
         }
-        cx.replica.mended(outcome, &View(&cx.log));
+        cx.replica.repair_ended(outcome, &View(&cx.log));
     }
 
     /// Counts and logs a result of the WAL's scrub or repair.
@@ -127,7 +127,7 @@ impl Repair {
         } else {
             format!("{name} at {position}: block {block} is damaged")
         };
-        cx.log.latch(format!("{what}; mend: {ALONE_MEND}"));
+        cx.log.latch(format!("{what}; fix: {ALONE_FIX}"));
     }
 
     /// The known damage and the progress of the scrub.
@@ -138,7 +138,7 @@ impl Repair {
             ranges: ranges
                 .map(|((from, end), since)| (from, end, now.since_us(since)))
                 .collect(),
-            waits_for: cx.replica.mends(),
+            waits_for: cx.replica.repair_status(),
             is_scrubbed,
             running: running.map(|report| ScrubView {
                 since_us: now.since_us(report.began),

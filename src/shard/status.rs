@@ -24,7 +24,7 @@ pub enum Role {
 
 /// One log on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardStatus {
+pub struct LogStatus {
     /// The log's id.
     pub log: LogId,
     /// This node's role.

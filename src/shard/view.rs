@@ -14,11 +14,11 @@ pub(super) struct View<'a>(pub(super) &'a Log);
 
 impl View<'_> {
     fn is_kept(&self, block: BlockNo) -> bool {
-        self.0.begins_anew().is_none() && block < self.log_end()
+        self.0.resetting_to().is_none() && block < self.log_end()
     }
 
     fn start(&self) -> LogStart {
-        self.0.begins_anew().unwrap_or(self.0.log_start())
+        self.0.resetting_to().unwrap_or(self.0.log_start())
     }
 }
 
@@ -28,12 +28,12 @@ impl LogView for View<'_> {
     }
 
     fn log_end(&self) -> BlockNo {
-        let end = self.0.cut_from().unwrap_or(self.0.log_end());
+        let end = self.0.truncating_from().unwrap_or(self.0.log_end());
         end.max(self.log_start())
     }
 
     fn durable_end(&self) -> BlockNo {
-        match self.0.begins_anew() {
+        match self.0.resetting_to() {
             Some(_) => self.0.committed_end(),
             None => self.0.sound_end().min(self.log_end()),
         }
@@ -44,11 +44,11 @@ impl LogView for View<'_> {
     }
 
     fn is_truncating(&self) -> bool {
-        self.0.is_cutting()
+        self.0.is_truncating()
     }
 
     fn can_truncate(&self, from: BlockNo) -> bool {
-        self.0.can_cut(from)
+        self.0.can_truncate(from)
     }
 
     fn is_sealed(&self) -> bool {

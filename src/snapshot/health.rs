@@ -7,7 +7,7 @@
 //!
 //! [`reasons`] serves `/healthz`, [`unready`] serves `/readyz`, and [`hung`] serves `/livez`.
 
-use super::{Behind, LinkStatus, LinkView, Role, ShardStatus, Snapshot};
+use super::{Behind, LinkStatus, LinkView, LogStatus, Role, Snapshot};
 use crate::shard::status::PAUSED_THERE;
 use crate::types::{LogId, NodeId};
 use crate::wire::message::Message;
@@ -33,12 +33,12 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let mut reasons = unready(snapshot, now);
     if snapshot.resources.is_some_and(|found| found.data_gone) {
         let gone = Message::DataGone;
-        reasons.push(format!("{}; mend: {}", gone.meaning(), gone.mend()));
+        reasons.push(format!("{}; fix: {}", gone.meaning(), gone.fix()));
     }
     let bucket = snapshot.bucket.as_ref().as_ref();
     if let Some(problem) = bucket.and_then(|bucket| bucket.problem.as_ref()) {
         reasons.push(format!(
-            "the index of the bucket is closed, and nothing is forwarded: {problem}; mend: see the \
+            "the index of the bucket is closed, and nothing is forwarded: {problem}; fix: see the \
              node's log for why"
         ));
     }
@@ -51,7 +51,7 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         for (link, block) in shard.links.iter().filter_map(|l| Some((l, l.diverged_at?))) {
             let (here, peer) = (at(snapshot, None), at(snapshot, Some(link.peer)));
             reasons.push(format!(
-                "log {log}: node {} holds other blocks at {block} or before; mend: see `millrace \
+                "log {log}: node {} holds other blocks at {block} or before; fix: see `millrace \
                  diverge show{here}{peer}`",
                 link.peer
             ));
@@ -60,14 +60,14 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         if let Some(us) = waits_us.filter(|us| *us >= HANGS_US) {
             reasons.push(format!(
                 "log {log}: its disk has not finished an operation for {} s, and nothing can be \
-                 written meanwhile; mend: see the kernel's log (dmesg); if it does not recover, \
+                 written meanwhile; fix: see the kernel's log (dmesg); if it does not recover, \
                  stop this node and replace the disk",
                 us / 1_000_000
             ));
         }
         if shard.is_full {
             reasons.push(format!(
-                "log {log} has no space: its disk is full and appends are refused; mend: free \
+                "log {log} has no space: its disk is full and appends are refused; fix: free \
                  space, or set log.retention"
             ));
         }
@@ -137,7 +137,7 @@ fn is_set(snapshot: &Snapshot) -> bool {
     snapshot.status["kind"] == "set"
 }
 
-fn damaged(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
+fn damaged(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let (ranges, waits_for) = (&shard.damage.ranges, &shard.damage.waits_for);
     let first = ranges.first()?.0;
     let blocks: u64 = ranges.iter().map(|(from, end, _)| end.0 - from.0).sum();
@@ -149,13 +149,13 @@ fn damaged(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
     };
     let (log, here) = (shard.log, at(snapshot, None));
     Some(format!(
-        "log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{why}; mend: \
+        "log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{why}; fix: \
          if it lasts, start the other nodes, then `millrace scrub --repair{here}`"
     ))
 }
 
 /// The leader has committed what this follower lacks, and not just now.
-fn is_behind(snapshot: &Snapshot, shard: &ShardStatus, now: Instant) -> Option<String> {
+fn is_behind(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<String> {
     let behind = behind_of(snapshot, shard.log)?;
     let (blocks, age) = (behind.blocks()?, behind.age(now));
     let following = shard.following.as_ref()?;
@@ -163,13 +163,13 @@ fn is_behind(snapshot: &Snapshot, shard: &ShardStatus, now: Instant) -> Option<S
     let (here, there) = (at(snapshot, None), at(snapshot, Some(leader)));
     let why = match &following.cause[..] {
         "" if shard.catches_up => ": it is catching up".to_owned(),
-        "" => format!("; mend: see `millrace status{there}`"),
+        "" => format!("; fix: see `millrace status{there}`"),
         PAUSED_THERE => format!(
-            ": its leader was told to pause the link; mend: `millrace link resume {}{there}`",
+            ": its leader was told to pause the link; fix: `millrace link resume {}{there}`",
             snapshot.status["node"]
         ),
         "manual" => {
-            format!(": the link was paused here; mend: `millrace link resume {leader}{here}`")
+            format!(": the link was paused here; fix: `millrace link resume {leader}{here}`")
         }
         cause => format!(": {cause}"),
     };
@@ -188,7 +188,7 @@ fn behind_of(snapshot: &Snapshot, log: LogId) -> Option<&Behind> {
 }
 
 /// Too few followers take what this node appends.
-fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
+fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let gone = |link: &&LinkView| {
         let takes_nothing = matches!(link.status, LinkStatus::Disconnected | LinkStatus::Paused);
         takes_nothing && link.since_us >= GONE_US
@@ -197,7 +197,7 @@ fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
     let there = nodes - shard.links.iter().filter(gone).count();
     let needed = nodes / 2 + 1;
     let mut links = shard.links.iter();
-    let mend = match links.find(|link| link.cause.ends_with("manual")) {
+    let fix = match links.find(|link| link.cause.ends_with("manual")) {
         // It ends where it was asked for.
         Some(link) if link.cause == "manual" => {
             format!("`millrace link resume {}{}`", link.peer, at(snapshot, None))
@@ -211,20 +211,20 @@ fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
     (there < needed).then(|| {
         format!(
             "log {log} cannot commit: {there} of {nodes} nodes take blocks, it needs {needed}; \
-             mend: {mend}"
+             fix: {fix}"
         )
     })
 }
 
 /// The leader was not heard for a while.
-fn leader_is_gone(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
+fn leader_is_gone(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let following = shard.following.as_ref()?;
     let silence_us = following.silence_us?;
     (silence_us >= GONE_US).then(|| {
         let (log, seconds) = (shard.log, silence_us / 1_000_000);
         match shard.leader {
             Some(leader) => format!(
-                "log {log} follows node {leader}, which has not been heard for {seconds} s; mend: \
+                "log {log} follows node {leader}, which has not been heard for {seconds} s; fix: \
                  start that node, or see `millrace status{}`",
                 at(snapshot, Some(leader))
             ),
@@ -235,7 +235,7 @@ fn leader_is_gone(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
                 )
             }
             None => format!(
-                "log {log} has no leader: none was heard for {seconds} s; mend: start more nodes, \
+                "log {log} has no leader: none was heard for {seconds} s; fix: start more nodes, \
                  as an election needs a majority; if a majority is up, read this node's log lines"
             ),
         }

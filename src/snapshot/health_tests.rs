@@ -52,8 +52,8 @@ fn a_node_whose_files_were_deleted_is_ill() {
     assert!(reasons(&node, now)[0].contains("millrace backup"));
 }
 
-fn shard(role: Role) -> ShardStatus {
-    ShardStatus {
+fn shard(role: Role) -> LogStatus {
+    LogStatus {
         log: LogId {
             origin: OriginId(7),
             shard: ShardId(0),
@@ -111,7 +111,7 @@ fn link(peer: u32, status: LinkStatus, since_us: u64) -> LinkView {
 }
 
 /// What is said of a node with this one log, without what helps.
-fn said(kind: &str, shard: ShardStatus) -> Vec<String> {
+fn said(kind: &str, shard: LogStatus) -> Vec<String> {
     let now = Instant::now();
     let mut node = node(CoreReport {
         at: Some(now),
@@ -120,14 +120,14 @@ fn said(kind: &str, shard: ShardStatus) -> Vec<String> {
     node.status = serde_json::json!({ "kind": kind });
     node.shards.push(shard);
     let reasons = reasons(&node, now).into_iter();
-    let what = |reason: String| reason.split("; mend: ").next().map(str::to_owned);
+    let what = |reason: String| reason.split("; fix: ").next().map(str::to_owned);
     reasons.filter_map(what).collect()
 }
 
 #[test]
 fn a_leader_needs_a_majority_after_a_while() {
     use LinkStatus::{Disconnected, Paused, Replicating, WaitingForCredit};
-    let led = |links: &[(LinkStatus, u64)]| ShardStatus {
+    let led = |links: &[(LinkStatus, u64)]| LogStatus {
         links: links
             .iter()
             .map(|(status, us)| link(2, *status, *us))
@@ -151,7 +151,7 @@ fn a_leader_needs_a_majority_after_a_while() {
 
 #[test]
 fn a_follower_needs_its_leader_and_a_log_its_space() {
-    let follows = |status, silence_us| ShardStatus {
+    let follows = |status, silence_us| LogStatus {
         following: Some(Following {
             status,
             cause: String::new(),
@@ -163,7 +163,7 @@ fn a_follower_needs_its_leader_and_a_log_its_space() {
     let ill = ["log 7-0 follows node 1, which has not been heard for 4 s"];
     assert_eq!(said("set", gone.clone()), ill);
     assert!(said("mesh", gone.clone()).is_empty(), "its own logs go on");
-    let leaderless = ShardStatus {
+    let leaderless = LogStatus {
         leader: None,
         ..gone
     };
@@ -173,7 +173,7 @@ fn a_follower_needs_its_leader_and_a_log_its_space() {
     assert!(said("set", heard).is_empty());
     let paused = follows(LinkStatus::Paused, Some(100_000));
     assert!(said("set", paused).is_empty(), "it lacks nothing yet");
-    let full = ShardStatus {
+    let full = LogStatus {
         is_full: true,
         ..shard(Role::Leader)
     };
@@ -185,7 +185,7 @@ fn a_follower_needs_its_leader_and_a_log_its_space() {
 
 #[test]
 fn a_disk_that_hangs_is_a_reason_on_leaders_and_followers() {
-    let waits = |role, us| ShardStatus {
+    let waits = |role, us| LogStatus {
         disk_waits_us: us,
         ..shard(role)
     };
@@ -205,7 +205,7 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
             cause: cause.to_owned(),
             ..link(2, LinkStatus::Paused, GONE_US)
         };
-        let led = ShardStatus {
+        let led = LogStatus {
             links: vec![link],
             ..shard(Role::Leader)
         };
@@ -217,7 +217,7 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
         let reasons = reasons(&node, Instant::now());
         reasons
             .last()
-            .and_then(|last| Some(last.split_once("mend: ")?.1.to_owned()))
+            .and_then(|last| Some(last.split_once("fix: ")?.1.to_owned()))
     };
     let here = "`millrace link resume 2 --node a:1`";
     assert_eq!(help("manual").as_deref(), Some(here));
@@ -232,7 +232,7 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
 fn a_follower_that_lacks_what_was_committed_is_unwell() {
     let now = Instant::now();
     let behind = |seconds: u64, status, cause: &str, catches_up| {
-        let shard = ShardStatus {
+        let shard = LogStatus {
             following: Some(Following {
                 status,
                 cause: cause.to_owned(),
@@ -260,10 +260,9 @@ fn a_follower_that_lacks_what_was_committed_is_unwell() {
     let (runs, paused) = (LinkStatus::Replicating, LinkStatus::Paused);
     assert!(behind(4, runs, "", false).is_empty());
     let lacks = "log 7-0 is 7 blocks and 6 s behind its leader, so reads here return old records";
-    let see = "; mend: see `millrace status --node a:1`";
-    let there =
-        ": its leader was told to pause the link; mend: `millrace link resume 3 --node a:1`";
-    let here = ": the link was paused here; mend: `millrace link resume 1 --node c:1`";
+    let see = "; fix: see `millrace status --node a:1`";
+    let there = ": its leader was told to pause the link; fix: `millrace link resume 3 --node a:1`";
+    let here = ": the link was paused here; fix: `millrace link resume 1 --node c:1`";
     for (status, cause, catches_up, why) in [
         (runs, "", false, see),
         (paused, PAUSED_THERE, false, there),

@@ -2,7 +2,7 @@
 
 use super::op::{DiskError, DiskOp, FileName};
 use super::rig::{EPOCH, Random, Rig, config, values_of};
-use super::{AppendRefusal, From, Load, Output, RecoveredMemory, State};
+use super::{AppendRefusal, From, Load, Output, RecoveredHistory, State};
 use crate::buffers::Buffers;
 use crate::limits::DISK_ALIGNMENT;
 use crate::types::{BlockNo, Epoch, Offset, Time};
@@ -18,7 +18,7 @@ fn value(number: usize, len: usize) -> Vec<u8> {
 fn a_blank_log_writes_nothing_before_it_is_created() {
     let disk = super::rig::Disk::new(config().segment_bytes);
     let mut rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().memory, RecoveredMemory::Blank);
+    assert_eq!(rig.report().history, RecoveredHistory::Blank);
     assert_eq!(rig.append(b"x"), Err(AppendRefusal::Closed));
     assert!(rig.writes.is_empty());
 }
@@ -226,11 +226,11 @@ fn the_first_error_is_final() {
     let errors = [
         (
             Err(DiskError::Errno(5)),
-            "input/output error (errno 5); mend: see the kernel's log",
+            "input/output error (errno 5); fix: see the kernel's log",
         ),
         (
             Err(DiskError::Errno(30)),
-            "read-only (errno 30); mend: see the kernel's log",
+            "read-only (errno 30); fix: see the kernel's log",
         ),
     ];
     for (error, words) in errors {

@@ -6,22 +6,22 @@
 use super::config::Config;
 use super::index::Tail;
 use super::op::{FileEntry, FileName};
-use super::output::{RecoveredMemory, Refusal};
+use super::output::{RecoveredHistory, Refusal};
 use super::reader::Place;
 use super::recovery::Past;
 use crate::types::{BlockNo, Epoch, FileId};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::{Checkpoint, LogStart, Memory};
+use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 use crate::wire::segment::{SegmentHeader, file_name};
 
 /// The fix for damage. A member without its log counts for no majority until it has caught up.
-pub const DAMAGE_MEND: &str = "restore the file from a copy; or, while every other member of the \
+pub const DAMAGE_FIX: &str = "restore the file from a copy; or, while every other member of the \
     log is up and sound, move the log's directory away and restart the node, which then copies the \
     log back (if another member has failed too, this may lose acknowledged records); \
     or stop the node and see what `millrace salvage --config FILE --log ORIGIN-SHARD` can keep";
 
 /// The fix for damage in a log that no other node holds.
-pub const ALONE_MEND: &str = "restore the file from a copy; or stop the node and see what \
+pub const ALONE_FIX: &str = "restore the file from a copy; or stop the node and see what \
     `millrace salvage --config FILE --log ORIGIN-SHARD` can keep; no other node has this log";
 
 /// A file of the log's directory.
@@ -101,7 +101,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     let start = checkpoint.log_start;
     let mut frees = trimmed(&mut chain, start.block);
     // An earlier start may have dropped a damaged end together with its file.
-    let given_up = config.repairs && past.memory == RecoveredMemory::Lost && chain.is_empty();
+    let given_up = config.repairs && past.history == RecoveredHistory::Lost && chain.is_empty();
     let files_end = match &past.checkpoint {
         Some(known) if given_up => known.scan_from.max(known.high_watermark),
         _ => known_end,
@@ -109,7 +109,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     check_first(&chain, &start, files_end)?;
     for next in next {
         let continues = suspect.is_none()
-            && past.memory != RecoveredMemory::Blank
+            && past.history != RecoveredHistory::Blank
             && next.header.is_some_and(|header| {
                 header.log == config.log
                     && chain
@@ -250,8 +250,8 @@ fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
             ..Checkpoint::default()
         }
     });
-    if past.memory == RecoveredMemory::Lost {
-        checkpoint.memory = Memory::Lost;
+    if past.history == RecoveredHistory::Lost {
+        checkpoint.history = History::Lost;
     }
     checkpoint
 }
@@ -284,6 +284,6 @@ pub(super) fn refuse_file(block: BlockNo, rule: impl Into<String>) -> Refusal {
         position: 0,
         block,
         rule: rule.into(),
-        mend: DAMAGE_MEND,
+        fix: DAMAGE_FIX,
     }
 }

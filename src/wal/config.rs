@@ -28,7 +28,7 @@ pub struct Config {
     /// Boot id of the running kernel.
     pub boot_id: [u8; 16],
     /// Whether a completed write survives a loss of power (`sync = dsync`, or a drive that keeps
-    /// its cache). If not, an unclean stop under another boot id counts as lost memory.
+    /// its cache). If not, an unclean stop under another boot id counts as lost history.
     pub writes_survive: bool,
     /// Whether other nodes hold the log too: damage is noted and repaired from them. If not, a
     /// damaged log is refused, and closed by the read that meets it.

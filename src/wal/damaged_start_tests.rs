@@ -2,8 +2,8 @@
 //! is known of writes that may be gone.
 
 use super::rig::{Rig, config};
-use super::scrub_tests::{blocks_of, log_of, mend, same_blocks, scrub, shared};
-use super::{Output, RecoveredMemory, State};
+use super::scrub_tests::{blocks_of, fix, log_of, same_blocks, scrub, shared};
+use super::{Output, RecoveredHistory, State};
 use crate::limits::SEGMENT_HEADER;
 use crate::types::BlockNo;
 use crate::wire::block;
@@ -67,11 +67,11 @@ fn a_segment_whose_first_pages_are_gone_is_repaired() {
             disk.segment(*base)[..3 * 4096].fill(fill);
             let mut rig = Rig::recovered(shared(), disk);
             assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
-            let memory = match at + 1 == bases.len() {
-                true => RecoveredMemory::Lost,
-                false => RecoveredMemory::Whole,
+            let history = match at + 1 == bases.len() {
+                true => RecoveredHistory::Lost,
+                false => RecoveredHistory::Whole,
             };
-            assert_eq!(rig.report().memory, memory, "segment {base}");
+            assert_eq!(rig.report().history, history, "segment {base}");
             for (number, (.., header, bytes)) in &blocks_of(&sound) {
                 if *number >= rig.log.log_end().0 {
                     rig.write_run(&[(*header, bytes.clone())]);
@@ -80,7 +80,7 @@ fn a_segment_whose_first_pages_are_gone_is_repaired() {
             }
             rig.log.note_committed(BlockNo(BLOCKS));
             scrub(&mut rig);
-            mend(&mut rig, &sound);
+            repair(&mut rig, &sound);
             assert!(rig.log.faulty().is_empty());
             same_blocks(&rig, &sound);
             assert_eq!(scrub(&mut rig).found, 0);
@@ -107,8 +107,8 @@ fn damage_over_the_start_of_the_newest_segment_is_missed() {
     let mut rig = Rig::recovered(shared(), rig.disk);
     assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
     let report = rig.report();
-    let found = (report.memory, report.log_end);
-    assert_eq!(found, (RecoveredMemory::Lost, BlockNo(last - 1)));
+    let found = (report.history, report.log_end);
+    assert_eq!(found, (RecoveredHistory::Lost, BlockNo(last - 1)));
     for number in last - 1..40 {
         let (.., header, bytes) = &all[&number];
         rig.write_run(&[(*header, bytes.clone())]);
@@ -139,7 +139,7 @@ fn a_file_that_was_cut_short_within_a_block_is_repaired() {
     scrub(&mut rig);
     let wanted = rig.log.wanted().next().expect("it is missed");
     assert_eq!(wanted.from, header.block);
-    mend(&mut rig, &sound);
+    repair(&mut rig, &sound);
     assert!(rig.log.faulty().is_empty());
     same_blocks(&rig, &sound);
 }
@@ -156,7 +156,7 @@ fn a_changed_setting_does_not_bring_lost_writes_back() {
     let mut durable = config();
     durable.boot_id = [2; 16];
     let rig = Rig::recovered(durable.clone(), crashed);
-    assert_eq!(rig.report().memory, RecoveredMemory::Lost);
+    assert_eq!(rig.report().history, RecoveredHistory::Lost);
     // From then on the new setting counts.
     assert!(!rig.log.checkpoint().volatile);
 }

@@ -7,7 +7,7 @@ use super::config::Config;
 use super::damage::Damages;
 use super::disk::{Disk, Purpose, Work};
 use super::index::{Index, Tail};
-use super::op::DEVICE_MEND;
+use super::op::DEVICE_FIX;
 use super::output::{Health, Output, SaveId};
 use super::producers::Producers;
 use super::reader::Reader;
@@ -183,7 +183,7 @@ impl Files {
             faulty.truncate(MAX_FAULTY);
             self.fail(format!(
                 "more than {MAX_FAULTY} ranges of blocks are damaged: the device cannot be \
-                 trusted; mend: {DEVICE_MEND}"
+                 trusted; fix: {DEVICE_FIX}"
             ));
         }
         self.saver.save(|saved| {
@@ -263,10 +263,10 @@ impl Files {
 
     /// The blocks after `tail` are erased, and the newest file ends at position `end`.
     pub(super) fn truncate(&mut self, tail: Tail, end: u64) {
-        self.index.cut(tail);
-        self.segments.cut(tail.next, end);
+        self.index.truncate(tail);
+        self.segments.truncate(tail.next, end);
         self.writer.restart_at(&tail);
-        self.disk.release(self.recent.cut(tail.next));
+        self.disk.release(self.recent.truncate(tail.next));
         self.committed = self.committed.min(tail.next);
         self.damage.keep(self.index.start().block..tail.next);
         self.damage.set_missing(None);
@@ -274,9 +274,9 @@ impl Files {
 
     /// The blocks from `erased` on are erased and `start` is saved: the log is empty.
     pub(super) fn reset(&mut self, erased: BlockNo, start: LogStart) {
-        self.segments.cut(erased, SEGMENT_HEADER as u64);
+        self.segments.truncate(erased, SEGMENT_HEADER as u64);
         self.free_below(erased);
-        self.disk.release(self.recent.cut(BlockNo(0)));
+        self.disk.release(self.recent.truncate(BlockNo(0)));
         (self.index, self.committed) = (Index::new(start), start.block);
         self.producers = self.producers.emptied();
         self.truncate(self.index.tail(), SEGMENT_HEADER as u64);
@@ -296,7 +296,7 @@ impl Files {
     pub(super) fn close(&mut self) {
         self.disk.close();
         self.disk.release(self.saver.release());
-        self.disk.release(self.recent.cut(BlockNo(0)));
+        self.disk.release(self.recent.truncate(BlockNo(0)));
         self.steps.close(&mut self.disk);
         self.reader.release(&mut self.disk);
     }

@@ -367,7 +367,7 @@ impl Index {
     }
 
     /// Forgets every block from `tail.next` on.
-    pub(super) fn cut(&mut self, tail: Tail) {
+    pub(super) fn truncate(&mut self, tail: Tail) {
         let kept = tail.next.0.saturating_sub(self.first_held().0);
         self.held
             .truncate(usize::try_from(kept).unwrap_or(usize::MAX));

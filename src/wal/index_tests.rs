@@ -58,7 +58,7 @@ fn a_cursor_that_a_cut_made_stale_is_forgotten() {
     rig.log.forget_recent(BlockNo(0));
     rig.drain();
     rig.load(From::Block(BlockNo(9)), 1).expect("held");
-    rig.log.cut(BlockNo(8));
+    rig.log.truncate(BlockNo(8));
     rig.run();
     for number in 100..120_u64 {
         rig.append_durably(&[number as u8; 9000]);
@@ -156,7 +156,7 @@ fn a_truncation_below_the_scan_learns_the_crc_of_the_last_block() {
     rig.log.save(|saved| saved.high_watermark = BlockNo(0));
     rig.run();
     let mut rig = rig.restart();
-    rig.log.cut(BlockNo(40));
+    rig.log.truncate(BlockNo(40));
     rig.run();
     assert_eq!(rig.log.log_end(), BlockNo(40));
     assert_eq!(rig.log.crc_of(BlockNo(39)), Some(own[0].0.prev_header_crc));
@@ -244,7 +244,7 @@ fn what_is_read_within_damage_is_known() {
     let mut repaired = index.clone();
     repaired.learn(&header(3, 6));
     assert_eq!(epochs(&repaired), [1, 1, 2, 3, 3, 3, 3]);
-    index.cut(tail(2, 6));
+    index.truncate(tail(2, 6));
     index.push(&header(4, 6), BlockNo(0), 0);
     index.skip_to(BlockNo(0), tail(4, 12));
     assert_eq!(epochs(&index), [1, 1, 2, 4, 4, 4, 4]);

@@ -7,7 +7,7 @@
 //! after `batch_timeout`. So an idle log writes one block for each append, and a busy log fills
 //! its blocks. One background job runs at a time: see `Log::run_job`. Read `open.rs` next.
 
-use super::arrange::{ALONE_MEND, DAMAGE_MEND};
+use super::arrange::{ALONE_FIX, DAMAGE_FIX};
 use super::config::Config;
 use super::damage::Range;
 use super::disk::{Purpose, Work};
@@ -16,8 +16,8 @@ use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
 use super::open::OpenBlock;
 use super::output::{
-    AppendRefusal, Appended, Common, CutDone, From, Held, Load, Output, RecoveredMemory,
-    RepairRefusal, SaveId, ScrubReport, State, Wanted,
+    AppendRefusal, Appended, Common, From, Held, Load, Output, RecoveredHistory, RepairRefusal,
+    SaveId, ScrubReport, State, Truncated, Wanted,
 };
 use super::producers::Sequence;
 use super::recovery::{Halt, Recovery};
@@ -30,7 +30,7 @@ use crate::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time};
 use crate::wire::batch::{self, ClientHalf};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::{Checkpoint, LogStart, Memory};
+use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 use crate::wire::producers::{KnownBatch, Producer};
 
 /// Time without appends after which the checkpoint's hints are saved.
@@ -232,8 +232,8 @@ impl Log {
             Job::Recover(recovery) => match recovery.run(files, buffers) {
                 Err(Halt::Wait) => return Some(Work::Recover),
                 Err(Halt::Refused(mut refusal)) => {
-                    if !files.config.repairs && refusal.mend == DAMAGE_MEND {
-                        refusal.mend = ALONE_MEND;
+                    if !files.config.repairs && refusal.fix == DAMAGE_FIX {
+                        refusal.fix = ALONE_FIX;
                     }
                     self.close(State::Refused, Output::Refused(refusal));
                 }
@@ -241,7 +241,7 @@ impl Log {
                     self.state = State::Open;
                     self.age = Age::new(self.quiet_since, recovered.last_tick);
                     self.created =
-                        (recovered.memory != RecoveredMemory::Blank).then_some(SaveId(0));
+                        (recovered.history != RecoveredHistory::Blank).then_some(SaveId(0));
                     files.disk.say(Output::Recovered(recovered));
                 }
             },
@@ -302,7 +302,7 @@ impl Log {
     }
 
     fn raise_hints(&mut self) {
-        if !self.is_cutting() && self.files.hints_lag() {
+        if !self.is_truncating() && self.files.hints_lag() {
             self.files.save_hints();
         }
     }
@@ -312,7 +312,7 @@ impl Log {
     pub fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
         assert!(self.is_closed() || !self.is_blank(), "it has a checkpoint");
         let id = self.files.saver.save(change);
-        if self.checkpoint().memory == Memory::Whole {
+        if self.checkpoint().history == History::Whole {
             // The replica has caught up, though its log may be shorter than before the damage.
             self.files.damage.set_missing(None);
             self.save_damage();
@@ -321,13 +321,13 @@ impl Log {
     }
 
     /// Writes the first checkpoint of a blank log. Blocks may follow at once; they wait for it.
-    pub fn create(&mut self, memory: Memory) -> SaveId {
+    pub fn create(&mut self, history: History) -> SaveId {
         assert!(self.state == State::Open && self.is_blank());
         let config = &self.files.config;
         let first = Checkpoint {
             log: config.log,
             members: config.members.clone(),
-            memory,
+            history,
             boot_id: config.boot_id,
             volatile: !config.writes_survive,
             ..Checkpoint::default()
@@ -356,7 +356,8 @@ impl Log {
         }
         let files = &self.files;
         let writes = self.open.is_some() || !files.writer.is_idle();
-        let works = self.is_cutting() || !files.steps.is_empty() || files.disk.has_background_op();
+        let works =
+            self.is_truncating() || !files.steps.is_empty() || files.disk.has_background_op();
         if writes || works || !self.loads.is_idle() {
             return;
         }
@@ -397,7 +398,7 @@ impl Log {
 
     /// Whether the log takes blocks now.
     fn is_ready(&self) -> bool {
-        self.state == State::Open && !self.is_blank() && !self.is_cutting()
+        self.state == State::Open && !self.is_blank() && !self.is_truncating()
     }
 }
 
@@ -484,7 +485,7 @@ impl Log {
         let (tick, offset) = (self.last_tick(), self.open_end_offset());
         self.fail(format!(
             "no tick above {tick} or no offset above {offset} is left: a node sent blocks with \
-             impossible numbers; mend: {DAMAGE_MEND}"
+             impossible numbers; fix: {DAMAGE_FIX}"
         ));
         Err(AppendRefusal::Failed)
     }
@@ -607,16 +608,16 @@ impl Log {
 impl Log {
     /// Whether a truncation at this block can start. It reads the last segment that stays, so
     /// damage there must be repaired first.
-    pub fn can_cut(&self, from: BlockNo) -> bool {
+    pub fn can_truncate(&self, from: BlockNo) -> bool {
         let stays = self.files.segments.before(from);
         let damaged = stays.and_then(|one| self.files.damage.first_in(one.base()));
         self.is_ready() && damaged.is_none_or(|block| block >= from)
     }
 
-    /// Removes the open block and all blocks from `from` on, if [`Log::can_cut`]. `CutDone`
+    /// Removes the open block and all blocks from `from` on, if [`Log::can_truncate`]. `Truncated`
     /// follows, unless the truncation finds new damage and changes nothing.
-    pub fn cut(&mut self, from: BlockNo) {
-        if !self.can_cut(from) {
+    pub fn truncate(&mut self, from: BlockNo) {
+        if !self.can_truncate(from) {
             return;
         }
         let is_held = (self.log_start().block..=self.log_end()).contains(&from);
@@ -630,7 +631,7 @@ impl Log {
         self.job = Job::Truncate(Box::new(Truncation::new(from, None, &mut self.files)));
     }
 
-    /// As follower: removes all blocks and restarts the log at `start`; `CutDone` follows.
+    /// As follower: removes all blocks and restarts the log at `start`; `Truncated` follows.
     pub fn reset(&mut self, start: LogStart) {
         if !self.is_ready() {
             return;
@@ -647,7 +648,7 @@ impl Log {
     }
 
     fn say_truncated(&mut self, blocks: u64) {
-        self.files.disk.say(Output::CutDone(CutDone {
+        self.files.disk.say(Output::Truncated(Truncated {
             log_end: self.log_end(),
             end_offset: self.end_offset(),
             blocks,
@@ -662,17 +663,17 @@ impl Log {
     }
 
     /// Whether a truncation or a reset is under way. The log takes no blocks meanwhile.
-    pub fn is_cutting(&self) -> bool {
+    pub fn is_truncating(&self) -> bool {
         self.truncation().is_some()
     }
 
     /// The first block that the truncation removes. The log's ends show it only when it is done.
-    pub fn cut_from(&self) -> Option<BlockNo> {
+    pub fn truncating_from(&self) -> Option<BlockNo> {
         self.truncation().map(Truncation::from)
     }
 
     /// The new log start, during a reset.
-    pub fn begins_anew(&self) -> Option<LogStart> {
+    pub fn resetting_to(&self) -> Option<LogStart> {
         self.truncation()?.new_start()
     }
 
@@ -730,7 +731,7 @@ impl Log {
     }
 
     fn save_damage(&mut self) {
-        if self.serves() && !self.is_cutting() {
+        if self.serves() && !self.is_truncating() {
             self.files.save_damage();
         }
     }
@@ -768,7 +769,7 @@ impl Log {
     /// That block, once the scrub has confirmed the damage and the log can be truncated there.
     pub fn damaged_from(&self) -> Option<BlockNo> {
         let from = self.sound_end();
-        (self.files.damage.site(from).is_some() && self.can_cut(from)).then_some(from)
+        (self.files.damage.site(from).is_some() && self.can_truncate(from)).then_some(from)
     }
 
     /// How many blocks are known or suspected to be damaged.

@@ -2,9 +2,9 @@
 
 use super::op::DiskOp;
 use super::rig::{Disk, Random, Rig, config};
-use super::{Output, RecoveredMemory, State};
+use super::{Output, RecoveredHistory, State};
 use crate::types::{BlockNo, Epoch};
-use crate::wire::checkpoint::Memory;
+use crate::wire::checkpoint::History;
 
 /// A rig and what its log must hold.
 struct Model {
@@ -49,8 +49,8 @@ impl Model {
             self.seed,
             rig.outputs
         );
-        if rig.report().memory == RecoveredMemory::Blank {
-            rig.log.create(Memory::Whole);
+        if rig.report().history == RecoveredHistory::Blank {
+            rig.log.create(History::Whole);
             rig.run();
         }
         if let Some(durable) = durable {
@@ -90,7 +90,7 @@ impl Model {
     fn note_outputs(&mut self) {
         let outputs = core::mem::take(&mut self.rig.outputs);
         for output in outputs {
-            if let Output::CutDone(done) = output {
+            if let Output::Truncated(done) = output {
                 self.cutting = None;
                 self.values.truncate(done.end_offset.0 as usize);
             }
@@ -106,7 +106,7 @@ impl Model {
         }
     }
 
-    fn cut(&mut self) {
+    fn truncate(&mut self) {
         let log = &mut self.rig.log;
         let lowest = log
             .checkpoint()
@@ -120,7 +120,7 @@ impl Model {
         };
         let stays = stays.min(log.durable_offset());
         self.cutting = Some(stays.0 as usize);
-        log.cut(from);
+        log.truncate(from);
         self.rig.drain();
         self.note_outputs();
     }
@@ -158,10 +158,10 @@ impl Model {
     }
 
     fn step(&mut self) {
-        let cutting = self.rig.log.is_cutting();
+        let cutting = self.rig.log.is_truncating();
         match self.random.below(100) {
             0..60 if !cutting => self.append(),
-            60..63 if !cutting => self.cut(),
+            60..63 if !cutting => self.truncate(),
             63..66 if !cutting => {
                 let epoch = Epoch(self.rig.log.last_epoch().0.max(1) + 1);
                 let (now, pool) = (self.rig.now, &mut self.rig.pool);

@@ -141,17 +141,18 @@ pub enum DiskError {
 }
 
 /// The fix for a device or file system that fails.
-pub const DEVICE_MEND: &str = "see the kernel's log for the device's errors, repair or replace the \
+pub const DEVICE_FIX: &str = "see the kernel's log for the device's errors, repair or replace the \
     device, then restart the node";
 
 impl DiskError {
     /// What happened, and the fix.
     pub fn text(self) -> String {
         let DiskError::Errno(errno) = self else {
-            return "no space left; mend: free space on the file system of node.data_dir, or raise \
-                its quota, then restart the node".to_owned();
+            return "no space left; fix: free space on the file system of node.data_dir, or raise \
+                its quota, then restart the node"
+                .to_owned();
         };
-        let (what, mend) = match errno {
+        let (what, fix) = match errno {
             1 | 13 => (
                 "permission denied",
                 "give the files of node.data_dir to the user that the node runs as (chown -R), let \
@@ -167,11 +168,11 @@ impl DiskError {
                 "a file of the log is gone",
                 "move the data directory back to node.data_dir, then restart the node",
             ),
-            5 => ("input/output error", DEVICE_MEND),
-            30 => ("the file system is read-only", DEVICE_MEND),
-            _ => ("an error of the device or file system", DEVICE_MEND),
+            5 => ("input/output error", DEVICE_FIX),
+            30 => ("the file system is read-only", DEVICE_FIX),
+            _ => ("an error of the device or file system", DEVICE_FIX),
         };
-        format!("{what} (errno {errno}); mend: {mend}")
+        format!("{what} (errno {errno}); fix: {fix}")
     }
 }
 

@@ -33,7 +33,7 @@ pub enum State {
 
 /// Whether the log still has its history: its votes and its durable blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecoveredMemory {
+pub enum RecoveredHistory {
     /// It has all of them.
     Whole,
     /// It may have lost some. The checkpoint says so too.
@@ -55,7 +55,7 @@ pub struct Torn {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// Whether it still has its history.
-    pub memory: RecoveredMemory,
+    pub history: RecoveredHistory,
     /// The torn tail that was cut off, if there was one.
     pub torn: Option<Torn>,
     /// Whether it was stopped cleanly, or is blank: then nothing that was accepted is missing.
@@ -174,8 +174,8 @@ pub struct Refusal {
     pub block: BlockNo,
     /// The rule that is broken, with both values where two disagree.
     pub rule: String,
-    /// What mends it.
-    pub mend: &'static str,
+    /// What fixes it.
+    pub fix: &'static str,
 }
 
 impl fmt::Display for Refusal {
@@ -185,12 +185,9 @@ impl fmt::Display for Refusal {
             position,
             block,
             rule,
-            mend,
+            fix,
         } = self;
-        write!(
-            f,
-            "{file} at {position}, block {block}: {rule}; mend: {mend}"
-        )
+        write!(f, "{file} at {position}, block {block}: {rule}; fix: {fix}")
     }
 }
 
@@ -306,7 +303,7 @@ pub enum ReadError {
 
 /// A truncation is done: the log takes blocks again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CutDone {
+pub struct Truncated {
     /// Blocks held now; all of them durable if any went away.
     pub log_end: BlockNo,
     /// Offset behind the last record.
@@ -342,14 +339,14 @@ pub enum Output {
     /// Every save up to this one is durable, in both copies.
     Saved(SaveId),
     /// A truncation is about to erase these blocks and records.
-    CutBegins {
+    Truncating {
         /// The blocks.
         blocks: Range<BlockNo>,
         /// Their records.
         records: Range<Offset>,
     },
     /// A truncation is done.
-    CutDone(CutDone),
+    Truncated(Truncated),
     /// A load from disk ended. The buffer belongs to the caller.
     Loaded {
         /// The caller's number.

@@ -3,12 +3,12 @@
 
 use super::producers::{Producers, Sequence};
 use super::rig::{Disk, EPOCH, Random, Rig, config};
-use super::{From, RecoveredMemory, State};
+use super::{From, RecoveredHistory, State};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS, SEGMENT_HEADER};
 use crate::types::{BlockNo, Epoch, Offset, Tick};
 use crate::wire::batch::{self, ClientHalf};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::Memory;
+use crate::wire::checkpoint::History;
 use crate::wire::producers::KnownBatch;
 use crate::wire::record::{BatchBuilder, Record};
 use std::collections::VecDeque;
@@ -230,7 +230,7 @@ fn a_follower_has_the_table_of_its_leader() {
     }
     assert!(follower.log.producers().eq(leader.log.producers()));
     let cut = BlockNo(blocks.len() as u64 / 2);
-    follower.log.cut(cut);
+    follower.log.truncate(cut);
     follower.check_table("a follower that has cut");
     follower.write_run(&blocks[cut.0 as usize..]);
     follower.run();
@@ -260,10 +260,10 @@ fn a_cut_at_a_damaged_first_block_has_its_table() {
             assert!(!rig.log.faulty().is_empty(), "it is passed by");
         }
         rig.log.forget_recent(BlockNo(0));
-        rig.log.cut(BlockNo(base));
+        rig.log.truncate(BlockNo(base));
         rig.run();
         assert_eq!(
-            (rig.log.log_end(), rig.log.is_cutting()),
+            (rig.log.log_end(), rig.log.is_truncating()),
             (BlockNo(base), false)
         );
         assert_eq!(rig.log.state(), State::Open);
@@ -327,7 +327,7 @@ fn the_table_is_a_function_of_the_log() {
             next: [(0, 0); 6],
             sent: VecDeque::new(),
         };
-        rig.log.create(Memory::Whole);
+        rig.log.create(History::Whole);
         rig.run();
         for _ in 0..150 {
             match random.below(40) {
@@ -336,15 +336,15 @@ fn the_table_is_a_function_of_the_log() {
                     let lowest = rig.log.checkpoint().high_watermark;
                     let choices = (rig.log.log_end().0 - lowest.0 + 1) as usize;
                     rig.log
-                        .cut(BlockNo(lowest.0 + random.below(choices) as u64));
+                        .truncate(BlockNo(lowest.0 + random.below(choices) as u64));
                     rig.check_table(&format!("seed {seed}, after a cut"));
                 }
                 1 => {
                     rig = rig.crash(&mut random);
                     rig.run_shuffled(&mut random);
                     assert_eq!(rig.log.state(), State::Open, "seed {seed}");
-                    if rig.report().memory == RecoveredMemory::Blank {
-                        rig.log.create(Memory::Whole);
+                    if rig.report().history == RecoveredHistory::Blank {
+                        rig.log.create(History::Whole);
                     }
                     rig.check_table(&format!("seed {seed}, after a crash"));
                     let epoch = Epoch(rig.log.last_epoch().0.max(1) + 1);

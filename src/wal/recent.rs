@@ -83,7 +83,7 @@ impl Recent {
     }
 
     /// Forgets blocks from `from` on; returns the buffers that hold none any more.
-    pub(super) fn cut(&mut self, from: BlockNo) -> Vec<BufferId> {
+    pub(super) fn truncate(&mut self, from: BlockNo) -> Vec<BufferId> {
         let mut released = Vec::new();
         while let Some(unit) = self.units.back_mut() {
             unit.blocks.retain(|(header, _)| header.block < from);

@@ -10,7 +10,7 @@ use super::config::Config;
 use super::disk::{Purpose, Work};
 use super::files::Files;
 use super::op::{DiskOp, FileEntry, FileName};
-use super::output::{Recovered, RecoveredMemory, Refusal};
+use super::output::{Recovered, RecoveredHistory, Refusal};
 use super::reader::Place;
 use super::saver::{CHECKPOINT, read_copies};
 use super::scan::Scan;
@@ -19,7 +19,7 @@ use super::walk::sound_header;
 use crate::buffers::Buffers;
 use crate::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::BlockNo;
-use crate::wire::checkpoint::{self, Checkpoint, Memory};
+use crate::wire::checkpoint::{self, Checkpoint, History};
 use crate::wire::{crc_with_zeroed, segment};
 
 /// Why recovery does not go on.
@@ -41,7 +41,7 @@ impl From<Refusal> for Halt {
 pub(super) struct Past {
     pub(super) checkpoint: Option<Checkpoint>,
     pub(super) first_copy: u64,
-    pub(super) memory: RecoveredMemory,
+    pub(super) history: RecoveredHistory,
     /// Writes may have been lost anywhere: nothing is known to have existed.
     pub(super) unsafe_loss: bool,
     /// The position of a copy that is neither sound nor was never written.
@@ -123,21 +123,21 @@ impl Recovery {
         let mut past = Past {
             checkpoint: None,
             first_copy: 0,
-            memory: RecoveredMemory::Lost,
+            history: RecoveredHistory::Lost,
             unsafe_loss: false,
             rotten_copy: None,
         };
         let is_next = |one: &Found| one.entry.name == FileName::Next;
         match read_copies(bytes) {
-            Err(true) if self.found.iter().all(is_next) => past.memory = RecoveredMemory::Blank,
+            Err(true) if self.found.iter().all(is_next) => past.history = RecoveredHistory::Blank,
             Err(_) => {}
             Ok((saved, first_copy)) => {
                 check_identity(config, &saved)?;
                 // The setting under which the log was written counts too.
                 let volatile = saved.volatile || !config.writes_survive;
                 past.unsafe_loss = volatile && !saved.clean && saved.boot_id != config.boot_id;
-                if !past.unsafe_loss && saved.memory == Memory::Whole {
-                    past.memory = RecoveredMemory::Whole;
+                if !past.unsafe_loss && saved.history == History::Whole {
+                    past.history = RecoveredHistory::Whole;
                 }
                 (past.checkpoint, past.first_copy) = (Some(saved), first_copy);
                 past.rotten_copy = rotten_copy(bytes);
@@ -148,12 +148,12 @@ impl Recovery {
 }
 
 fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusal> {
-    let refuse = |rule: String, mend: &'static str| Refusal {
+    let refuse = |rule: String, fix: &'static str| Refusal {
         file: "checkpoint".to_owned(),
         position: 0,
         block: BlockNo(0),
         rule,
-        mend,
+        fix,
     };
     if checkpoint.log != config.log {
         let (found, wanted) = (checkpoint.log, config.log);
@@ -224,6 +224,6 @@ pub(super) fn refuse_version(
         position,
         block,
         rule: format!("format version {}, known here is 1", bytes[4]),
-        mend: "start the version that wrote it",
+        fix: "start the version that wrote it",
     })
 }

@@ -4,9 +4,9 @@
 use super::op::{DiskOp, FileName};
 use super::rig::{Disk, Random, Rig, config};
 use super::scan::{Verdict, judge};
-use super::{From, Output, RecoveredMemory, Refusal, State};
+use super::{From, Output, RecoveredHistory, Refusal, State};
 use crate::types::{BlockNo, Epoch, NodeId, ShardId};
-use crate::wire::checkpoint::{self, Memory};
+use crate::wire::checkpoint::{self, History};
 
 fn value(number: usize, len: usize) -> Vec<u8> {
     let mut value = number.to_le_bytes().to_vec();
@@ -105,7 +105,7 @@ fn damage_below_what_is_known_to_exist_is_never_cut() {
         assert_eq!(refusal.block, BlockNo(4));
         assert_eq!(refusal.position, 4096 * 5);
         assert_eq!(refusal.file, "00000000000000000000.seg");
-        assert!(!refusal.mend.is_empty());
+        assert!(!refusal.fix.is_empty());
         assert_eq!(
             rig.segment(0),
             &before.clone().segment(0).clone(),
@@ -231,7 +231,7 @@ fn a_rotten_checkpoint_copy_keeps_the_vote() {
         let mut rig = rig.restart();
         assert_eq!(rig.report().promised, Epoch(9));
         assert_eq!(rig.report().vote, Some(NodeId(3)));
-        assert_eq!(rig.report().memory, RecoveredMemory::Whole);
+        assert_eq!(rig.report().history, RecoveredHistory::Whole);
         let bytes = rig.disk.file(FileName::Checkpoint);
         let copies = [&bytes[..4096], &bytes[4096..]].map(checkpoint::read);
         assert_eq!(copies[0], copies[1], "both copies are sound again");
@@ -243,12 +243,12 @@ fn without_a_checkpoint_blocks_are_kept_and_memory_is_lost() {
     let mut rig = log_of(20);
     rig.disk.file(FileName::Checkpoint).fill(0xEE);
     let mut rig = rig.restart();
-    assert_eq!(rig.report().memory, RecoveredMemory::Lost);
+    assert_eq!(rig.report().history, RecoveredHistory::Lost);
     assert_eq!(rig.values().len(), 20);
     let rig = rig.restart();
     assert_eq!(
-        rig.report().memory,
-        RecoveredMemory::Lost,
+        rig.report().history,
+        RecoveredHistory::Lost,
         "until somebody says otherwise"
     );
 }
@@ -256,16 +256,16 @@ fn without_a_checkpoint_blocks_are_kept_and_memory_is_lost() {
 #[test]
 fn a_blank_disk_is_blank_and_a_lost_one_is_not() {
     let rig = Rig::recovered(config(), Disk::new(config().segment_bytes));
-    assert_eq!(rig.report().memory, RecoveredMemory::Blank);
+    assert_eq!(rig.report().history, RecoveredHistory::Blank);
     let mut disk = Disk::new(config().segment_bytes);
     disk.file(FileName::Checkpoint).fill(0xEE);
     let rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().memory, RecoveredMemory::Lost);
+    assert_eq!(rig.report().history, RecoveredHistory::Lost);
     // The first copy of a creation was torn: nothing was promised yet.
     let mut disk = Disk::new(config().segment_bytes);
     disk.file(FileName::Checkpoint)[..512].fill(0xEE);
     let rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().memory, RecoveredMemory::Blank);
+    assert_eq!(rig.report().history, RecoveredHistory::Blank);
 }
 
 #[test]
@@ -290,11 +290,11 @@ fn writes_that_need_not_survive_lose_memory_with_the_power_only() {
         let rig = Rig::recovered(config, rig.disk);
         match (other_boot, clean) {
             (true, false) => {
-                assert_eq!(rig.report().memory, RecoveredMemory::Lost);
+                assert_eq!(rig.report().history, RecoveredHistory::Lost);
                 assert_eq!(rig.report().log_end, BlockNo(1), "what was lost is cut");
-                assert_eq!(rig.log.checkpoint().memory, Memory::Lost);
+                assert_eq!(rig.log.checkpoint().history, History::Lost);
             }
-            (_, true) => assert_eq!(rig.report().memory, RecoveredMemory::Whole),
+            (_, true) => assert_eq!(rig.report().history, RecoveredHistory::Whole),
             (false, false) => assert_eq!(refusal(&rig).block, BlockNo(1)),
         }
     }
@@ -347,7 +347,7 @@ fn a_file_that_was_cut_off_is_refused() {
                 let gone = BlockNo(base + (units as u64).max(1) - 1);
                 assert_eq!(found.block, gone, "{units}: {found}");
                 // Moved away, as a member's may be, it would begin anew.
-                assert!(found.mend.contains("no other node has this log"), "{found}");
+                assert!(found.fix.contains("no other node has this log"), "{found}");
             }
         }
         let mut disk = rig.disk.clone();
@@ -507,8 +507,8 @@ fn crash_until_open(rig: Rig, random: &mut Random, seed: u64) -> Rig {
         "seed {seed}: {:?}",
         rig.outputs
     );
-    if rig.report().memory == RecoveredMemory::Blank {
-        rig.log.create(Memory::Whole);
+    if rig.report().history == RecoveredHistory::Blank {
+        rig.log.create(History::Whole);
     }
     rig.run();
     rig
@@ -520,7 +520,7 @@ fn every_crash_point_of_a_creation_boots() {
     for seed in 0..100 {
         let mut random = Random(seed);
         let mut rig = Rig::recovered(config(), Disk::new(config().segment_bytes));
-        rig.log.create(Memory::Whole);
+        rig.log.create(History::Whole);
         rig.drain();
         for _ in 0..random.below(6) {
             if !rig.pending.is_empty() {

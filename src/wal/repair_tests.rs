@@ -1,7 +1,7 @@
 //! Which fetched blocks a repair accepts, and how a truncation behaves beside damage.
 
 use super::rig::{Disk, Random, Rig, config};
-use super::{Config, RecoveredMemory, RepairRefusal, State};
+use super::{Config, RecoveredHistory, RepairRefusal, State};
 use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, Epoch, Offset};
@@ -189,10 +189,10 @@ fn what_is_not_committed_is_proven_from_both_sides() {
 fn cut_within_damage(sound: &Disk) -> Rig {
     let mut rig = damaged(sound, &[3, 4]);
     let before = rig.segment(0).clone();
-    rig.log.cut(BlockNo(4));
+    rig.log.truncate(BlockNo(4));
     rig.run();
     assert_eq!(rig.log.damaged_from(), Some(BlockNo(3)));
-    assert!(!rig.log.is_cutting() && !rig.log.can_cut(BlockNo(4)));
+    assert!(!rig.log.is_truncating() && !rig.log.can_truncate(BlockNo(4)));
     assert!(*rig.segment(0) == before);
     assert_eq!(rig.log.log_end(), BlockNo(BLOCKS));
     rig
@@ -203,7 +203,7 @@ fn a_truncation_after_damage_needs_the_repair_first() {
     let sound = stopped();
     let mut rig = cut_within_damage(&sound);
     repair(&mut rig, &sound, 3..5);
-    rig.log.cut(BlockNo(4));
+    rig.log.truncate(BlockNo(4));
     rig.run();
     assert_eq!(rig.log.log_end(), BlockNo(4));
     assert!(rig.log.faulty().is_empty());
@@ -220,7 +220,7 @@ fn a_cut_within_damage_takes_what_its_leader_has_before_it() {
     let mut rig = cut_within_damage(&sound);
     let theirs = [(3, SAME), (4, NEXT_EPOCH)];
     assert_eq!(refused(&mut rig, &sound, &theirs, ALL), None);
-    rig.log.cut(BlockNo(4));
+    rig.log.truncate(BlockNo(4));
     rig.run();
     assert_eq!(rig.log.log_end(), BlockNo(4));
     assert!(rig.log.faulty().is_empty());
@@ -244,7 +244,7 @@ fn a_cut_does_not_wait_for_a_scrub_that_rests() {
     rig.log.scrub(rig.now);
     rig.run();
     rig.log.suspect(BlockNo(damaged));
-    rig.log.cut(BlockNo(damaged + 1));
+    rig.log.truncate(BlockNo(damaged + 1));
     rig.run();
     let wanted = rig.log.wanted().next().expect("it is looked at");
     assert_eq!(wanted.from, BlockNo(damaged));
@@ -276,7 +276,7 @@ fn a_reset_needs_no_repair() {
     for block in STARTS {
         let (mut rig, start) = reset_beside_damage(&sound, block);
         rig.run();
-        assert!(!rig.log.is_cutting());
+        assert!(!rig.log.is_truncating());
         assert_eq!(
             (rig.log.log_start(), rig.log.log_end()),
             (start, start.block)
@@ -289,7 +289,7 @@ fn a_reset_needs_no_repair() {
 }
 
 /// A crash leaves the old log, shorter or not, or the new one; a log that lost a committed block
-/// says that its memory is lost.
+/// says that its history is lost.
 #[test]
 fn a_crash_during_the_reset_of_a_damaged_log_boots() {
     let sound = stopped();
@@ -309,7 +309,7 @@ fn a_crash_during_the_reset_of_a_damaged_log_boots() {
         rig.run();
         let found = rig.report();
         let anew = found.log_start == start && found.log_end == start.block;
-        let whole = found.log_end >= BlockNo(4) || found.memory == RecoveredMemory::Lost;
+        let whole = found.log_end >= BlockNo(4) || found.history == RecoveredHistory::Lost;
         let before = found.log_start.block == BlockNo(0) && whole;
         assert!(anew || before, "seed {seed}: {found:?}");
     }

@@ -3,7 +3,7 @@
 use super::op::{DiskOp, FileName};
 use super::retention::Retention;
 use super::rig::{Random, Rig, config};
-use super::{Config, From, Output, RecoveredMemory};
+use super::{Config, From, Output, RecoveredHistory};
 use crate::types::{BlockNo, Time};
 use crate::wire::checkpoint::LogStart;
 
@@ -261,13 +261,13 @@ fn a_log_begins_anew_where_its_leaders_begins() {
         let (mut leader, mut follower) = (leader(), follower(blocks));
         let start = leader.log.log_start();
         follower.log.reset(start);
-        assert_eq!(follower.log.begins_anew(), Some(start));
+        assert_eq!(follower.log.resetting_to(), Some(start));
         follower.run();
-        assert_eq!(follower.log.begins_anew(), None);
+        assert_eq!(follower.log.resetting_to(), None);
         assert_eq!(follower.log.log_start(), start);
         assert_eq!(follower.log.durable_end(), start.block);
         assert_eq!(follower.log.durable_offset(), start.offset);
-        let told = |output: &Output| matches!(output, Output::CutDone(_));
+        let told = |output: &Output| matches!(output, Output::Truncated(_));
         assert_eq!(
             follower
                 .outputs
@@ -291,7 +291,7 @@ fn a_log_begins_anew_where_its_leaders_begins() {
             );
         }
         let mut follower = follower.restart();
-        assert_eq!(follower.report().memory, RecoveredMemory::Whole);
+        assert_eq!(follower.report().history, RecoveredHistory::Whole);
         assert_eq!(follower.values(), leader.values());
     }
 }

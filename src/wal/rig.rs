@@ -11,7 +11,7 @@ use crate::limits::SECTOR;
 use crate::types::{BlockNo, BufferId, Epoch, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use crate::wire::batch;
 use crate::wire::block::{self, BlockHeader};
-use crate::wire::checkpoint::Memory;
+use crate::wire::checkpoint::History;
 use crate::wire::record::{BatchBuilder, Record};
 use core::ops::Range;
 use std::collections::BTreeMap;
@@ -238,7 +238,7 @@ impl Rig {
         let disk = Disk::new(config.segment_bytes);
         let mut rig = Rig::start(config, disk);
         rig.run();
-        rig.log.create(Memory::Whole);
+        rig.log.create(History::Whole);
         rig.run();
         assert_eq!(rig.log.state(), State::Open);
         rig.outputs.clear();

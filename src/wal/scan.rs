@@ -19,7 +19,7 @@ use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;
 use super::index::{Index, Tail};
 use super::op::FileName;
-use super::output::{Damage, RecoveredMemory, Refusal};
+use super::output::{Damage, RecoveredHistory, Refusal};
 use super::producers::Producers;
 use super::reader::Reader;
 use super::recovery::{Halt, refuse_version};
@@ -28,7 +28,7 @@ use super::walk::{Seen, Walk};
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
 use crate::types::{BlockNo, FileId};
-use crate::wire::checkpoint::Memory;
+use crate::wire::checkpoint::History;
 use crate::wire::segment::SegmentHeader;
 
 /// What a bad block means.
@@ -310,7 +310,7 @@ impl Scan {
     fn on_damage(&mut self, search: &Search) -> Result<bool, Refusal> {
         let (from, chain) = (self.found.index.tail().next, &self.layout.chain);
         // An earlier start may have dropped the only segment.
-        let lacks_file = chain.is_empty() && self.layout.past.memory != RecoveredMemory::Lost;
+        let lacks_file = chain.is_empty() && self.layout.past.history != RecoveredHistory::Lost;
         if !self.config.repairs || lacks_file {
             return Err(self.refusal(search));
         }
@@ -326,7 +326,7 @@ impl Scan {
         if self.found.end == 0 && self.found.kept > 0 {
             // The log ends with a trusted segment: read it, for its end and its producers.
             let at = self.found.kept - 1;
-            self.found.index.cut(Tail::before(&chain[at].1));
+            self.found.index.truncate(Tail::before(&chain[at].1));
             (self.layout.scan_at, self.found.kept) = (at, at);
             self.bad.clear();
             self.go_to(at);
@@ -342,8 +342,8 @@ impl Scan {
             from,
             end: self.layout.known_end.max(last),
         });
-        self.layout.past.memory = RecoveredMemory::Lost;
-        self.layout.checkpoint.memory = Memory::Lost;
+        self.layout.past.history = RecoveredHistory::Lost;
+        self.layout.checkpoint.history = History::Lost;
         Ok(true)
     }
 

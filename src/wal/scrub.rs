@@ -5,12 +5,12 @@
 //! sent it; the block is written, read back, and the walk goes on. Segment headers and checkpoint
 //! copies are rewritten from memory. Read `repair.rs` for which fetched blocks are accepted.
 
-use super::arrange::DAMAGE_MEND;
+use super::arrange::DAMAGE_FIX;
 use super::config::Config;
 use super::damage::Site;
 use super::disk::Work;
 use super::files::Files;
-use super::op::DEVICE_MEND;
+use super::op::DEVICE_FIX;
 use super::output::{Damage, Health, Output, RepairRefusal, ScrubReport};
 use super::reader::Place;
 use super::repair::proven;
@@ -197,7 +197,7 @@ impl Scrub {
         {
             let (name, block) = (file_name(header.block), header.block);
             files.fail(format!(
-                "{name}: the file is missing: block {block} begins it; mend: {DAMAGE_MEND}"
+                "{name}: the file is missing: block {block} begins it; fix: {DAMAGE_FIX}"
             ));
             return Err(RepairRefusal::NotWanted);
         }
@@ -299,7 +299,10 @@ impl Inspection {
                 }
             }
             (_, Stage::ReadBack(_)) => {
-                files.fail(format!("block {} was rewritten at {position} and is still damaged; mend: {DEVICE_MEND}", tail.next));
+                files.fail(format!(
+                    "block {} was rewritten at {position} and is still damaged; fix: {DEVICE_FIX}",
+                    tail.next
+                ));
                 return None;
             }
             _ => {

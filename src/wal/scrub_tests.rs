@@ -1,14 +1,14 @@
 //! Damage in a log that other nodes hold: found, noted, repaired to the byte; what is beyond that.
 
 use super::index::{Index, Tail};
-use super::output::{Health, ReadError, RecoveredMemory};
+use super::output::{Health, ReadError, RecoveredHistory};
 use super::rig::{Disk, Random, Rig, batch_of, config, values_of};
 use super::{Config, From, Load, Output, RepairRefusal, ScrubReport, State};
 use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, Epoch, Offset};
 use crate::wire::block::{self, BlockHeader};
-use crate::wire::checkpoint::{self, LogStart, Memory};
+use crate::wire::checkpoint::{self, History, LogStart};
 use std::collections::BTreeMap;
 
 /// Whoever sends blocks is known to hold the same log.
@@ -58,7 +58,7 @@ pub(super) fn blocks_of(disk: &Disk) -> BTreeMap<u64, (u64, usize, BlockHeader, 
 }
 
 /// Gives the log what it wants from a sound copy, until it wants no more.
-pub(super) fn mend(rig: &mut Rig, sound: &Disk) -> usize {
+pub(super) fn repair(rig: &mut Rig, sound: &Disk) -> usize {
     let all = blocks_of(sound);
     let mut repairs = 0;
     loop {
@@ -144,7 +144,7 @@ fn a_flipped_bit_anywhere_is_found_and_repaired() {
             assert_eq!((damage.from.0, damage.end.0), (number, number + 1));
             assert_eq!(damage.position, *at as u64);
             assert_eq!(rig.log.checkpoint().faulty.len(), 1, "noted");
-            assert_eq!(mend(&mut rig, &sound), 1);
+            assert_eq!(repair(&mut rig, &sound), 1);
             assert!(rig.log.checkpoint().faulty.is_empty());
             same_blocks(&rig, &sound);
             assert_eq!(scrub(&mut rig).found, 0, "block {number} at {place}");
@@ -173,8 +173,8 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
             if *base == last {
                 // The end of the log is damaged: it comes again from the leader.
                 assert_eq!(
-                    what.memory,
-                    RecoveredMemory::Lost,
+                    what.history,
+                    RecoveredHistory::Lost,
                     "block {number} at {place}"
                 );
                 assert_eq!(what.log_end, BlockNo(*number));
@@ -189,14 +189,14 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
                 }
             } else {
                 assert_eq!(
-                    what.memory,
-                    RecoveredMemory::Whole,
+                    what.history,
+                    RecoveredHistory::Whole,
                     "block {number} at {place}"
                 );
                 assert_eq!(what.log_end, BlockNo(14));
                 rig.log.note_committed(BlockNo(14));
                 scrub(&mut rig);
-                assert_eq!(mend(&mut rig, &sound), 1, "block {number} at {place}");
+                assert_eq!(repair(&mut rig, &sound), 1, "block {number} at {place}");
             }
             assert!(rig.log.faulty().is_empty(), "block {number} at {place}");
             same_blocks(&rig, &sound);
@@ -248,7 +248,7 @@ fn a_damaged_end_is_missed_over_restarts() {
     let mut rig = Rig::recovered(shared(), rig.disk);
     for _ in 0..3 {
         assert_eq!(rig.log.state(), State::Open);
-        assert_eq!(rig.report().memory, RecoveredMemory::Lost);
+        assert_eq!(rig.report().history, RecoveredHistory::Lost);
         assert_eq!(rig.log.checkpoint().faulty, [(BlockNo(0), BlockNo(2))]);
         rig = rig.restart();
     }
@@ -315,7 +315,7 @@ fn a_load_that_meets_damage_fails_alone() {
     assert_eq!(rig.log.state(), State::Open);
 
     assert_eq!(rig.log.sound_end(), BlockNo(15));
-    mend(&mut rig, &sound);
+    repair(&mut rig, &sound);
     read(&mut rig, 2).expect("repaired");
 }
 
@@ -402,7 +402,7 @@ fn a_block_inside_of_a_record_is_none() {
     scrub(&mut rig);
     let wanted: Vec<_> = rig.log.wanted().collect();
     assert_eq!(wanted[0].from, first);
-    mend(&mut rig, &sound);
+    repair(&mut rig, &sound);
     same_blocks(&rig, &sound);
 }
 
@@ -432,7 +432,7 @@ fn a_damaged_segment_header_is_made_anew() {
         let mut rig = Rig::recovered(shared(), disk);
         assert_eq!(rig.report().log_end, BlockNo(14), "segment {base}");
         assert_eq!(rig.report().rewritten.len(), 1);
-        assert_eq!(rig.report().memory, RecoveredMemory::Whole);
+        assert_eq!(rig.report().history, RecoveredHistory::Whole);
         let mut sound = sound.clone();
         assert!(rig.segment(*base) == sound.segment(*base));
     }
@@ -444,7 +444,7 @@ fn a_rotten_copy_of_the_checkpoint_is_written_anew() {
     let mut rig = log_of(3);
     rig.log.save(|checkpoint| {
         checkpoint.promised = Epoch(9);
-        checkpoint.memory = Memory::Whole;
+        checkpoint.history = History::Whole;
     });
     rig.run();
     let sound = |disk: &mut Disk| {
@@ -466,7 +466,7 @@ fn a_rotten_copy_of_the_checkpoint_is_written_anew() {
 }
 
 /// Whole pages go wrong, in any number of places at once: what is provable is repaired where it
-/// stands, and a log whose end is not provable says that its memory is lost.
+/// stands, and a log whose end is not provable says that its history is lost.
 #[test]
 fn pages_that_went_wrong_are_repaired_or_told() {
     for seed in 0..300 {
@@ -501,7 +501,7 @@ fn pages_that_went_wrong_are_repaired_or_told() {
         }
         rig.log.note_committed(BlockNo(14));
         scrub(&mut rig);
-        mend(&mut rig, &sound);
+        repair(&mut rig, &sound);
         assert!(rig.log.faulty().is_empty(), "seed {seed}");
         let mine = blocks_of(&rig.disk);
         assert!(

@@ -233,7 +233,7 @@ impl Segments {
     }
 
     /// Drops the segments from block `from` on. The last block that stays ends at position `end`.
-    pub(super) fn cut(&mut self, from: BlockNo, end: u64) {
+    pub(super) fn truncate(&mut self, from: BlockNo, end: u64) {
         while self.list.back().is_some_and(|last| last.base() >= from) {
             self.list.pop_back();
         }

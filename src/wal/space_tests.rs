@@ -272,7 +272,7 @@ fn waiting_follower() -> Rig {
 }
 
 fn cut_done(rig: &Rig) -> bool {
-    let done = |output: &Output| matches!(output, Output::CutDone(_));
+    let done = |output: &Output| matches!(output, Output::Truncated(_));
     rig.outputs.iter().any(done)
 }
 
@@ -280,7 +280,7 @@ fn cut_done(rig: &Rig) -> bool {
 fn a_cut_needs_no_file_for_blocks_that_go() {
     for from in [5, 6] {
         let mut rig = waiting_follower();
-        rig.log.cut(BlockNo(from));
+        rig.log.truncate(BlockNo(from));
         run_with_files(&mut rig, 2);
         assert!(cut_done(&rig), "{:?}", rig.outputs);
         let ends = (rig.log.log_end(), rig.log.durable_end());
@@ -295,9 +295,9 @@ fn a_cut_needs_no_file_for_blocks_that_go() {
 #[test]
 fn a_cut_that_waits_for_a_file_lets_trims_go_first() {
     let mut rig = waiting_follower();
-    rig.log.cut(BlockNo(7));
+    rig.log.truncate(BlockNo(7));
     run_with_files(&mut rig, 2);
-    assert!(!cut_done(&rig) && rig.log.is_cutting());
+    assert!(!cut_done(&rig) && rig.log.is_truncating());
     rig.log.note_committed(BlockNo(6));
     rig.log.trim(BlockNo(3));
     run_with_files(&mut rig, 2);
@@ -312,7 +312,7 @@ fn a_cut_that_waits_for_a_file_lets_trims_go_first() {
 #[test]
 fn a_log_stops_on_a_full_disk_though_a_cut_waits() {
     let mut rig = waiting_follower();
-    rig.log.cut(BlockNo(7));
+    rig.log.truncate(BlockNo(7));
     rig.log.stop(rig.now, &mut rig.pool);
     run_with_files(&mut rig, 2);
     assert_eq!(rig.log.state(), State::Stopped);

@@ -8,7 +8,7 @@ use super::arrange::{Found, Layout};
 use super::disk::Work;
 use super::files::Files;
 use super::op::FileName;
-use super::output::{Recovered, RecoveredMemory, Torn};
+use super::output::{Recovered, RecoveredHistory, Torn};
 use super::saver::Saver;
 use super::scan::{Findings, Scanned};
 use super::segments::{Segment, Segments};
@@ -20,7 +20,7 @@ use crate::wire::segment::{SegmentHeader, file_name};
 
 /// Hands the findings to the log's parts, and queues every step before the last save.
 pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files) -> Recovered {
-    let (saved, tail, memory) = (&layout.checkpoint, found.index.tail(), layout.past.memory);
+    let (saved, tail, history) = (&layout.checkpoint, found.index.tail(), layout.past.history);
     let (kept, segment_bytes) = (&layout.chain[..found.kept], files.config.segment_bytes);
     let segment = |(one, header): &(Found, SegmentHeader)| Segment {
         header: *header,
@@ -34,7 +34,7 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
         rolled: false,
     };
     files.segments = Segments::new(kept.iter().map(segment).collect(), segment_bytes);
-    files.segments.cut(tail.next, found.end);
+    files.segments.truncate(tail.next, found.end);
     files.index = core::mem::take(&mut found.index);
     files.writer.restart_at(&tail);
     files.commit(saved.high_watermark.min(tail.next));
@@ -66,9 +66,9 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
     });
     let (from, blocks) = (tail.next, found.torn.len() as u64);
     Recovered {
-        memory,
+        history,
         torn: (blocks > 0).then_some(Torn { from, blocks }),
-        is_clean: saved.clean || memory == RecoveredMemory::Blank,
+        is_clean: saved.clean || history == RecoveredHistory::Blank,
         log_start: files.index.start(),
         log_end: tail.next,
         end_offset: tail.end_offset,
@@ -88,7 +88,7 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
     let mut frees = layout.frees.clone();
     frees.extend(gone.map(|one| one.file));
     let mut steps = erase(found.torn.clone(), found.sweep.as_ref(), &frees);
-    if layout.past.memory == RecoveredMemory::Blank {
+    if layout.past.history == RecoveredHistory::Blank {
         return files.steps.push(Work::Settle, steps);
     }
     if !steps.is_empty() {
@@ -115,7 +115,7 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
 
 /// Saves the checkpoint of this run. A blank log has none until it is created.
 pub(super) fn first_save(recovered: &Recovered, files: &mut Files) {
-    if recovered.memory == RecoveredMemory::Blank {
+    if recovered.history == RecoveredHistory::Blank {
         return;
     }
     files.saver.lower(recovered.log_end);

@@ -148,7 +148,7 @@ impl Truncation {
     /// From here on only a crash or a stop on a full disk ends the truncation early.
     fn announce(&self, files: &mut Files) -> Stage {
         let (new, old) = (self.tail(files), files.index.tail());
-        files.disk.say(Output::CutBegins {
+        files.disk.say(Output::Truncating {
             blocks: new.next..old.next,
             records: new.end_offset..old.end_offset,
         });

@@ -84,7 +84,7 @@ pub enum PauseReason {
 
 /// What a replica remembers, as it says in its Position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaMemory {
+pub enum ReplicaHistory {
     /// Everything it promised or acknowledged.
     Whole,
     /// It had more once, or may have had.
@@ -253,7 +253,7 @@ frames! {
         /// Its log start.
         log_start: BlockNo,
         /// What it remembers.
-        memory: ReplicaMemory,
+        history: ReplicaHistory,
         /// It leads, or hears a leader other than the asking node: no election is due.
         hears_leader: u8,
         /// Credit it grants on this connection.
@@ -288,8 +288,8 @@ frames! {
         durable_end: BlockNo,
         /// Offset that belongs to it; 0 if the replica does not know it any more.
         durable_offset: Offset,
-        /// What it remembers: a lost memory does not count for a majority.
-        memory: ReplicaMemory,
+        /// What it remembers: a lost history does not count for a majority.
+        history: ReplicaHistory,
         /// Credit it grants on this connection.
         limits: CreditLimits,
     }

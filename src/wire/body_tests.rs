@@ -75,7 +75,7 @@ fn node_bodies() -> Vec<Body> {
             durable_end: B2,
             committed_end: B3,
             log_start: B4,
-            memory: ReplicaMemory::Lost,
+            history: ReplicaHistory::Lost,
             hears_leader: 1,
             limits: LIMITS,
         }
@@ -133,7 +133,7 @@ fn block_bodies() -> Vec<Body> {
             epoch: E1,
             durable_end: B1,
             durable_offset: OFFSET,
-            memory: ReplicaMemory::Blank,
+            history: ReplicaHistory::Blank,
             limits: LIMITS,
         }
         .into(),

@@ -4,7 +4,7 @@
 //! offset size field
 //!      0    4 magic "MRCP"
 //!      4    1 version
-//!      5    1 memory          0 whole, 1 lost
+//!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
 //!      8    4 header_crc      whole 4096 bytes, this field as zero
@@ -66,7 +66,7 @@ pub struct LogStart {
 
 /// Whether a node may speak for what it once promised.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Memory {
+pub enum History {
     /// Everything it ever promised or acknowledged is here.
     #[default]
     Whole,
@@ -96,7 +96,7 @@ pub struct Checkpoint {
     /// A block that existed and was committed, exclusive.
     pub high_watermark: BlockNo,
     /// Whether the node may speak for this log.
-    pub memory: Memory,
+    pub history: History,
     /// Whether the node stopped cleanly after it was written.
     pub clean: bool,
     /// Boot id of the kernel that ran when it was written.
@@ -147,7 +147,7 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
     bytes.fill(0);
     put(bytes, 0, &MAGIC);
     bytes[4] = VERSION;
-    bytes[5] = u8::from(checkpoint.memory == Memory::Lost);
+    bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
     put(bytes, 12, &checkpoint.log.origin.0.to_le_bytes());
     put(bytes, 16, &checkpoint.log.shard.0.to_le_bytes());
@@ -224,10 +224,10 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         },
         scan_from: BlockNo(u64_at(bytes, 68)),
         high_watermark: BlockNo(u64_at(bytes, 76)),
-        memory: if bytes[5] == 1 {
-            Memory::Lost
+        history: if bytes[5] == 1 {
+            History::Lost
         } else {
-            Memory::Whole
+            History::Whole
         },
         clean: bytes[6] == 1,
         boot_id,

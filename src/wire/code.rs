@@ -19,7 +19,7 @@ pub enum Retry {
 }
 
 macro_rules! codes {
-    ($($name:ident $number:literal $retry:ident $text:literal, $mend:literal;)*) => {
+    ($($name:ident $number:literal $retry:ident $text:literal, $fix:literal;)*) => {
         /// A code. See the list in the source for number, retry class, meaning and fix.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
@@ -47,8 +47,13 @@ macro_rules! codes {
             }
 
             /// How to fix it.
+            pub fn fix(self) -> &'static str {
+                match self { $(Code::$name => $fix,)* }
+            }
+
+            /// Another name of [`Code::fix`].
             pub fn mend(self) -> &'static str {
-                match self { $(Code::$name => $mend,)* }
+                self.fix()
             }
         }
     };
@@ -264,8 +269,8 @@ impl Code {
             [0, 0] => String::new(),
             _ => format!(" ({})", numbers.join(", ")),
         };
-        let (name, text, mend) = (self.name(), self.text(), self.mend());
-        format!("{name}: {text}{numbers}; mend: {mend}")
+        let (name, text, fix) = (self.name(), self.text(), self.fix());
+        format!("{name}: {text}{numbers}; fix: {fix}")
     }
 
     /// The code with this number.

@@ -26,7 +26,7 @@ fn each_code_says_what_it_means_and_what_mends_it() {
     let texts: BTreeSet<&str> = Code::ALL.iter().map(|code| code.text()).collect();
     assert_eq!(texts.len(), Code::ALL.len(), "each meaning once");
     for code in Code::ALL {
-        for sentence in [code.text(), code.mend()] {
+        for sentence in [code.text(), code.fix()] {
             let one_line = !sentence.is_empty() && sentence.trim() == sentence;
             assert!(one_line && !sentence.contains('\n'), "{code:?}: {sentence}");
         }
@@ -63,11 +63,11 @@ fn published_numbers_keep_their_names() {
 fn numbers_beside_a_code_are_named() {
     let full = Code::RetentionFull.explain([9, 8]);
     assert!(
-        full.contains("(bytes held: 9, bound: 8); mend: raise"),
+        full.contains("(bytes held: 9, bound: 8); fix: raise"),
         "{full}"
     );
     let one = Code::UnknownLevel.explain([7, 0]);
-    assert!(one.contains("quorum (level: 7); mend: "), "{one}");
+    assert!(one.contains("quorum (level: 7); fix: "), "{one}");
     let bare = Code::LogFailed.explain([0, 0]);
     assert!(!bare.contains('('), "{bare}");
     let lacks = Code::LacksCapability.explain([2, 0]);

@@ -4,7 +4,7 @@
 //! that do not fit their field are a `BodyError`, never a panic, and a false length allocates
 //! nothing. Read `body.rs` for the bodies.
 
-use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaMemory};
+use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaHistory};
 use super::disks::Member;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
@@ -88,7 +88,7 @@ macro_rules! enum_fields {
 enum_fields! {
     Channel { Data = 1, Control = 2 }
     PauseReason { SlowDisk = 1, HighLoad = 2, Manual = 3 }
-    ReplicaMemory { Whole = 0, Lost = 1, Blank = 2 }
+    ReplicaHistory { Whole = 0, Lost = 1, Blank = 2 }
 }
 
 impl Field for CreditLimits {

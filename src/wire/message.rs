@@ -15,7 +15,7 @@ pub enum Severity {
 }
 
 macro_rules! messages {
-    ($($name:ident $number:literal $severity:ident $meaning:literal, $mend:literal;)*) => {
+    ($($name:ident $number:literal $severity:ident $meaning:literal, $fix:literal;)*) => {
         /// A message. See the list in the source for number, severity, meaning and fix.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
@@ -43,8 +43,8 @@ macro_rules! messages {
             }
 
             /// What to do about it; empty if nothing is to be done.
-            pub fn mend(self) -> &'static str {
-                match self { $(Message::$name => $mend,)* }
+            pub fn fix(self) -> &'static str {
+                match self { $(Message::$name => $fix,)* }
             }
         }
     };

@@ -13,7 +13,7 @@ fn each_message_is_one_and_says_what_it_means() {
     for message in Message::ALL {
         assert!(!message.meaning().is_empty(), "{message:?}");
         let calm = message.severity() == Severity::Info;
-        assert!(calm || !message.mend().is_empty(), "{message:?}");
+        assert!(calm || !message.fix().is_empty(), "{message:?}");
     }
 }
 

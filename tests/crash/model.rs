@@ -12,7 +12,7 @@ use crate::verdict::verdict;
 use millrace::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace::types::{BlockNo, Epoch, NodeId};
 use millrace::wal::op::{FileEntry, FileName};
-use millrace::wal::{CutDone, Recovered, RecoveredMemory, SaveId};
+use millrace::wal::{Recovered, RecoveredHistory, SaveId, Truncated};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::checkpoint::{self, Checkpoint};
 use millrace::wire::segment;
@@ -82,7 +82,7 @@ pub struct Model {
     pub saved: Promise,
     /// A block that the test damaged: it is not compared.
     pub damaged: Option<u64>,
-    /// The test took the checkpoint away: recovery must say that memory is lost.
+    /// The test took the checkpoint away: recovery must say that history is lost.
     pub expect_lost: bool,
     /// Promises asked for and not yet reported saved, oldest first.
     asked: Vec<(SaveId, Promise)>,
@@ -190,7 +190,7 @@ impl Model {
     }
 
     /// The cut under way is done.
-    pub fn cut_done(&mut self, done: CutDone, disk: &Disk) {
+    pub fn cut_done(&mut self, done: Truncated, disk: &Disk) {
         let log_end = done.log_end.0;
         let from = self.cutting.take();
         let expected = from.map(|from| from.min(self.end()));
@@ -259,21 +259,21 @@ impl Model {
             vote: found.vote,
             log_start: start,
         };
-        self.created = found.memory == RecoveredMemory::Whole;
+        self.created = found.history == RecoveredHistory::Whole;
     }
 
     fn check_memory(&self, found: &Recovered) {
-        let whole = match found.memory {
-            RecoveredMemory::Whole => true,
-            RecoveredMemory::Blank => !self.created && found.log_end == BlockNo(0),
-            RecoveredMemory::Lost => false,
+        let whole = match found.history {
+            RecoveredHistory::Whole => true,
+            RecoveredHistory::Blank => !self.created && found.log_end == BlockNo(0),
+            RecoveredHistory::Lost => false,
         };
         if self.expect_lost {
-            if found.memory != RecoveredMemory::Lost {
+            if found.history != RecoveredHistory::Lost {
                 verdict!(
                     checkpoint_went_back,
                     "without a checkpoint: {:?}",
-                    found.memory
+                    found.history
                 );
             }
             return;
@@ -289,7 +289,7 @@ impl Model {
             verdict!(
                 checkpoint_went_back,
                 "found {:?} {promise:?}, saved was {want:?}, asked since {asked:?}",
-                found.memory
+                found.history
             );
         }
     }

@@ -12,7 +12,7 @@ use crate::sim::disk::{Disk, DiskOptions};
 use crate::sim::disk_crash::Outcome;
 use crate::sim::rng::Rng;
 use millrace::types::{BlockNo, NodeId, Time};
-use millrace::wal::CutDone;
+use millrace::wal::Truncated;
 use millrace::wal::op::FileName;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -135,7 +135,7 @@ fn red_a_cut_leaves_a_block() {
     let mut rig = some_log();
     let end = rig.model.end() - 2;
     rig.model.cutting = Some(end);
-    let done = CutDone {
+    let done = Truncated {
         log_end: BlockNo(end),
         end_offset: rig.model.blocks[end as usize].header.base_offset,
         blocks: 2,

@@ -16,10 +16,10 @@ use millrace::limits::SEGMENT_HEADER;
 use millrace::types::{BlockNo, Epoch, NodeId, Offset, Tick, Ticket, Time};
 use millrace::wal::op::DiskResult;
 use millrace::wal::{
-    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveredMemory,
+    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveredHistory,
     Refusal, SaveId, State,
 };
-use millrace::wire::checkpoint::Memory;
+use millrace::wire::checkpoint::History;
 
 /// Bytes of buffers that a log gets; far more than it needs.
 const BUDGET: usize = 64 << 20;
@@ -133,12 +133,12 @@ impl Rig {
                 self.model.saved(id, &self.disk);
                 self.last_saved = Some(id);
             }
-            Output::CutDone(done) => self.model.cut_done(done, &self.disk),
+            Output::Truncated(done) => self.model.cut_done(done, &self.disk),
             Output::Loaded { result, .. } => {
                 self.check_load_end(result);
             }
             Output::Found { .. } => panic!("nobody searches here"),
-            Output::Space { .. } | Output::CutBegins { .. } => {}
+            Output::Space { .. } | Output::Truncating { .. } => {}
             Output::Health(_) => panic!("nothing rots here"),
             Output::Failed(what) => self.failed = Some(what),
             Output::Release(buffer) => self.buffers.release(buffer),
@@ -238,9 +238,9 @@ impl Rig {
 
     /// Writes the first checkpoint if the log is blank.
     pub fn create_if_blank(&mut self) {
-        let blank = |found: &Recovered| found.memory == RecoveredMemory::Blank;
+        let blank = |found: &Recovered| found.history == RecoveredHistory::Blank;
         if self.recovered.as_ref().is_some_and(blank) && !self.model.created {
-            let id = self.log.create(Memory::Whole);
+            let id = self.log.create(History::Whole);
             self.model.asked(id, Promise::of(self.log.checkpoint()));
             self.pump();
         }
@@ -291,7 +291,7 @@ impl Rig {
                     self.failed.is_some(),
                     "{refusal:?} of a log that is {:?}, cutting {}",
                     self.log.state(),
-                    self.log.is_cutting()
+                    self.log.is_truncating()
                 );
                 false
             }
@@ -336,7 +336,7 @@ impl Rig {
     /// Takes away every block from `from` on.
     pub fn cut(&mut self, from: u64) {
         self.model.cutting = Some(from);
-        self.log.cut(BlockNo(from));
+        self.log.truncate(BlockNo(from));
         self.pump();
     }
 

@@ -536,7 +536,7 @@ pub fn crowd(address: &str) -> Vec<Wire> {
     );
     let said = Client::connect(address).and_then(|mut client| client.status());
     let said = said.expect_err("it is one too many").to_string();
-    let words = format!("(at most: {CORE_CONNECTIONS}); mend: share connections");
+    let words = format!("(at most: {CORE_CONNECTIONS}); fix: share connections");
     assert!(
         said.contains("TooManyConnections") && said.contains(&words),
         "{said}"

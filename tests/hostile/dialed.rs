@@ -7,7 +7,7 @@ use std::thread::spawn;
 use millrace::limits::FRAME_HEADER;
 use millrace::types::{BlockNo, Epoch};
 use millrace::wire::body::{
-    Body, Channel, CreditLimits, HelloOk, PROTOCOL, Position, ReplicaMemory,
+    Body, Channel, CreditLimits, HelloOk, PROTOCOL, Position, ReplicaHistory,
 };
 
 use crate::frames::{self, Sample, reseal};
@@ -111,7 +111,7 @@ impl Listening {
             durable_end: BlockNo(next),
             committed_end: nothing,
             log_start: nothing,
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
             hears_leader: 0,
             limits: CreditLimits::default(),
         };

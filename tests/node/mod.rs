@@ -212,7 +212,7 @@ pub fn refuses(command: Command, words: &[&str]) {
     assert_eq!(output.status.code(), Some(2), "{said}");
     let lines: Vec<_> = BufReader::new(&output.stderr[..]).lines().collect();
     assert_eq!(lines.len(), 1, "one line: {said}");
-    for word in words.iter().chain(&["mend: "]) {
+    for word in words.iter().chain(&["fix: "]) {
         assert!(said.contains(word), "no `{word}` in: {said}");
     }
 }

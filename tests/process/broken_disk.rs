@@ -55,7 +55,7 @@ fn a_leader_whose_disk_fails_is_replaced_and_rebuilt() {
     let said = cluster.shards(1);
     for shard in said.iter().filter(|shard| shard["role"] == "failed") {
         let text = shard["failed"].as_str().expect("a text");
-        assert!(text.contains("mend: "), "{text}");
+        assert!(text.contains("fix: "), "{text}");
     }
     println!(
         "{} of {} logs closed by the disk",

@@ -140,7 +140,7 @@ fn wait_until_all_say(cluster: &Cluster, code: &str) {
     loop {
         last.clone_from(&causes(cluster));
         let right = |cause: &String| {
-            cause.starts_with(&format!("refused: {code}: ")) && cause.contains("; mend: ")
+            cause.starts_with(&format!("refused: {code}: ")) && cause.contains("; fix: ")
         };
         // Of nodes 1 and 2 one link and one followed shard each, of node 3 two of each.
         if last.len() == 8 && last.iter().all(right) {

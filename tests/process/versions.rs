@@ -162,7 +162,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
         why.contains("node 3 does not know the capability take_over"),
         "{why}"
     );
-    assert!(why.contains("mend: upgrade it"), "{why}");
+    assert!(why.contains("fix: upgrade it"), "{why}");
     let done = promote(&cluster, "0", "2", 1);
     assert!(done.status.success(), "{}", said(&done));
     std::thread::sleep(NOT_GIVEN_BACK);
@@ -174,7 +174,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
 
     let shown = finalize(&cluster, &[]);
     let words = "cannot be finalized now: node 3 lacks disk_numbers sealed_bytes \
-                 stopped_links take_over; mend: upgrade";
+                 stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
         "{}",
@@ -269,7 +269,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .all(|node| log(node).contains("LacksCapability"))
     });
     let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links, the refused side \
-                 has: none); mend: start";
+                 has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }

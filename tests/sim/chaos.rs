@@ -282,7 +282,7 @@ impl World {
         self.crash_for_a_while(node, true);
         self.blank_disk(node);
         if node == self.leader() {
-            self.checker.leader_lost_memory();
+            self.checker.leader_lost_history();
         }
     }
 
@@ -294,7 +294,7 @@ impl World {
         at.before_loss = Some(std::mem::take(&mut at.image));
         at.blank = true;
         at.standing = known_disks::blank(at.index, at.run);
-        self.checker.memory_lost(node);
+        self.checker.history_lost(node);
         if self.options.mesh {
             // An epoch that nobody else has heard of is gone with the disk, and may be led again.
             let others = self.nodes.iter().filter(|other| other.index != node);

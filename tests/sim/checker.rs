@@ -92,9 +92,9 @@ pub struct Checker {
     cutting: BTreeMap<usize, Marks>,
     /// Who was seen to lead in which epoch.
     leaders: BTreeMap<u32, usize>,
-    /// Rises when a leader lost its memory or another node led: earlier `leader` acks may be gone
+    /// Rises when a leader lost its history or another node led: earlier `leader` acks may be gone
     /// then.
-    pub(super) memory_losses: u64,
+    pub(super) history_losses: u64,
 }
 
 impl Checker {
@@ -112,7 +112,7 @@ impl Checker {
             marks: BTreeMap::new(),
             cutting: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            memory_losses: 0,
+            history_losses: 0,
         }
     }
 
@@ -164,7 +164,7 @@ impl Checker {
     }
 
     /// A node's disk was replaced by a blank one: it knows nothing of what it said.
-    pub fn memory_lost(&mut self, node: usize) {
+    pub fn history_lost(&mut self, node: usize) {
         self.marks.remove(&node);
     }
 
@@ -199,8 +199,8 @@ impl Checker {
     }
 
     /// The leader's disk was replaced by a blank one.
-    pub fn leader_lost_memory(&mut self) {
-        self.memory_losses += 1;
+    pub fn leader_lost_history(&mut self) {
+        self.history_losses += 1;
     }
 
     /// A node leads in an epoch: nobody else ever does.
@@ -208,7 +208,7 @@ impl Checker {
         let last = self.newest_leader();
         let first = *self.leaders.entry(epoch).or_insert(node);
         if self.newest_leader() != last && last.is_some() {
-            self.memory_losses += 1;
+            self.history_losses += 1;
         }
         ensure(first == node, Name::TwoLeaders, || {
             format!("nodes {first} and {node} both lead in epoch {epoch}")
@@ -297,7 +297,7 @@ impl Checker {
     fn may_be_gone(&self, level: Level, losses: u64) -> bool {
         match level {
             Level::Local => true,
-            Level::Leader => self.memory_losses > losses,
+            Level::Leader => self.history_losses > losses,
             Level::Quorum => false,
         }
     }
@@ -312,7 +312,7 @@ impl Checker {
     fn note_ack(&mut self, id: BatchId, ack: Ack, overtaken: bool) -> Checked {
         let sent = self.sent[&id];
         // What an overtaken leader says at `leader` may be gone already.
-        let losses = self.memory_losses.saturating_sub(u64::from(overtaken));
+        let losses = self.history_losses.saturating_sub(u64::from(overtaken));
         let before = self.acked.insert(id, (ack, losses));
         let Some((first, losses)) = before else {
             return Ok(());

@@ -135,12 +135,12 @@ fn leader_acks_may_be_cut_only_after_lost_memory() {
     };
     let mut checker = history();
     checker.append_acked(id(2), gone, ALL).expect("sound");
-    checker.leader_lost_memory();
+    checker.leader_lost_history();
     let outcome = checker.at_rest(&logs()).expect("counted, not refused");
     assert_eq!(outcome.leader_acked_cut, 1);
 
     let mut checker = history();
-    checker.leader_lost_memory();
+    checker.leader_lost_history();
     checker.append_acked(id(2), gone, ALL).expect("sound");
     expect(Name::AckedLost, checker.at_rest(&logs()).map(drop));
 }

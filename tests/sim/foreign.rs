@@ -5,7 +5,7 @@
 //! whatever a leader gone wrong would say.
 
 use millrace::limits::BLOCK_HEADER;
-use millrace::shard::{Action, Event, Role, Shard, ShardConfig};
+use millrace::shard::{Action, Event, LogSettings, ReplicatedLog, Role};
 use millrace::types::{
     BlockNo, BufferId, ConnectionId, Epoch, LogId, NodeId, Offset, OriginId, ShardId, Tick, Time,
     padded,
@@ -28,7 +28,7 @@ const LEADER: NodeId = NodeId(1);
 const SEGMENT_BYTES: u64 = 2 << 20;
 
 struct Lone {
-    shard: Shard,
+    shard: ReplicatedLog,
     disk: Disk,
     buffers: SimBuffers,
     now: Time,
@@ -39,8 +39,8 @@ struct Lone {
     stopped: bool,
 }
 
-fn config() -> ShardConfig {
-    let mut config = ShardConfig::with_defaults(NodeId(2), LEADER, LOG, vec![LEADER, NodeId(2)]);
+fn config() -> LogSettings {
+    let mut config = LogSettings::with_defaults(NodeId(2), LEADER, LOG, vec![LEADER, NodeId(2)]);
     config.new_member = true;
     config.wal.segment_bytes = SEGMENT_BYTES;
     config
@@ -50,7 +50,7 @@ impl Lone {
     fn on(disk: Disk) -> Lone {
         let now = Time(1_000_000);
         let mut lone = Lone {
-            shard: Shard::new(config(), disk.files(), now),
+            shard: ReplicatedLog::new(config(), disk.files(), now),
             disk,
             buffers: SimBuffers::new(256 << 20),
             now,

@@ -25,7 +25,7 @@ pub struct NodeLog {
 /// What was found in the end, for the run's report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Appends acknowledged at `leader` that a leader without memory has cut.
+    /// Appends acknowledged at `leader` that a leader without history has cut.
     pub leader_acked_cut: u64,
     /// Appends acknowledged at `local` that are not there.
     pub local_acked_gone: u64,
@@ -132,7 +132,7 @@ impl Checker {
         };
         for (id, (ack, losses_before)) in &self.acked {
             let there = found.get(id) == Some(&(ack.block, ack.base_offset));
-            let may_be_cut = self.memory_losses > *losses_before;
+            let may_be_cut = self.history_losses > *losses_before;
             match ack.level {
                 _ if there => {}
                 Level::Local => outcome.local_acked_gone += 1,

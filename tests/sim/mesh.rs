@@ -142,7 +142,7 @@ pub fn lost_disk(seed: u64, trace: Traced) -> Result<Report, Verdict> {
         let committed = world.checker.committed_end();
         world.crash_node(leader, true);
         world.blank_disk(leader);
-        world.checker.leader_lost_memory();
+        world.checker.leader_lost_history();
         world.start_node(leader)?;
         world.run_for(1_500_000)?;
         if world.nodes.len() > 2 {

@@ -1,6 +1,6 @@
 //! A simulated node: a disk that outlives its processes, and the process that runs now.
 //!
-//! The process is the shell around one `millrace::shard::Shard`: its pool of buffers, the names of
+//! The process is the shell around one `millrace::shard::ReplicatedLog`: its pool of buffers, the names of
 //! its open files, the connections it knows, and what waits for it while it gets no time. All of
 //! it is gone after a crash; the disk stays, in one of the states a crash may leave. Read
 //! `world.rs` next.
@@ -15,10 +15,10 @@ use super::options::Options;
 use super::rng::Rng;
 use super::rot::Rot;
 use millrace::limits::CHECKPOINT_COPY;
-use millrace::shard::{Event, Shard, ShardConfig};
+use millrace::shard::{Event, LogSettings, ReplicatedLog};
 use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{DiskOp, FileName};
-use millrace::wire::checkpoint::{self, Checkpoint, Memory};
+use millrace::wire::checkpoint::{self, Checkpoint, History};
 use millrace::wire::disks::Standing;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -70,7 +70,7 @@ pub enum Arrival {
 #[derive(Debug)]
 pub struct Process {
     /// The system under test.
-    pub shard: Shard,
+    pub shard: ReplicatedLog,
     /// Its memory.
     pub buffers: SimBuffers,
     /// Open files by id.
@@ -205,7 +205,7 @@ impl Node {
     /// Whether its disk holds a checkpoint that says that nothing was forgotten.
     pub fn remembers(&self) -> bool {
         let newest = self.checkpoint();
-        newest.is_some_and(|copy| copy.memory == Memory::Whole)
+        newest.is_some_and(|copy| copy.history == History::Whole)
     }
 
     /// Whether its disk lacks some of what it held, or forgot.
@@ -256,7 +256,7 @@ impl Node {
         self.failed_since_us = None;
         self.image = Image::scan(&self.disk, &self.rot);
         let config = self.config(options);
-        let shard = Shard::new(config, self.disk.files(), self.time(now_us));
+        let shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
         self.process = Some(Process {
             shard,
             buffers: SimBuffers::new(options.pool_bytes()),
@@ -272,10 +272,10 @@ impl Node {
         });
     }
 
-    fn config(&self, options: &Options) -> ShardConfig {
+    fn config(&self, options: &Options) -> LogSettings {
         let members = (0..options.members).map(node_id).collect();
         let (me, leader) = (node_id(self.index), node_id(options.leader));
-        let mut config = ShardConfig::with_defaults(me, leader, LOG, members);
+        let mut config = LogSettings::with_defaults(me, leader, LOG, members);
         config.link = options.link;
         config.electing = options.electing;
         config.seed = options.election_seed.wrapping_add(self.run << 8);

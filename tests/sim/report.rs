@@ -155,7 +155,7 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "leader-acked cut after lost memory: {}, local-acked gone: {}, blocks cut: {}",
+            "leader-acked cut after lost history: {}, local-acked gone: {}, blocks cut: {}",
             self.outcome.leader_acked_cut, self.outcome.local_acked_gone, self.blocks_cut
         )?;
         writeln!(

@@ -1,4 +1,4 @@
-//! The end of a run: everything is mended, and the set must come to rest in bounded time.
+//! The end of a run: everything is fixed, and the set must come to rest in bounded time.
 //!
 //! Heal, restart, let the clients finish; then every lag must reach 0, new appends at every level
 //! must be acknowledged, credit and memory must be back where they began, all copies must agree,
@@ -14,7 +14,7 @@ use super::rng::Chance;
 use super::verdict::{Checked, Verdict};
 use super::world::World;
 use millrace::shard::Event;
-use millrace::shard::status::{LinkStatus, Role, ShardStatus};
+use millrace::shard::status::{LinkStatus, LogStatus, Role};
 use millrace::types::Level;
 
 /// Virtual time in which the set must come to rest, microseconds.
@@ -27,7 +27,7 @@ const PROBES: usize = 3;
 impl World {
     /// The liveness phase and the final checks.
     pub fn come_to_rest(&mut self) -> Checked {
-        self.mend()?;
+        self.heal()?;
         self.wait_for("the clients to finish", |world| {
             let done = |client: &Client| {
                 let producer = client.producer.as_ref();
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Ends every fault.
-    pub fn mend(&mut self) -> Checked {
+    pub fn heal(&mut self) -> Checked {
         self.note(format_args!("the faults end"));
         self.chaos.active = false;
         self.clients_active = false;
@@ -105,7 +105,7 @@ impl World {
         format!("n{node} {status:?}")
     }
 
-    fn statuses(&mut self) -> Result<Option<Vec<ShardStatus>>, Verdict> {
+    fn statuses(&mut self) -> Result<Option<Vec<LogStatus>>, Verdict> {
         if self.nodes.iter().any(|node| !node.awake()) {
             return Ok(None);
         }

@@ -143,7 +143,7 @@ impl World {
         at.disk.overwrite(name, page * PAGE, &bytes);
         self.report.count(what, 1);
         if node == self.leader() {
-            self.checker.leader_lost_memory();
+            self.checker.leader_lost_history();
         }
     }
 

@@ -42,7 +42,7 @@ fn leader_goes_on_alone(world: &mut World) -> Result<Alone, Verdict> {
         world.crash_node(node, false);
     }
     world.cut_off(LEADER, false);
-    world.checker.leader_lost_memory();
+    world.checker.leader_lost_history();
     Ok(Alone { from, newest })
 }
 
@@ -116,7 +116,7 @@ pub fn sound_blocks_behind_damage_stay(seed: u64, trace: Traced) -> Result<Repor
 /// A member wins an epoch that nobody else hears of, goes on alone in it, and dies. Where its own
 /// epoch begins it is damaged, together with the block before: when it follows another leader
 /// nobody can tell which of the two it had acknowledged. It gives way, and says that it lost its
-/// memory.
+/// history.
 pub fn an_epoch_begins_within_damage(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, electing(seed, 3), trace)?;
     world.wait_for_leader()?;

@@ -53,7 +53,7 @@ impl World {
         (at.disk, at.standing) = (own.0, own.1);
         at.is_stranger = false;
         at.before_loss = None;
-        self.checker.memory_lost(node);
+        self.checker.history_lost(node);
         self.start_node(node)
     }
 

@@ -14,7 +14,7 @@ use super::scenarios::{FIRST, LEADER, SECOND, Traced, small_blocks, world};
 use super::verdict::{Checked, Name, Verdict, ensure};
 use super::world::World;
 use millrace::shard::Event;
-use millrace::shard::status::{Role, ShardStatus};
+use millrace::shard::status::{LogStatus, Role};
 use millrace::types::{Level, ReadLevel};
 use millrace::wire::code::Code;
 
@@ -57,7 +57,7 @@ impl World {
 
     /// The end: the leadership goes back to the placed leader, and the set comes to rest.
     pub fn give_back_and_rest(mut self) -> Result<Report, Verdict> {
-        self.mend()?;
+        self.heal()?;
         self.wait_for("the placed leader to be caught up", |world| {
             let leader = world.leader();
             let to = node_id(LEADER);
@@ -71,7 +71,7 @@ impl World {
     /// A client of its own asks the former leader for committed records about the place where it
     /// counted no more as committed; which client. The checkers look at each answer: it holds
     /// nothing but what is committed, and nothing that its node did not know to be.
-    fn wants_committed(&mut self, old: &ShardStatus) -> usize {
+    fn wants_committed(&mut self, old: &LogStatus) -> usize {
         let reader = self.clients.len();
         let rng = self.rng.fork();
         let client = Client::new(reader as u32, rng, &self.options);

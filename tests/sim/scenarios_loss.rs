@@ -29,7 +29,7 @@ pub fn blank_disk_does_not_vote(seed: u64, trace: Traced) -> Result<Report, Verd
         world.run_for(10_000)?;
         let role = world.observe(LEADER)?.role;
         ensure(role != Role::Leader, Name::AckedBeforeDurable, || {
-            "an epoch was opened with the promise of a node that lost its memory".to_owned()
+            "an epoch was opened with the promise of a node that lost its history".to_owned()
         })?;
     }
     world.start_node(SECOND)?;
@@ -44,11 +44,11 @@ pub fn blank_leader_copies_first(seed: u64, trace: Traced) -> Result<Report, Ver
     world.run_for(300_000)?;
     let before = world.checker.committed_end();
     world.replace_disk(LEADER)?;
-    world.checker.leader_lost_memory();
+    world.checker.leader_lost_history();
     world.wait_for_leader()?;
     let end = world.nodes[LEADER].image.end();
     ensure(end >= before && before > 0, Name::AckedLost, || {
-        format!("a leader without memory leads with blocks up to {end} of {before}")
+        format!("a leader without history leads with blocks up to {end} of {before}")
     })?;
     world.come_to_rest()?;
     Ok(world.finish())

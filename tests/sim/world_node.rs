@@ -14,7 +14,7 @@ use super::verdict::{Checked, Name, Verdict, ensure};
 use super::world::{Task, World};
 use millrace::buffers::Buffers as _;
 use millrace::limits::FRAME_HEADER;
-use millrace::shard::status::{LinkStatus, LinkView, Role, ShardStatus};
+use millrace::shard::status::{LinkStatus, LinkView, LogStatus, Role};
 use millrace::shard::{Action, Event, Part};
 use millrace::types::{BufferId, ConnectionId, Ticket};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
@@ -102,7 +102,7 @@ impl World {
             Action::Log(notice) => {
                 // What a leader alone had acknowledged goes with damage before it, and it says so.
                 if notice.message == Message::BlocksCut && node == self.leader() {
-                    self.checker.leader_lost_memory();
+                    self.checker.leader_lost_history();
                 }
                 Ok(())
             }
@@ -364,7 +364,7 @@ impl World {
     }
 
     /// Tells the checkers what a node says of itself.
-    pub fn observe(&mut self, node: usize) -> Result<ShardStatus, Verdict> {
+    pub fn observe(&mut self, node: usize) -> Result<LogStatus, Verdict> {
         let time = self.nodes[node].time(self.now_us);
         let at = &self.nodes[node];
         let process = at
@@ -419,7 +419,7 @@ impl World {
     }
 
     /// What a leader counts as held by its followers, against their disks.
-    fn check_matched(&self, node: usize, status: &ShardStatus) -> Checked {
+    fn check_matched(&self, node: usize, status: &LogStatus) -> Checked {
         if self.checker.is_overtaken(status.epoch.0) {
             // Followers of another leader may have cut what this one counts on.
             return Ok(());

@@ -197,10 +197,10 @@ impl Complaints {
         }
         match millrace::wire::code::Code::from_number(number) {
             Some(code) => say(&format!(
-                "answered {}: {}; mend: {}",
+                "answered {}: {}; fix: {}",
                 code.name(),
                 code.text(),
-                code.mend()
+                code.fix()
             )),
             None => say(&format!("answered with unknown code {number}")),
         }

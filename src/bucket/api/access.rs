@@ -38,19 +38,18 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
 }
 
 fn refuse_pages(headers: &HeaderMap) -> Result<(), Refusal> {
-    let mend =
-        "mend: set bucket.token_file and send its token, or use curl or a ReductStore client";
+    let fix = "fix: set bucket.token_file and send its token, or use curl or a ReductStore client";
     // "none": somebody typed the address.
     let site = headers.get("sec-fetch-site");
     if headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none") {
-        let text = format!("a web page sent this request, and it was refused; {mend}");
+        let text = format!("a web page sent this request, and it was refused; {fix}");
         return Err(Refusal::new(403, text));
     }
     let named = headers.get(HOST).map(|host| host.to_str().unwrap_or("?.?"));
     // Browsers always say what they are.
     let strange = named.filter(|host| headers.contains_key(USER_AGENT) && !is_local(host));
     strange.map_or(Ok(()), |host| {
-        let text = format!("a web page of {host} may have sent this request; {mend}");
+        let text = format!("a web page of {host} may have sent this request; {fix}");
         Err(Refusal::new(403, text))
     })
 }

@@ -57,6 +57,6 @@ fn web_pages_are_refused_without_a_token() {
     ] {
         let refusal = check(None, &[browser, page]).expect_err(page.1);
         assert_eq!(refusal.status, 403);
-        assert!(refusal.text.contains("mend: "), "{}", refusal.text);
+        assert!(refusal.text.contains("fix: "), "{}", refusal.text);
     }
 }

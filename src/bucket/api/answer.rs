@@ -110,7 +110,7 @@ pub(super) fn respond(status: u16, headers: Vec<Header>, body: Body) -> Response
         let is_added =
             header.and_then(|(name, value)| answer.headers_mut().try_append(name, value).ok());
         if is_added.is_none() {
-            let text = "the labels of this record are too long or too many for HTTP headers; mend: \
+            let text = "the labels of this record are too long or too many for HTTP headers; fix: \
                         read it with `millrace read --entry`";
             return Refusal::new(500, text).respond();
         }

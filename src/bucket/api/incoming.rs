@@ -130,7 +130,7 @@ impl Room {
             _ => {
                 let text = format!(
                     "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
-                     mend: try again or use fewer connections"
+                     fix: try again or use fewer connections"
                 );
                 Err(Refusal::new(503, text))
             }

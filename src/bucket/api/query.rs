@@ -52,7 +52,7 @@ impl Wanted {
         match wanted.remove("query_type") {
             Some(kind) if kind == "QUERY" => {}
             Some(kind) if kind == "REMOVE" => {
-                let text = "records are deleted by retention only; mend: set log.retention, and \
+                let text = "records are deleted by retention only; fix: set log.retention, and \
                             wait";
                 return Err(Refusal::new(405, text));
             }
@@ -84,7 +84,7 @@ impl Wanted {
         let idle = |value: &Value| *value == json!({}) || *value == json!([]) || *value == false;
         if let Some((name, value)) = wanted.iter().find(|(_, value)| !idle(value)) {
             return refused(format!(
-                "{name} = {value} is not supported; mend: leave it out"
+                "{name} = {value} is not supported; fix: leave it out"
             ));
         }
         let kept = ttl.unwrap_or(0).clamp(BUCKET_QUERY_S, KEPT_MOST_S);
@@ -143,7 +143,7 @@ impl Queries {
         self.open.retain(|_, open| open.used.elapsed() < open.kept);
         if self.open.len() >= BUCKET_QUERIES {
             let text = format!(
-                "{BUCKET_QUERIES} queries are open; mend: try again; an unused query expires \
+                "{BUCKET_QUERIES} queries are open; fix: try again; an unused query expires \
                  after {BUCKET_QUERY_S} s"
             );
             return Err(Refusal::new(503, text));
@@ -173,7 +173,7 @@ impl Queries {
         let Some(open) = open else {
             let text = format!(
                 "Query {id} not found: it is forgotten {BUCKET_QUERY_S} s after its last use, or \
-                 after its ttl if that is longer; mend: begin a new one"
+                 after its ttl if that is longer; fix: begin a new one"
             );
             return Err(Refusal::new(404, text));
         };

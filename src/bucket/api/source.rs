@@ -68,7 +68,7 @@ impl Source {
             return Refusal::new(409, format!("Bucket '{name}' already exists"));
         }
         let text = format!(
-            "a node of millrace has one bucket, here '{own}'; mend: use it, or set bucket.name to \
+            "a node of millrace has one bucket, here '{own}'; fix: use it, or set bucket.name to \
              '{name}' and restart the node"
         );
         Refusal::new(403, text)
@@ -85,7 +85,7 @@ impl Source {
         if store.progress.has_reached(store.shard_of(entry)) {
             return Ok(());
         }
-        let text = "the index is catching up with the log; mend: try again in a moment, and see \
+        let text = "the index is catching up with the log; fix: try again in a moment, and see \
                     `millrace status` if it takes longer";
         Err(Refusal::new(503, text))
     }

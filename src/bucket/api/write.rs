@@ -161,7 +161,7 @@ impl Writer {
             return Err(Refusal::new(422, fault.to_string()));
         }
         if head.labels.contains_key(CONTENT_TYPE) {
-            let text = "the label content-type is for the content type of the record; mend: choose \
+            let text = "the label content-type is for the content type of the record; fix: choose \
                         another name";
             return Err(Refusal::new(422, text));
         }
@@ -169,7 +169,7 @@ impl Writer {
         if head.length > most {
             self.source.base().leave_out(LeftOut::Large, 1);
             let text = format!(
-                "the record has {} bytes, at most {most} fit a batch here; mend: make it smaller \
+                "the record has {} bytes, at most {most} fit a batch here; fix: make it smaller \
                  or raise link.max_batch_bytes on all nodes",
                 head.length
             );
@@ -262,7 +262,7 @@ fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
             Ok(value) => Ok((name, value)),
             Err(_) if !name.starts_with("x-reduct-") => Ok((name, "")),
             Err(_) => {
-                let text = format!("{name} is not ASCII; mend: percent-encode it");
+                let text = format!("{name} is not ASCII; fix: percent-encode it");
                 Err(Refusal::new(422, text))
             }
         }
@@ -309,7 +309,7 @@ fn taken(time: u64) -> Refusal {
 }
 
 fn not_indexed() -> Refusal {
-    let text = "the records were appended, but the index does not have them yet; mend: try again, \
+    let text = "the records were appended, but the index does not have them yet; fix: try again, \
                 and take 409 as written";
     Refusal::new(503, text)
 }

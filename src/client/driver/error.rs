@@ -15,7 +15,7 @@ pub enum ClientError {
     Failed(Failure),
     /// No node answered while connecting.
     #[error(
-        "no node of {seeds} answered within {waited_ms} ms: {problem}; mend: check that the \
+        "no node of {seeds} answered within {waited_ms} ms: {problem}; fix: check that the \
          nodes run and the addresses are right"
     )]
     NoNode {
@@ -27,13 +27,13 @@ pub enum ClientError {
         problem: String,
     },
     /// No connection, or it broke.
-    #[error("{0}: {1}; mend: check that the node runs and can be reached")]
+    #[error("{0}: {1}; fix: check that the node runs and can be reached")]
     Io(String, #[source] io::Error),
     /// The other side does not speak this protocol.
-    #[error("{0} is not a millrace client port: {1}; mend: correct the address")]
+    #[error("{0} is not a millrace client port: {1}; fix: correct the address")]
     Protocol(String, &'static str),
     /// A setting that no session can work with.
-    #[error("{0}: {1}; mend: {2}")]
+    #[error("{0}: {1}; fix: {2}")]
     Setting(&'static str, &'static str, &'static str),
 }
 

@@ -69,8 +69,8 @@ pub(super) fn check_update(update: &NewRecord) -> Result<(), ClientError> {
         return Ok(());
     }
     let rule = "it needs the key and the time of a record, and labels; it has no value";
-    let mend = "read the record for its time, or send a new one";
-    Err(ClientError::Setting("update", rule, mend))
+    let fix = "read the record for its time, or send a new one";
+    Err(ClientError::Setting("update", rule, fix))
 }
 
 /// How a producer works. Every setting has a default; durations are rounded to microseconds.
@@ -174,7 +174,7 @@ impl ProducerConfig {
             producer_id: random_id(),
             ..self.options.clone()
         };
-        let wrong = |key, rule, mend| Err(ClientError::Setting(key, rule, mend));
+        let wrong = |key, rule, fix| Err(ClientError::Setting(key, rule, fix));
         if options.max_batch_records == 0 {
             return wrong("max_batch_records", "must not be 0", "name at least 1");
         }
@@ -279,8 +279,8 @@ pub(super) fn seeds<A: Into<String>>(
 ) -> Result<Vec<String>, ClientError> {
     let seeds: Vec<String> = seeds.into_iter().map(Into::into).collect();
     if seeds.is_empty() {
-        let mend = "name at least one host:port";
-        return Err(ClientError::Setting("seeds", "there is no address", mend));
+        let fix = "name at least one host:port";
+        return Err(ClientError::Setting("seeds", "there is no address", fix));
     }
     Ok(seeds)
 }

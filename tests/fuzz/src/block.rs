@@ -1,6 +1,6 @@
 //! Blocks and what is in them: header, batches, padding, records, packed bodies, producers.
 
-use super::mend::{self, Place};
+use super::checksums::{self, Place};
 use millrace::client::codec::{self, Codec};
 use millrace::limits::{BATCH_HEADER, BLOCK_HEADER, PRODUCERS, WRITE_WINDOW};
 use millrace::types::{LogId, OriginId, ShardId};
@@ -12,7 +12,7 @@ use millrace::wire::record::{self, BATCH_MAX, BatchBuilder};
 /// A block, a client's batch, a body and a snapshot of producers, each made of the same bytes.
 pub fn play(bytes: &[u8]) {
     take(bytes);
-    take(&mend::block(bytes));
+    take(&checksums::block(bytes));
     let log = LogId {
         origin: OriginId(7),
         shard: ShardId(3),
@@ -25,10 +25,10 @@ pub fn play(bytes: &[u8]) {
         base_offset: 40,
         last_tick: 9,
     };
-    let whole = mend::sums(bytes, &place);
-    assert!(take(&whole), "a mended block is whole: {whole:?}");
+    let whole = checksums::sums(bytes, &place);
+    assert!(take(&whole), "a fixed block is whole: {whole:?}");
     client_batch(bytes);
-    client_batch(&mend::client_batch(bytes));
+    client_batch(&checksums::client_batch(bytes));
     records(bytes);
     unpack(bytes);
     producers(bytes);

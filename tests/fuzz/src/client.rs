@@ -4,8 +4,8 @@
 //! with arbitrary numbers. Every record must get one outcome in time, nothing may be sent without a
 //! connection, and readers must return whole records in order.
 
+use super::checksums::{self, Place};
 use super::input::Input;
-use super::mend::{self, Place};
 use bytes::Bytes;
 use millrace::client::{
     Action, At, Codec, Event, NewRecord, Next, ProducerOptions, Producing, ReaderOptions, Reading,
@@ -396,7 +396,7 @@ fn batches(input: &mut Input<'_>) -> (ReadOk, Bytes) {
         last_tick: 1,
     };
     let choice = input.u8();
-    let mut bytes = mend::sums(input.run(), &place).split_off(BLOCK_HEADER);
+    let mut bytes = checksums::sums(input.run(), &place).split_off(BLOCK_HEADER);
     if choice & 1 != 0 {
         bytes = records(input, place.base_offset);
     }

@@ -60,16 +60,16 @@ fn remove(overrides: &Overrides) {
     }
 }
 
-/// A refusal is one line that names key, value, rule and mend.
+/// A refusal is one line that names key, value, rule and fix.
 fn refused(error: &ConfigError) {
-    let named = [&error.key, &error.rule, &error.mend];
+    let named = [&error.key, &error.rule, &error.fix];
     assert!(
         named.iter().all(|part| !part.trim().is_empty()),
         "{error:?}"
     );
     let line = error.to_string();
     assert!(!line.contains(['\n', '\r']), "{line:?}");
-    assert!(line.contains("; mend: "), "{line:?}");
+    assert!(line.contains("; fix: "), "{line:?}");
 }
 
 /// What is printed of a configuration makes the same one again.

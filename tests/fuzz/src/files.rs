@@ -5,9 +5,9 @@
 //! under another name. Whatever is there then, recovery opens the log or says why not, serves no
 //! block that fails its checks, and gives the same result when repeated.
 
+use super::checksums::{self, Place};
 use super::input::Input;
 use super::logs::{LOG, Rig, SEGMENT_BYTES, assert_sound};
-use super::mend::{self, Place};
 use super::sim::content::Content;
 use super::sim::disk::{Disk, DiskOptions};
 use super::sim::rng::Rng;
@@ -26,8 +26,8 @@ const LOADS: u64 = 64;
 /// The bytes as headers, and as changes to a log.
 pub fn play(bytes: &[u8]) {
     headers(bytes);
-    headers(&mend::segment(bytes));
-    headers(&mend::checkpoint(bytes));
+    headers(&checksums::segment(bytes));
+    headers(&checksums::checkpoint(bytes));
     let mut input = Input::new(bytes);
     let mut files = Files::new(input.u8());
     while !input.is_empty() {
@@ -237,7 +237,7 @@ impl Files {
         lay(page, at, input.run());
     }
 
-    /// Some bytes of a block's header, its CRC mended.
+    /// Some bytes of a block's header, its CRC fixed.
     fn edit_header(&mut self, input: &mut Input<'_>) {
         let name = self.pick_segment(input);
         let page = self.page(name, input.u8());
@@ -245,11 +245,11 @@ impl Files {
         if let Some(header) = page.get_mut(..BLOCK_HEADER) {
             lay(header, at, input.run());
             let crc = millrace::wire::crc_with_zeroed(header, 8);
-            mend::put(header, 8, &crc.to_le_bytes());
+            checksums::put(header, 8, &crc.to_le_bytes());
         }
     }
 
-    /// Some bytes of a block, every CRC of it mended.
+    /// Some bytes of a block, every CRC of it fixed.
     fn edit_block(&mut self, input: &mut Input<'_>) {
         let name = self.pick_segment(input);
         let page = self.page(name, input.u8());
@@ -257,10 +257,10 @@ impl Files {
         if page.len() < DISK_ALIGNMENT {
             return;
         }
-        let used = (mend::u32_at(page, 20) as usize).clamp(2 * BLOCK_HEADER, page.len());
+        let used = (checksums::u32_at(page, 20) as usize).clamp(2 * BLOCK_HEADER, page.len());
         lay(&mut page[..used], at % used, input.run());
-        let mended = mend::block(&page[..used]);
-        page[..used].copy_from_slice(&mended);
+        let fixed = checksums::block(&page[..used]);
+        page[..used].copy_from_slice(&fixed);
     }
 
     /// A block of the input's that fits its place but for what the input says.
@@ -275,7 +275,7 @@ impl Files {
             base_offset: u64::from(input.u8()),
             last_tick: 1_000_000 + u64::from(input.u16()),
         };
-        let block = mend::sums(input.run(), &place);
+        let block = checksums::sums(input.run(), &place);
         lay(page, 0, &block);
     }
 
@@ -307,7 +307,7 @@ impl Files {
         }
     }
 
-    /// Some bytes of one copy of the checkpoint, or of both, its CRC mended.
+    /// Some bytes of one copy of the checkpoint, or of both, its CRC fixed.
     fn edit_checkpoint(&mut self, input: &mut Input<'_>) {
         let which = input.u8();
         let at = usize::from(input.u16()) % CHECKPOINT_COPY;
@@ -316,8 +316,8 @@ impl Files {
         for (copy, bytes) in bytes.chunks_exact_mut(CHECKPOINT_COPY).take(2).enumerate() {
             if which % 3 != copy as u8 {
                 lay(bytes, at, run);
-                let mended = mend::checkpoint(bytes);
-                bytes.copy_from_slice(&mended);
+                let fixed = checksums::checkpoint(bytes);
+                bytes.copy_from_slice(&fixed);
             }
         }
     }
@@ -328,8 +328,8 @@ impl Files {
         let at = usize::from(input.u8() % 44);
         if let Some(header) = page.get_mut(..SEGMENT_HEADER) {
             lay(header, at, input.run());
-            let mended = mend::segment(header);
-            header.copy_from_slice(&mended);
+            let fixed = checksums::segment(header);
+            header.copy_from_slice(&fixed);
         }
     }
 

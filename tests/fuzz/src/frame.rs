@@ -1,17 +1,17 @@
 //! Frames: header, CRC, every typed body, codes, and proofs of a secret.
 
+use super::checksums;
 use super::input::Input;
-use super::mend;
 use millrace::limits::{FRAME_BODY, FRAME_HEADER, FRAME_PAYLOAD};
 use millrace::wire::body::{Body, TYPES};
 use millrace::wire::code::Code;
 use millrace::wire::frame::{self, UNKNOWN_KIND};
 
-/// One frame: as it is, and with its lengths and its CRC mended.
+/// One frame: as it is, and with its lengths and its CRC fixed.
 pub fn play(bytes: &[u8]) {
     take(bytes);
-    let mended = mend::frame(bytes);
-    assert!(take(&mended), "a mended frame gets through: {mended:?}");
+    let fixed = checksums::frame(bytes);
+    assert!(take(&fixed), "a fixed frame gets through: {fixed:?}");
     codes(bytes);
 }
 
@@ -54,7 +54,7 @@ fn codes(bytes: &[u8]) {
     };
     assert_eq!(code.number(), number);
     let line = code.explain([input.u64(), input.u64()]);
-    assert!(line.starts_with(code.name()) && line.contains("; mend: "));
+    assert!(line.starts_with(code.name()) && line.contains("; fix: "));
     assert!(!line.contains('\n'), "one line: {line:?}");
 }
 

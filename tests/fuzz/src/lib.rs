@@ -1,7 +1,7 @@
 //! What each fuzz target does with an input: any bytes at all, and nothing may break.
 //!
 //! A target takes foreign bytes as they are, and again with their lengths and CRCs corrected
-//! (`mend.rs`), to reach the code behind the checks. It asserts that nothing panics, accepted
+//! (`checksums.rs`), to reach the code behind the checks. It asserts that nothing panics, accepted
 //! values round-trip, and invariants hold. `cargo fuzz` drives these functions (`fuzz_targets`),
 //! and `tests/fuzz_seeds.rs` plays the corpora through them on stable. Read `input.rs` next.
 
@@ -17,8 +17,8 @@ pub mod forward;
 pub mod frame;
 pub mod peer;
 
+mod checksums;
 mod input;
 mod logs;
-mod mend;
 mod peer_frames;
 mod sim;

@@ -6,11 +6,11 @@ use millrace::buffers::Buffers as _;
 use millrace::limits::BATCH_HEADER;
 use millrace::types::{BlockNo, Epoch, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::{
-    Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveredMemory, Refusal,
+    Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveredHistory, Refusal,
 };
 use millrace::wire::batch::{self, ClientHalf};
 use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::checkpoint::Memory;
+use millrace::wire::checkpoint::History;
 
 pub const LOG: LogId = LogId {
     origin: OriginId(7),
@@ -103,7 +103,7 @@ impl Rig {
         match output {
             Output::Recovered(found) => self.recovered = Some(found),
             Output::Refused(refusal) => {
-                assert!(!refusal.rule.is_empty() && !refusal.mend.is_empty());
+                assert!(!refusal.rule.is_empty() && !refusal.fix.is_empty());
                 self.refused = Some(refusal);
             }
             Output::Failed(why) => self.failed = Some(why),
@@ -114,8 +114,8 @@ impl Rig {
             | Output::Space { .. }
             | Output::Health(_)
             | Output::Saved(_)
-            | Output::CutBegins { .. }
-            | Output::CutDone(_)
+            | Output::Truncating { .. }
+            | Output::Truncated(_)
             | Output::Found { .. }
             | Output::Stopped => {}
         }
@@ -124,8 +124,8 @@ impl Rig {
     /// Founds the log if there is none.
     pub fn create(&mut self) {
         let found = self.recovered.as_ref().expect("it opened");
-        if found.memory == RecoveredMemory::Blank {
-            self.log.create(Memory::Whole);
+        if found.history == RecoveredHistory::Blank {
+            self.log.create(History::Whole);
             self.settle();
         }
     }

@@ -5,15 +5,15 @@
 //! Whatever peers say, the shard keeps its order of positions, keeps every block that it called
 //! committed, and gives its buffers back. Read `peer_frames.rs` for the frames.
 
+use super::checksums;
 use super::input::Input;
 use super::logs::{self, LOG, SEGMENT_BYTES};
-use super::mend;
 use super::peer_frames;
 use super::sim::buffers::SimBuffers;
 use super::sim::disk::{Disk, DiskOptions};
 use super::sim::rng::Rng;
 use millrace::limits::DISK_ALIGNMENT;
-use millrace::shard::{Action, Event, Part, Request, Role, Shard, ShardConfig, ShardStatus};
+use millrace::shard::{Action, Event, LogSettings, LogStatus, Part, ReplicatedLog, Request, Role};
 use millrace::types::{ConnectionId, Epoch, Level, NodeId, Offset, OriginId, ReadLevel, Time};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::body::{Body, Channel};
@@ -50,8 +50,8 @@ struct Peer {
 }
 
 struct Life {
-    config: ShardConfig,
-    shard: Shard,
+    config: LogSettings,
+    shard: ReplicatedLog,
     disk: Disk,
     buffers: SimBuffers,
     now: Time,
@@ -70,14 +70,14 @@ struct Life {
     stopped: bool,
 }
 
-fn config(kind: u8) -> ShardConfig {
+fn config(kind: u8) -> LogSettings {
     let leader = if kind & 1 == 0 { NodeId(1) } else { SELF };
     let mesh = kind & 4 != 0;
     let mut wal = logs::config();
     if mesh {
         wal.log.origin = OriginId(leader.0);
     }
-    let mut config = ShardConfig::with_defaults(SELF, leader, wal.log, wal.members.clone());
+    let mut config = LogSettings::with_defaults(SELF, leader, wal.log, wal.members.clone());
     config.wal = wal;
     config.electing = kind & 2 != 0 && !mesh;
     config.mesh = mesh;
@@ -95,7 +95,7 @@ impl Life {
         let disk = Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1);
         let now = Time(1_000_000);
         let mut life = Life {
-            shard: Shard::new(config.clone(), disk.files(), now),
+            shard: ReplicatedLog::new(config.clone(), disk.files(), now),
             config,
             disk,
             buffers: SimBuffers::new(BUDGET),
@@ -360,7 +360,7 @@ impl Life {
         let timeout_ms = u32::from(input.u16());
         let bytes = input.run();
         let bytes = match choice & 4 {
-            0 => mend::client_batch(bytes),
+            0 => checksums::client_batch(bytes),
             _ => bytes.to_vec(),
         };
         let request = self.request();
@@ -418,7 +418,7 @@ impl Life {
         let committed = std::mem::take(&mut self.committed);
         let mut next = Life {
             config: self.config.clone(),
-            shard: Shard::new(self.config.clone(), disk.files(), self.now),
+            shard: ReplicatedLog::new(self.config.clone(), disk.files(), self.now),
             disk,
             committed,
             buffers: SimBuffers::new(BUDGET),
@@ -492,7 +492,7 @@ impl Life {
     }
 
     /// The last block of the log, if the disk shows it.
-    fn tail(&self, status: &ShardStatus) -> BlockHeader {
+    fn tail(&self, status: &LogStatus) -> BlockHeader {
         let last = status.log_end.previous();
         let found = last.and_then(|last| self.held().remove(&last.0)?.pop());
         found.unwrap_or(BlockHeader {

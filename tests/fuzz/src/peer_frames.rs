@@ -1,10 +1,10 @@
 //! Frames of peers whose numbers lie near those of a log, and what a shell lets through.
 
+use super::checksums::{self, Place};
 use super::input::Input;
-use super::mend::{self, Place};
 use super::sim::framing;
 use millrace::limits::{DISK_ALIGNMENT, FRAME_HEADER};
-use millrace::shard::ShardStatus;
+use millrace::shard::LogStatus;
 use millrace::types::{BlockNo, Epoch, Offset, padded};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::body::*;
@@ -60,11 +60,11 @@ fn epoch_near(input: &mut Input<'_>, base: Epoch) -> Epoch {
     Epoch(near(input, u64::from(base.0)).min(1 << 31) as u32)
 }
 
-fn memory(input: &mut Input<'_>) -> ReplicaMemory {
+fn history(input: &mut Input<'_>) -> ReplicaHistory {
     match input.u8() % 8 {
-        6 => ReplicaMemory::Lost,
-        7 => ReplicaMemory::Blank,
-        _ => ReplicaMemory::Whole,
+        6 => ReplicaHistory::Lost,
+        7 => ReplicaHistory::Blank,
+        _ => ReplicaHistory::Whole,
     }
 }
 
@@ -75,7 +75,7 @@ fn limits(input: &mut Input<'_>) -> CreditLimits {
     }
 }
 
-fn position(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeader) -> Position {
+fn position(input: &mut Input<'_>, status: &LogStatus, tail: &BlockHeader) -> Position {
     let (epoch, end) = (status.epoch, status.log_end);
     Position {
         promised: epoch_near(input, epoch),
@@ -85,14 +85,14 @@ fn position(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeader) -> 
         durable_end: block_near(input, end),
         committed_end: block_near(input, status.high_watermark),
         log_start: block_near(input, status.log_start),
-        memory: memory(input),
+        history: history(input),
         hears_leader: input.u8() & 1,
         limits: limits(input),
     }
 }
 
 /// A frame about a log whose last block is `tail`, and its payload.
-pub fn near_frame(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeader) -> Body {
+pub fn near_frame(input: &mut Input<'_>, status: &LogStatus, tail: &BlockHeader) -> Body {
     let (epoch, end) = (status.epoch, status.log_end);
     match input.u8() % 13 {
         0 | 1 => Where {
@@ -108,7 +108,7 @@ pub fn near_frame(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeade
             epoch: epoch_near(input, epoch),
             durable_end: block_near(input, end),
             durable_offset: Offset(near(input, tail.end_offset.0)),
-            memory: memory(input),
+            history: history(input),
             limits: limits(input),
         }
         .into(),
@@ -164,7 +164,7 @@ pub fn near_frame(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeade
 }
 
 /// A run of blocks made of the input, chained to the tail of the log, to its place or to nothing.
-fn run(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeader) -> Run {
+fn run(input: &mut Input<'_>, status: &LogStatus, tail: &BlockHeader) -> Run {
     let choice = input.u8();
     let mut place = Place {
         log: status.log,
@@ -189,7 +189,7 @@ fn run(input: &mut Input<'_>, status: &ShardStatus, tail: &BlockHeader) -> Run {
         ..Run::default()
     };
     for _ in 0..1 + choice % 4 {
-        let mut bytes = mend::sums(input.run(), &place);
+        let mut bytes = checksums::sums(input.run(), &place);
         let header = block::read_header(&bytes);
         if choice & 0x80 != 0 {
             let at = usize::from(input.u8()) % bytes.len();
@@ -223,7 +223,7 @@ struct Run {
 /// A frame near a log, with or without blocks.
 pub fn near_with_blocks(
     input: &mut Input<'_>,
-    status: &ShardStatus,
+    status: &LogStatus,
     tail: &BlockHeader,
 ) -> (Body, Vec<u8>) {
     let kind = input.u8();

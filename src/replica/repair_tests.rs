@@ -23,7 +23,7 @@ fn idle(other: Option<u64>) -> Net {
             .flat_map(|from| from..5)
         {
             let header = whole.blocks[block as usize];
-            it.log.cut(BlockNo(block));
+            it.log.truncate(BlockNo(block));
             let salt = u32::from(Some(block) == other);
             let (epoch, records) = (header.epoch, header.record_count);
             let new = it.log.seal(epoch, records, salt, header.last_tick);

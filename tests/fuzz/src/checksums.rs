@@ -87,7 +87,7 @@ pub fn block(bytes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Mends the batch at the start of the bytes; how many of them it takes.
+/// Fixes the batch at the start of the bytes; how many of them it takes.
 fn batch(bytes: &mut [u8]) -> usize {
     put(bytes, 0, b"MRB1");
     if bytes[4] < 2 {

@@ -2,7 +2,7 @@
 
 use super::op::{DiskOp, FileName};
 use super::rig::{Random, Rig, config};
-use super::{CutDone, From, Load, Output, ReadError, State};
+use super::{From, Load, Output, ReadError, State, Truncated};
 use crate::limits::RECENT_BYTES;
 use crate::types::{BlockNo, Epoch, Offset};
 
@@ -20,9 +20,9 @@ fn log_of(blocks: usize) -> Rig {
     rig
 }
 
-fn cut_done(rig: &Rig) -> CutDone {
+fn cut_done(rig: &Rig) -> Truncated {
     let mut all = rig.outputs.iter().rev().filter_map(|output| match output {
-        Output::CutDone(done) => Some(*done),
+        Output::Truncated(done) => Some(*done),
         _ => None,
     });
     all.next().expect("the cut ended")
@@ -32,7 +32,7 @@ fn cut_done(rig: &Rig) -> CutDone {
 fn a_cut_takes_blocks_and_files_away() {
     for from in [0, 1, 7, 14, 15, 16, 29, 30, 39, 40] {
         let mut rig = log_of(40);
-        rig.log.cut(BlockNo(from));
+        rig.log.truncate(BlockNo(from));
         rig.run();
         let done = cut_done(&rig);
         assert_eq!(done.log_end, BlockNo(from));
@@ -68,7 +68,7 @@ fn cut_waits_for_writes_in_flight() {
     let mut rig = log_of(3);
     rig.append(&value(3, 100)).expect("room");
     assert!(!rig.pending.is_empty());
-    rig.log.cut(BlockNo(2));
+    rig.log.truncate(BlockNo(2));
     rig.drain();
     let writes = rig.writes.len();
     while rig.pending.len() > 1 {
@@ -89,7 +89,7 @@ fn the_last_block_goes_first_and_the_checkpoint_before_all() {
     rig.run();
     assert_eq!(rig.log.checkpoint().scan_from, BlockNo(12));
     rig.writes.clear();
-    rig.log.cut(BlockNo(8));
+    rig.log.truncate(BlockNo(8));
     rig.run();
     let positions: Vec<u64> = rig
         .writes
@@ -108,7 +108,7 @@ fn a_crash_during_a_cut_leaves_a_shorter_suffix_of_the_same_blocks() {
         let mut rig = log_of(40);
         let before = rig.values();
         let from = random.below(40);
-        rig.log.cut(BlockNo(from as u64));
+        rig.log.truncate(BlockNo(from as u64));
         rig.drain();
         for _ in 0..random.below(60) {
             if !rig.pending.is_empty() {
@@ -137,7 +137,7 @@ fn a_crash_during_a_cut_leaves_a_shorter_suffix_of_the_same_blocks() {
 #[test]
 fn torn_after_truncation_is_torn() {
     let mut rig = log_of(30);
-    rig.log.cut(BlockNo(10));
+    rig.log.truncate(BlockNo(10));
     rig.run();
     rig.log
         .append_local(rig.now, Epoch(2), &mut rig.pool)
@@ -154,7 +154,7 @@ fn torn_after_truncation_is_torn() {
 fn what_is_committed_is_never_cut() {
     let mut rig = log_of(5);
     rig.log.note_committed(BlockNo(4));
-    rig.log.cut(BlockNo(3));
+    rig.log.truncate(BlockNo(3));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn the_open_block_goes_with_a_cut() {
     rig.append(b"written").expect("room");
     rig.append(b"open").expect("room");
     assert_eq!(rig.log.open_end_offset(), Offset(5));
-    rig.log.cut(BlockNo(4));
+    rig.log.truncate(BlockNo(4));
     rig.run();
     assert_eq!(cut_done(&rig).blocks, 0);
     assert_eq!(rig.log.open_end_offset(), Offset(4));
@@ -339,7 +339,7 @@ fn the_first_batch_as_late_as_a_time_is_found() {
 #[test]
 fn a_spare_is_there_again_after_a_cut() {
     let mut rig = log_of(20);
-    rig.log.cut(BlockNo(3));
+    rig.log.truncate(BlockNo(3));
     rig.run();
     assert!(rig.disk.names.contains_key(&FileName::Next));
     for number in 0..40 {
@@ -359,7 +359,7 @@ fn a_crash_during_a_long_cut_is_no_damage() {
     for number in 0..14 {
         rig.append_durably(&value(number, (2 << 20) - 8_192));
     }
-    rig.log.cut(BlockNo(1));
+    rig.log.truncate(BlockNo(1));
     rig.drain();
     let erasing = |rig: &Rig| rig.writes.last().is_some_and(|(_, _, len)| *len == 4096);
     rig.writes.clear();
@@ -396,7 +396,7 @@ fn a_log_cut_to_its_start_during_a_trim_boots() {
     let mut rig = log_of(40);
     rig.log.note_committed(BlockNo(30));
     rig.log.trim(BlockNo(30));
-    rig.log.cut(BlockNo(30));
+    rig.log.truncate(BlockNo(30));
     rig.drain();
     let cut = |rig: &Rig| rig.disk.segments().last() < Some(&30);
     while !cut(&rig) {
