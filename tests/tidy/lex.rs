@@ -1,4 +1,4 @@
-//! The tokens of a Rust file: words, marks and literals, without comments.
+//! The tokens of a Rust file: words, marks and literals, and separately its comments.
 //!
 //! Owns just enough of Rust's lexical grammar that a word in a comment or in a string is never
 //! taken for code. It must never fail: on text that does not lex it yields some tokens, and the
@@ -10,9 +10,10 @@ pub(crate) enum Kind {
     Word,
     Mark,
     Literal,
+    Comment,
 }
 
-/// One token with its lines, counted from 1. Only a literal can span several.
+/// One token with its lines, counted from 1. Only a literal or a comment can span several.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Token<'a> {
     pub(crate) kind: Kind,
@@ -21,8 +22,19 @@ pub(crate) struct Token<'a> {
     pub(crate) last_line: usize,
 }
 
-/// Splits a file into its tokens. `::` is one mark, any other mark is one character.
+/// The code of a file. `::` is one mark, any other mark is one character.
 pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
+    lex(text)
+        .filter(|token| token.kind != Kind::Comment)
+        .collect()
+}
+
+/// The comments of a file, doc comments included.
+pub(crate) fn comments(text: &str) -> impl Iterator<Item = Token<'_>> {
+    lex(text).filter(|token| token.kind == Kind::Comment)
+}
+
+fn lex(text: &str) -> impl Iterator<Item = Token<'_>> {
     let mut lexer = Lexer {
         text,
         bytes: text.as_bytes(),
@@ -33,7 +45,7 @@ pub(crate) fn tokens(text: &str) -> Vec<Token<'_>> {
     while lexer.at < lexer.bytes.len() {
         lexer.step();
     }
-    lexer.tokens
+    lexer.tokens.into_iter()
 }
 
 struct Lexer<'a> {
@@ -47,8 +59,8 @@ struct Lexer<'a> {
 impl Lexer<'_> {
     fn step(&mut self) {
         match self.bytes[self.at..] {
-            [b'/', b'/', ..] => self.skip(self.line_comment_length()),
-            [b'/', b'*', ..] => self.skip(self.block_comment_length()),
+            [b'/', b'/', ..] => self.push(Kind::Comment, self.line_comment_length()),
+            [b'/', b'*', ..] => self.push(Kind::Comment, self.block_comment_length()),
             [b'"', ..] => self.push(Kind::Literal, self.quoted_length(0)),
             [b'\'', ..] => self.character_or_lifetime(),
             [b':', b':', ..] => self.push(Kind::Mark, 2),

@@ -1,8 +1,9 @@
 //! Keeps the tree tidy: who may import whom, what a pure module must not touch, how long files,
-//! lines and functions may be, what lies at the root, which words stay out.
+//! lines and functions may be, where `impl` blocks stand, which files a comment may name, what lies
+//! at the root, which words stay out.
 //!
 //! Each test applies one rule of `rules.rs` to the whole tree and lists every problem at once,
-//! with its place and its mend. The negative tests are in `red.rs`. It needs nothing but std, and
+//! with its place and its fix. The negative tests are in `red.rs`. It needs nothing but std, and
 //! a second at most.
 
 mod lex;
@@ -40,6 +41,19 @@ fn functions_are_short() {
 }
 
 #[test]
+fn impl_blocks_stand_in_the_file_of_their_type() {
+    apply(rules::impls);
+}
+
+#[test]
+fn files_named_in_comments_exist() {
+    let folders = rules::TOP_FOLDERS.iter();
+    let mut tree: Vec<String> = folders.flat_map(|top| files(top, |_| true)).collect();
+    tree.extend(rules::TOP_FILES.iter().map(|name| (*name).to_owned()));
+    apply(|path, text| rules::named_files(path, text, &tree));
+}
+
+#[test]
 fn no_forbidden_words() {
     let Some(tracked) = tracked() else { return };
     let problems = tracked.iter().flat_map(|path| {
@@ -72,7 +86,7 @@ fn scripts_have_the_run_bit() {
 }
 
 /// Applies a rule to every Rust file of the tree.
-fn apply(rule: fn(&str, &str) -> Vec<Problem>) {
+fn apply(rule: impl Fn(&str, &str) -> Vec<Problem>) {
     let mut problems = Vec::new();
     for folder in RUST_FOLDERS {
         for path in files(folder, |path| {

@@ -3,8 +3,8 @@
 //! A rule without its negative test here does not count: it may have stopped looking.
 
 use crate::rules::{
-    FILE_LINES_MAX, FUNCTION_LINES_MAX, LINE_COLUMNS_MAX, Problem, functions, imports, layout,
-    purity, run_bit, shape, words,
+    FILE_LINES_MAX, FUNCTION_LINES_MAX, LINE_COLUMNS_MAX, Problem, functions, impls, imports,
+    layout, named_files, purity, run_bit, shape, words,
 };
 
 type Rule = fn(&str, &str) -> Vec<Problem>;
@@ -31,10 +31,10 @@ fn green(rule: Rule, path: &str, text: &str) {
 }
 
 #[test]
-fn a_problem_names_place_rule_and_mend() {
+fn a_problem_names_place_rule_and_fix() {
     let problem = &imports("src/replica/leader.rs", "//! x\nuse crate::wal::Log;\n")[0];
     let expected = "src/replica/leader.rs:2: [imports] `replica` may not name `wal`; \
-                    mend: name items by their module, one of: types, limits, wire, faults, link";
+                    fix: name items by their module, one of: types, limits, wire, faults, link";
     assert_eq!(problem.to_string(), expected);
 }
 
@@ -46,6 +46,8 @@ fn imports_red_for_each_row() {
         ("src/buffers.rs", "use crate::wire::X;"),
         ("src/wire/frame.rs", "use crate::buffers::X;"),
         ("src/faults.rs", "use crate::wal::X;"),
+        ("src/link/flow.rs", "use crate::replica::X;"),
+        ("src/link.rs", "use crate::buffers::X;"),
         ("src/wal/log.rs", "use crate::replica::X;"),
         ("src/wal/log.rs", "use crate::client::X;"),
         ("src/replica/leader.rs", "use crate::wal::X;"),
@@ -86,6 +88,7 @@ fn imports_green_for_what_the_table_allows() {
             "use crate::{buffers, faults, limits, types, wire}; use super::segment;",
         ),
         ("src/wal.rs", "mod tests { use super::*; }"),
+        ("src/link.rs", "use crate::{faults, limits, types, wire};"),
         ("src/wal_tests.rs", "use super::*;"),
         ("src/wal/log_tests.rs", "use super::super::segment::X;"),
         ("src/shard.rs", "use crate::{replica, wal};"),
@@ -256,6 +259,71 @@ fn functions_red_beyond_the_limit() {
         "x\n".repeat(FUNCTION_LINES_MAX)
     );
     assert_eq!(lines(functions, path, &text), [1]);
+}
+
+#[test]
+fn impls_red_outside_the_file_of_the_type() {
+    for text in [
+        "impl Log {}",
+        "use super::Log; impl Log {}",
+        "struct Other; impl Other {} impl super::Log {}",
+        "#[cfg(test)] impl<'a> Log<'a> {}",
+        "struct Other; impl<F: for<'a> Fn(&'a u8) -> Other> Log<F, Other> {}",
+        "impl<F> Log<F> where F: for<'a> Fn(&'a u8) {}",
+        "mod inner { impl dyn Log {} }",
+        "type Alias = Log; impl Alias {}",
+        "number!(Other); fn f() { assert!(Log::g()) } impl Log {} // struct Log",
+    ] {
+        red(impls, "src/wal/scrub.rs", text);
+        red(impls, "loadgen/src/run.rs", text);
+        for path in ["src/wal_tests.rs", "src/wal/test_kit.rs", "tests/sim/a.rs"] {
+            green(impls, path, text);
+        }
+    }
+    let text = "impl A {}\nstruct B;\nimpl B {}\nimpl C {}";
+    assert_eq!(lines(impls, "src/wal.rs", text), [1, 4]);
+}
+
+#[test]
+fn impls_green_for_own_types_and_for_traits() {
+    for text in [
+        "struct Log<T>(T); impl<T> Log<T> {} impl Log<Other> {}",
+        "impl Log {} pub enum Log {}",
+        "trait Log {} impl dyn Log + Send {}",
+        "impl<T> From<T> for Log {}",
+        "fn f(a: impl Log, b: &impl Log) -> impl Log {}",
+        "number!(Offset, u64); impl Offset {}",
+        "macro_rules! number { ($name:ident) => { struct $name; impl $name {} } }",
+        "const TEXT: &str = \"; impl Log {}\"; // impl Log {}",
+    ] {
+        green(impls, "src/wal.rs", text);
+    }
+}
+
+#[test]
+fn named_files_red_unless_they_exist() {
+    let rule: Rule = |path, text| {
+        let tree = ["src/wal/scrub.rs", "docs/clients.md", "scripts/check"];
+        named_files(path, text, &tree.map(str::to_owned))
+    };
+    for text in [
+        "//! Read `gone.rs` next.",
+        "/// See replica/scrub.rs.",
+        "fn f() {} // rub.rs:12",
+        "// [clients](docs/gone.md#retries)",
+        "// Run `scripts/gone --all`.",
+    ] {
+        red(rule, "src/wal.rs", text);
+    }
+    for text in [
+        "//! `scrub.rs`, wal/scrub.rs and (src/wal/scrub.rs).",
+        "// [clients](../docs/clients.md#retries), `scripts/check --all`, `scripts/`",
+        "// `*_tests.rs`, `<name>.rs`, an `.rs` file, https://docs.rs",
+        "const TEXT: &str = \"// gone.rs\";",
+    ] {
+        green(rule, "src/wal.rs", text);
+    }
+    assert_eq!(lines(rule, "src/wal.rs", "\n/* a\n gone.rs */"), [3]);
 }
 
 #[test]

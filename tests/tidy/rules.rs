@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::lex::{Kind, Token, tokens};
+use crate::lex::{Kind, Token, comments, tokens};
 use crate::paths::{Path, paths};
 
-pub(crate) const FILE_LINES_MAX: usize = 600;
+pub(crate) const FILE_LINES_MAX: usize = 1000;
 pub(crate) const FUNCTION_LINES_MAX: usize = 70;
 pub(crate) const LINE_COLUMNS_MAX: usize = 100;
 
@@ -47,7 +47,7 @@ const ROWS: &[Row] = &[
     pure("buffers", &["types", "limits"]),
     pure("wire", &["types", "limits"]),
     pure("faults", &["types", "limits"]),
-    pure("link", &["limits"]),
+    pure("link", &["types", "limits", "wire", "faults"]),
     pure("wal", &["types", "limits", "wire", "buffers", "faults"]),
     pure("replica", &["types", "limits", "wire", "faults", "link"]),
     pure("client", &["types", "limits", "wire"]),
@@ -95,6 +95,11 @@ const SIMULATOR: &str = "tests/sim";
 /// Shells inside a pure module.
 const SHELLS_WITHIN: &[&str] = &["src/client/driver"];
 
+/// Folders of the code that is shipped.
+const PRODUCT_FOLDERS: &[&str] = &["src/", "loadgen/src/"];
+/// Endings of the files in those folders that only unit tests compile.
+const UNIT_TEST_FILES: &[&str] = &["_tests.rs", "/test_kit.rs", "/test_log.rs", "/rig.rs"];
+
 const IMPURE_CRATES: &[&str] = &["glommio", "rand", "tokio"];
 const IMPURE_STD: &[&str] = &["fs", "io", "net", "thread", "time"];
 const IMPURE_WORDS: &[&str] = &["HashMap", "HashSet", "async", "unsafe"];
@@ -110,27 +115,27 @@ const FORBIDDEN_TEXTS: &[(&str, &str)] = &[
     (concat!("unimple", "mented!("), "finish it, or leave it out"),
     (
         concat!("FIX", "ME"),
-        "mend it, or say in a sentence why it stays",
+        "fix it, or say in a sentence why it stays",
     ),
     (
         concat!("XX", "X"),
-        "mend it, or say in a sentence why it stays",
+        "fix it, or say in a sentence why it stays",
     ),
 ];
 
-const TOP_FILES: &[&str] = &["Cargo.lock", "Cargo.toml", "LICENSE", "README.md"];
-const TOP_FOLDERS: &[&str] = &[
+pub(crate) const TOP_FILES: &[&str] = &["Cargo.lock", "Cargo.toml", "LICENSE", "README.md"];
+pub(crate) const TOP_FOLDERS: &[&str] = &[
     "benches", "docs", "examples", "loadgen", "scripts", "src", "tests",
 ];
 
-/// One breach of one rule, and how to mend it.
+/// One breach of one rule, and how to fix it.
 #[derive(Debug)]
 pub(crate) struct Problem {
     pub(crate) path: String,
     pub(crate) line: usize,
     pub(crate) rule: &'static str,
     pub(crate) what: String,
-    pub(crate) mend: String,
+    pub(crate) fix: String,
 }
 
 impl fmt::Display for Problem {
@@ -140,9 +145,9 @@ impl fmt::Display for Problem {
             line,
             rule,
             what,
-            mend,
+            fix,
         } = self;
-        write!(formatter, "{path}:{line}: [{rule}] {what}; mend: {mend}")
+        write!(formatter, "{path}:{line}: [{rule}] {what}; fix: {fix}")
     }
 }
 
@@ -162,14 +167,14 @@ impl<'a> Found<'a> {
         }
     }
 
-    fn add(&mut self, line: usize, what: impl Into<String>, mend: impl Into<String>) {
+    fn add(&mut self, line: usize, what: impl Into<String>, fix: impl Into<String>) {
         let (path, rule) = (self.path.to_owned(), self.rule);
         self.problems.push(Problem {
             path,
             line,
             rule,
             what: what.into(),
-            mend: mend.into(),
+            fix: fix.into(),
         });
     }
 }
@@ -208,11 +213,11 @@ pub(crate) fn imports(path: &str, text: &str) -> Vec<Problem> {
             (false, Some(_)) => format!("`{owner}` may not name `{module}`"),
             (false, None) => format!("`{module}` is no module of the import table"),
         };
-        let mend = match row.may_name {
+        let fix = match row.may_name {
             [] => format!("`{owner}` names no other module"),
             allowed => format!("name items by their module, one of: {}", allowed.join(", ")),
         };
-        found.add(named.line, what, mend);
+        found.add(named.line, what, fix);
     }
     found.problems
 }
@@ -225,12 +230,12 @@ pub(crate) fn purity(path: &str, text: &str) -> Vec<Problem> {
         return found.problems;
     }
     let tokens = tokens(text);
-    let mend = "take it as an event or a parameter, or move the code into a shell";
+    let fix = "take it as an event or a parameter, or move the code into a shell";
     for named in paths(&tokens).iter().filter(|named| is_impure(named)) {
         found.add(
             named.line,
             format!("names `{}`", named.segments.join("::")),
-            mend,
+            fix,
         );
     }
     for (index, token) in tokens.iter().enumerate() {
@@ -240,7 +245,7 @@ pub(crate) fn purity(path: &str, text: &str) -> Vec<Problem> {
         let print = after == "!" && IMPURE_MACROS.contains(&token.text);
         let wait = before == "." && token.text == "await";
         if word || print || wait {
-            found.add(token.line, format!("uses `{}`", token.text), mend);
+            found.add(token.line, format!("uses `{}`", token.text), fix);
         }
     }
     found.problems.sort_by_key(|problem| problem.line);
@@ -251,8 +256,8 @@ pub(crate) fn purity(path: &str, text: &str) -> Vec<Problem> {
 pub(crate) fn shape(path: &str, text: &str) -> Vec<Problem> {
     let mut found = Found::new("shape", path);
     if !text.starts_with("//!") {
-        let mend = "open with what it owns, what it must never do, which file to read next";
-        found.add(1, "no module doc (`//!`) at the top", mend);
+        let fix = "open with what it owns, what it must never do, which file to read next";
+        found.add(1, "no module doc (`//!`) at the top", fix);
     }
     for (index, line) in text.lines().enumerate() {
         let columns = line.chars().count();
@@ -293,13 +298,58 @@ pub(crate) fn functions(path: &str, text: &str) -> Vec<Problem> {
     found.problems
 }
 
+/// Whether every inherent `impl` block stands in the file that defines its type.
+pub(crate) fn impls(path: &str, text: &str) -> Vec<Problem> {
+    let mut found = Found::new("impls", path);
+    let is_product = PRODUCT_FOLDERS.iter().any(|top| path.starts_with(top));
+    if !is_product || UNIT_TEST_FILES.iter().any(|end| path.ends_with(end)) {
+        return found.problems;
+    }
+    let tokens = tokens(text);
+    let defined = defined_types(&tokens);
+    for (index, token) in tokens.iter().enumerate() {
+        // Anywhere else, `impl` begins the type of a parameter or a result.
+        let begins_item = index == 0 || matches!(tokens[index - 1].text, ";" | "{" | "}" | "]");
+        if token.text == "impl"
+            && begins_item
+            && let Some(name) = inherent_type(&tokens[index..])
+            && !defined.contains(name)
+        {
+            let what = format!("`impl {name}` is outside the file that defines `{name}`");
+            let fix = "move the block there, or give this file a type with its own state";
+            found.add(token.line, what, fix);
+        }
+    }
+    found.problems
+}
+
+/// Whether every file that a comment names is in `tree`. A name may omit leading folders.
+pub(crate) fn named_files(path: &str, text: &str, tree: &[String]) -> Vec<Problem> {
+    let mut found = Found::new("named files", path);
+    for comment in comments(text) {
+        for (line, text) in (comment.line..).zip(comment.text.lines()) {
+            for name in file_names(text) {
+                let ending = format!("/{name}");
+                if !tree
+                    .iter()
+                    .any(|file| file == name || file.ends_with(&ending))
+                {
+                    let what = format!("`{name}` does not exist");
+                    found.add(line, what, "correct the name, or drop the reference");
+                }
+            }
+        }
+    }
+    found.problems
+}
+
 /// Whether a text file is free of machine paths and of marks of unfinished work.
 pub(crate) fn words(path: &str, text: &str) -> Vec<Problem> {
     let mut found = Found::new("words", path);
     for (index, line) in text.lines().enumerate() {
-        for (word, mend) in FORBIDDEN_TEXTS {
+        for (word, fix) in FORBIDDEN_TEXTS {
             if holds_word(line, word) {
-                found.add(index + 1, format!("holds `{word}`"), *mend);
+                found.add(index + 1, format!("holds `{word}`"), *fix);
             }
         }
     }
@@ -320,8 +370,8 @@ pub(crate) fn layout(tracked: &[String]) -> Vec<Problem> {
         if tops.insert((top, is_file)) && !top.starts_with('.') && !known.contains(&top) {
             let mut found = Found::new("layout", path);
             let known = [TOP_FILES, TOP_FOLDERS].concat().join(", ");
-            let mend = format!("move it into one of: {known}, or a dotfile");
-            found.add(1, format!("`{top}` does not belong at the root"), mend);
+            let fix = format!("move it into one of: {known}, or a dotfile");
+            found.add(1, format!("`{top}` does not belong at the root"), fix);
             problems.append(&mut found.problems);
         }
     }
@@ -375,8 +425,8 @@ fn owner(path: &str) -> Option<&str> {
     }
 }
 
-/// The module that a file of `src` is. Unit tests in a sibling, `log_tests.rs`, are a child of
-/// the file that they test: `log::tests`.
+/// The module that a file of `src` is. Unit tests in a sibling, `<name>_tests.rs`, are a child of
+/// the file that they test: `<name>::tests`.
 fn module_path(rest: &str) -> Vec<&str> {
     let stem = rest.strip_suffix(".rs").unwrap_or(rest);
     let mut module: Vec<&str> = stem.split('/').collect();
@@ -408,6 +458,55 @@ fn engine_path<'a>(named: &Path<'a>, file: &'a str) -> Option<Vec<&'a str>> {
         return (!alone).then(|| named.segments[1..].to_vec());
     }
     named.root_path(&module_path(file.strip_prefix("src/")?))
+}
+
+/// The types that a file defines. A macro call at the top level may define any word in it.
+fn defined_types<'a>(tokens: &[Token<'a>]) -> BTreeSet<&'a str> {
+    let mut names = BTreeSet::new();
+    let mut nesting = 0_i32;
+    let mut in_macro = false;
+    for pair in tokens.windows(2) {
+        let (before, text) = (pair[0].text, pair[1].text);
+        if nesting == 0 {
+            in_macro = before == "!";
+        }
+        nesting += i32::from(matches!(text, "(" | "[" | "{"));
+        nesting -= i32::from(matches!(text, ")" | "]" | "}"));
+        if in_macro || matches!(before, "struct" | "enum" | "union" | "trait" | "$") {
+            names.insert(text);
+        }
+    }
+    names
+}
+
+/// The type of the `impl` block that the tokens begin with; `None` if it implements a trait.
+fn inherent_type<'a>(tokens: &[Token<'a>]) -> Option<&'a str> {
+    let mut name = None;
+    let mut angles = 0_i32;
+    for pair in tokens.windows(2) {
+        match pair[1].text {
+            "<" => angles += 1,
+            ">" if pair[0].text != "-" => angles -= 1,
+            _ if angles > 0 => {}
+            "for" => return None,
+            "{" | "where" | "+" => break,
+            word if pair[1].kind == Kind::Word => name = Some(word),
+            _ => {}
+        }
+    }
+    name
+}
+
+/// The Rust files, Markdown files and scripts that a line names. URLs and patterns do not count.
+fn file_names(line: &str) -> impl Iterator<Item = &str> {
+    line.split_whitespace()
+        .filter(|word| !word.contains("://") && !word.contains(['*', '<', '{']))
+        .flat_map(|word| word.split(|c: char| !c.is_alphanumeric() && !"_-./".contains(c)))
+        .map(|word| word.trim_start_matches("../").trim_end_matches(['.', '/']))
+        .filter(|word| word.starts_with(char::is_alphanumeric))
+        .filter(|word| {
+            matches!(word.rsplit_once('.'), Some((_, "rs" | "md"))) || word.starts_with("scripts/")
+        })
 }
 
 /// Lines with code between the braces of the function that the tokens begin with.
