@@ -1,51 +1,47 @@
-//! The composition of one log: its WAL, its part in replication, its clients.
+//! One replicated log on one node: its WAL, its replica and its clients.
 //!
-//! Production and the simulator run this very code up to the last system call. The shell calls
-//! [`Shard::handle`] with what happened, then [`Shard::poll_action`] until it returns none, and
-//! calls again with [`Event::Timer`] when [`Shard::poll_timeout`] is due. No callbacks, no clock,
-//! no I/O: time is a parameter, payload bytes stay in the shell's buffers (see `buffers.rs`). Every
-//! decision belongs to a leaf: how bytes become durable to `wal`, who may lead and what may be
-//! admitted to `replica`. Here their outputs are carried to one another: read `Shard::pump`
-//! first, then `shard/appends.rs`, `shard/reads.rs`, and `shard/links.rs` for runs of blocks.
+//! Production and the simulator both run this code; it has no clock, no I/O and no callbacks. The
+//! shell passes each event to [`Shard::handle`], calls [`Shard::poll_action`] until it returns
+//! `None`, and sends [`Event::Timer`] when [`Shard::poll_timeout`] is due. Payloads stay in the
+//! shell's buffers (see `buffers.rs`).
+//!
+//! `wal` makes bytes durable; `replica` decides who leads and which blocks to accept. This file
+//! connects the two. An append passes through `shard/appends.rs`, `pump` and `send_run` on the
+//! leader, `on_run` on a follower, and then `note_committed` on the leader.
 
 mod answers;
 mod appends;
-mod clients;
 pub mod config;
+mod disk;
 pub mod event;
-mod following;
-mod hang;
-mod links;
 mod loading;
 mod reads;
 mod repair;
-mod space;
 pub mod status;
-mod stop;
 mod view;
 
 use crate::buffers::Buffers;
-use crate::replica::{self, LogView, Pending, Promise, Replica, SaveToken, SendRun, ServeFetch};
-use crate::types::{BlockNo, Buckets, Epoch, NodeId, Offset, Time};
+use crate::faults::{self, Fault};
+use crate::limits;
+use crate::replica::{self, LogView, Promise, Replica, SaveToken, SendRun, ServeFetch, Verdict};
+use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
-use crate::wal::{Log, Output as LogOutput, RecoveredMemory, SaveId, State};
-
-use crate::wire::body::{FindOk, ReplicaMemory};
-use crate::wire::checkpoint::Memory;
+use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, RecoveredMemory, SaveId, State};
+use crate::wire::block::{self, BlockHeader};
+use crate::wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaMemory};
+use crate::wire::checkpoint::{LogStart, Memory};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::producers::Producer;
-use answers::Answers;
-use appends::PendingAppend;
-use clients::Clients;
+use appends::Appends;
 pub use config::{LinkConfig, ShardConfig};
+use disk::DiskWatch;
 pub use event::{Action, Event, Notice, Part, Request};
-use hang::Hang;
-use loading::Loading;
-use reads::{Read, WaitingRead};
-use space::SpaceTold;
+use loading::{Loading, Purpose};
+use reads::Reads;
+use repair::Repair;
 pub use status::{Counters, Following, LinkStatus, LinkView, Role, ShardStatus};
 use std::collections::VecDeque;
 use view::View;
@@ -53,134 +49,204 @@ use view::View;
 /// One log on this node.
 #[derive(Debug)]
 pub struct Shard {
+    cx: Context,
+    appends: Appends,
+    reads: Reads,
+    repair: Repair,
+    disk: DiskWatch,
+    /// Checkpoint writes in flight, each with the token that `replica` waits for.
+    saves: VecDeque<(SaveId, SaveToken)>,
+    /// The reason for the latest truncation, for its log line.
+    truncation_reason: String,
+    /// An epoch whose first block the WAL could not accept yet.
+    opening: Option<Epoch>,
+    /// A stopping leader tries to hand over until this time.
+    handover_until: Option<Time>,
+    /// Why the log is closed and how to fix it; empty while it is not.
+    failed: String,
+}
+
+/// The components that appends, reads, repair and the disk watch borrow for each call.
+#[derive(Debug)]
+struct Context {
     config: ShardConfig,
     log: Log,
     replica: Replica,
-    pending: Pending<PendingAppend>,
-    clients: Clients,
-    answers: Answers,
-    /// A client took an answer, left, or got none after all.
-    room_came: bool,
-    actions: VecDeque<Action>,
-    /// Loads from disk under way.
     loads: Loading,
-    last_request: u64,
-    /// Saves asked for by `replica`, with what the log calls them.
-    saves: VecDeque<(SaveId, SaveToken)>,
-    /// Why the log was last asked to truncate, for the log line.
-    cut_reason: String,
-    space_told: SpaceTold,
-    /// Something damaged is being asked for.
-    mends: bool,
-    /// Where damage ends what this node vouches for, if it does.
-    capped: Option<BlockNo>,
-
-    /// An epoch whose first block the log could not take yet.
-    opening: Option<Epoch>,
-    committed_offset: Offset,
-    /// Log end, high watermark and end of the open block that waiting reads were last held against.
-    seen_ends: (BlockNo, BlockNo, Offset),
-    stopping: bool,
-    /// Until when a stop waits for another leader.
-    leaves_until: Option<Time>,
-    hang: Hang,
-    /// Why the log is closed, with the mend; empty if it is not.
-    failed: String,
     counters: Counters,
-    append_latency: Buckets,
+    actions: VecDeque<Action>,
+    committed_offset: Offset,
+    stopping: bool,
 }
 
-/// What a load from disk is for.
-#[derive(Debug)]
-enum Purpose {
-    Read(WaitingRead),
-    Find(Request),
-    Blocks(event::BlocksWanted),
-    Run(SendRun),
-    Fetch(ServeFetch),
-}
+/// An error code for a client, with the two numbers that explain it.
+type Refusal = (Code, [u64; 2]);
 
 impl Shard {
     /// Starts recovery of a log whose directory holds `files`.
     pub fn new(mut config: ShardConfig, files: Vec<FileEntry>, now: Time) -> Shard {
         config.wal.repairs = config.wal.members.len() > 1;
-        let log = Log::new(config.wal.clone(), &files, now);
-        let replica = Replica::new(config.replica());
         Shard {
-            config,
-            log,
-            replica,
-            pending: Pending::new(),
-            clients: Clients::default(),
-            answers: Answers::default(),
-            room_came: false,
-            actions: VecDeque::new(),
-            loads: Loading::default(),
-            last_request: 0,
+            cx: Context {
+                log: Log::new(config.wal.clone(), &files, now),
+                replica: Replica::new(config.replica()),
+                config,
+                loads: Loading::default(),
+                counters: Counters::default(),
+                actions: VecDeque::new(),
+                committed_offset: Offset(0),
+                stopping: false,
+            },
+            appends: Appends::default(),
+            reads: Reads::default(),
+            repair: Repair::default(),
+            disk: DiskWatch::default(),
             saves: VecDeque::new(),
-            cut_reason: String::new(),
-            space_told: SpaceTold::default(),
-            mends: false,
-            capped: None,
-
+            truncation_reason: String::new(),
             opening: None,
-            committed_offset: Offset(0),
-            seen_ends: (BlockNo(0), BlockNo(0), Offset(0)),
-            stopping: false,
-            leaves_until: None,
-            hang: Hang::No,
+            handover_until: None,
             failed: String::new(),
-            counters: Counters::default(),
-            append_latency: Buckets::default(),
         }
     }
 
-    /// Something happened.
+    /// Handles one event. [`Shard::poll_action`] returns the actions that result.
     pub fn handle(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
-        self.replica.look(now);
-        self.log.look(now);
-        let left = matches!(event, Event::Sent { .. } | Event::ClientGone { .. });
-        self.room_came |= left;
-        self.take_in(now, event, buffers);
-        self.mind_disk(now);
-        self.leave(now, buffers);
+        self.cx.replica.look(now);
+        self.cx.log.look(now);
+        self.dispatch(now, event, buffers);
+        self.disk.check(&mut self.cx, now);
+        self.continue_stop(now, buffers);
     }
 
-    fn take_in(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
+    /// The next action for the shell, or `None` if there is nothing to do.
+    pub fn poll_action(&mut self, now: Time, buffers: &mut dyn Buffers) -> Option<Action> {
+        loop {
+            if self.cx.actions.is_empty() {
+                self.pump(now, buffers);
+            }
+            let action = self.cx.actions.pop_front();
+            let action = action.or_else(|| self.cx.log.poll_op(buffers).map(Action::Disk));
+            // `poll_op` may finish a job that needs no I/O, which leaves an output to pump.
+            if action.is_some() || !self.cx.log.has_output() {
+                return action;
+            }
+        }
+    }
+
+    /// When the shell must send the next [`Event::Timer`].
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let leads = self.role() == Role::Leader;
+        let timeouts = [
+            self.cx.log.poll_timeout(),
+            self.cx.replica.poll_timeout(),
+            leads.then(|| self.cx.log.retention_timeout()).flatten(),
+            self.appends.poll_timeout(),
+            self.reads.poll_timeout(),
+            self.disk.poll_timeout(&self.cx),
+            self.handover_until,
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// This node's role for the log.
+    pub fn role(&self) -> Role {
+        self.cx.role()
+    }
+
+    /// The known producers of sealed blocks, ascending by id.
+    pub fn producers(&self) -> Vec<Producer> {
+        self.cx.log.producers().cloned().collect()
+    }
+
+    /// The leader of the log, as far as this node knows.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.cx.replica.leader()
+    }
+
+    /// The epoch in which the leader accepts appends, as far as this node knows.
+    pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
+        let serves = matches!(self.role(), Role::Leader | Role::Follower) && !self.cx.stopping;
+        serves.then(|| self.cx.replica.epoch_known_open(now))?
+    }
+
+    /// The high watermark that the leader last reported, and this node's. `None` unless following.
+    pub fn committed_there_and_here(&self) -> Option<(BlockNo, BlockNo)> {
+        let there = self.cx.replica.leader_committed()?;
+        Some((there, self.cx.replica.high_watermark()))
+    }
+
+    /// Whether an operator has paused the link with `peer`; `None` if there is no such link.
+    pub fn is_link_paused(&self, peer: NodeId) -> Option<bool> {
+        self.cx.replica.is_paused(peer)
+    }
+
+    /// Whether the leadership could be handed to `to` now; `None` if this node does not lead.
+    pub fn can_promote(&self, to: NodeId) -> Option<bool> {
+        self.cx.replica.can_promote(to, &View(&self.cx.log))
+    }
+
+    /// Whether this node scrubs the log: it is open, and other members can supply repairs.
+    pub fn can_scrub(&self) -> bool {
+        self.cx.config.wal.repairs && self.failed.is_empty()
+    }
+
+    /// The state of the log, for operators.
+    pub fn status(&self, now: Time) -> ShardStatus {
+        let Context { log, replica, .. } = &self.cx;
+        let view = View(log);
+        let high_watermark = replica.high_watermark();
+        let mut durable_end = view.durable_end();
+        if !self.failed.is_empty() {
+            // The log may have closed during a write or truncation: trust only committed blocks.
+            durable_end = durable_end.min(high_watermark);
+        }
+        ShardStatus {
+            log: self.cx.config.wal.log,
+            role: self.role(),
+            leader: replica.leader(),
+            epoch: replica.epoch(),
+            open_epoch: self.epoch_known_open(now),
+            log_start: log.log_start().block,
+            log_start_offset: log.log_start().offset,
+            high_watermark,
+            durable_end,
+            log_end: view.log_end(),
+            durable_offset: view
+                .end_offset_of(durable_end)
+                .unwrap_or(log.durable_offset()),
+            committed_offset: self.cx.committed_offset,
+            is_full: log.is_full(),
+            disk_waits_us: log.owed_since().map(|at| now.since_us(at)),
+            waits_for: replica.waits_for().to_owned(),
+            verified_end: replica.verified_end(),
+            following: replica.following(now),
+            append_latency: self.appends.latency(),
+            failed: self.failed.clone(),
+            damage: Repair::status(&self.cx, now, self.can_scrub()),
+            catch_up_bytes_per_s: replica.catch_up_bytes_per_s(),
+            catches_up: replica.catches_up(),
+            counters: Counters {
+                bytes_written: log.bytes_written(),
+                ..self.cx.counters
+            },
+            granted: replica.granted(),
+            links: replica.links(now, &view),
+        }
+    }
+
+    fn dispatch(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
+        let cx = &mut self.cx;
+        let view = View(&cx.log);
         match event {
-            Event::Append {
-                request,
-                level,
-                timeout_ms,
-                buffer,
-                len,
-            } => {
-                self.on_append(now, (request, level, timeout_ms), (buffer, len), buffers);
-            }
-            Event::Read {
-                request,
-                offset,
-                max_bytes,
-                wait_ms,
-                level,
-                last_epoch,
-            } => {
-                let read = Read {
-                    offset,
-                    last_epoch,
-                    max_bytes,
-                    level,
-                };
-                self.on_read(now, request, wait_ms, read, buffers);
-            }
-            Event::Find { request, timestamp } => self.search(request, timestamp),
-            Event::Blocks(wanted) => self.on_blocks(wanted, buffers),
+            Event::Append { .. } => self.appends.on_append(cx, now, &event, buffers),
+            Event::Read { .. } => self.reads.on_read(cx, now, &event, buffers),
+            Event::Find { request, timestamp } => self.reads.on_find(cx, request, timestamp),
+            Event::Blocks(wanted) => self.reads.on_blocks(cx, wanted, buffers),
             Event::ClientGone { connection } => {
-                self.pending.drop_connection(connection);
-                self.forget_client(connection);
-                self.answers.forget(connection);
+                self.appends.forget(cx, connection);
+                self.reads.forget(connection);
             }
-            Event::Disk { ticket, result } => self.log.on_disk(now, ticket, result, buffers),
+            Event::Disk { ticket, result } => cx.log.on_disk(now, ticket, result, buffers),
             Event::PeerUp {
                 peer,
                 connection,
@@ -188,80 +254,489 @@ impl Shard {
                 dialed,
                 capabilities,
             } => {
-                self.replica.peer_can(peer, capabilities);
-                self.replica.peer_up(now, peer, connection, channel, dialed);
+                cx.replica.peer_can(peer, capabilities);
+                cx.replica.peer_up(now, peer, connection, channel, dialed);
             }
-            Event::PeerDown { connection } => {
-                self.replica.peer_down(now, connection);
-            }
-            Event::DialFailed { peer, why } => self.replica.dial_failed(now, peer, why),
-            Event::PeerRefused { peer, why } => self.replica.peer_refused(peer, why),
+            Event::PeerDown { connection } => cx.replica.peer_down(now, connection),
+            Event::DialFailed { peer, why } => cx.replica.dial_failed(now, peer, why),
+            Event::PeerRefused { peer, why } => cx.replica.peer_refused(peer, why),
             Event::Frame {
                 connection,
                 body,
                 payload,
-            } => self.on_frame(now, connection, body, payload, buffers),
+            } => {
+                if matches!(body, Body::Replicate(_) | Body::FetchOk(_)) {
+                    return self.on_run(now, connection, &body, payload, buffers);
+                }
+                cx.replica.on_body(now, connection, &body, &view);
+                if let Some((buffer, _)) = payload {
+                    cx.release(buffer);
+                }
+            }
             Event::Sent { connection, bytes } => {
-                self.answers.left(connection, bytes);
-                self.replica.payload_left(connection, bytes);
+                self.reads.on_sent(connection, bytes);
+                cx.replica.payload_left(connection, bytes);
             }
-            Event::Timer => self.on_time(now, buffers),
-            Event::PauseLink { .. }
-            | Event::Promote { .. }
-            | Event::CatchUp { .. }
-            | Event::Scrub { .. } => self.on_operator(now, &event),
-            Event::MemoryShort { bytes } => self.log.relieve(bytes),
-            Event::Stop => self.on_stop(now, buffers),
+            Event::Timer => {
+                cx.log.on_time(now, buffers);
+                self.disk.on_time(cx, now);
+                cx.replica.on_time(now, &View(&cx.log));
+                self.appends.on_time(cx, now);
+                self.reads.on_time(cx, now);
+            }
+            Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
+            Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
+            Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
+            Event::Scrub { read } => {
+                if read {
+                    cx.log.scrub(now);
+                }
+                cx.replica.mend_now();
+            }
+            Event::MemoryShort { bytes } => cx.log.relieve(bytes),
+            Event::Stop => self.begin_stop(now, buffers),
         }
     }
 
-    /// An operator wants something of the log.
-    fn on_operator(&mut self, now: Time, event: &Event) {
-        let view = View(&self.log);
-        match *event {
-            Event::PauseLink { peer, pause } => self.replica.pause_link(now, peer, pause, &view),
-            Event::Promote { to } => {
-                self.replica.promote(now, to, &view);
+    /// Passes outputs between the WAL and the replica until both are idle. Sealing happens here
+    /// and not per append, so the appends of one round of events share a block.
+    fn pump(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let mut idle = false;
+        while !idle {
+            idle = true;
+            if self.repair.advance(&mut self.cx, now) {
+                self.reads.recheck_room();
             }
-            Event::Scrub { read } => self.on_scrub(now, read),
-            Event::CatchUp { bytes_per_s } => self.replica.set_catch_up(bytes_per_s),
-            _ => {}
+            self.open_epoch(now, buffers);
+            self.appends.retry(&mut self.cx, now, buffers);
+            self.cx.log.seal_if_due(now, buffers);
+            while let Some(output) = self.cx.log.poll_output() {
+                idle = false;
+                self.on_log_output(now, output, buffers);
+            }
+            while let Some(output) = self.cx.replica.poll(now, &View(&self.cx.log)) {
+                idle = false;
+                self.on_replica_output(now, output, buffers);
+            }
+            self.appends.answer(&mut self.cx, now);
+        }
+        self.retain(now);
+        self.reads.retry(&mut self.cx, buffers);
+    }
+
+    fn on_log_output(&mut self, now: Time, output: wal::Output, buffers: &mut dyn Buffers) {
+        use wal::Output;
+        let cx = &mut self.cx;
+        let view = View(&cx.log);
+        match output {
+            Output::Recovered(recovered) => self.on_recovered(now, &recovered),
+            Output::Refused(refusal) => self.close(now, refusal.to_string()),
+            Output::Failed(text) => self.close(now, text),
+            Output::Sealed(header, _) => {
+                cx.counters.blocks_sealed += 1;
+                cx.replica.sealed(now, &header, &view);
+            }
+            Output::Durable { end, .. } => {
+                cx.replica.durable(now, &view);
+                self.appends.durable(end);
+            }
+            Output::Health(health) => Repair::on_health(cx, now, health),
+            Output::Space { full } => self.disk.on_space(cx, now, full),
+            Output::Saved(id) => {
+                while let Some((_, token)) = self.saves.pop_front_if(|(saved, _)| *saved <= id) {
+                    cx.replica.saved(now, token, &view);
+                }
+            }
+            Output::CutBegins { blocks, records } => {
+                cx.counters.blocks_cut += blocks.end.0 - blocks.start.0;
+                // The checker in `chaos/history.rs` parses the range of records.
+                let text = format!(
+                    "truncating blocks {} to {}, records {} to {}: {}",
+                    blocks.start, blocks.end, records.start, records.end, self.truncation_reason
+                );
+                cx.notice(Message::BlocksCut, text);
+            }
+            Output::CutDone(_) => {
+                // The durable end moved back: the replacement blocks are not durable yet.
+                self.appends.durable(cx.log.durable_end());
+                cx.replica.truncated();
+            }
+            Output::Loaded { request, result } => self.on_loaded(now, request, result, buffers),
+            Output::Found { request, result } => match (cx.loads.end(request), result) {
+                (Some(Purpose::Find(client)), Ok(found)) => {
+                    let offset = found.unwrap_or(cx.committed_offset);
+                    cx.reply(client, FindOk { offset }.into(), None);
+                }
+                (Some(purpose), Err(error)) => self.on_load_error(now, purpose, error),
+                _ => {}
+            },
+            Output::Release(buffer) => cx.release(buffer),
+            Output::Stopped => self.on_stopped(now),
         }
     }
 
-    /// The next thing to do, until there is none.
-    pub fn poll_action(&mut self, now: Time, buffers: &mut dyn Buffers) -> Option<Action> {
-        loop {
-            if self.actions.is_empty() {
-                self.pump(now, buffers);
+    fn on_replica_output(&mut self, now: Time, output: replica::Output, buffers: &mut dyn Buffers) {
+        use replica::Output;
+        let cx = &mut self.cx;
+        match output {
+            Output::Send { connection, body } => cx.send(connection, body, Vec::new()),
+            Output::SendRun(run) => self.load_run(now, run, buffers),
+            Output::ServeFetch(fetch) => self.load_fetch(fetch),
+            Output::Save { token, promise } => self.save(token, promise),
+            Output::AppendEpoch { epoch } => {
+                self.opening = Some(epoch);
+                self.open_epoch(now, buffers);
             }
-            let action = self.actions.pop_front();
-            let action = action.or_else(|| self.log.poll_op(buffers).map(Action::Disk));
-            // Asking for an operation may end something without one.
-            if action.is_some() || !self.log.has_output() {
-                return action;
+            Output::CutTail { from } => {
+                let reason = "they are damaged, and no other member can replace them";
+                self.truncate(from, reason.to_owned());
             }
+            Output::Committed { end } => self.note_committed(end),
+            Output::Dial { peer } => cx.actions.push_back(Action::Dial { peer }),
+            Output::Close { connection, code } => {
+                cx.actions.push_back(Action::Close { connection, code });
+            }
+            Output::Fenced { epoch } => {
+                self.opening = None;
+                cx.log.discard_open();
+                self.appends.abandon();
+                let text = format!("lost the leadership of epoch {epoch}");
+                cx.notice(Message::EpochLost, text);
+            }
+            Output::Suspect { block } => cx.log.forget_recent(block),
+            Output::Notice { message, text } => cx.notice(message, text),
         }
     }
 
-    /// When the shard wants to look at the clock again.
-    pub fn poll_timeout(&self) -> Option<Time> {
-        let leads = self.role() == Role::Leader;
-        let retention = leads.then(|| self.log.retention_timeout()).flatten();
-        let leaves = [
-            self.log.poll_timeout(),
-            self.replica.poll_timeout(),
-            retention,
-            self.space_told.timeout(),
-            self.hang_timeout(),
-            self.leaves_until,
-        ];
-        let clients = [self.pending.poll_timeout(), self.clients_deadline()];
-        leaves.into_iter().chain(clients).flatten().min()
+    fn note_committed(&mut self, end: BlockNo) {
+        let cx = &mut self.cx;
+        cx.log.note_committed(end);
+        cx.committed_offset = cx.log.end_offset_of(end).unwrap_or(cx.committed_offset);
+        self.appends.committed(end);
     }
 
-    /// What this node is for the log.
-    pub fn role(&self) -> Role {
+    /// Appends the first block of a new epoch as soon as the WAL accepts it.
+    fn open_epoch(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        if let Some(epoch) = self.opening
+            && self.cx.log.append_local(now, epoch, buffers).is_ok()
+        {
+            self.opening = None;
+        }
+    }
+
+    /// Writes the replica's vote to the checkpoint. The first save creates a blank log's files.
+    fn save(&mut self, token: SaveToken, promise: Promise) {
+        let memory = match promise.memory {
+            ReplicaMemory::Whole => Memory::Whole,
+            ReplicaMemory::Lost | ReplicaMemory::Blank => Memory::Lost,
+        };
+        if self.cx.log.is_blank() {
+            if self.cx.log.state() != State::Open {
+                // The log stopped or failed before it was created, so the vote is never sent.
+                return;
+            }
+            self.cx.log.create(memory);
+        }
+        let id = self.cx.log.save(|checkpoint| {
+            checkpoint.promised = promise.epoch;
+            checkpoint.vote = promise.leader;
+            checkpoint.memory = memory;
+        });
+        self.saves.push_back((id, token));
+    }
+
+    /// Trims old blocks: a leader by its retention settings, a follower to its leader's log start.
+    fn retain(&mut self, now: Time) {
+        let to = match self.role() {
+            Role::Leader => self.cx.log.retention_point(now),
+            Role::Follower => Some(self.cx.replica.leader_start()),
+            Role::Recovering | Role::Opening | Role::Failed => None,
+        };
+        if let Some(to) = to.filter(|to| *to > self.cx.log.log_start().block) {
+            self.cx.log.trim(to);
+        }
+    }
+
+    // Sending blocks to peers.
+
+    fn load_run(&mut self, now: Time, run: SendRun, buffers: &dyn Buffers) {
+        let cx = &mut self.cx;
+        let (id, from) = (cx.loads.next_id(), wal::From::Block(run.from));
+        match cx.log.load(id, from, run.end, run.max_bytes as usize) {
+            Load::Now(loaded) => self.send_run(now, &run, &loaded, buffers),
+            Load::Later => cx.loads.begin(id, Purpose::Run(run)),
+            Load::NotHeld => cx.replica.run_sent(now, run.connection, (&[], 0)),
+        }
+    }
+
+    /// Sends a follower as many of the loaded blocks as fit into the run.
+    fn send_run(&mut self, now: Time, run: &SendRun, loaded: &Loaded, buffers: &dyn Buffers) {
+        let cx = &mut self.cx;
+        let mut headers = Vec::with_capacity(loaded.blocks.len());
+        for (header, _) in &loaded.blocks {
+            if !run.takes(&headers, header) {
+                break;
+            }
+            headers.push(*header);
+        }
+        if !headers.is_empty() {
+            let body = replica::with_run(run.head.clone(), &headers).into();
+            let parts = block_parts(loaded).take(headers.len()).collect();
+            cx.send(run.connection, body, parts);
+        }
+        let held = buffers.bytes(loaded.buffer).len();
+        cx.replica.run_sent(now, run.connection, (&headers, held));
+    }
+
+    fn load_fetch(&mut self, fetch: ServeFetch) {
+        let cx = &mut self.cx;
+        // A correct peer has at most one fetch in flight.
+        if cx.loads.fetches() >= limits::MAX_NODES {
+            return self.send_fetch(&fetch, None);
+        }
+        let (id, from) = (cx.loads.next_id(), wal::From::Block(fetch.from));
+        match cx.log.load(id, from, fetch.end, fetch.max_bytes as usize) {
+            Load::Now(loaded) => self.send_fetch(&fetch, Some(&loaded)),
+            Load::Later => cx.loads.begin(id, Purpose::Fetch(fetch)),
+            Load::NotHeld => self.send_fetch(&fetch, None),
+        }
+    }
+
+    /// Answers a fetch with all loaded blocks, which may be none.
+    fn send_fetch(&mut self, fetch: &ServeFetch, loaded: Option<&Loaded>) {
+        let mut body = fetch.head.clone();
+        for (header, _) in loaded.iter().flat_map(|loaded| &loaded.blocks) {
+            body.count += 1;
+            body.padded_len += header.padded_len() as u32;
+        }
+        let parts = loaded.into_iter().flat_map(block_parts).collect();
+        self.cx.send(fetch.connection, body.into(), parts);
+    }
+
+    /// Tells the peer that the blocks it fetches are damaged on this node.
+    fn refuse_fetch(&mut self, fetch: &ServeFetch) {
+        let nack = Nack {
+            code: Code::BlocksDamaged.number(),
+            first: fetch.from,
+            next: fetch.from,
+            promised: self.cx.replica.promise().epoch,
+            hint_epoch: Epoch(0),
+            hint_first: BlockNo(0),
+            limits: CreditLimits::default(),
+        };
+        self.cx.send(fetch.connection, nack.into(), Vec::new());
+    }
+
+    // Receiving blocks from peers.
+
+    /// The only path from a peer to the disk. Checks every CRC and the padding of a run, then
+    /// carries out the verdict of `replica`, which is final (H-88).
+    fn on_run(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        body: &Body,
+        payload: Option<(BufferId, usize)>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let cx = &mut self.cx;
+        let bytes = payload.map_or(&[][..], |(buffer, len)| &buffers.bytes(buffer)[..len]);
+        let headers = sound_blocks(bytes);
+        let (checked, view) = (headers.as_deref(), View(&cx.log));
+        let verdict = cx.replica.on_run(now, connection, body, checked, &view);
+        let damaged = headers.is_none() || verdict == Verdict::Refuse(Code::BadCrc);
+        cx.counters.crc_failures += u64::from(damaged);
+        let Some((buffer, _)) = payload else {
+            return;
+        };
+        let headers = headers.unwrap_or_default();
+        match verdict {
+            Verdict::Write => {
+                if faults::active(Fault::ReEncode) {
+                    spoil_padding(buffers.bytes_mut(buffer), &headers);
+                }
+                cx.counters.blocks_admitted += headers.len() as u64;
+                return cx.log.write_run(buffer, &headers, buffers);
+            }
+            Verdict::Repair { committed_end } => {
+                return Repair::on_run(cx, buffer, &headers, committed_end);
+            }
+            Verdict::Truncate { from } => {
+                let reason = format!("they conflict with epoch {}", cx.replica.epoch());
+                self.truncate(from, reason);
+            }
+            Verdict::Reset { start } => self.reset(start),
+            Verdict::AckAgain | Verdict::Refuse(_) | Verdict::Ignore => {}
+        }
+        self.cx.release(buffer);
+    }
+
+    fn truncate(&mut self, from: BlockNo, reason: String) {
+        if !self.cx.log.is_cutting() {
+            self.truncation_reason = reason;
+            self.cx.log.cut(from);
+        }
+    }
+
+    /// Discards the whole log and restarts it at the leader's log start.
+    fn reset(&mut self, start: LogStart) {
+        let cx = &mut self.cx;
+        cx.counters.resets += 1;
+        cx.counters.blocks_cut += cx.log.log_end().0 - cx.log.committed_end().0;
+        let LogStart { block, offset, .. } = start;
+        let text = format!("resetting to the leader's log start: block {block}, record {offset}");
+        cx.notice(Message::BlocksCut, text);
+        cx.log.reset(start);
+    }
+
+    // Completed loads from disk.
+
+    fn on_loaded(
+        &mut self,
+        now: Time,
+        id: u64,
+        mut result: Result<Loaded, ReadError>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let (cx, reads) = (&mut self.cx, &mut self.reads);
+        let purpose = cx.loads.end(id).expect("every load has a purpose");
+        match (purpose, &mut result) {
+            (Purpose::Read(read), Ok(loaded)) => reads.answer(cx, &read, loaded, buffers),
+            (Purpose::Read(read), Err(ReadError::NotHeld)) => reads.on_removed(cx, &read),
+            (Purpose::Blocks(wanted), Ok(loaded)) => {
+                reads.answer_blocks(cx, wanted.request, Some(loaded), buffers);
+            }
+            (Purpose::Run(run), Ok(loaded)) => {
+                if faults::active(Fault::ReEncodeOnCatchUp) {
+                    rewrite_headers(loaded, buffers);
+                }
+                self.send_run(now, &run, loaded, buffers);
+            }
+            (Purpose::Fetch(fetch), Ok(loaded)) => self.send_fetch(&fetch, Some(loaded)),
+            (Purpose::Find(_), _) => panic!("a search is answered by Found"),
+            (purpose, Err(error)) => self.on_load_error(now, purpose, *error),
+        }
+        if let Ok(loaded) = result {
+            self.cx.release(loaded.buffer);
+        }
+    }
+
+    /// Tells the client or peer that its load failed, then reports any damage.
+    fn on_load_error(&mut self, now: Time, purpose: Purpose, error: ReadError) {
+        let cx = &mut self.cx;
+        let repairable = matches!(error, ReadError::Corrupt { .. }) && cx.config.wal.repairs;
+        let code = match error {
+            _ if repairable => Code::BlocksDamaged,
+            ReadError::NotHeld => Code::NotReady,
+            ReadError::Corrupt { .. } | ReadError::Disk(_) => Code::LogFailed,
+        };
+        match purpose {
+            Purpose::Read(read) => cx.refuse(read.request, code, [0; 2]),
+            Purpose::Blocks(wanted) => cx.refuse(wanted.request, code, [0; 2]),
+            Purpose::Find(request) => cx.refuse(request, code, [0; 2]),
+            Purpose::Run(run) if repairable => cx.replica.run_damaged(now, run.connection),
+            Purpose::Run(run) => cx.replica.run_sent(now, run.connection, (&[], 0)),
+            Purpose::Fetch(fetch) if repairable => self.refuse_fetch(&fetch),
+            Purpose::Fetch(fetch) => self.send_fetch(&fetch, None),
+        }
+        self.reads.recheck_room();
+        Repair::on_read_error(&mut self.cx, error);
+    }
+
+    // Start and stop.
+
+    /// Starts the replica, and tells operators what recovery found.
+    fn on_recovered(&mut self, now: Time, recovered: &Recovered) {
+        let promise = Promise {
+            epoch: recovered.promised,
+            leader: recovered.vote,
+            memory: match recovered.memory {
+                RecoveredMemory::Whole => ReplicaMemory::Whole,
+                RecoveredMemory::Lost => ReplicaMemory::Lost,
+                RecoveredMemory::Blank => ReplicaMemory::Blank,
+            },
+        };
+        let Context { log, replica, .. } = &mut self.cx;
+        replica.started(now, promise, recovered.high_watermark, &View(log));
+        self.appends.durable(log.durable_end());
+        self.note_committed(self.cx.replica.high_watermark());
+
+        let cx = &mut self.cx;
+        Repair::on_recovered(cx, recovered);
+        if recovered.memory == RecoveredMemory::Lost && cx.config.wal.members.len() > 1 {
+            let text = Message::MemoryLost.meaning().to_owned();
+            cx.notice(Message::MemoryLost, text);
+        }
+        if !recovered.is_clean {
+            let text = format!(
+                "not stopped cleanly: records acknowledged at `local` may be lost; offsets from {} \
+                 on will be reused",
+                recovered.end_offset
+            );
+            cx.notice(Message::UncleanStart, text);
+        }
+        if let Some(torn) = recovered.torn {
+            let (count, from) = (torn.blocks, torn.from);
+            cx.counters.blocks_cut += count;
+            let text = format!("truncated a torn tail of {count} block(s) at block {from}");
+            cx.notice(Message::TornTail, text);
+        }
+    }
+
+    /// Closes the log until the node restarts.
+    fn close(&mut self, now: Time, mut text: String) {
+        if !text.contains("mend: ") {
+            text = format!("{text}; mend: {}", Code::LogFailed.mend());
+        }
+        let line = format!("log closed until restart: {text}");
+        self.cx.notice(Message::LogClosed, line);
+        self.failed = text;
+        self.cx.replica.latched(now);
+        self.appends.abandon();
+        if self.cx.stopping {
+            self.on_stopped(now);
+        }
+    }
+
+    /// Begins a planned stop. A leader hands over first, so that appends wait for milliseconds and
+    /// not for an election. It holds new appends back meanwhile, then redirects them.
+    fn begin_stop(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        if self.cx.stopping {
+            return;
+        }
+        self.cx.stopping = true;
+        self.reads.stop(&mut self.cx);
+        self.handover_until = Some(now.plus_us(limits::LEAVE_MS * 1000));
+        self.continue_stop(now, buffers);
+    }
+
+    /// Stops the WAL once the handover is done, impossible or out of time.
+    fn continue_stop(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let Some(until) = self.handover_until else {
+            return;
+        };
+        if now < until && self.cx.replica.leave(now, &View(&self.cx.log)) {
+            return;
+        }
+        self.handover_until = None;
+        self.appends.stop();
+        match self.cx.log.state() {
+            State::Refused | State::Failed | State::Stopped => self.on_stopped(now),
+            State::Recovering | State::Open | State::Stopping => self.cx.log.stop(now, buffers),
+        }
+    }
+
+    fn on_stopped(&mut self, now: Time) {
+        self.cx.replica.stopped(now);
+        self.handover_until = None;
+        self.appends.stop();
+        self.appends.abandon();
+        self.cx.actions.push_back(Action::Stopped);
+    }
+}
+
+impl Context {
+    fn role(&self) -> Role {
         match self.log.state() {
             State::Recovering => Role::Recovering,
             State::Refused | State::Failed => Role::Failed,
@@ -275,313 +750,88 @@ impl Shard {
         }
     }
 
-    /// The producers that the log knows, ascending by id: those of sealed blocks.
-    pub fn producers(&self) -> Vec<Producer> {
-        self.log.producers().cloned().collect()
-    }
-
-    /// Who leads the log, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
-        self.replica.leader()
-    }
-
-    /// The epoch in which its leader takes appends, as far as this node knows.
-    pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
-        let here = matches!(self.role(), Role::Leader | Role::Follower) && !self.stopping;
-        self.replica.epoch_known_open(now).filter(|_| here)
-    }
-
-    /// Whether an operator has paused the link with `peer`; none if there is no such link.
-    pub fn is_link_paused(&self, peer: NodeId) -> Option<bool> {
-        self.replica.is_paused(peer)
-    }
-
-    /// Whether the leadership could be handed to `to` now; none if this node does not lead.
-    pub fn can_promote(&self, to: NodeId) -> Option<bool> {
-        let view = View(&self.log);
-        self.replica.can_promote(to, &view)
-    }
-
-    /// What the shard says of itself.
-    pub fn status(&self, now: Time) -> ShardStatus {
-        let view = View(&self.log);
-        let high_watermark = self.replica.high_watermark();
-        // A log that was closed in the middle of a cut or a write vouches for nothing more.
-        let durable_end = match self.failed.is_empty() {
-            true => view.durable_end(),
-            false => view.durable_end().min(high_watermark),
-        };
-        ShardStatus {
-            log: self.config.wal.log,
-            role: self.role(),
-            leader: self.replica.leader(),
-            epoch: self.replica.epoch(),
-            open_epoch: self.epoch_known_open(now),
-            log_start: self.log.log_start().block,
-            log_start_offset: self.log.log_start().offset,
-            high_watermark,
-            durable_end,
-            log_end: view.log_end(),
-            durable_offset: view
-                .end_offset_of(durable_end)
-                .unwrap_or(self.log.durable_offset()),
-            committed_offset: self.committed_offset,
-            is_full: self.log.is_full(),
-            disk_waits_us: self.log.owed_since().map(|at| now.since_us(at)),
-            waits_for: self.replica.waits_for().to_owned(),
-            verified_end: self.replica.verified_end(),
-            following: self.replica.following(now),
-            append_latency: self.append_latency,
-            failed: self.failed.clone(),
-            damage: self.damage_view(now),
-            catch_up_bytes_per_s: self.replica.catch_up_bytes_per_s(),
-            catches_up: self.replica.catches_up(),
-            counters: Counters {
-                bytes_written: self.log.bytes_written(),
-                ..self.counters
-            },
-            granted: self.replica.granted(),
-            links: self.replica.links(now, &view),
-        }
-    }
-
-    /// Carries the leaves' outputs to one another until none has anything more to say. Appends of
-    /// one round of events meet in one open block, because sealing is decided here and not per
-    /// append.
-    fn pump(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        loop {
-            let mut quiet = true;
-            self.mend(now);
-            self.open_epoch(now, buffers);
-            self.retry_appends(now, buffers);
-            self.log.seal_if_due(now, buffers);
-            while let Some(output) = self.log.poll_output() {
-                quiet = false;
-                self.on_log_output(now, output, buffers);
-            }
-            while let Some(output) = self.poll_replica(now) {
-                quiet = false;
-                self.on_replica_output(now, output, buffers);
-            }
-            while let Some((client, result)) = self.pending.poll() {
-                match result {
-                    Ok(()) => self.answer_append(now, client),
-                    Err(code) => self.reply_error(client.request, code, [0; 2]),
-                }
-            }
-            if quiet {
-                break;
-            }
-        }
-        self.retain(now);
-        let open_end = self.log.open_end_offset();
-        let ends = (self.log.log_end(), self.replica.high_watermark(), open_end);
-        let seen = std::mem::replace(&mut self.seen_ends, ends);
-        let room = std::mem::take(&mut self.room_came) && self.answers.take_wanted();
-        if seen != ends || room {
-            let only_local = (seen.0, seen.1) == (ends.0, ends.1) && !room;
-            self.retry_reads(only_local, buffers);
-        }
-    }
-
-    /// Trims what need not be kept: as a leader by its own settings, as a follower what its leader
-    /// has trimmed.
-    fn retain(&mut self, now: Time) {
-        let to = match self.role() {
-            Role::Leader => self.log.retention_point(now),
-            Role::Follower => Some(self.replica.leader_start()),
-            Role::Recovering | Role::Opening | Role::Failed => None,
-        };
-        if let Some(to) = to.filter(|to| *to > self.log.log_start().block) {
-            self.log.trim(to);
-        }
-    }
-
-    fn poll_replica(&mut self, now: Time) -> Option<replica::Output> {
-        self.replica.poll(now, &View(&self.log))
-    }
-
-    fn on_log_output(&mut self, now: Time, output: LogOutput, buffers: &mut dyn Buffers) {
-        let view = View(&self.log);
-        match output {
-            LogOutput::Recovered(recovered) => {
-                let promise = Promise {
-                    epoch: recovered.promised,
-                    leader: recovered.vote,
-                    memory: match recovered.memory {
-                        RecoveredMemory::Whole => ReplicaMemory::Whole,
-                        RecoveredMemory::Lost => ReplicaMemory::Lost,
-                        RecoveredMemory::Blank => ReplicaMemory::Blank,
-                    },
-                };
-                self.replica
-                    .started(now, promise, recovered.high_watermark, &view);
-                self.on_damage_recovered(&recovered);
-                self.note_committed(self.replica.high_watermark());
-                self.pending.durable(self.log.durable_end());
-                self.pending.committed(self.replica.high_watermark());
-                if recovered.memory == RecoveredMemory::Lost && self.config.wal.members.len() > 1 {
-                    let text = Message::MemoryLost.meaning().to_owned();
-                    self.notice(Message::MemoryLost, text);
-                }
-                self.tell_of_crash(&recovered);
-            }
-            LogOutput::Refused(refusal) => self.close(now, refusal.to_string()),
-            LogOutput::Failed(text) => self.close(now, text),
-            LogOutput::Sealed(header, _) => {
-                self.counters.blocks_sealed += 1;
-                self.replica.sealed(now, &header, &view);
-            }
-            LogOutput::Durable { end, .. } => {
-                self.replica.durable(now, &view);
-                self.pending.durable(end);
-            }
-            LogOutput::Health(health) => self.on_health(now, health),
-            LogOutput::Space { full } => self.on_space(now, full),
-            LogOutput::Saved(id) => {
-                while let Some((_, token)) = self.saves.pop_front_if(|(saved, _)| *saved <= id) {
-                    let view = View(&self.log);
-                    self.replica.saved(now, token, &view);
-                }
-            }
-            LogOutput::CutBegins { blocks, records } => self.note_cut(blocks, records),
-            LogOutput::CutDone(_) => {
-                // The durable end fell: what comes in its place is not durable yet.
-                self.pending.durable(self.log.durable_end());
-                self.replica.truncated();
-            }
-            LogOutput::Loaded { request, result } => self.on_loaded(now, request, result, buffers),
-            LogOutput::Found { request, result } => {
-                if let Some(Purpose::Find(client)) = self.loads.end(request) {
-                    match result {
-                        Ok(found) => {
-                            let offset = found.unwrap_or(self.committed_offset);
-                            self.reply(client, FindOk { offset }.into(), None);
-                        }
-                        Err(error) => self.on_read_error(Some(client), error),
-                    }
-                }
-            }
-            LogOutput::Release(buffer) => self.release(buffer),
-            LogOutput::Stopped => self.on_stopped(now),
-        }
-    }
-
-    fn on_replica_output(&mut self, now: Time, output: replica::Output, buffers: &mut dyn Buffers) {
-        match output {
-            replica::Output::Send { connection, body } => {
-                self.actions.push_back(Action::Send {
-                    connection,
-                    body,
-                    parts: Vec::new(),
-                });
-            }
-            replica::Output::SendRun(run) => self.load_run(now, run, buffers),
-            replica::Output::ServeFetch(fetch) => self.load_fetch(fetch),
-            replica::Output::Save { token, promise } => self.save(token, promise),
-            replica::Output::AppendEpoch { epoch } => {
-                self.opening = Some(epoch);
-                self.open_epoch(now, buffers);
-            }
-            replica::Output::CutTail { from } => self.cut(
-                from,
-                "they are damaged, and no other member can replace them".to_owned(),
-            ),
-            replica::Output::Committed { end } => {
-                self.note_committed(end);
-                self.pending.committed(end);
-            }
-            replica::Output::Dial { peer } => self.actions.push_back(Action::Dial { peer }),
-            replica::Output::Close { connection, code } => {
-                self.actions.push_back(Action::Close { connection, code });
-            }
-            replica::Output::Fenced { epoch } => {
-                self.opening = None;
-                self.log.discard_open();
-                self.pending.end_all(Code::Unknown);
-                let text = format!("lost the leadership of epoch {epoch}");
-                self.notice(Message::EpochLost, text);
-            }
-            replica::Output::Suspect { block } => self.log.forget_recent(block),
-            replica::Output::Notice { message, text } => self.notice(message, text),
-        }
-    }
-
-    /// Appends the block that opens an epoch as soon as the log can take it.
-    fn open_epoch(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        if let Some(epoch) = self.opening
-            && self.log.append_local(now, epoch, buffers).is_ok()
-        {
-            self.opening = None;
-        }
-    }
-
-    fn save(&mut self, token: SaveToken, promise: Promise) {
-        let memory = match promise.memory {
-            ReplicaMemory::Whole => Memory::Whole,
-            ReplicaMemory::Lost | ReplicaMemory::Blank => Memory::Lost,
-        };
-        if self.log.is_blank() {
-            if self.log.state() != State::Open {
-                // It stops, or is closed, before it ever was one: nothing is promised any more.
-                return;
-            }
-            self.log.create(memory);
-        }
-        let id = self.log.save(|checkpoint| {
-            checkpoint.promised = promise.epoch;
-            checkpoint.vote = promise.leader;
-            checkpoint.memory = memory;
+    fn reply(&mut self, request: Request, body: Body, part: Option<Part>) {
+        self.actions.push_back(Action::Reply {
+            request,
+            body,
+            part,
         });
-        self.saves.push_back((id, token));
     }
 
-    fn note_committed(&mut self, end: BlockNo) {
-        self.log.note_committed(end);
-        self.committed_offset = self.log.end_offset_of(end).unwrap_or(self.committed_offset);
-    }
-
-    /// The log is closed until restart: everybody who waits is told.
-    fn close(&mut self, now: Time, text: String) {
-        let text = match text.contains("mend: ") {
-            true => text,
-            false => format!("{text}; mend: {}", Code::LogFailed.mend()),
+    fn refuse(&mut self, request: Request, code: Code, detail: [u64; 2]) {
+        let body = Error {
+            code: code.number(),
+            detail: detail[0],
+            detail_two: detail[1],
         };
-        let line = format!("log closed until restart: {text}");
-        self.notice(Message::LogClosed, line);
-        self.failed = text;
-        self.replica.latched(now);
-        // Their blocks may be with followers and come to be committed after a restart.
-        self.pending.end_all(Code::Unknown);
-
-        if self.stopping {
-            self.on_stopped(now);
-        }
+        self.reply(request, body.into(), None);
     }
 
-    /// A leaf may begin its text with the log; a line has it apart.
+    fn send(&mut self, connection: ConnectionId, body: Body, parts: Vec<Part>) {
+        self.actions.push_back(Action::Send {
+            connection,
+            body,
+            parts,
+        });
+    }
+
+    fn release(&mut self, buffer: BufferId) {
+        self.actions.push_back(Action::Release(buffer));
+    }
+
+    /// Emits a log line. Strips a leading log id from `text`, because the line has a field for it.
     fn notice(&mut self, message: Message, text: String) {
         let log = self.config.wal.log;
-        let alone = text.strip_prefix(&format!("{log}: ")).map(str::to_owned);
-        self.actions.push_back(Action::Log(Notice {
-            message,
-            log,
-            text: alone.unwrap_or(text),
-        }));
+        let stripped = text.strip_prefix(&format!("{log}: ")).map(str::to_owned);
+        let text = stripped.unwrap_or(text);
+        let notice = Notice { message, log, text };
+        self.actions.push_back(Action::Log(notice));
     }
+}
 
-    fn on_time(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        self.log.on_time(now, buffers);
-        if self.space_told.is_calm(now) {
-            self.notice(Message::DiskHasSpace, "the disk has space again".to_owned());
+/// One payload part for each loaded block, without its padding.
+fn block_parts(loaded: &Loaded) -> impl Iterator<Item = Part> {
+    loaded.blocks.iter().map(|(header, start)| Part {
+        buffer: loaded.buffer,
+        start: *start,
+        len: header.used_len as usize,
+    })
+}
+
+/// The headers of the blocks in a payload; `None` if a block is damaged or incomplete.
+fn sound_blocks(bytes: &[u8]) -> Option<Vec<BlockHeader>> {
+    let mut headers = Vec::new();
+    let mut at = 0;
+    while at < bytes.len() {
+        let header = block::read_header(&bytes[at..]).ok()?;
+        let block = bytes.get(at..at + header.padded_len())?;
+        if !faults::active(Fault::SkipCrc) {
+            block::check_batches(block, &header).ok()?;
+            block::check_padding(block, &header).ok()?;
         }
-        self.replica.on_time(now, &View(&self.log));
-        self.pending.on_time(now);
-        self.expire_clients(now);
+        at += header.padded_len();
+        headers.push(header);
     }
+    Some(headers)
+}
 
-    fn next_request(&mut self) -> u64 {
-        self.last_request += 1;
-        self.last_request
+/// The deliberate fault `re_encode`: writes other bytes than were received.
+fn spoil_padding(bytes: &mut [u8], headers: &[BlockHeader]) {
+    let mut at = 0;
+    for header in headers {
+        let used = header.used_len as usize;
+        if used < header.padded_len() {
+            bytes[at + used] ^= 1;
+        }
+        at += header.padded_len();
+    }
+}
+
+/// The deliberate fault `re_encode_on_catch_up`: sends other bytes than were written.
+fn rewrite_headers(loaded: &mut Loaded, buffers: &mut dyn Buffers) {
+    let bytes = buffers.bytes_mut(loaded.buffer);
+    for (header, start) in &mut loaded.blocks {
+        header.committed_end = header.block;
+        header.header_crc = block::write_header(&mut bytes[*start..], header);
     }
 }

@@ -1,17 +1,15 @@
-//! Payloads of answers that clients have not taken yet: what a log lends to its readers.
+//! Limits the memory held by answers that clients have not received yet.
 //!
-//! An answer to a read holds the buffer of its block until the last byte has left for the client's
-//! socket. A client that asks and does not take its answers would so hold memory that the log needs
-//! for its writes, so a log makes further answers only while what is out is below
-//! `READ_ANSWER_BYTES`, and for one connection below a share of it. Reads that find no room wait
-//! like those that find no records. Counted in bytes of buffers, not of payloads; an answer to an
-//! otherwise idle connection always fits. Read `clients.rs` for who asks.
+//! An answer to a read holds the buffer of its block until its last byte is sent, so a slow client
+//! could use up the memory needed for writes. A log therefore lends at most `READ_ANSWER_BYTES` of
+//! buffers, and at most `READ_ANSWER_SHARE` to one connection. A single answer may exceed either
+//! limit. A read that finds no room waits in `reads.rs`.
 
 use crate::limits::{READ_ANSWER_BYTES, READ_ANSWER_SHARE};
 use crate::types::{ConnectionId, Lent};
 use std::collections::BTreeMap;
 
-/// What is out, by connection.
+/// The buffers held by unsent answers, per connection.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     connections: BTreeMap<ConnectionId, Lent>,
@@ -21,13 +19,14 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Whether an answer of at most `most` bytes may be made to a connection, `loading` bytes being
-    /// on their way from the disk for all and `own` of them for this one. If not, this is noted.
-    pub(super) fn have_room(
+    /// Whether an answer of up to `most` bytes fits. Loads in flight have reserved `loading` bytes,
+    /// `own` of them for this connection.
+    pub fn have_room(
         &mut self,
         connection: ConnectionId,
         most: usize,
-        (loading, own): (usize, usize),
+        loading: usize,
+        own: usize,
     ) -> bool {
         let own = own + self.connections.get(&connection).map_or(0, Lent::bytes);
         let all = self.bytes + loading;
@@ -37,15 +36,15 @@ impl Answers {
         fits
     }
 
-    /// An answer with so many bytes of payload in a buffer of `buffer` bytes is on its way.
-    pub(super) fn made(&mut self, connection: ConnectionId, payload: usize, buffer: usize) {
+    /// Records an answer of `payload` bytes that holds a buffer of `buffer` bytes.
+    pub fn made(&mut self, connection: ConnectionId, payload: usize, buffer: usize) {
         self.bytes += buffer;
         let out = self.connections.entry(connection).or_default();
         out.lend(payload, buffer);
     }
 
-    /// So many bytes of payload have left a connection, in the order of its answers.
-    pub(super) fn left(&mut self, connection: ConnectionId, payload: usize) {
+    /// Records that `payload` bytes were sent. Answers leave in order.
+    pub fn left(&mut self, connection: ConnectionId, payload: usize) {
         let Some(out) = self.connections.get_mut(&connection) else {
             return;
         };
@@ -57,14 +56,14 @@ impl Answers {
         }
     }
 
-    /// A connection is gone, with all that was on its way.
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
+    /// Drops the answers of a closed connection.
+    pub fn forget(&mut self, connection: ConnectionId) {
         let out = self.connections.remove(&connection);
         self.bytes -= out.map_or(0, |out| out.bytes());
     }
 
-    /// Whether reads that found no room should look again; takes that back.
-    pub(super) fn take_wanted(&mut self) -> bool {
+    /// Whether a read found no room since the last call.
+    pub fn take_wanted(&mut self) -> bool {
         std::mem::take(&mut self.wanted)
     }
 }

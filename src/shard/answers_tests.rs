@@ -7,7 +7,7 @@ const BLOCK: usize = 1 << 20;
 fn out_to(answers: &mut Answers, connection: u64) -> usize {
     let connection = ConnectionId(connection);
     let mut count = 0;
-    while answers.have_room(connection, BLOCK, (0, 0)) {
+    while answers.have_room(connection, BLOCK, 0, 0) {
         answers.made(connection, 1000, BLOCK);
         count += 1;
     }
@@ -42,13 +42,13 @@ fn one_connection_gets_its_share_and_all_together_the_bound() {
 fn an_answer_above_every_bound_goes_alone() {
     let mut answers = Answers::default();
     let (one, other) = (ConnectionId(1), ConnectionId(2));
-    assert!(answers.have_room(one, 2 * READ_ANSWER_BYTES, (0, 0)));
-    assert!(!answers.have_room(one, BLOCK, (READ_ANSWER_BYTES, 0)));
-    assert!(!answers.have_room(one, BLOCK, (BLOCK, READ_ANSWER_SHARE)));
+    assert!(answers.have_room(one, 2 * READ_ANSWER_BYTES, 0, 0));
+    assert!(!answers.have_room(one, BLOCK, READ_ANSWER_BYTES, 0));
+    assert!(!answers.have_room(one, BLOCK, BLOCK, READ_ANSWER_SHARE));
     answers.made(one, 10, 2 * READ_ANSWER_BYTES);
-    assert!(!answers.have_room(other, 1, (0, 0)));
+    assert!(!answers.have_room(other, 1, 0, 0));
     // More than was ever sent, and of a connection that nobody knows.
     answers.left(one, 1000);
     answers.left(other, 1000);
-    assert!(answers.have_room(other, 1, (0, 0)));
+    assert!(answers.have_room(other, 1, 0, 0));
 }

@@ -1,83 +1,105 @@
-//! Appends: from the event to the answer.
+//! Appends, from the client's request to its answer.
 //!
-//! A batch is checked once, goes into the log's open block as soon as there is room, and is then
-//! pending until its level is reached. A batch that its producer sent before joins the first copy:
-//! it is pending for the same block, at the retry's own level. What a sequence means the log knows;
-//! here it becomes an answer. Read `wal/append.rs` for the open block, `wal/producers.rs` for
-//! sequences and `replica/pending.rs` for levels.
+//! A batch is checked once, waits for room in the WAL's open block, and is then pending until its
+//! block reaches the requested ack level. A retry of a batch that is already in the log is not
+//! written again: it waits for the block of the first copy, at the retry's own level. `pump` in
+//! `shard.rs` seals the block and replicates it.
 
-use super::{Request, Role, Shard};
+use super::{Context, Event, Refusal, Request, Role};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::PENDING_APPENDS;
-use crate::types::{BlockNo, BufferId, Epoch, Level, Offset, Time};
+use crate::replica::Pending;
+use crate::types::{BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time};
 use crate::wal::{AppendRefusal, Sequence};
 use crate::wire::batch::{self, BatchError, ClientHalf};
 use crate::wire::body::AppendOk;
 use crate::wire::code::Code;
-use crate::wire::producers::KnownBatch;
+use std::collections::VecDeque;
 
-/// A batch that was checked and found no room in the open block yet.
+/// The unanswered appends of one log.
+#[derive(Debug, Default)]
+pub(super) struct Appends {
+    /// Batches that wait for room in the open block, oldest first.
+    waiting: VecDeque<Append>,
+    /// Batches in the log that wait for their ack level.
+    pending: Pending<Accepted>,
+    latency: Buckets,
+    stopped: bool,
+}
+
+/// A checked batch that is not in the log yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WaitingAppend {
-    pub(super) request: Request,
+struct Append {
+    request: Request,
     level: Level,
     arrived: Time,
-    pub(super) deadline: Time,
-    pub(super) buffer: BufferId,
+    deadline: Time,
+    buffer: BufferId,
     len: usize,
     half: ClientHalf,
     client_crc: u32,
 }
 
-/// The token under which `replica` keeps a pending append.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PendingAppend {
-    pub(super) request: Request,
-    base_offset: Offset,
-    block: BlockNo,
-    epoch: Epoch,
+/// A batch in the log, with the answer that its client will get.
+#[derive(Debug)]
+struct Accepted {
+    request: Request,
     arrived: Time,
+    answer: AppendOk,
 }
 
-impl Shard {
-    /// Why this node takes no appends for the log now, if it does not.
-    fn append_refusal(&self) -> Option<(Code, [u64; 2])> {
-        if self.stopping && self.leaves_until.is_none() {
-            let next = self.replica.leader();
-            let next = next.filter(|node| *node != self.config.node);
-            return Some(match next {
-                Some(next) => (Code::NotLeader, [u64::from(next.0), 0]),
-                None => (Code::Stopping, [0; 2]),
-            });
-        }
-        match self.role() {
-            Role::Failed => Some((Code::LogFailed, [0; 2])),
-            Role::Follower => match self.replica.leader() {
-                Some(leader) => Some((Code::NotLeader, [u64::from(leader.0), 0])),
-                None => Some((Code::NotReady, [0; 2])),
-            },
-            Role::Recovering | Role::Opening => Some((Code::NotReady, [0; 2])),
-            Role::Leader if self.log.is_full() => Some((Code::NoSpace, [0; 2])),
-            Role::Leader => {
-                let refused = self.log.retention_refuses();
-                refused.map(|bytes| (Code::RetentionFull, bytes))
+impl Appends {
+    /// Handles an [`Event::Append`].
+    pub fn on_append(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        event: &Event,
+        buffers: &mut dyn Buffers,
+    ) {
+        let Event::Append {
+            request,
+            level,
+            timeout_ms,
+            buffer,
+            len,
+        } = *event
+        else {
+            unreachable!("only appends are dispatched here");
+        };
+        let half = match self.check(cx, &buffers.bytes(buffer)[..len]) {
+            Ok(half) => half,
+            Err((code, detail)) => {
+                cx.counters.crc_failures += u64::from(code == Code::BadCrc);
+                cx.refuse(request, code, detail);
+                return cx.release(buffer);
             }
+        };
+        let append = Append {
+            request,
+            level,
+            arrived: now,
+            deadline: now.plus_us(u64::from(timeout_ms) * 1000),
+            buffer,
+            len,
+            half,
+            client_crc: batch::client_crc(buffers.bytes(buffer)),
+        };
+        if !self.waiting.is_empty() || !self.try_append(cx, now, append, buffers) {
+            self.waiting.push_back(append);
         }
     }
 
-    /// What a leader checks before it accepts a batch, cheapest first.
-    fn check_append(&self, bytes: &[u8]) -> Result<ClientHalf, (Code, [u64; 2])> {
-        if let Some(refusal) = self.append_refusal() {
+    /// Checks a batch before it is accepted, cheapest check first.
+    fn check(&self, cx: &Context, bytes: &[u8]) -> Result<ClientHalf, Refusal> {
+        if let Some(refusal) = self.refusal(cx) {
             return Err(refusal);
         }
-        if self.pending.len() + self.clients.appends.len() >= PENDING_APPENDS {
+        if self.pending.len() + self.waiting.len() >= PENDING_APPENDS {
             return Err((Code::Overloaded, [PENDING_APPENDS as u64, 0]));
         }
-        let (max, max_records) = (
-            self.config.wal.max_batch_bytes,
-            self.config.wal.max_block_records,
-        );
+        let max = cx.config.wal.max_batch_bytes;
         if bytes.len() > max {
             return Err((Code::TooLarge, [bytes.len() as u64, max as u64]));
         }
@@ -86,6 +108,7 @@ impl Shard {
             BatchError::RecordCount => (Code::EmptyBatch, [0; 2]),
             _ => (Code::BadBatch, [0; 2]),
         })?;
+        let max_records = cx.config.wal.max_block_records;
         if half.record_count > max_records {
             let detail = [u64::from(half.record_count), u64::from(max_records)];
             return Err((Code::TooLarge, detail));
@@ -93,139 +116,161 @@ impl Shard {
         Ok(half)
     }
 
-    pub(super) fn on_append(
-        &mut self,
-        now: Time,
-        append: (Request, Level, u32),
-        batch: (BufferId, usize),
-        buffers: &mut dyn Buffers,
-    ) {
-        let (request, level, timeout_ms) = append;
-        let (buffer, len) = batch;
-        match self.check_append(&buffers.bytes(buffer)[..len]) {
-            Err((code, detail)) => {
-                self.counters.crc_failures += u64::from(code == Code::BadCrc);
-                self.reply_error(request, code, detail);
-                self.release(buffer);
-            }
-            Ok(half) => {
-                let deadline = now.plus_us(u64::from(timeout_ms) * 1000);
-                let client_crc = batch::client_crc(buffers.bytes(buffer));
-                let append = WaitingAppend {
-                    request,
-                    level,
-                    arrived: now,
-                    deadline,
-                    buffer,
-                    len,
-                    half,
-                    client_crc,
-                };
-                if !self.clients.appends.is_empty() || !self.try_append(now, append, buffers) {
-                    self.clients.appends.push_back(append);
-                }
-            }
+    /// The reason why this node accepts no appends now, if there is one.
+    fn refusal(&self, cx: &Context) -> Option<Refusal> {
+        let redirect = |leader: NodeId| (Code::NotLeader, [u64::from(leader.0), 0]);
+        if self.stopped {
+            let next = cx.replica.leader().filter(|node| *node != cx.config.node);
+            return Some(next.map_or((Code::Stopping, [0; 2]), redirect));
+        }
+        let not_ready = (Code::NotReady, [0; 2]);
+        match cx.role() {
+            Role::Failed => Some((Code::LogFailed, [0; 2])),
+            Role::Follower => Some(cx.replica.leader().map_or(not_ready, redirect)),
+            Role::Recovering | Role::Opening => Some(not_ready),
+            Role::Leader if cx.log.is_full() => Some((Code::NoSpace, [0; 2])),
+            Role::Leader => Some((Code::RetentionFull, cx.log.retention_refuses()?)),
         }
     }
 
-    /// Puts the batch into the open block, or answers why never; false if there is no room yet.
-    fn try_append(&mut self, now: Time, a: WaitingAppend, buffers: &mut dyn Buffers) -> bool {
-        if self.replica.hands_over() {
+    /// Copies the batch into the open block, or refuses it. Returns false if it has to wait.
+    fn try_append(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        mut append: Append,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        if cx.replica.hands_over() {
             return false;
         }
-        let epoch = self.replica.epoch();
-        match self.log.sequence_of(&a.half, a.client_crc) {
-            Sequence::Next => {
-                match self
-                    .log
-                    .append(now, epoch, a.buffer, a.len, &a.half, buffers)
-                {
-                    Ok(appended) => {
-                        self.counters.appends += 1;
-                        self.await_level(&a, (appended.base_offset, appended.block), epoch);
-                    }
-                    Err(AppendRefusal::Full) => return false,
-                    Err(_) => self.reply_error(a.request, Code::LogFailed, [0; 2]),
+        let (request, buffer, len) = (append.request, append.buffer, append.len);
+        let epoch = cx.replica.epoch();
+        match cx.log.sequence_of(&append.half, append.client_crc) {
+            Sequence::Next => match cx
+                .log
+                .append(now, epoch, buffer, len, &append.half, buffers)
+            {
+                Ok(appended) => {
+                    cx.counters.appends += 1;
+                    self.await_level(&append, appended.base_offset, appended.block, epoch);
                 }
+                Err(AppendRefusal::Full) => return false,
+                Err(_) => cx.refuse(request, Code::LogFailed, [0; 2]),
+            },
+            Sequence::Known(first) => {
+                cx.counters.retries += 1;
+                if faults::active(Fault::AnswerDuplicateAtOnce) {
+                    append.level = Level::Local;
+                }
+                self.await_level(&append, first.base_offset, first.block, first.epoch);
             }
-            Sequence::Known(first) => self.join(&a, &first),
-            refused => {
-                let (code, detail) = refusal_of(refused);
-                self.reply_error(a.request, code, detail);
+            Sequence::Gap { expected } => {
+                cx.refuse(request, Code::SequenceGap, [expected.into(), 0])
+            }
+            Sequence::Reused { offset } => cx.refuse(request, Code::SequenceReused, [offset.0, 0]),
+            Sequence::TooOld => cx.refuse(request, Code::Unknown, [0; 2]),
+            Sequence::UnknownProducer => cx.refuse(request, Code::UnknownProducer, [0; 2]),
+            Sequence::Fenced { epoch } => {
+                cx.refuse(request, Code::ProducerFenced, [epoch.into(), 0])
             }
         }
-        self.release(a.buffer);
+        cx.release(buffer);
         true
     }
 
-    /// A retry: the batch is in the log already. It is answered as the first copy would be, at the
-    /// retry's level.
-    fn join(&mut self, a: &WaitingAppend, first: &KnownBatch) {
-        self.counters.retries += 1;
-        let at_once = faults::active(Fault::AnswerDuplicateAtOnce);
-        let level = if at_once { Level::Local } else { a.level };
-        let place = (first.base_offset, first.block);
-        self.await_level(&WaitingAppend { level, ..*a }, place, first.epoch);
-    }
-
-    /// The batch is at `place`, accepted in `epoch`: it is answered once that reaches its level.
-    fn await_level(&mut self, a: &WaitingAppend, place: (Offset, BlockNo), epoch: Epoch) {
-        let (base_offset, block) = place;
-        let client = PendingAppend {
-            request: a.request,
-            base_offset,
-            block,
-            epoch,
-            arrived: a.arrived,
-        };
-        let connection = a.request.connection;
-        self.pending
-            .accept(client, connection, block, a.level, a.deadline);
-    }
-
-    pub(super) fn answer_append(&mut self, now: Time, client: PendingAppend) {
-        let PendingAppend {
-            request,
-            base_offset,
-            block,
-            epoch,
-            arrived,
-        } = client;
-        self.append_latency.record(now.since_us(arrived));
-        self.reply(
-            request,
-            AppendOk {
+    fn await_level(&mut self, append: &Append, base_offset: Offset, block: BlockNo, epoch: Epoch) {
+        let accepted = Accepted {
+            request: append.request,
+            arrived: append.arrived,
+            answer: AppendOk {
                 base_offset,
                 block,
                 epoch,
-            }
-            .into(),
-            None,
-        );
+            },
+        };
+        let connection = append.request.connection;
+        self.pending
+            .accept(accepted, connection, block, append.level, append.deadline);
     }
 
-    /// Takes waiting batches into the log as far as there is room, oldest first.
-    pub(super) fn retry_appends(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        while let Some(first) = self.clients.appends.front().copied() {
-            if let Some((code, detail)) = self.append_refusal() {
-                self.reply_error(first.request, code, detail);
-                self.release(first.buffer);
-            } else if !self.try_append(now, first, buffers) {
+    /// Moves waiting batches into the log while there is room.
+    pub fn retry(&mut self, cx: &mut Context, now: Time, buffers: &mut dyn Buffers) {
+        while let Some(first) = self.waiting.front().copied() {
+            if let Some((code, detail)) = self.refusal(cx) {
+                cx.refuse(first.request, code, detail);
+                cx.release(first.buffer);
+            } else if !self.try_append(cx, now, first, buffers) {
                 return;
             }
-            self.clients.appends.pop_front();
+            self.waiting.pop_front();
         }
     }
-}
 
-/// What a client is told of a batch whose sequence does not fit.
-fn refusal_of(sequence: Sequence) -> (Code, [u64; 2]) {
-    match sequence {
-        Sequence::Gap { expected } => (Code::SequenceGap, [u64::from(expected), 0]),
-        Sequence::Reused { offset } => (Code::SequenceReused, [offset.0, 0]),
-        Sequence::TooOld => (Code::Unknown, [0; 2]),
-        Sequence::UnknownProducer => (Code::UnknownProducer, [0; 2]),
-        Sequence::Fenced { epoch } => (Code::ProducerFenced, [u64::from(epoch), 0]),
-        Sequence::Next | Sequence::Known(_) => unreachable!("no refusal"),
+    /// Blocks below `end` have reached the level `leader`.
+    pub fn durable(&mut self, end: BlockNo) {
+        self.pending.durable(end);
+    }
+
+    /// Blocks below `end` have reached the level `quorum`.
+    pub fn committed(&mut self, end: BlockNo) {
+        self.pending.committed(end);
+    }
+
+    /// Answers the appends that reached their level, timed out or were abandoned.
+    pub fn answer(&mut self, cx: &mut Context, now: Time) {
+        while let Some((append, result)) = self.pending.poll() {
+            match result {
+                Ok(()) => {
+                    self.latency.record(now.since_us(append.arrived));
+                    cx.reply(append.request, append.answer.into(), None);
+                }
+                Err(code) => cx.refuse(append.request, code, [0; 2]),
+            }
+        }
+    }
+
+    /// Ends all pending appends as `Unknown`: followers may hold their blocks and commit them.
+    pub fn abandon(&mut self) {
+        self.pending.end_all(Code::Unknown);
+    }
+
+    /// Refuses all waiting and future appends.
+    pub fn stop(&mut self) {
+        self.stopped = true;
+    }
+
+    /// Drops the appends of a closed connection.
+    pub fn forget(&mut self, cx: &mut Context, connection: ConnectionId) {
+        self.pending.drop_connection(connection);
+        self.waiting.retain(|append| {
+            let gone = append.request.connection == connection;
+            if gone {
+                cx.release(append.buffer);
+            }
+            !gone
+        });
+    }
+
+    /// Ends the appends whose deadline has passed.
+    pub fn on_time(&mut self, cx: &mut Context, now: Time) {
+        self.pending.on_time(now);
+        self.waiting.retain(|append| {
+            let expired = append.deadline <= now;
+            if expired {
+                cx.refuse(append.request, Code::Overloaded, [0; 2]);
+                cx.release(append.buffer);
+            }
+            !expired
+        });
+    }
+
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let deadlines = self.waiting.iter().map(|append| append.deadline);
+        deadlines.chain(self.pending.poll_timeout()).min()
+    }
+
+    pub fn latency(&self) -> Buckets {
+        self.latency
     }
 }

@@ -1,4 +1,6 @@
-//! Settings of one shard: what the shell takes from configuration and hands to the core.
+//! The settings of one log.
+//!
+//! The shell fills them in from the configuration file. The defaults are in `limits.rs`.
 
 use crate::limits;
 use crate::replica;
@@ -11,20 +13,19 @@ use crate::wire::body::CreditLimits;
 pub struct ShardConfig {
     /// This node.
     pub node: NodeId,
-    /// The member that configuration places as leader: the only one that opens epochs, or in an
-    /// electing set the preferred one.
+    /// The configured leader: the only candidate, or the preferred one if the set holds elections.
     pub leader: NodeId,
     /// Whether every member may lead: a set of at least three.
     pub electing: bool,
-    /// What this node's election timeouts are drawn from.
+    /// Seed for this node's random election timeouts.
     pub seed: u64,
-    /// Whether the log is one of a mesh: its leader is its origin for ever, and no follower cuts.
+    /// Whether this is a mesh log: its origin always leads, and followers never truncate.
     pub mesh: bool,
     /// The WAL's settings, with the log and the members.
     pub wal: WalConfig,
     /// Settings of its links.
     pub link: LinkConfig,
-    /// The operator says that a blank disk here is a new member, not a lost one.
+    /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
 }
 
@@ -35,7 +36,7 @@ pub struct LinkConfig {
     pub initial_credit: u64,
     /// Credit that a receiver grants, in bytes.
     pub initial_credit_bytes: u64,
-    /// Bytes a second at which a follower that is behind lets itself be brought up; 0 for no bound.
+    /// Limit on a follower's catch-up rate, in bytes per second; 0 for no limit.
     pub catch_up_bytes_per_s: u64,
     /// Silence after which a link counts as disconnected.
     pub rpc_timeout_us: u64,
@@ -45,11 +46,11 @@ pub struct LinkConfig {
     pub heartbeat_us: u64,
     /// How long a starting leader waits for all members before a majority is enough.
     pub gather_us: u64,
-    /// Shortest time without a leader after which a member stands; the longest is twice that.
+    /// A member starts an election after one to two times this long without a leader.
     pub election_timeout_us: u64,
     /// How long the preferred leader must have been caught up before it is handed the leadership.
     pub handover_us: u64,
-    /// The same at most, however often it lost its leadership.
+    /// Upper limit of that wait, which grows each time the preferred leader loses its leadership.
     pub handover_most_us: u64,
     /// Age of a disk operation above which this node does not lead.
     pub disk_hangs_us: u64,
@@ -93,7 +94,7 @@ impl ShardConfig {
         }
     }
 
-    /// What the replica takes of them.
+    /// The settings that `replica` needs.
     pub(super) fn replica(&self) -> replica::Config {
         let link = &self.link;
         replica::Config {

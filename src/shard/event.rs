@@ -1,9 +1,8 @@
-//! What the shell tells a shard and what it is told to do.
+//! The events that the shell passes to a log, and the actions that it gets back.
 //!
-//! Contract of the seam. `handle` never fails and never blocks. Events of one connection arrive in
-//! the order of the socket; completions of disk operations in any order. After a `PeerDown` or a
-//! `Close` the connection's id is dead: late sends to it are dropped by the shell without a word.
-//! Buffers named in events belong to the core from then on (see `buffers.rs`).
+//! `handle` never fails and never blocks. Events of one connection arrive in socket order; disk
+//! operations complete in any order. After a `PeerDown` or a `Close`, the shell silently drops
+//! sends to that connection. The log owns every buffer that an event names (see `buffers.rs`).
 
 use crate::replica::Refused;
 use crate::types::{
@@ -35,17 +34,16 @@ pub struct BlocksWanted {
     pub max_bytes: u32,
 }
 
-/// Something happened.
+/// An input from the shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A client appends the batch in the first `len` bytes of `buffer`. Nothing was checked but the
-    /// frame.
+    /// A client appends a batch. The shell has checked only the frame, not the batch.
     Append {
         /// Where the answer goes.
         request: Request,
         /// When to answer.
         level: Level,
-        /// Answer `Unknown` after so long.
+        /// Time after which the answer is `Unknown`.
         timeout_ms: u32,
         /// Where the batch is.
         buffer: BufferId,
@@ -67,7 +65,7 @@ pub enum Event {
         /// Epoch of the reader's last batch, which ends at `offset`; 0 if it names none.
         last_epoch: Epoch,
     },
-    /// A client looks for a record time.
+    /// A client searches for a record by time.
     Find {
         /// Where the answer goes.
         request: Request,
@@ -78,14 +76,14 @@ pub enum Event {
     Blocks(BlocksWanted),
     /// A client's connection is gone: nothing more is sent to it.
     ClientGone {
-        /// Which.
+        /// The closed connection.
         connection: ConnectionId,
     },
     /// A disk operation ended.
     Disk {
-        /// Which.
+        /// The operation's ticket.
         ticket: Ticket,
-        /// How.
+        /// Its result.
         result: DiskResult,
     },
     /// A connection with a peer is open and its Hello exchanged. A data connection is dialed by the
@@ -99,48 +97,45 @@ pub enum Event {
         channel: Channel,
         /// Whether this node dialed it.
         dialed: bool,
-        /// What the peer said that it can.
+        /// The capabilities that the peer announced.
         capabilities: Capabilities,
     },
     /// A peer connection is gone.
     PeerDown {
-        /// Which.
+        /// The closed connection.
         connection: ConnectionId,
     },
     /// A data connection asked for with [`Action::Dial`] could not be opened.
     DialFailed {
         /// The peer.
         peer: NodeId,
-        /// What the other side said, if it refused the connection.
+        /// The peer's reason, if it refused the connection.
         why: Option<Refused>,
     },
     /// A peer's connection was refused here, or the peer refused one of this node.
     PeerRefused {
         /// The peer.
         peer: NodeId,
-        /// Why.
+        /// The reason for the refusal.
         why: Refused,
     },
-    /// A frame from a peer. For a run of blocks, `payload` names the buffer in which each block
-    /// lies at a multiple of 4096 with zeroed padding, one behind the other, and the bytes they
-    /// take.
+    /// A frame from a peer.
     Frame {
         /// On which connection.
         connection: ConnectionId,
         /// Its typed body.
         body: Body,
-        /// Its payload.
+        /// The payload's buffer and length. Blocks are zero-padded to multiples of 4096 bytes.
         payload: Option<(BufferId, usize)>,
     },
-    /// A payload of a [`Action::Send`] or a [`Action::Reply`] has left for the socket (or was
-    /// dropped with its connection).
+    /// The payload of an [`Action::Send`] or [`Action::Reply`] was sent, or dropped on disconnect.
     Sent {
         /// On which connection.
         connection: ConnectionId,
         /// Bytes of its parts.
         bytes: usize,
     },
-    /// The time of `poll_timeout` has come, or the shell just wants the shard to look at the clock.
+    /// The time from `poll_timeout` has come. Extra timer events are harmless.
     Timer,
     /// An operator pauses (`true`) or resumes the link to `peer`.
     PauseLink {
@@ -149,30 +144,27 @@ pub enum Event {
         /// Whether to pause.
         pause: bool,
     },
-    /// An operator wants the log read from end to end now (`read`), or just what is damaged asked
-    /// for at once.
+    /// An operator asks to retry all repairs now.
     Scrub {
-        /// Whether to read.
+        /// Whether to scrub the whole log as well.
         read: bool,
     },
-    /// An operator wants `to` to lead the log, by a hand-over that no append fails by.
+    /// An operator asks for a handover of the leadership. No append fails because of it.
     Promote {
-        /// Which member.
+        /// The new leader.
         to: NodeId,
     },
-    /// An operator sets the pace at which this node lets itself be brought up.
+    /// An operator limits this node's catch-up rate.
     CatchUp {
-        /// Bytes a second; 0 for no bound.
+        /// Bytes per second; 0 for no limit.
         bytes_per_s: u64,
     },
-    /// A buffer of so many bytes was refused to somebody outside of the core, for example to a
-    /// connection that wants to receive a run: gives back what is only kept.
+    /// The shell could not get a buffer, for example to receive a run: release cached blocks.
     MemoryShort {
         /// Bytes wanted.
         bytes: usize,
     },
-    /// Stop cleanly: take no appends, end the writes in flight, write the checkpoint, then
-    /// [`Action::Stopped`].
+    /// Stop cleanly: refuse appends, finish writes, save the checkpoint, emit [`Action::Stopped`].
     Stop,
 }
 
@@ -187,13 +179,13 @@ pub struct Part {
     pub len: usize,
 }
 
-/// Something to be done by the shell.
+/// A task for the shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Carry out a disk operation; answer with [`Event::Disk`].
     Disk(DiskOp),
-    /// Send a frame to a peer: the parts, one behind the other, are its payload. The shell holds
-    /// their buffers until they have left; answer with [`Event::Sent`] if there are parts.
+    /// Send a frame to a peer, with the concatenated parts as its payload. The shell holds their
+    /// buffers until they are sent; answer with [`Event::Sent`] if there are parts.
     Send {
         /// On which connection.
         connection: ConnectionId,
@@ -217,22 +209,22 @@ pub enum Action {
         /// The peer.
         peer: NodeId,
     },
-    /// Say `code` on a peer connection and close it. No `PeerDown` follows.
+    /// Send `code` on a peer connection and close it. No `PeerDown` follows.
     Close {
-        /// Which.
+        /// The connection to close.
         connection: ConnectionId,
-        /// Why.
+        /// The reason given to the peer.
         code: Code,
     },
     /// Give a buffer back once no operation holds it.
     Release(BufferId),
-    /// Tell operators: one line per state change.
+    /// Write a log line.
     Log(Notice),
     /// The log has stopped cleanly.
     Stopped,
 }
 
-/// A state change worth a line.
+/// A log line about a state change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     /// Which entry of the catalogue.

@@ -1,55 +1,73 @@
-//! Loads from disk under way: what each is for, and the sums that bound them.
+//! The loads from disk that are in flight, and what each is for.
 //!
-//! Looked at for every read and every fetch, so nothing here walks the loads: each sum is kept up
-//! as they come and go. Who may start one is decided in `reads.rs` and `links.rs`.
+//! Every read and fetch checks the number of loads against a limit. The counts are therefore
+//! updated as loads begin and end, and never computed by a scan.
 
-use super::Purpose;
+use super::event::{BlocksWanted, Request};
+use super::reads::Read;
+use crate::replica::{SendRun, ServeFetch};
 use crate::types::ConnectionId;
 use std::collections::BTreeMap;
+
+/// What a load is for.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    Read(Read),
+    Find(Request),
+    Blocks(BlocksWanted),
+    Run(SendRun),
+    Fetch(ServeFetch),
+}
 
 /// The loads of one log.
 #[derive(Debug, Default)]
 pub(super) struct Loading {
     purposes: BTreeMap<u64, Purpose>,
+    last_id: u64,
     reads: usize,
-    /// Reads of each client's connection that has one.
+    /// The number of reads per client connection; no entry is zero.
     reads_of: BTreeMap<ConnectionId, usize>,
     fetches: usize,
 }
 
 impl Loading {
+    pub fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
     /// Loads of any kind.
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.purposes.len()
     }
 
-    /// Loads for readers: of all, and of this connection.
-    pub(super) fn reads(&self, connection: ConnectionId) -> (usize, usize) {
+    /// Loads for readers: the total, and the number for this connection.
+    pub fn reads(&self, connection: ConnectionId) -> (usize, usize) {
         let own = self.reads_of.get(&connection).copied();
         let sums = (self.reads, own.unwrap_or_default());
         debug_assert_eq!(sums, self.walked(connection), "sums of the loads");
         sums
     }
 
-    /// Loads for opening leaders.
-    pub(super) fn fetches(&self) -> usize {
+    /// Loads for peers that fetch blocks.
+    pub fn fetches(&self) -> usize {
         self.fetches
     }
 
-    /// A load begins under a number that was never used before.
-    pub(super) fn begin(&mut self, request: u64, purpose: Purpose) {
+    /// Records a load under an id from [`Loading::next_id`].
+    pub fn begin(&mut self, id: u64, purpose: Purpose) {
         if let Some(connection) = reader(&purpose) {
             self.reads += 1;
             *self.reads_of.entry(connection).or_default() += 1;
         }
         self.fetches += usize::from(matches!(purpose, Purpose::Fetch(_)));
-        let before = self.purposes.insert(request, purpose);
-        assert!(before.is_none(), "load {request} begins twice");
+        let before = self.purposes.insert(id, purpose);
+        assert!(before.is_none(), "load {id} begins twice");
     }
 
-    /// A load ended: what it was for.
-    pub(super) fn end(&mut self, request: u64) -> Option<Purpose> {
-        let purpose = self.purposes.remove(&request)?;
+    /// Removes a finished load and returns its purpose.
+    pub fn end(&mut self, id: u64) -> Option<Purpose> {
+        let purpose = self.purposes.remove(&id)?;
         if let Some(connection) = reader(&purpose) {
             self.reads -= 1;
             let own = self.reads_of.get_mut(&connection);
@@ -63,7 +81,7 @@ impl Loading {
         Some(purpose)
     }
 
-    /// What the sums must be.
+    /// The result of [`Loading::reads`] computed by a scan, for assertions.
     fn walked(&self, connection: ConnectionId) -> (usize, usize) {
         let reads = self.purposes.values().filter_map(reader);
         let own = reads.clone().filter(|of| *of == connection).count();
@@ -71,7 +89,7 @@ impl Loading {
     }
 }
 
-/// The client's connection whose answer the load is for, if the answer takes the load's buffer.
+/// The client connection whose answer will hold the load's buffer, if any.
 fn reader(purpose: &Purpose) -> Option<ConnectionId> {
     match purpose {
         Purpose::Read(read) => Some(read.request.connection),

@@ -1,11 +1,7 @@
-//! The sums of loads against a walk over all of them, whatever comes and goes.
+//! Compares the running counts of loads with a scan, while loads begin and end at random.
 
-use super::super::{Read, WaitingRead};
 use super::*;
-use crate::replica::ServeFetch;
-use crate::shard::Request;
-use crate::shard::event::BlocksWanted;
-use crate::types::{BlockNo, Epoch, Offset, ReadLevel, Time};
+use crate::types::{BlockNo, Epoch, Offset, ReadLevel};
 use crate::wire::body::FetchOk;
 use proptest::prelude::*;
 
@@ -39,16 +35,12 @@ fn purpose(number: u64) -> Purpose {
             first: BlockNo(0),
             max_bytes: 1,
         }),
-        _ => Purpose::Read(WaitingRead {
+        _ => Purpose::Read(Read {
             request,
-            deadline: Time(0),
-            patient: false,
-            read: Read {
-                offset: Offset(number),
-                last_epoch: Epoch(0),
-                max_bytes: 1,
-                level: ReadLevel::Local,
-            },
+            offset: Offset(number),
+            last_epoch: Epoch(0),
+            max_bytes: 1,
+            level: ReadLevel::Local,
         }),
     }
 }

@@ -1,47 +1,56 @@
-//! Reads: from the event to the answer.
+//! Reads, searches by time and block copies, from the client's request to its answer.
 //!
-//! A read is served from one block: whole batches from the one that holds the offset on. A
-//! `committed` read ends at the high watermark, a `local` one sees all that this node holds, the
-//! open block included, so on one node whoever has an answer to an append reads it. At its bound a
-//! read waits; out of range is only what lies below the log start or past the log end. A reader
-//! that names the epoch of its last batch is never given records that do not follow it: if that
-//! batch is no longer in the log the answer is `Truncated`. A backup copies whole committed blocks
-//! as they are (`on_blocks`). Read `wal/loads.rs` for the disk.
+//! A read returns whole batches from one block, starting with the batch that holds the offset. A
+//! `committed` read ends at the high watermark. A `local` read also sees the open block, so a
+//! client can always read its own acknowledged append from the same node. A read that reaches its
+//! end waits for more records. A reader may name the epoch of its last batch; if that batch is no
+//! longer in the log, the answer is `Truncated`. `answers.rs` limits the memory that answers hold.
 
+use super::answers::Answers;
 use super::event::BlocksWanted;
-use super::links::make_headers_anew;
-use super::{Part, Purpose, Request, Role, Shard};
+use super::loading::Purpose;
+use super::{Context, Event, Part, Refusal, Request, Role};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::limits::{BATCH_HEADER, BLOCK_HEADER, WAITING_READS, WAITING_READS_EACH};
-use crate::types::{BufferId, ConnectionId, Epoch, Offset, ReadLevel, Time};
-use crate::wal::{ALONE_MEND, Common, From, Load, Loaded, ReadError};
-use crate::wire::batch::BatchPrefix;
-use crate::wire::block;
+use crate::limits::{BATCH_HEADER, READ_ROOM_MS, WAITING_READS, WAITING_READS_EACH};
+use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, Offset, ReadLevel, Time};
+use crate::wal::{Common, From, Load, Loaded};
+use crate::wire::block::{self, BlockHeader};
 use crate::wire::body::{BlocksOk, ReadOk};
 use crate::wire::code::Code;
 
-/// A read with nothing to return yet, or whose blocks are being read.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WaitingRead {
-    pub(super) request: Request,
-    pub(super) deadline: Time,
-    /// It has got more time to wait for room.
-    pub(super) patient: bool,
-    pub(super) read: Read,
+/// The readers of one log.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    waiting: Vec<Waiting>,
+    answers: Answers,
+    /// Room for answers may have been freed since the last retry.
+    room_freed: bool,
+    /// The log end, the high watermark and the end of the open block at the last retry.
+    seen_ends: (BlockNo, BlockNo, Offset),
 }
 
-/// What a client asks to read.
+/// What a client asks to read; see [`Event::Read`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
-    pub(super) offset: Offset,
-    pub(super) last_epoch: Epoch,
-    pub(super) max_bytes: u32,
-    pub(super) level: ReadLevel,
+    pub request: Request,
+    pub offset: Offset,
+    pub last_epoch: Epoch,
+    pub max_bytes: u32,
+    pub level: ReadLevel,
 }
 
-/// Consecutive batches from the one that holds an offset on.
-#[derive(Clone, Copy, Debug)]
+/// A read that waits for records, or for room for its answer.
+#[derive(Debug)]
+struct Waiting {
+    read: Read,
+    deadline: Time,
+    /// The deadline was already extended to wait for room.
+    extended: bool,
+}
+
+/// Consecutive batches in a buffer.
+#[derive(Clone, Copy, Debug, Default)]
 struct Picked {
     start: usize,
     len: usize,
@@ -49,309 +58,213 @@ struct Picked {
     last_epoch: Epoch,
 }
 
-impl Shard {
-    pub(super) fn on_read(
+impl Reads {
+    /// Handles an [`Event::Read`].
+    pub fn on_read(
         &mut self,
+        cx: &mut Context,
         now: Time,
-        request: Request,
-        wait_ms: u32,
-        read: Read,
+        event: &Event,
         buffers: &mut dyn Buffers,
     ) {
-        let deadline = now.plus_us(u64::from(wait_ms) * 1000);
-        let waiting = WaitingRead {
+        let Event::Read {
             request,
-            deadline,
-            patient: false,
-            read,
+            offset,
+            max_bytes,
+            wait_ms,
+            level,
+            last_epoch,
+        } = *event
+        else {
+            unreachable!("only reads are dispatched here");
         };
-        if self.loads.len() >= WAITING_READS {
-            return self.reply_error(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+        let read = Read {
+            request,
+            offset,
+            last_epoch,
+            max_bytes,
+            level,
+        };
+        if cx.loads.len() >= WAITING_READS {
+            return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
         }
-        // What can be answered at once is, however many others wait.
-        if self.try_read(waiting, buffers) {
+        // A read that need not wait is served even if the queue is full.
+        if self.try_read(cx, &read, buffers) {
             return;
         }
-        let reads = &self.clients.reads;
-        let same = |read: &&WaitingRead| read.request.connection == request.connection;
-        if reads.len() >= WAITING_READS || reads.iter().filter(same).count() >= WAITING_READS_EACH {
-            return self.reply_error(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+        let all = self.waiting.iter();
+        let own = all.filter(|other| other.read.request.connection == request.connection);
+        if self.waiting.len() >= WAITING_READS || own.count() >= WAITING_READS_EACH {
+            return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
         }
-        self.clients.reads.push(waiting);
-        if self.stopping {
-            self.end_waiting_reads();
+        if cx.stopping {
+            return cx.refuse(request, Code::Stopping, [0; 2]);
         }
+        self.waiting.push(Waiting {
+            read,
+            deadline: now.plus_us(u64::from(wait_ms) * 1000),
+            extended: false,
+        });
     }
 
-    /// The log is stopping: nothing more will come.
-    pub(super) fn end_waiting_reads(&mut self) {
-        for read in std::mem::take(&mut self.clients.reads) {
-            self.reply_error(read.request, Code::Stopping, [0; 2]);
-        }
-    }
-
-    /// Why the read cannot be served, whatever it waits for.
-    fn read_refusal(&self, read: &Read) -> Option<(Code, [u64; 2])> {
-        match self.role() {
-            Role::Failed => return Some((Code::LogFailed, [0; 2])),
-            Role::Recovering => return Some((Code::NotReady, [0; 2])),
-            Role::Opening | Role::Leader | Role::Follower => {}
-        }
-        let (start, end) = (self.log.log_start().offset, self.log.open_end_offset());
-        if read.offset < start {
-            return Some((Code::OutOfRange, [start.0, end.0]));
-        }
-        match self.log.common(read.last_epoch, read.offset) {
-            Common::Parted(offset, epoch) => {
-                Some((Code::Truncated, [offset.0, u64::from(epoch.0)]))
-            }
-            _ if read.offset > end => Some((Code::OutOfRange, [start.0, end.0])),
-            // Other records may stand here, and will go: this log has yet to catch up.
-            Common::Behind => Some((Code::NotReady, [0; 2])),
-            Common::Same => None,
-        }
-    }
-
-    /// Serves or refuses the read; false if it has to wait for more records, or for a buffer.
-    pub(super) fn try_read(&mut self, waiting: WaitingRead, buffers: &mut dyn Buffers) -> bool {
-        let WaitingRead { request, read, .. } = waiting;
-        if let Some((code, detail)) = self.read_refusal(&read) {
-            self.reply_error(request, code, detail);
+    /// Serves or refuses the read. Returns false if it has to wait for records or for a buffer.
+    fn try_read(&mut self, cx: &mut Context, read: &Read, buffers: &mut dyn Buffers) -> bool {
+        let request = read.request;
+        if let Some((code, detail)) = refusal(cx, read) {
+            cx.refuse(request, code, detail);
             return true;
         }
-        let sealed = self.log.end_offset();
-        let (bound, bound_offset) = match read.level {
+        let sealed = cx.log.end_offset();
+        let (end, end_offset) = match read.level {
             ReadLevel::Committed if faults::active(Fault::ReadUncommitted) => {
-                (self.log.durable_end(), self.log.durable_offset())
+                (cx.log.durable_end(), cx.log.durable_offset())
             }
-            ReadLevel::Committed => (self.replica.high_watermark(), self.committed_offset),
-            ReadLevel::Local => (self.log.log_end(), self.log.open_end_offset()),
+            ReadLevel::Committed => (cx.replica.high_watermark(), cx.committed_offset),
+            ReadLevel::Local => (cx.log.log_end(), cx.log.open_end_offset()),
         };
-        // What an opening leader holds above its high watermark was acknowledged before it was
-        // restarted, as a rule: to say that there is nothing more would be wrong.
-        if read.offset >= bound_offset && self.role() == Role::Opening && read.offset < sealed {
-            self.reply_error(request, Code::NotReady, [0; 2]);
+        // An opening leader may hold acknowledged records above its high watermark, so it must
+        // not report that the log ends there.
+        if (end_offset..sealed).contains(&read.offset) && cx.role() == Role::Opening {
+            cx.refuse(request, Code::NotReady, [0; 2]);
             return true;
         }
-        if read.offset >= bound_offset || !self.may_answer(request.connection) {
+        if read.offset >= end_offset || !self.has_room(cx, request.connection) {
             return false;
         }
         if read.offset >= sealed {
-            return self.read_open(request, &read, buffers);
+            return self.read_open(cx, read, buffers);
         }
-        let id = self.next_request();
-        match self.log.load(id, From::Offset(read.offset), bound, 1) {
-            Load::Now(loaded) => self.answer_read(waiting, &loaded, buffers),
-            Load::Later => {
-                self.loads.begin(id, Purpose::Read(waiting));
-            }
-            Load::NotHeld => self.reply_error(request, Code::NotReady, [0; 2]),
+        let id = cx.loads.next_id();
+        match cx.log.load(id, From::Offset(read.offset), end, 1) {
+            Load::Now(loaded) => self.answer(cx, read, &loaded, buffers),
+            Load::Later => cx.loads.begin(id, Purpose::Read(*read)),
+            Load::NotHeld => cx.refuse(request, Code::NotReady, [0; 2]),
         }
         true
     }
 
-    /// Answers from the open block, with a copy: its buffer is still written to. False while there
-    /// is no buffer for it.
-    fn read_open(&mut self, request: Request, read: &Read, buffers: &mut dyn Buffers) -> bool {
-        let Some((open, header)) = self.log.open_block() else {
+    /// Whether unsent answers and loads in flight leave room for one more answer.
+    fn has_room(&mut self, cx: &Context, connection: ConnectionId) -> bool {
+        let most = cx.config.wal.block_bytes().next_power_of_two();
+        let (all, own) = cx.loads.reads(connection);
+        self.answers
+            .have_room(connection, most, all * most, own * most)
+    }
+
+    /// Answers with a copy, because the open block still changes. False if no buffer is free.
+    fn read_open(&mut self, cx: &mut Context, read: &Read, buffers: &mut dyn Buffers) -> bool {
+        let Some((open, header)) = cx.log.open_block() else {
             return false;
         };
-        let batches = block::batches(buffers.bytes(open), &header);
-        let picked = pick(batches.into_iter(), read);
+        let mut picked = pick(buffers.bytes(open), &header, read);
         let Some(copy) = buffers.take(picked.len) else {
             return false;
         };
         buffers.copy(open, picked.start..picked.start + picked.len, copy, 0);
-        self.reply_batches(request, copy, Picked { start: 0, ..picked }, buffers);
-        self.release(copy);
+        picked.start = 0;
+        self.reply(cx, read.request, copy, picked, buffers);
+        cx.release(copy);
         true
     }
 
-    /// Answers with whole batches of the first block that was loaded.
-    pub(super) fn answer_read(
+    /// Answers with whole batches of the first loaded block.
+    pub fn answer(
         &mut self,
-        waiting: WaitingRead,
+        cx: &mut Context,
+        read: &Read,
         loaded: &Loaded,
         buffers: &dyn Buffers,
     ) {
-        let WaitingRead { request, read, .. } = waiting;
         let Some((header, start)) = loaded.blocks.first() else {
-            self.room_came = true;
-            return self.reply_error(request, Code::NotReady, [0; 2]);
+            self.room_freed = true;
+            return cx.refuse(read.request, Code::NotReady, [0; 2]);
         };
-        let bytes = &buffers.bytes(loaded.buffer)[*start..];
-        let mut picked = pick(block::batches(bytes, header).into_iter(), &read);
+        let mut picked = pick(&buffers.bytes(loaded.buffer)[*start..], header, read);
         picked.start += start;
-        self.reply_batches(request, loaded.buffer, picked, buffers);
+        self.reply(cx, read.request, loaded.buffer, picked, buffers);
     }
 
-    fn reply_batches(
+    fn reply(
         &mut self,
+        cx: &mut Context,
         request: Request,
         buffer: BufferId,
         picked: Picked,
         buffers: &dyn Buffers,
     ) {
+        let Picked { start, len, .. } = picked;
         let held = buffers.bytes(buffer).len();
-        self.answers.made(request.connection, picked.len, held);
-        self.room_came = true;
+        self.answers.made(request.connection, len, held);
+        self.room_freed = true;
         let body = ReadOk {
             next: picked.next,
-            high_watermark: self.committed_offset,
-            log_start: self.log.log_start().offset,
+            high_watermark: cx.committed_offset,
+            log_start: cx.log.log_start().offset,
             last_epoch: picked.last_epoch,
         };
-        let part = Part {
-            buffer,
-            start: picked.start,
-            len: picked.len,
-        };
-        self.reply(request, body.into(), Some(part));
+        cx.reply(request, body.into(), Some(Part { buffer, start, len }));
     }
 
-    /// A load from disk ended.
-    pub(super) fn on_loaded(
-        &mut self,
-        now: Time,
-        request: u64,
-        mut result: Result<Loaded, ReadError>,
-        buffers: &mut dyn Buffers,
-    ) {
-        let purpose = self.loads.end(request).expect("every load has its purpose");
-        if let (Ok(loaded), Purpose::Run(_)) = (&mut result, &purpose)
-            && faults::active(Fault::ReEncodeOnCatchUp)
-        {
-            make_headers_anew(loaded, buffers);
-        }
-        match (&result, purpose) {
-            // Trimmed meanwhile, or cut: looked at again.
-            (Err(ReadError::NotHeld), Purpose::Read(read))
-                if read.read.offset < self.log.log_start().offset =>
-            {
-                self.room_came = true;
-                self.try_read(read, buffers);
-            }
-            (Ok(loaded), Purpose::Read(read)) => self.answer_read(read, loaded, buffers),
-            (Err(error), Purpose::Read(read)) => {
-                self.on_read_error(Some(read.request), *error);
-            }
-            (Ok(loaded), Purpose::Blocks(wanted)) => {
-                self.answer_blocks(wanted.request, Some(loaded), buffers);
-            }
-            (Err(error), Purpose::Blocks(wanted)) => {
-                self.on_read_error(Some(wanted.request), *error);
-            }
-            (Ok(loaded), Purpose::Run(run)) => self.send_run(now, &run, loaded, buffers),
-            (Err(error), Purpose::Run(run)) => {
-                match is_damage(error) && self.config.wal.repairs {
-                    true => self.replica.run_damaged(now, run.connection),
-                    false => self.replica.run_sent(now, run.connection, (&[], 0)),
-                }
-                self.on_read_error(None, *error);
-            }
-            (Ok(loaded), Purpose::Fetch(fetch)) => self.send_fetch(&fetch, Some(loaded)),
-            (Err(error), Purpose::Fetch(fetch)) => {
-                match is_damage(error) && self.config.wal.repairs {
-                    true => self.refuse_fetch(&fetch),
-                    false => self.send_fetch(&fetch, None),
-                }
-                self.on_read_error(None, *error);
-            }
-            (_, Purpose::Find(_)) => panic!("a search is answered by Found"),
-        }
-        if let Ok(loaded) = result {
-            self.release(loaded.buffer);
+    /// Refuses a read whose block was trimmed or truncated while it was being loaded.
+    pub fn on_removed(&mut self, cx: &mut Context, read: &Read) {
+        self.room_freed = true;
+        let trimmed = read.offset < cx.log.log_start().offset;
+        match refusal(cx, read) {
+            Some((code, detail)) if trimmed => cx.refuse(read.request, code, detail),
+            _ => cx.refuse(read.request, Code::NotReady, [0; 2]),
         }
     }
 
-    /// Damage met by a read of a log that nobody else holds closes it: what it holds can no longer
-    /// be trusted to be served. Else it is noted, looked into and repaired.
-    pub(super) fn on_read_error(&mut self, client: Option<Request>, error: ReadError) {
-        self.room_came = true;
-        if let Some(request) = client {
-            let code = match error {
-                ReadError::NotHeld => Code::NotReady,
-                
-                ReadError::Corrupt { .. } if self.config.wal.repairs => Code::BlocksDamaged,
-                ReadError::Corrupt { .. } | ReadError::Disk(_) => Code::LogFailed,
-            };
-            self.reply_error(request, code, [0; 2]);
+    /// Retries the waiting reads if the log has changed or room for answers was freed.
+    pub fn retry(&mut self, cx: &mut Context, buffers: &mut dyn Buffers) {
+        let open_end = cx.log.open_end_offset();
+        let ends = (cx.log.log_end(), cx.replica.high_watermark(), open_end);
+        let seen = std::mem::replace(&mut self.seen_ends, ends);
+        let room = std::mem::take(&mut self.room_freed) && self.answers.take_wanted();
+        if seen == ends && !room {
+            return;
         }
-        if let ReadError::Corrupt {
-            file,
-            position,
-            block,
-            blank,
-        } = error
-        {
-            self.counters.crc_failures += 1;
-            if self.config.wal.repairs {
-                return self.log.suspect(block);
-            }
-            let name = crate::wire::segment::file_name(file);
-            let what = match blank {
-                false => format!("{name} at {position}: block {block} is damaged"),
-                true => format!(
-                    "{}: block {block} is in no file: this one, which would begin with it, is \
-                     missing, or {name} has lost what it held from {position} on",
-                    crate::wire::segment::file_name(block)
-                ),
-            };
-            self.log.latch(format!("{what}; mend: {ALONE_MEND}"));
-        }
-    }
-
-    /// Whether a client's last answers leave room for one more.
-    fn may_answer(&mut self, connection: ConnectionId) -> bool {
-        let wal = &self.config.wal;
-        let block = wal.max_block_bytes.max(wal.max_batch_bytes + BLOCK_HEADER);
-        let most = block.next_power_of_two();
-        let (all, own) = self.loads.reads(connection);
-        let loading = (all * most, own * most);
-        self.answers.have_room(connection, most, loading)
-    }
-
-    /// Serves the reads that wait for records which may be there now; only what waits for the open
-    /// block if nothing else has grown.
-    pub(super) fn retry_reads(&mut self, only_local: bool, buffers: &mut dyn Buffers) {
-        for read in std::mem::take(&mut self.clients.reads) {
-            let waits = only_local && read.read.level != ReadLevel::Local;
-            if waits || !self.try_read(read, buffers) {
-                self.clients.reads.push(read);
+        // Growth of the open block alone helps only `local` reads.
+        let only_local = (seen.0, seen.1) == (ends.0, ends.1) && !room;
+        for waiting in std::mem::take(&mut self.waiting) {
+            let skip = only_local && waiting.read.level != ReadLevel::Local;
+            if skip || !self.try_read(cx, &waiting.read, buffers) {
+                self.waiting.push(waiting);
             }
         }
     }
 
-    /// Serves committed blocks as they are. It never waits: whoever copies asks again.
-    pub(super) fn on_blocks(&mut self, wanted: BlocksWanted, buffers: &mut dyn Buffers) {
-        let BlocksWanted {
-            request,
-            first,
-            max_bytes,
-        } = wanted;
-        match self.role() {
-            Role::Failed => return self.reply_error(request, Code::LogFailed, [0; 2]),
-            Role::Recovering => return self.reply_error(request, Code::NotReady, [0; 2]),
+    /// Serves committed blocks unchanged, for a backup. It never waits: the client retries.
+    pub fn on_blocks(&mut self, cx: &mut Context, wanted: BlocksWanted, buffers: &dyn Buffers) {
+        let BlocksWanted { request, first, .. } = wanted;
+        match cx.role() {
+            Role::Failed => return cx.refuse(request, Code::LogFailed, [0; 2]),
+            Role::Recovering => return cx.refuse(request, Code::NotReady, [0; 2]),
             Role::Opening | Role::Leader | Role::Follower => {}
         }
-        let end = self.replica.high_watermark();
-        if first < self.log.log_start().block || first >= end {
-            return self.answer_blocks(request, None, buffers);
+        let end = cx.replica.high_watermark();
+        if first < cx.log.log_start().block || first >= end {
+            return self.answer_blocks(cx, request, None, buffers);
         }
-        if self.loads.len() >= WAITING_READS || !self.may_answer(request.connection) {
-            return self.reply_error(request, Code::Overloaded, [0; 2]);
+        if cx.loads.len() >= WAITING_READS || !self.has_room(cx, request.connection) {
+            return cx.refuse(request, Code::Overloaded, [0; 2]);
         }
-        let id = self.next_request();
-        let from = From::Block(first);
-        match self.log.load(id, from, end, max_bytes as usize) {
-            Load::Now(loaded) => self.answer_blocks(request, Some(&loaded), buffers),
-            Load::Later => self.loads.begin(id, Purpose::Blocks(wanted)),
-            Load::NotHeld => self.reply_error(request, Code::NotReady, [0; 2]),
+        let (id, from) = (cx.loads.next_id(), From::Block(first));
+        match cx.log.load(id, from, end, wanted.max_bytes as usize) {
+            Load::Now(loaded) => self.answer_blocks(cx, request, Some(&loaded), buffers),
+            Load::Later => cx.loads.begin(id, Purpose::Blocks(wanted)),
+            Load::NotHeld => cx.refuse(request, Code::NotReady, [0; 2]),
         }
     }
 
-    /// Answers with the loaded blocks that lie one behind the other in their buffer.
-    fn answer_blocks(&mut self, request: Request, loaded: Option<&Loaded>, buffers: &dyn Buffers) {
+    /// Answers with the loaded blocks, as far as they are contiguous in their buffer.
+    pub fn answer_blocks(
+        &mut self,
+        cx: &mut Context,
+        request: Request,
+        loaded: Option<&Loaded>,
+        buffers: &dyn Buffers,
+    ) {
         let part = loaded.and_then(|loaded| {
             let (_, start) = *loaded.blocks.first()?;
             let mut len = 0;
@@ -368,45 +281,112 @@ impl Shard {
             let held = buffers.bytes(buffer).len();
             self.answers.made(request.connection, len, held);
         }
-        self.room_came = true;
-        let start = self.log.log_start();
+        self.room_freed = true;
+        let start = cx.log.log_start();
         let body = BlocksOk {
-            committed_end: self.replica.high_watermark(),
+            committed_end: cx.replica.high_watermark(),
             log_start: start.block,
             start_offset: start.offset,
             prev_epoch: start.prev_epoch,
             prev_crc: start.prev_crc,
         };
-        self.reply(request, body.into(), part);
+        cx.reply(request, body.into(), part);
     }
 
-    pub(super) fn on_find(&mut self, request: Request, timestamp: u64) {
-        if matches!(self.role(), Role::Failed | Role::Recovering) {
-            return self.reply_error(request, Code::NotReady, [0; 2]);
+    /// Starts a search of the committed records by time.
+    pub fn on_find(&self, cx: &mut Context, request: Request, timestamp: u64) {
+        // A stopping WAL would find nothing, which the client would take for the log end.
+        if cx.stopping {
+            return cx.refuse(request, Code::Stopping, [0; 2]);
         }
-        if self.clients.reads.len() + self.loads.len() >= WAITING_READS {
-            let most = [WAITING_READS as u64, 0];
-            return self.reply_error(request, Code::Overloaded, most);
+        if matches!(cx.role(), Role::Failed | Role::Recovering) {
+            return cx.refuse(request, Code::NotReady, [0; 2]);
         }
-        let id = self.next_request();
-        self.loads.begin(id, Purpose::Find(request));
-        self.log.find(id, timestamp, self.replica.high_watermark());
+        if self.waiting.len() + cx.loads.len() >= WAITING_READS {
+            return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+        }
+        let id = cx.loads.next_id();
+        cx.loads.begin(id, Purpose::Find(request));
+        cx.log.find(id, timestamp, cx.replica.high_watermark());
+    }
+
+    /// Makes the next [`Reads::retry`] look at the reads that found no room.
+    pub fn recheck_room(&mut self) {
+        self.room_freed = true;
+    }
+
+    pub fn on_sent(&mut self, connection: ConnectionId, bytes: usize) {
+        self.answers.left(connection, bytes);
+        self.room_freed = true;
+    }
+
+    /// Drops the reads and answers of a closed connection.
+    pub fn forget(&mut self, connection: ConnectionId) {
+        self.waiting
+            .retain(|waiting| waiting.read.request.connection != connection);
+        self.answers.forget(connection);
+        self.room_freed = true;
+    }
+
+    /// Refuses all waiting reads, because no more records will arrive.
+    pub fn stop(&mut self, cx: &mut Context) {
+        for waiting in self.waiting.drain(..) {
+            cx.refuse(waiting.read.request, Code::Stopping, [0; 2]);
+        }
+    }
+
+    /// Ends the reads whose deadline has passed.
+    pub fn on_time(&mut self, cx: &mut Context, now: Time) {
+        for mut waiting in std::mem::take(&mut self.waiting) {
+            let (read, open_end) = (waiting.read, cx.log.open_end_offset());
+            let end = match read.level {
+                ReadLevel::Committed => cx.committed_offset,
+                ReadLevel::Local => open_end,
+            };
+            if waiting.deadline > now {
+                self.waiting.push(waiting);
+            } else if read.offset >= end {
+                cx.refuse(read.request, Code::Timeout, [end.0, open_end.0]);
+            } else if waiting.extended {
+                cx.refuse(read.request, Code::Overloaded, [0; 2]);
+            } else {
+                // The records exist; only room for the answer is missing.
+                waiting.extended = true;
+                waiting.deadline = now.plus_us(READ_ROOM_MS * 1000);
+                self.waiting.push(waiting);
+            }
+        }
+    }
+
+    pub fn poll_timeout(&self) -> Option<Time> {
+        self.waiting.iter().map(|waiting| waiting.deadline).min()
     }
 }
 
-fn is_damage(error: &ReadError) -> bool {
-    matches!(error, ReadError::Corrupt { .. } )
+/// The reason to refuse a read at once, if there is one.
+fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
+    match cx.role() {
+        Role::Failed => return Some((Code::LogFailed, [0; 2])),
+        Role::Recovering => return Some((Code::NotReady, [0; 2])),
+        Role::Opening | Role::Leader | Role::Follower => {}
+    }
+    let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
+    if read.offset < start {
+        return Some((Code::OutOfRange, [start.0, end.0]));
+    }
+    match cx.log.common(read.last_epoch, read.offset) {
+        Common::Parted(offset, epoch) => Some((Code::Truncated, [offset.0, u64::from(epoch.0)])),
+        _ if read.offset > end => Some((Code::OutOfRange, [start.0, end.0])),
+        // This replica has not caught up, so its records at the offset may be stale.
+        Common::Behind => Some((Code::NotReady, [0; 2])),
+        Common::Same => None,
+    }
 }
 
-/// The batches of a block from the one that holds the offset asked for on, as many as fit.
-fn pick(batches: impl Iterator<Item = (usize, BatchPrefix)>, read: &Read) -> Picked {
-    let mut picked = Picked {
-        start: 0,
-        len: 0,
-        next: read.offset,
-        last_epoch: Epoch(0),
-    };
-    for (at, prefix) in batches {
+/// The batches of a block from the read's offset on: as many as fit, but at least one.
+fn pick(bytes: &[u8], header: &BlockHeader, read: &Read) -> Picked {
+    let mut picked = Picked::default();
+    for (at, prefix) in block::batches(bytes, header) {
         let total = prefix.total_len();
         if prefix.end_offset() <= read.offset {
             continue;
@@ -421,9 +401,6 @@ fn pick(batches: impl Iterator<Item = (usize, BatchPrefix)>, read: &Read) -> Pic
         picked.next = prefix.end_offset();
         picked.last_epoch = prefix.origin_epoch;
     }
-    assert!(
-        picked.len >= BATCH_HEADER,
-        "a block that was found holds the offset asked for"
-    );
+    assert!(picked.len >= BATCH_HEADER, "the block holds the offset");
     picked
 }

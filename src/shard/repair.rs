@@ -1,136 +1,145 @@
-//! Damage: from what the log finds to the blocks that another node brings.
+//! Repair of damaged blocks with copies from other members.
 //!
-//! `wal` says what is damaged and takes only bytes that it can prove; `replica` says whom to ask.
-//! Here one's findings become the other's questions, and both become lines for operators. Read
-//! `wal/scrub.rs` and `replica/mending.rs`.
+//! `wal` finds the damage and accepts only replacements that it can verify. `replica` chooses the
+//! member to fetch from. This file passes requests and results between them, and reports both to
+//! operators. A log without other members cannot be repaired, so damage closes it.
 
 use super::status::{DamageView, ScrubView};
-use super::{Shard, View};
-
+use super::{Context, View};
 use crate::replica::{Damaged, Mended};
 use crate::types::{BlockNo, BufferId, Time};
-use crate::wal::{Health, Recovered, RepairRefusal};
+use crate::wal::{ALONE_MEND, Health, ReadError, Recovered, RepairRefusal};
 use crate::wire::block::BlockHeader;
-
 use crate::wire::message::Message;
+use crate::wire::segment::file_name;
 
-impl Shard {
-    /// The log has news of what its files hold.
-    pub(super) fn on_health(&mut self, now: Time, health: Health) {
-        match health {
-            Health::Damaged(damage) => {
-                self.counters.damage_found += 1;
-                self.notice(Message::DamageFound, damage.to_string());
-            }
-            Health::Repaired { from, end } => {
-                self.counters.blocks_repaired += end.0 - from.0;
-                let text = format!("blocks {from} up to {end} are as they were written");
-                self.notice(Message::DamageRepaired, text);
-            }
-            Health::Rewritten(what) => {
-                self.counters.damage_found += 1;
-                self.counters.rewritten += 1;
-                self.notice(Message::Rewritten, format!("wrote {what} anew"));
-            }
-            Health::Scrubbed(report) => {
-                self.counters.scrubs += 1;
-                self.counters.scrub_bytes += report.bytes;
-                let text = format!("{} bytes read, {} damaged", report.bytes, report.found);
-                self.notice(Message::Scrubbed, text);
-                let view = View(&self.log);
-                let end = self.replica.high_watermark();
-                self.replica.compare(now, end, &view);
-            }
-        }
-    }
+/// What `replica` was last told about damage.
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    fetching: bool,
+    /// The damaged block that holds back this node's acknowledgements, if there is one.
+    capped: Option<BlockNo>,
+}
 
-    /// What recovery passed by.
-    pub(super) fn on_damage_recovered(&mut self, recovered: &Recovered) {
-        for damage in &recovered.damage {
-            self.counters.damage_found += 1;
-            self.notice(Message::DamageFound, damage.to_string());
+impl Repair {
+    /// Tells `replica` which blocks to fetch. Returns whether the damage has shrunk.
+    pub fn advance(&mut self, cx: &mut Context, now: Time) -> bool {
+        let sound_end = cx.log.sound_end();
+        if self.capped.is_some_and(|capped| capped < sound_end) {
+            // The blocks after the former damage count as newly durable.
+            cx.replica.durable(now, &View(&cx.log));
         }
-        for what in &recovered.rewritten {
-            self.counters.rewritten += 1;
-            self.notice(Message::Rewritten, format!("wrote {what} anew"));
-        }
-    }
+        self.capped = (sound_end < cx.log.durable_end()).then_some(sound_end);
 
-    /// Asks for what is damaged. To be called after every round of events.
-    pub(super) fn mend(&mut self, now: Time) {
-        self.look_after_cap(now);
-
-        if self.replica.note_damage(self.log.damaged_blocks()) {
-            self.room_came = true;
-            self.replica.truncated();
+        let shrunk = cx.replica.note_damage(cx.log.damaged_blocks());
+        if shrunk {
+            cx.replica.truncated();
         }
-        let wanted = self.log.wanted().map(|wanted| Damaged {
+        let wanted = cx.log.wanted().map(|wanted| Damaged {
             first: wanted.from,
             prev_epoch: wanted.prev_epoch,
             max_bytes: wanted.max_bytes,
         });
         let wanted: Vec<Damaged> = wanted.collect();
-        if !wanted.is_empty() || self.mends {
-            self.mends = !wanted.is_empty();
-            self.replica.mend(now, &wanted);
+        if !wanted.is_empty() || self.fetching {
+            self.fetching = !wanted.is_empty();
+            cx.replica.mend(now, &wanted);
         }
+        shrunk
     }
 
-    /// Damage that is repaired, that was none or that is committed or gone ends what this node
-    /// vouches for no more: what lies behind counts as if it had become durable now.
-    fn look_after_cap(&mut self, now: Time) {
-        let sound_end = self.log.sound_end();
-        let capped = Some(sound_end).filter(|end| *end < self.log.durable_end());
-        let before = std::mem::replace(&mut self.capped, capped);
-        if before.is_some_and(|before| before < sound_end) {
-            let view = View(&self.log);
-            self.replica.durable(now, &view);
-        }
-    }
-
-    /// A run came for the place of damaged blocks.
-    pub(super) fn on_repair_run(
-        &mut self,
-        buffer: BufferId,
-        headers: &[BlockHeader],
-        committed_end: BlockNo,
-    ) {
-        let result = self.log.repair(buffer, headers, committed_end);
-        let what = match result {
+    /// Offers fetched blocks to the WAL. Their sender has committed the blocks below `committed`.
+    pub fn on_run(cx: &mut Context, buffer: BufferId, headers: &[BlockHeader], committed: BlockNo) {
+        let result = cx.log.repair(buffer, headers, committed);
+        let outcome = match result {
             Ok(()) => Mended::Taken,
             Err(RepairRefusal::NotWanted) => Mended::Useless,
             Err(RepairRefusal::Unproven) => Mended::Unproven,
             Err(RepairRefusal::Differs) => Mended::Differ,
         };
         if result.is_err() {
-            self.release(buffer);
+            cx.release(buffer);
         }
-        self.replica.mended(what, &View(&self.log));
+        cx.replica.mended(outcome, &View(&cx.log));
     }
 
-    /// An operator wants the log read again (`true`), or what is damaged asked for at once.
-    pub(super) fn on_scrub(&mut self, now: Time, read: bool) {
-        if read {
-            self.log.scrub(now);
+    /// Counts and logs a result of the WAL's scrub or repair.
+    pub fn on_health(cx: &mut Context, now: Time, health: Health) {
+        match health {
+            Health::Damaged(damage) => {
+                cx.counters.damage_found += 1;
+                cx.notice(Message::DamageFound, damage.to_string());
+                // A repair that moved on to later damage may have unblocked a truncation.
+                cx.replica.truncated();
+            }
+            Health::Repaired { from, end } => {
+                cx.counters.blocks_repaired += end.0 - from.0;
+                let text = format!("repaired blocks {from} up to {end}");
+                cx.notice(Message::DamageRepaired, text);
+            }
+            Health::Rewritten(what) => {
+                cx.counters.damage_found += 1;
+                cx.counters.rewritten += 1;
+                cx.notice(Message::Rewritten, format!("rewrote {what}"));
+            }
+            Health::Scrubbed(report) => {
+                cx.counters.scrubs += 1;
+                cx.counters.scrub_bytes += report.bytes;
+                let (bytes, found) = (report.bytes, report.found);
+                let text = format!("scrub read {bytes} bytes and found {found} damaged place(s)");
+                cx.notice(Message::Scrubbed, text);
+                let end = cx.replica.high_watermark();
+                cx.replica.compare(now, end, &View(&cx.log));
+            }
         }
-        self.replica.mend_now();
     }
 
-    /// Whether this node repairs the log: others hold it too.
-    pub fn can_scrub(&self) -> bool {
-        self.config.wal.repairs && self.failed.is_empty()
+    /// Counts and logs the damage that recovery found.
+    pub fn on_recovered(cx: &mut Context, recovered: &Recovered) {
+        for damage in &recovered.damage {
+            cx.counters.damage_found += 1;
+            cx.notice(Message::DamageFound, damage.to_string());
+        }
+        for what in &recovered.rewritten {
+            cx.counters.rewritten += 1;
+            cx.notice(Message::Rewritten, format!("rewrote {what}"));
+        }
     }
 
-    /// What is damaged, and what the scrub does.
-    pub(super) fn damage_view(&self, now: Time) -> DamageView {
-        let [running, last] = self.log.scrubs();
-        let ranges = self.log.faulty().into_iter();
+    /// If a load found a corrupt block, starts its repair or closes the log.
+    pub fn on_read_error(cx: &mut Context, error: ReadError) {
+        let ReadError::Corrupt {
+            file,
+            position,
+            block,
+            blank,
+        } = error
+        else {
+            return;
+        };
+        cx.counters.crc_failures += 1;
+        if cx.config.wal.repairs {
+            return cx.log.suspect(block);
+        }
+        let (name, next) = (file_name(file), file_name(block));
+        let what = if blank {
+            format!("{next} is missing, or {name} ends early at {position}: block {block} is lost")
+        } else {
+            format!("{name} at {position}: block {block} is damaged")
+        };
+        cx.log.latch(format!("{what}; mend: {ALONE_MEND}"));
+    }
+
+    /// The known damage and the progress of the scrub.
+    pub fn status(cx: &Context, now: Time, is_scrubbed: bool) -> DamageView {
+        let [running, last] = cx.log.scrubs();
+        let ranges = cx.log.faulty().into_iter();
         DamageView {
             ranges: ranges
                 .map(|((from, end), since)| (from, end, now.since_us(since)))
                 .collect(),
-            waits_for: self.replica.mends(),
-            is_scrubbed: self.can_scrub(),
+            waits_for: cx.replica.mends(),
+            is_scrubbed,
             running: running.map(|report| ScrubView {
                 since_us: now.since_us(report.began),
                 lasted_us: now.since_us(report.began),
@@ -143,7 +152,7 @@ impl Shard {
                 bytes: report.bytes,
                 found: report.found,
             }),
-            bytes: self.log.bytes(),
+            bytes: cx.log.bytes(),
         }
     }
 }

@@ -1,22 +1,22 @@
-//! What a shard says of itself: one struct for the frame, the page and HTTP.
+//! The status of one log, shared by the wire protocol, the status page and the HTTP API.
 //!
-//! Plain numbers and closed sets; whoever shows it chooses the words. Positions in blocks are
-//! exclusive, times in microseconds, lags as DESIGN defines them: at the leader, per link.
+//! It holds numbers and enums; the code that displays them chooses the words. End positions are
+//! exclusive and times are in microseconds. The leader measures lag, per link.
 
 pub use crate::link::LinkStatus;
 pub use crate::replica::{Account, Following, LinkView, PAUSED_THERE, Refused};
 use crate::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset};
 
-/// What this node is for a log.
+/// This node's role for a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Recovery is reading the log.
     Recovering,
-    /// Leader by configuration, its epoch not yet open.
+    /// About to lead, but its epoch is not open yet.
     Opening,
     /// Leader with an open epoch.
     Leader,
-    /// Follows.
+    /// Replicates from the leader, or waits for one.
     Follower,
     /// Closed until restart: see `failed`.
     Failed,
@@ -25,13 +25,13 @@ pub enum Role {
 /// One log on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardStatus {
-    /// Which.
+    /// The log's id.
     pub log: LogId,
-    /// What this node is for it.
+    /// This node's role.
     pub role: Role,
-    /// Its leader, as configured or heard of.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The epoch in force here.
+    /// This node's current epoch.
     pub epoch: Epoch,
     /// The epoch in which its leader takes appends, as far as this node knows.
     pub open_epoch: Option<Epoch>,
@@ -45,30 +45,29 @@ pub struct ShardStatus {
     pub durable_end: BlockNo,
     /// Blocks held.
     pub log_end: BlockNo,
-    /// Offset behind the last durable record.
+    /// Offset after the last durable record.
     pub durable_offset: Offset,
-    /// Offset behind the last committed record.
+    /// Offset after the last committed record.
     pub committed_offset: Offset,
     /// Whether its disk has no space for the next segment file.
     pub is_full: bool,
-    /// How long the disk has owed this log an answer that appends or elections wait for; none if
-    /// it owes none.
+    /// Age of the oldest unfinished disk operation that appends or elections wait for.
     pub disk_waits_us: Option<u64>,
-    /// A follower's log is known to be its leader's below this block.
+    /// Below this block, a follower's log is known to match its leader's.
     pub verified_end: BlockNo,
-    /// The link by which this node follows; none where it leads.
+    /// The link to the leader; `None` on the leader.
     pub following: Option<Following>,
-    /// From the arrival of an append to its answer, for all that were acknowledged.
+    /// Time from arrival to answer, over all acknowledged appends.
     pub append_latency: Buckets,
     /// What it waits for before it can lead; empty if it does not.
     pub waits_for: String,
-    /// Why the log is closed, with the mend; empty if it is not.
+    /// Why the log is closed and how to fix it; empty while it is not.
     pub failed: String,
     /// Counters since start.
     pub counters: Counters,
-    /// Pace at which this node lets itself be brought up, bytes a second; 0 for no bound.
+    /// Limit on this node's catch-up rate, in bytes per second; 0 for no limit.
     pub catch_up_bytes_per_s: u64,
-    /// Whether it is being brought up at that pace now.
+    /// Whether this node is catching up at that rate now.
     pub catches_up: bool,
     /// What is damaged on the disk, and what the scrub does.
     pub damage: DamageView,
@@ -81,24 +80,24 @@ pub struct ShardStatus {
 /// Damage in the files of a log. Times in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamageView {
-    /// Ranges of damaged blocks: first, end, for how long that is known.
+    /// Damaged ranges: first block, end, and time since the damage was found.
     pub ranges: Vec<(BlockNo, BlockNo, u64)>,
     /// What their repair waits for, in a few words.
     pub waits_for: String,
-    /// Whether the log is scrubbed: others hold it too, and it is open.
+    /// Whether the log is scrubbed: it is open and has other members.
     pub is_scrubbed: bool,
     /// The pass under way.
     pub running: Option<ScrubView>,
     /// The last pass that ended since the start.
     pub last: Option<ScrubView>,
-    /// Bytes of all files of the log, the newest as far as it is used.
+    /// Size of the log's files, without the unused part of the newest segment.
     pub bytes: u64,
 }
 
 /// A pass of the scrub. Times in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubView {
-    /// How long ago it ended; of one under way, began.
+    /// Time since the pass ended, or since it began if it is still running.
     pub since_us: u64,
     /// How long it took so far.
     pub lasted_us: u64,
@@ -121,9 +120,9 @@ pub struct Counters {
     pub blocks_admitted: u64,
     /// Blocks or batches refused for a CRC.
     pub crc_failures: u64,
-    /// Blocks cut off by truncation or as a torn tail.
+    /// Blocks truncated, torn tails included.
     pub blocks_cut: u64,
-    /// Times that the log was given up and begun anew where its leader's begins.
+    /// Times that the log was discarded and reset to the leader's log start.
     pub resets: u64,
     /// Bytes handed to the disk, padding included.
     pub bytes_written: u64,
@@ -131,7 +130,7 @@ pub struct Counters {
     pub damage_found: u64,
     /// Blocks written again with the right bytes.
     pub blocks_repaired: u64,
-    /// Headers and copies written anew from memory.
+    /// Segment headers and checkpoint copies rewritten from memory.
     pub rewritten: u64,
     /// Passes of the scrub that ended.
     pub scrubs: u64,
