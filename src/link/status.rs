@@ -64,7 +64,7 @@ pub enum Cause {
     Credit,
     /// The receiver's disk is full.
     PeerFull,
-    /// The receiver is truncating its log, and grants credit when it is done.
+    /// The receiver is truncating or repairing its log, and grants credit when it is done.
     PeerTruncates,
     /// The receiver asked for a pause.
     Peer(PauseReason),
@@ -100,7 +100,7 @@ impl Cause {
             Cause::Refused((code, details)) => &format!("refused: {}", code.explain(details)),
             Cause::Credit => "credit exhausted",
             Cause::PeerFull => "the follower's disk is full",
-            Cause::PeerTruncates => "the follower is truncating its log",
+            Cause::PeerTruncates => "the follower is truncating or repairing its log",
             Cause::Peer(PauseReason::SlowDisk) => "follower: slow_disk",
             Cause::Peer(PauseReason::HighLoad) => "follower: high_load",
             Cause::Peer(PauseReason::Manual) => "follower: manual",

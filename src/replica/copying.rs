@@ -37,6 +37,8 @@ pub struct Copying {
     source_start: BlockNo,
     source_end: BlockNo,
     progress: Progress,
+    /// The last run was dropped because of damage before it.
+    awaits_repair: bool,
 }
 
 impl Copying {
@@ -63,6 +65,7 @@ impl Copying {
             source_start: position.log_start,
             source_end: end,
             progress: Progress::Ready,
+            awaits_repair: false,
         })
     }
 
@@ -81,7 +84,8 @@ impl Copying {
         if !source.uses(self.connection) {
             return Progress::Failed;
         }
-        if self.progress != Progress::Ready || log.is_truncating() {
+        self.awaits_repair &= !log.can_truncate(self.next);
+        if self.progress != Progress::Ready || log.is_truncating() || self.awaits_repair {
             return self.progress;
         }
         if self.next >= self.source_end {
@@ -150,6 +154,9 @@ impl Copying {
         self.next = next;
         match verdict {
             Verdict::Refuse(Code::Diverged) => self.progress = Progress::Diverged(next),
+            Verdict::Refuse(Code::BlocksDamaged) if !log.can_truncate(next) => {
+                self.awaits_repair = true;
+            }
             Verdict::Refuse(code) => source.fail(code, state),
             _ => {}
         }

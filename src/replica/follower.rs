@@ -132,8 +132,8 @@ impl Follower {
             Place::Refuse(code) => (Verdict::Refuse(code), log.log_end()),
         };
         let code = match verdict {
-            Verdict::Refuse(code) => code,
-            // No run waits for a truncation. The leader resends it after the next grant.
+            Verdict::Refuse(code) if code != Code::BlocksDamaged => code,
+            // No run waits for a truncation or a repair: the leader resends it after a grant.
             _ => Code::Overloaded,
         };
         match code {

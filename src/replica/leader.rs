@@ -582,11 +582,8 @@ impl Leader {
         true
     }
 
-    /// The members that can be asked for a repair. A copy uses the same frames, so repairs wait.
+    /// The members that can be asked for a repair.
     pub fn repair_sources(&self) -> Vec<(NodeId, ConnectionId)> {
-        if self.phase() == Phase::Copying {
-            return Vec::new();
-        }
         let voters = self.members.iter().filter(|m| m.stage() == Stage::Promised);
         voters
             .filter_map(|member| Some((member.id(), member.link().connection()?)))

@@ -101,6 +101,10 @@ impl LogView for TestLog {
     fn damaged_from(&self) -> Option<BlockNo> {
         self.damaged_from
     }
+    fn can_truncate(&self, from: BlockNo) -> bool {
+        self.hidden.is_none_or(|(first, _)| from.0 <= first)
+    }
+
     fn is_truncating(&self) -> bool {
         self.truncating
     }

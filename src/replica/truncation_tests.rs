@@ -17,7 +17,10 @@ fn the_leader_resends_a_run_once_the_truncation_ends() {
     assert_eq!(net.node(2).log.list(), [1]);
     assert_eq!(net.nacks_of(2), [Code::Overloaded]);
     assert_eq!(net.link(2).status, LinkStatus::WaitingForCredit);
-    assert_eq!(net.link(2).cause, "the follower is truncating its log");
+    assert_eq!(
+        net.link(2).cause,
+        "the follower is truncating or repairing its log"
+    );
 
     net.advance(5_000_000);
     assert_eq!(net.nacks_of(2), [Code::Overloaded; 2], "one retry");
@@ -33,6 +36,32 @@ fn the_leader_resends_a_run_once_the_truncation_ends() {
         (LinkStatus::Replicating, 1)
     );
     assert_eq!(link.credit_bytes, net.link(3).credit_bytes);
+}
+
+/// The repair needs the connection, so damage that blocks a run must not end it.
+#[test]
+fn a_run_blocked_by_damage_waits_for_the_repair_on_the_same_connection() {
+    // A follower that is sent a run, and a new leader that copies one.
+    for (damaged, hidden) in [(2, (0, 4)), (1, (0, 1))] {
+        let mut net = Net::new(3);
+        for node in 1..=3 {
+            let epochs: &[_] = if node == damaged {
+                &[1; 5]
+            } else {
+                &[1, 1, 1, 2]
+            };
+            net.holds(node, epochs, 2);
+        }
+        net.node(damaged).log.hidden = Some(hidden);
+        net.start_all();
+        net.advance(1_000_000);
+        assert_eq!(net.node(damaged).log.list(), [1; 5]);
+        net.node(damaged).log.hidden = None;
+        net.node(damaged).replica.truncated();
+        net.advance(1_000_000);
+        assert_eq!(net.node(damaged).log.list(), [1, 1, 1, 2, 3]);
+        assert_eq!([net.link(2).connections, net.link(3).connections], [1, 1]);
+    }
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! One follower and a leader that the test plays: runs that are admitted by what memory still knows
-//! and turn out not to continue the log.
+//! One follower and a leader that the test plays: runs that do not continue the follower's log.
 //!
 //! A real shard over a simulated disk. The blocks are made here, byte by byte, so that they can say
 //! whatever a leader gone wrong would say.
@@ -221,13 +220,15 @@ fn a_run_that_does_not_chain_behind_its_cut_is_dropped() {
     let position = lone.follow(2);
     assert_eq!(position.next, BlockNo(4), "nothing was lost");
     let answer = lone.push(&header(2, 1, 0xdead_beef), 1);
+    assert!(matches!(answer, Some(Body::Limits(_))), "{answer:?}");
+    let answer = lone.push(&header(2, 1, 0xdead_beef), 1);
     assert!(
         matches!(&answer, Some(Body::Nack(nack)) if nack.code == Code::Diverged.number()),
         "{answer:?}"
     );
     let role = lone.shard.role();
     assert_eq!(role, Role::Follower, "the log is still in service");
-    let cut = "truncating blocks 1 to 4, records up to 0: they conflict with epoch 2";
+    let cut = "truncating blocks 1 to 4, records 0 to 0: they conflict with epoch 2";
     let told = lone.told.iter().filter(|text| *text == cut);
     assert_eq!(told.count(), 1, "a cut is told once: {:?}", lone.told);
 
