@@ -1,9 +1,9 @@
 //! One replicated log on one node: its WAL, its replica and its clients.
 //!
 //! Production and the simulator both run this code; it has no clock, no I/O and no callbacks. The
-//! shell passes each event to [`ReplicatedLog::handle`], calls [`ReplicatedLog::poll_action`] until it returns
-//! `None`, and sends [`Event::Timer`] when [`ReplicatedLog::poll_timeout`] is due. Payloads stay in the
-//! shell's buffers (see `buffers.rs`).
+//! shell passes each event to [`ReplicatedLog::handle`], calls [`ReplicatedLog::poll_action`] until
+//! it returns `None`, and sends [`Event::Timer`] when [`ReplicatedLog::poll_timeout`] is due.
+//! Payloads stay in the shell's buffers (see `buffers.rs`).
 //!
 //! `wal` makes bytes durable; `replica` decides who leads and which blocks to accept. This file
 //! connects the two. An append passes through `shard/appends.rs`, `pump` and `send_run` on the

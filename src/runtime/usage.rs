@@ -4,7 +4,7 @@
 
 use super::connection::{Connection, Kind};
 use crate::limits::FRAME_HEADER;
-use crate::shard::Shard;
+use crate::shard::ReplicatedLog;
 use crate::snapshot::{LinkUsage, ShardUsage};
 use crate::types::NodeId;
 use crate::wire::body::Channel;
@@ -29,7 +29,7 @@ impl Usage {
     }
 
     /// Samples how far a log is behind its leader.
-    pub(super) fn note_lag(&self, log: usize, now: Instant, shard: &Shard) {
+    pub(super) fn note_lag(&self, log: usize, now: Instant, shard: &ReplicatedLog) {
         let behind = &mut self.logs.borrow_mut()[log].behind;
         behind.look(now, shard.committed_there_and_here());
     }

@@ -2,7 +2,7 @@
 //! is known of writes that may be gone.
 
 use super::rig::{Rig, config};
-use super::scrub_tests::{blocks_of, fix, log_of, same_blocks, scrub, shared};
+use super::scrub_tests::{blocks_of, log_of, repair, same_blocks, scrub, shared};
 use super::{Output, RecoveredHistory, State};
 use crate::limits::SEGMENT_HEADER;
 use crate::types::BlockNo;

@@ -1,6 +1,6 @@
 //! Cuts, trims, loads from disk and the search by time.
 
-use super::op::{DiskOp, FileName};
+use super::op::FileName;
 use super::rig::{Random, Rig, config};
 use super::{From, Load, Output, ReadError, State, Truncated};
 use crate::limits::RECENT_BYTES;

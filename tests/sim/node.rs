@@ -1,8 +1,8 @@
 //! A simulated node: a disk that outlives its processes, and the process that runs now.
 //!
-//! The process is the shell around one `millrace::shard::ReplicatedLog`: its pool of buffers, the names of
-//! its open files, the connections it knows, and what waits for it while it gets no time. All of
-//! it is gone after a crash; the disk stays, in one of the states a crash may leave. Read
+//! The process is the shell around one `millrace::shard::ReplicatedLog`: its pool of buffers, the
+//! names of its open files, the connections it knows, and what waits for it while it gets no time.
+//! All of it is gone after a crash; the disk stays, in one of the states a crash may leave. Read
 //! `world.rs` next.
 
 use super::buffers::SimBuffers;

@@ -56,7 +56,6 @@ fn imports_red_for_each_row() {
         ("src/client/driver/tokio.rs", "use crate::runtime::X;"),
         ("src/shard.rs", "use crate::runtime::X;"),
         ("src/config.rs", "use crate::wire::X;"),
-        ("src/runtime/driver.rs", "use crate::wal::X;"),
         ("src/runtime/driver.rs", "use crate::replica::X;"),
         ("src/runtime/driver.rs", "use crate::faults::X;"),
         ("src/admin/http.rs", "use crate::shard::X;"),

@@ -40,7 +40,7 @@ const fn shell(module: &'static str, may_name: &'static [&'static str]) -> Row {
 }
 
 /// `wal` and `replica` are siblings, unaware of each other; `shard` alone composes them, and the
-/// shells see `shard` alone.
+/// shells see `shard` alone. Only `runtime` also drives `wal`, on the logs of a stopped node.
 const ROWS: &[Row] = &[
     pure("types", &["limits"]),
     pure("limits", &[]),
