@@ -9,6 +9,7 @@
 //! checkers take plain text, so that the last tests can feed them one mistake of each kind.
 //! `scripts/requirements` prints the score; `tests/tidy` keeps the rules of the source itself.
 
+#[allow(dead_code, reason = "tests/tidy uses the rest")]
 #[path = "tidy/lex.rs"]
 mod lex;
 
