@@ -316,7 +316,7 @@ fn a_web_page_gives_no_orders() {
     let order = |headers: &str| ask_as(&address, "POST", "/links/2/pause", headers);
     for (host, who) in [
         (&address[..], "page.example"),
-        ("page.example", "page.example is no name"),
+        ("page.example", "page.example is not a host name"),
     ] {
         let own = page.replace("page.example", host);
         let headers = if host == address { page } else { &own };

@@ -69,7 +69,8 @@ fn acknowledged_records_survive_kill_9() {
         "every line, in order"
     );
     let told = fs::read_to_string(&log).unwrap();
-    let words = "records acknowledged at `local` may be lost; offsets from 100000 on are given";
+    let words =
+        "records acknowledged at `local` may be lost; offsets from 100000 on will be reused";
     assert_eq!(told.matches(words).count(), 1, "{told}");
     let part = read(&node, &["--from", "500", "--to", "503", "--level", "local"]);
     assert_eq!(text(&part), "501\n502\n503\n");

@@ -56,5 +56,8 @@ fn web_pages_of_others_do_not() {
     // Its own name points here now: the page and the node look like one site.
     let origin = ("origin", "http://evil.example:7900");
     let why = refused(&[("host", "evil.example:7900"), origin, BROWSER]).expect("refused");
-    assert!(why.contains("evil.example:7900 is no name"), "{why}");
+    assert!(
+        why.contains("evil.example:7900 is not a host name"),
+        "{why}"
+    );
 }

@@ -160,3 +160,31 @@ fn a_changed_setting_does_not_bring_lost_writes_back() {
     // From then on the new setting counts.
     assert!(!rig.log.checkpoint().volatile);
 }
+
+/// The last sealed segment is damaged. Recovery must not skip it if its last blocks may never have
+/// been written, or if no good block follows it.
+#[test]
+fn a_damaged_segment_is_skipped_only_between_durable_blocks() {
+    for (unsaved, next_is_good, skips) in [(0, true, true), (1, true, false), (0, false, false)] {
+        let mut rig = log_of(14);
+        let [.., before, last] = rig.disk.segments()[..] else {
+            panic!("several segments");
+        };
+        let durable = BlockNo(last - unsaved);
+        rig.log
+            .save(|saved| (saved.scan_from, saved.high_watermark) = (durable, durable));
+        rig.run();
+        let (_, at, ..) = blocks_of(&rig.disk)[&(before + 1)];
+        rig.segment(before)[at + 20] ^= 1;
+        if !next_is_good {
+            rig.segment(last)[SEGMENT_HEADER..].fill(0);
+        }
+        let report = rig.restart().report();
+        let expected = if skips {
+            (14, RecoveredHistory::Whole)
+        } else {
+            (before + 1, RecoveredHistory::Lost)
+        };
+        assert_eq!((report.log_end.0, report.history), expected);
+    }
+}

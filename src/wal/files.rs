@@ -227,11 +227,9 @@ impl Files {
 
     /// Removes whole segments below `to`. The new log start is saved before the first file goes.
     pub(super) fn trim(&mut self, to: BlockNo) {
-        let first = self.segments.of(to.min(self.trim_end()));
-        let Some(first) = first.filter(|one| one.named && one.base() > self.index.start().block)
-        else {
-            return;
-        };
+        let (to, segments) = (to.min(self.trim_end()), self.segments.iter().skip(1));
+        let starts = segments.take_while(|one| one.named && one.base() <= to);
+        let Some(first) = starts.last() else { return };
         let start = Tail::before(&first.header).log_start();
         self.index.trim(start);
         self.damage.keep(start.block..self.index.tail().next);

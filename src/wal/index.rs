@@ -254,30 +254,10 @@ impl Index {
         Some(BlockNo(self.first_held().0 + at as u64))
     }
 
-    /// The nearest known boundary at or below a block.
-    pub(super) fn spot_of(&self, block: BlockNo) -> Option<Spot> {
-        self.spots
-            .range(..=block)
-            .next_back()
-            .map(|(_, spot)| *spot)
-    }
-
-    /// The nearest known boundary from which the record at `offset` is found.
-    pub(super) fn spot_at(&self, offset: Offset) -> Option<Spot> {
-        // Offsets never fall along blocks, so the last spot that does not pass the offset is it.
-        let (mut low, mut high) = (self.start.block.0, self.tail.next.0);
-        let mut best = None;
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match self.spot_of(BlockNo(middle)) {
-                Some(spot) if spot.base_offset > offset => high = spot.block.0.max(low),
-                found => {
-                    best = found.or(best);
-                    low = middle + 1;
-                }
-            }
-        }
-        best
+    /// The last spot from a segment on that `fits` says is not too far.
+    pub(super) fn spot(&self, segment: BlockNo, fits: impl Fn(&Spot) -> bool) -> Option<Spot> {
+        let spots = self.spots.range(segment..).map(|(_, spot)| *spot);
+        spots.take_while(fits).last()
     }
 
     pub(super) fn epoch_of(&self, block: BlockNo) -> Option<Epoch> {

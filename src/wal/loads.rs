@@ -157,13 +157,13 @@ impl Job {
     /// The nearest known boundary at or before the goal.
     fn start(&mut self, files: &Files) -> Option<Spot> {
         let (index, segments) = (&files.index, &files.segments);
-        let (block, spot, segment) = match self.goal {
-            Goal::Block(block) => (Some(block), index.spot_of(block), segments.of(block)?),
+        let (block, segment) = match self.goal {
+            Goal::Block(block) => (Some(block), segments.of(block)?),
             Goal::Offset(offset) => {
                 let below = segments
                     .iter()
                     .take_while(|one| one.header.base_offset <= offset);
-                (index.held_at(offset), index.spot_at(offset), below.last()?)
+                (index.held_at(offset), below.last()?)
             }
             Goal::Time(_) => return self.next_segment(index.start().block, files),
         };
@@ -177,14 +177,14 @@ impl Job {
                 base_offset: held.base_offset,
             });
         }
+        let fits = |spot: &Spot| match self.goal {
+            Goal::Offset(offset) => spot.base_offset <= offset,
+            _ => Some(spot.block) <= block,
+        };
         // A segment whose first block was damaged at the start has no spot.
-        let spot = spot.filter(|spot| spot.block >= segment.base());
+        let spot = index.spot(segment.base(), fits);
         let spot = spot.unwrap_or(first_spot(segment));
-        let cursor = index.cursor(|cursor| match self.goal {
-            Goal::Offset(offset) => cursor.base_offset <= offset,
-            _ => Some(cursor.block) <= block,
-        });
-        let cursor = cursor.filter(|(cursor, _)| cursor.block > spot.block);
+        let cursor = index.cursor(fits).filter(|(at, _)| at.block > spot.block);
         self.prev_crc = cursor.map(|(_, crc)| crc);
         Some(cursor.map_or(spot, |(cursor, _)| cursor))
     }

@@ -12,8 +12,9 @@
 //! | else | | no | torn |
 //!
 //! A torn tail is erased. Damage refuses a log that has no other member. A replicated log skips
-//! to the next segment, whose header says how the chain goes on. In the newest segment nothing
-//! does: the log ends before the damage, and the replica must catch up before it votes again.
+//! to the next segment, whose header says how the chain goes on. If that segment has no good
+//! block, or the skipped blocks may never have been written, the log ends before the damage. The
+//! replica must then catch up before it votes again.
 
 use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;
@@ -89,6 +90,8 @@ pub(super) struct Scan {
     /// The end of one segment, and perhaps the start of the next.
     bad: Vec<Bad>,
     search: Option<Search>,
+    /// Segments before this one may be skipped.
+    newest: usize,
 }
 
 impl Scan {
@@ -107,6 +110,7 @@ impl Scan {
             position: SEGMENT_HEADER as u64,
             bad: Vec::new(),
             search: None,
+            newest: usize::MAX,
         }
     }
 
@@ -123,9 +127,12 @@ impl Scan {
             match self.search.take() {
                 None if is_trusted => self.trust(reader, buffers)?,
                 None => self.verify(reader, buffers)?,
-                Some(search) if is_trusted => self.skip_damage(&search)?,
+                Some(search) if is_trusted => {
+                    self.check_repairable(&search)?;
+                    self.skip_damage();
+                }
                 Some(search) => {
-                    if self.decide(search)? {
+                    if self.decide(search)? && !self.rewind() {
                         let found = core::mem::take(&mut self.found);
                         return Ok((self.layout.clone(), found, self.producers.clone()));
                     }
@@ -318,19 +325,18 @@ impl Scan {
             && next.base_block > from
             && !(after.is_unknown && self.at + 2 == chain.len())
         {
-            let len = chain[self.at].0.entry.len;
-            self.skip_damage(search)?;
-            (self.found.kept, self.found.end) = (self.at, len);
-            return Ok(false);
-        }
-        if self.found.end == 0 && self.found.kept > 0 {
-            // The log ends with a trusted segment: read it, for its end and its producers.
-            let at = self.found.kept - 1;
-            self.found.index.truncate(Tail::before(&chain[at].1));
-            (self.layout.scan_at, self.found.kept) = (at, at);
-            self.bad.clear();
-            self.go_to(at);
-            return Ok(false);
+            self.check_repairable(search)?;
+            // A crash during a roll can leave the end of this segment unwritten.
+            let later = search.marks().iter().filter(|mark| mark.file >= after.file);
+            let later: usize = later.map(|mark| mark.header.padded_len()).sum();
+            let was_durable = self.layout.checkpoint.scan_from >= next.base_block
+                && !self.layout.past.unsafe_loss
+                || later as u64 > WRITE_WINDOW;
+            if was_durable && self.at < self.newest {
+                self.skip_damage();
+                (self.found.kept, self.found.end) = (self.at, 0);
+                return Ok(false);
+            }
         }
         // A record may hold the bytes of a header with any block number.
         let last = search.marks().iter().map(|mark| mark.header.block).max();
@@ -347,8 +353,23 @@ impl Scan {
         Ok(true)
     }
 
-    /// Leaves the rest of a damaged, sealed segment to the repair, if that can restore it.
-    fn skip_damage(&mut self, search: &Search) -> Result<(), Refusal> {
+    /// If the log ends with a trusted or skipped segment, goes back to read its end and producers.
+    fn rewind(&mut self) -> bool {
+        if self.found.end > 0 || self.found.kept == 0 {
+            return false;
+        }
+        let at = self.found.kept - 1;
+        let start = Tail::before(&self.layout.chain[at].1);
+        self.found.index.truncate(start);
+        (self.found.kept, self.found.torn, self.found.sweep) = (at, Vec::new(), None);
+        (self.layout.scan_at, self.newest) = (self.layout.scan_at.min(at), at);
+        self.bad.clear();
+        self.go_to(at);
+        true
+    }
+
+    /// Refuses a damaged, sealed segment that a repair cannot restore.
+    fn check_repairable(&self, search: &Search) -> Result<(), Refusal> {
         let (walk, (after, next)) = (self.walk(), self.layout.chain[self.at + 1]);
         let pages = walk.place.len.saturating_sub(walk.position) / DISK_ALIGNMENT as u64;
         let lacks_file =
@@ -360,12 +381,15 @@ impl Scan {
             let rule = "its header is damaged and so are the blocks before it";
             return Err(after.refuse(next.base_block, 0, rule));
         }
-        self.found.damaged.push(walk.tail.next);
+        Ok(())
+    }
+
+    fn skip_damage(&mut self) {
+        self.found.damaged.push(self.found.index.tail().next);
         // The next segment starts with a snapshot of the producers, if there are any.
         self.producers = self.producers.emptied();
         self.bad.clear();
         self.skip();
-        Ok(())
     }
 
     /// Names what is wrong at the current position: a short file, a missing file, or damage.

@@ -11,7 +11,7 @@ use super::damage::Site;
 use super::disk::Work;
 use super::files::Files;
 use super::op::DEVICE_FIX;
-use super::output::{Damage, Health, Output, RepairRefusal, ScrubReport};
+use super::output::{Damage, Health, Output, RepairRefusal, SaveId, ScrubReport};
 use super::reader::Place;
 use super::repair::proven;
 use super::saver::CHECKPOINT;
@@ -56,6 +56,8 @@ pub(super) struct Scrub {
     last: Option<ScrubReport>,
     rest_until: Option<Time>,
     next_pass_at: Option<Time>,
+    /// The last save before the pass began to read the checkpoint.
+    read_after: Option<SaveId>,
 }
 
 impl Scrub {
@@ -152,7 +154,8 @@ impl Scrub {
         let Some((mut report, _)) = self.pass else {
             return Some(());
         };
-        if files.saver.is_idle() {
+        let save = files.saver.last_wanted();
+        if files.saver.is_idle() && *self.read_after.get_or_insert(save) == save {
             let bytes = files
                 .reader
                 .get(CHECKPOINT, 0, 2 * CHECKPOINT_COPY, buffers)?;
@@ -169,7 +172,7 @@ impl Scrub {
             }
         }
         report.ended = files.disk.clock();
-        (self.pass, self.last) = (None, Some(report));
+        (self.pass, self.read_after, self.last) = (None, None, Some(report));
         files.disk.say(Output::Health(Health::Scrubbed(report)));
         Some(())
     }

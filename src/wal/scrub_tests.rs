@@ -513,3 +513,18 @@ fn pages_that_went_wrong_are_repaired_or_told() {
         assert_eq!(values(&mut rig), (0..14).map(value).collect::<Vec<_>>());
     }
 }
+
+#[test]
+fn a_save_during_the_read_of_the_checkpoint_is_no_damage() {
+    let mut rig = Rig::created(shared());
+    rig.log.scrub(rig.now);
+    rig.drain();
+    rig.log.save(|saved| saved.promised = Epoch(9));
+    rig.drain();
+    while rig.pending.len() > 1 {
+        rig.complete(1);
+    }
+    // The read ends last, and brings other bytes than the save wrote.
+    rig.complete_with(0, Ok(8192));
+    assert_eq!(rig.log.scrubs()[1].map(|pass| pass.found), Some(0));
+}

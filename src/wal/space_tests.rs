@@ -237,6 +237,28 @@ fn a_follower_keeps_what_needs_a_file_until_there_is_one() {
     assert_eq!(follower.values(), leader.values());
 }
 
+#[test]
+fn a_follower_that_waits_for_a_file_trims_older_segments() {
+    let (mut leader, mut follower) = (Rig::created(config()), Rig::created(config()));
+    for number in 0..12 {
+        leader.append_durably(&value(number));
+        let blocks = leader
+            .load(From::Block(BlockNo(number as u64)), 1)
+            .expect("held");
+        follower.write_run(&blocks);
+        if number < 3 {
+            follower.run();
+        } else {
+            run_full_but_first(&mut follower);
+        }
+    }
+    let files = follower.disk.segments();
+    assert!(follower.log.is_full() && files.len() > 1, "{files:?}");
+    follower.log.note_committed(BlockNo(12));
+    follower.log.trim(BlockNo(12));
+    assert_eq!(Some(&follower.log.log_start().block.0), files.last());
+}
+
 /// Completes everything, with no space for any file but so many.
 fn run_with_files(rig: &mut Rig, files: usize) {
     rig.drain();

@@ -81,6 +81,18 @@ impl World {
             return Ok(());
         };
         *own.0.options_mut() = self.options.disk.clone();
+        // A blank node may have joined the other set. Its operator empties it again, as
+        // `docs/replace.md` says.
+        let foreign = self.nodes[node].standing.membership.cluster;
+        for at in self
+            .nodes
+            .iter_mut()
+            .filter(|at| at.blank && !at.is_stranger)
+        {
+            if at.standing.membership.cluster == foreign {
+                at.standing = known_disks::blank(at.index, at.run);
+            }
+        }
         self.put_own_disk(node, own)
     }
 
