@@ -184,7 +184,7 @@ fn sound_blocks_behind_damage_are_not_given_up() {
 }
 
 #[test]
-fn a_member_that_gives_way_among_damage_has_lost_its_memory() {
+fn a_follower_that_drops_damaged_blocks_loses_its_history() {
     let name = "an_epoch_begins_within_damage";
     runs(scenarios_damage::an_epoch_begins_within_damage, name, 6);
 }

@@ -82,6 +82,8 @@ fn a_disk_of_another_cluster_takes_no_part() {
     let ours = wait_until_agreed(&cluster, &[1, 2, 3]);
     assert!(ours.iter().all(|disk| !theirs.contains(disk)));
     append_to_all(&cluster, 2);
+    // Nodes 1 and 2 can elect alone only if both have joined every log.
+    cluster.wait_until_equal(PATIENCE);
     cluster.stop_all();
 
     fs::rename(cluster.data(3), cluster.file("own")).expect("moved");
