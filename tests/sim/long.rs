@@ -171,7 +171,8 @@ pub fn run(asked: &Asked) -> Result<(), String> {
     let done = shared.done.into_inner().expect("no thread panicked");
     if let Some((seed, verdict)) = &done.failed {
         let after = done.acked.len() as u64;
-        complain(script, "long_swarm", (*seed, after), LINES, verdict);
+        let lines = std::env::var("LINES").map_or(LINES, |text| text.parse().unwrap_or(LINES));
+        complain(script, "long_swarm", (*seed, after), lines, verdict);
         let (end, nodes) = (seed + 1, &asked.nodes);
         println!("replay: scripts/simulate --seeds {seed}..{end} --nodes {nodes}");
         return Err(format!("seed {seed}: {verdict}"));

@@ -427,7 +427,8 @@ impl World {
         let mine = &self.nodes[node].image;
         let live = |link: &&LinkView| link.status != LinkStatus::Disconnected;
         for link in status.links.iter().filter(live) {
-            let end = link.matched.0.min(mine.end());
+            // Past the durable end, the disk may still hold a damaged end that recovery dropped.
+            let end = link.matched.min(status.durable_end).0.min(mine.end());
             let Some(last) = end.checked_sub(1).and_then(|last| mine.chained(last)) else {
                 continue;
             };
