@@ -10,7 +10,7 @@ pub enum Fault {
     AckEarly,
     /// Take a short write for a whole one.
     IgnoreShortWrite,
-    /// Erase a cut from its first block on.
+    /// Erase a truncated suffix starting with its first block.
     EraseFirstFirst,
     /// Admit blocks without checking their CRCs.
     SkipCrc,
@@ -20,7 +20,7 @@ pub enum Fault {
     AckUnbounded,
     /// Count the bytes of refused frames as still held.
     LeakCreditOnNack,
-    /// Write blocks with another byte in their padding than they came with.
+    /// Change a padding byte of each block before writing it.
     ReEncode,
     /// Write one copy of the checkpoint only.
     OneCheckpointCopy,
@@ -30,19 +30,19 @@ pub enum Fault {
     CommitUnbounded,
     /// Let a lower epoch in.
     ForgetFence,
-    /// Answer a retry at once, whatever its first copy has reached.
+    /// Answer a retry at once, regardless of the original append's progress.
     AnswerDuplicateAtOnce,
     /// Start with no producers, whatever the log holds of them.
     ForgetProducers,
-    /// Go on knowing the batches that a cut took away.
+    /// Keep the producer state of truncated batches.
     KeepCutProducers,
     /// Promise an epoch to a second candidate.
     GrantTwoVotes,
     /// Go on leading without a majority.
     NoStepDown,
-    /// Call durable what a dead process left in the device's cache, without a sync.
+    /// Treat a dead process's writes in the device cache as durable, without a sync.
     SkipSync,
-    /// Count a block as durable as soon as one behind it is.
+    /// Count a block as durable as soon as a later block is.
     AckOutOfOrder,
     /// Send blocks that are read back from the disk with a header made anew.
     ReEncodeOnCatchUp,

@@ -72,8 +72,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// Reactor's own memory, registered with three rings: small, so that an ordinary user's limit of
-/// locked memory carries several executors. Buffers come from the heap.
+/// The reactor's own memory, registered with three rings. It is small so that several executors fit
+/// an ordinary user's locked-memory limit. Buffers come from the heap.
 const IO_MEMORY: usize = 64 << 10;
 /// How long a busy executor goes on before it looks at its sockets.
 const PREEMPT_TIMER: Duration = Duration::from_millis(2);
@@ -82,10 +82,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a start may zero spare segments before the port opens.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time between two looks at whether the node is ready, or cannot start.
+/// Interval between checks for readiness or a failed start.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What only the command line says.
+/// Options that only the command line sets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServeOptions {
     /// This node's disk is blank because it is new, not because it was lost.
@@ -104,8 +104,8 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// Runs a node until a signal stops it.
-/// `start_admin` is called once, when the node's cores have something to show.
+/// Runs a node until a signal stops it. Calls `start_admin` once, when the cores have a status to
+/// report.
 pub fn serve(
     config: Config,
     options: ServeOptions,
@@ -215,7 +215,7 @@ fn prepare_node(
     }))
 }
 
-/// The logs of every core, their directories and checkpoints made.
+/// Creates the directories and checkpoints of all logs. Returns the logs of each core.
 fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
     let config = &node.config;
     let cores = config.cores.count;
@@ -252,12 +252,12 @@ fn start_executors(
             let result = make_executor(&node, cpu).and_then(|executor| {
                 node.metronomes[index].starts_here();
                 let result = executor.run(executor::run(index, node, logs, ends, socket));
-                // The process is about to end. What is left in the executor need not be taken apart
-                // for that, and nothing may go wrong on the way.
+                // The process is about to exit. Dropping the executor's tasks is unnecessary and
+                // could fail.
                 std::mem::forget(executor);
                 result
             });
-            // Nobody listens any more only if the process is ending anyway.
+            // The receiver is gone only if the process is exiting anyway.
             let _ = sender.send(result);
         };
         std::thread::Builder::new()
@@ -329,8 +329,8 @@ fn wait(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether every log was recovered from the disk. One that is closed by an error counts: it stays
-/// closed, and the others are served. Leaders are not waited for: they may need other nodes.
+/// Whether every log has finished recovery. A log closed by an error counts: it stays closed while
+/// the other logs are served. Leaders are not required, because elections may need other nodes.
 fn logs_are_recovered(node: &Node) -> bool {
     let shards: Vec<_> = node.published.iter().map(Slot::read).collect();
     let mut shards = shards.iter().flat_map(|shards| shards.iter());

@@ -30,10 +30,10 @@ use std::path::{Path, PathBuf};
 const FORMAT: u32 = 1;
 const FACTS: &str = "backup.toml";
 
-/// Bytes after which what was written is made durable: what a killed backup copies again at most.
+/// Bytes written between syncs. A killed backup copies at most this much again.
 const SAVE_BYTES: u64 = 64 << 20;
 
-/// Whose backup it is.
+/// Identifies the cluster that the backup belongs to.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Facts {
@@ -42,11 +42,11 @@ struct Facts {
     shards: u16,
 }
 
-/// A backup that this process writes or reads; nobody else does meanwhile.
+/// A backup that this process has opened for exclusive use.
 #[derive(Debug)]
 pub struct Backup {
     directory: PathBuf,
-    /// None if nobody can write there.
+    /// None if the directory is read-only.
     _lock: Option<File>,
 }
 
@@ -70,7 +70,7 @@ pub enum Refused {
     Files(io::Error),
     /// A CRC or a number does not fit.
     Unsound(BlockNo),
-    /// The node has another block here than the backup: their histories parted.
+    /// The node and the backup have different blocks here: their histories diverged.
     Parted(BlockNo),
 }
 
@@ -91,7 +91,7 @@ pub struct Copy {
     sequence: u64,
 }
 
-/// What a look at a log's files found.
+/// The result of scanning a log's files.
 pub(super) struct Look {
     pub(super) held: Held,
     pub(super) segments: Vec<Segment>,
@@ -216,7 +216,7 @@ impl Backup {
         Ok(self.look(log, true)?.map(|look| look.held))
     }
 
-    /// Opens a log to add blocks, after a look at its newest file; damage there is returned.
+    /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
     pub fn copy(&self, log: LogId) -> io::Result<Result<Copy, Damage>> {
         let directory = self.directory.join(log.to_string());
         if !directory.join("checkpoint").exists() {
@@ -236,7 +236,7 @@ impl Backup {
         let mut file = None;
         for (at, one) in look.segments.iter().enumerate().skip(look.stop.at) {
             let position = look.stop.position;
-            // Without a block it is made anew: a kill may have left it.
+            // A kill may have left a segment without blocks. It will be recreated.
             if at > look.stop.at || position <= SEGMENT_HEADER as u64 {
                 fs::remove_file(&one.path)?;
                 continue;
@@ -254,7 +254,7 @@ impl Backup {
         }))
     }
 
-    /// Looks at all files of a log, or at the newest durable one and what follows it.
+    /// Scans all files of a log, or only the newest durable file and later ones.
     pub(super) fn look(&self, log: LogId, whole: bool) -> io::Result<Result<Look, Damage>> {
         let directory = self.directory.join(log.to_string());
         let known = match read_checkpoint(&directory, log)? {
@@ -322,8 +322,8 @@ impl Copy {
         self.held.start.block == self.held.end.block
     }
 
-    /// Adds blocks as a node sends them. The first one may be the last one held: it must be the
-    /// same.
+    /// Appends blocks received from a node. The first block may overlap the last stored block, and
+    /// must then match it.
     pub fn add(&mut self, mut run: &[u8]) -> Result<(), Refused> {
         while !run.is_empty() {
             let end = self.held.end;
@@ -389,8 +389,8 @@ impl Copy {
         Ok(())
     }
 
-    /// The node's log begins at `start`, behind the end of this one: so does this one from now on.
-    /// What it holds is kept beside it.
+    /// Restarts the copy at `start`, the node's log start, which is past the copy's end. The blocks
+    /// copied so far move to a sibling directory.
     pub fn begin_anew(&mut self, start: LogStart) -> io::Result<()> {
         self.save()?;
         self.file = None;
@@ -421,7 +421,7 @@ impl Copy {
     }
 }
 
-/// Says durably that a log holds the blocks from `start` to `end`.
+/// Durably records that a log holds the blocks from `start` to `end`.
 fn save(
     directory: &Path,
     log: LogId,
@@ -449,7 +449,7 @@ pub(super) fn two_copies(known: &Checkpoint) -> Vec<u8> {
     bytes.repeat(2)
 }
 
-/// The checkpoint of a log in a backup, of which no byte may be another one.
+/// Reads a log's checkpoint from a backup. Both copies must be valid and identical.
 fn read_checkpoint(directory: &Path, log: LogId) -> io::Result<Result<Checkpoint, Damage>> {
     let file = directory.join("checkpoint");
     let bytes = match fs::read(&file) {
@@ -470,7 +470,7 @@ fn read_checkpoint(directory: &Path, log: LogId) -> io::Result<Result<Checkpoint
         }))
 }
 
-/// Writes a file under another name and then gives it its own, durably.
+/// Writes a temporary file and durably renames it to `path`.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
@@ -482,7 +482,8 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Keeps others from writing meanwhile. Who may only read a backup changes nothing in it.
+/// Locks out other writers. A process with read-only access cannot change the backup and takes no
+/// lock.
 fn lock(directory: &Path) -> io::Result<Option<File>> {
     let file = match File::create(directory.join("lock")) {
         Err(error)

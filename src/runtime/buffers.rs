@@ -29,16 +29,15 @@ pub(super) struct Pool {
     waiters: VecDeque<Waker>,
     core_waits: bool,
     freed: bool,
-    /// Bytes of the largest buffer refused since that was asked last.
+    /// Size in bytes of the largest buffer refused since the last `take_shortage`.
     short: usize,
 }
 
-/// Free buffers of one size. The one that was used last is used next, so the first ones are those
-/// that nobody wants.
+/// Free buffers of one size. Reuse is LIFO, so idle buffers collect at the front.
 #[derive(Debug, Default)]
 struct Free {
     buffers: Vec<DmaBuffer>,
-    /// How many there were at least since the last trim.
+    /// The lowest number of free buffers since the last trim.
     least: usize,
 }
 
@@ -129,12 +128,12 @@ impl Pool {
         }
         self.allocated += size;
         let mut buffer = glommio::allocate_dma_buffer_global(size);
-        // Once, so that no byte of it is ever undefined; also brings its pages in.
+        // Zero the buffer once, so that no byte is uninitialized. This also faults its pages in.
         buffer.as_bytes_mut().fill(0);
         Some(buffer)
     }
 
-    /// Gives back to the system what was free ever since the last call.
+    /// Frees the buffers that have been unused since the last call.
     pub(super) fn trim(&mut self) {
         for (class, free) in self.free.iter_mut().enumerate() {
             self.allocated -= free.least * (LEAST << class);
@@ -189,7 +188,7 @@ impl Pool {
         }
     }
 
-    /// Whether the core once found no room and memory has come back since.
+    /// Whether the core was refused a buffer and memory has been released since.
     pub(super) fn core_may_go_on(&mut self) -> bool {
         let may = self.core_waits && self.freed;
         if may {
@@ -258,8 +257,8 @@ impl Buffers for Pool {
     }
 }
 
-/// Frees a buffer's memory. The allocator may keep the addresses for itself; it does not keep the
-/// pages that belong to this buffer alone.
+/// Frees a buffer's memory. The allocator may keep the address range, but pages used only by this
+/// buffer return to the kernel.
 fn give_back(mut buffer: DmaBuffer) {
     let bytes = buffer.as_bytes_mut();
     let page = rustix::param::page_size();
@@ -280,8 +279,8 @@ fn give_back(mut buffer: DmaBuffer) {
     debug_assert_eq!(result, Ok(()), "pages of our own can be given back");
 }
 
-/// The whole pages within `len` bytes at an address: a page may be larger than a buffer, and then
-/// others have a part of it.
+/// The whole pages within `len` bytes at `address`. A page may be larger than a buffer and shared
+/// with other allocations.
 fn whole_pages(address: usize, len: usize, page: usize) -> Range<usize> {
     let start = address.next_multiple_of(page) - address;
     let end = ((address + len) / page * page).saturating_sub(address);

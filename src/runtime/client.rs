@@ -43,7 +43,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Whether the client must take answers before it may ask for more.
+/// Whether the client must read responses before it may send more requests.
 fn has_enough(connection: &Connection) -> bool {
     connection.unanswered_bytes.get() >= limits::CONNECTION_APPEND_BYTES
         || connection.unanswered.borrow().len() >= limits::CONNECTION_REQUESTS
@@ -172,9 +172,10 @@ pub(super) fn port_of(config: &Config, core: usize) -> u16 {
     port + core as u16
 }
 
-/// Notes a request as unanswered; false, and the connection ends, if its number is in use.
+/// Records a request as unanswered. Ends the connection and returns false if the correlation id is
+/// in use.
 fn note(core: &Core, connection: &Connection, log: LogId, correlation: u64, bytes: usize) -> bool {
-    // What is noted of the first request stays as it is: its answer takes that away again.
+    // Keep the first request's entry unchanged: its response removes it.
     let fresh = match connection.unanswered.borrow_mut().entry(correlation) {
         Entry::Vacant(free) => {
             free.insert(bytes);
@@ -193,7 +194,8 @@ fn note(core: &Core, connection: &Connection, log: LogId, correlation: u64, byte
     true
 }
 
-/// Tells a log of this core, or the core that has the log; false if the connection ended before.
+/// Delivers a request to a local log or to the owning core. Returns false if the connection ended
+/// first.
 async fn ask(
     core: &Core,
     connection: &Connection,
@@ -247,7 +249,7 @@ async fn append(
     let Some(buffer) = reader.append_buffer(payload).await else {
         return Ok(false);
     };
-    // Who says that a batch comes holds memory that others wait for.
+    // A client that announces a batch holds memory that other clients may be waiting for.
     connection.due_by.set(Some(core.payload_by()));
     if let Err(error) = reader.read_to(buffer, 0..payload).await {
         core.pool.borrow_mut().release(buffer);
@@ -319,7 +321,7 @@ async fn question(
     ask(core, connection, (home, log), event(request)).await
 }
 
-/// Who is here, who leads what, and which of these take appends as far as this node knows.
+/// This node's view of the nodes, the leaders, and which leaders accept appends.
 fn metadata(core: &Core) -> MetadataOk {
     let Config {
         node,
@@ -331,7 +333,7 @@ fn metadata(core: &Core) -> MetadataOk {
     let address = |entry: &crate::config::NodeEntry| NodeAddress {
         node: entry.id,
         address: core.node.address(entry.id).unwrap_or_default(),
-        // What another node has is asked of that node.
+        // Clients must ask each node for its own core count.
         cores: if entry.id == node.id {
             cores.count as u16
         } else {

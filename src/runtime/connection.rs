@@ -34,13 +34,13 @@ const PIECES: usize = 64;
 /// Bytes given to one `sendmsg`: more would not fit a socket's buffer anyway.
 const GATHER_BYTES: usize = 1 << 20;
 
-/// How long the other side may take to close after this side has said why it does.
+/// How long the remote end may take to close after this side has sent its reason for closing.
 const LINGER_US: u64 = 1_000_000;
 
 /// Who is at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Nobody said anything yet.
+    /// No frame has arrived yet.
     New,
     /// A client.
     Client,
@@ -59,23 +59,23 @@ pub(super) struct Connection {
     pub(super) address: SocketAddr,
     fd: RawFd,
     pub(super) kind: Cell<Kind>,
-    /// What is awaited (the first frame, the answer to ours, a payload that has begun, the other
-    /// side's end) must be here by then.
+    /// Deadline for the awaited input: the first frame, the reply to our first frame, the rest of a
+    /// payload, or the remote close.
     pub(super) due_by: Cell<Option<Time>>,
-    /// It was accepted and has not yet sent a frame, or is to become that of a node and has not yet
-    /// proved it: it goes first when a place is needed.
+    /// The connection was accepted but has sent no frame yet, or is from a peer that has not
+    /// authenticated yet. It is evicted first at the connection limit.
     pub(super) is_unheard: Cell<bool>,
     queue: RefCell<VecDeque<Frame>>,
-    /// Memory of what waits for the socket: a buffer counts whole, once for each frame.
+    /// Memory held by the send queue. A buffer counts in full, once for each frame.
     held_bytes: Cell<usize>,
-    /// Bytes outside buffers that wait for sockets, of all connections of the core.
+    /// Bytes queued outside pool buffers, summed over the core's connections.
     core_queued_bytes: Rc<Cell<usize>>,
     writable: Signal,
-    /// Given when an answer left or was made: the reader may go on.
+    /// Wakes the reader when a response is created or sent.
     pub(super) progress: Signal,
     closing: Cell<bool>,
     dead: Cell<bool>,
-    /// Bytes of append of each request that waits for its answer.
+    /// Append size in bytes of each unanswered request.
     pub(super) unanswered: RefCell<BTreeMap<u64, usize>>,
     pub(super) unanswered_bytes: Cell<usize>,
     /// Logs that know of this connection.
@@ -84,7 +84,7 @@ pub(super) struct Connection {
     pub(super) asked_cores: RefCell<BTreeSet<usize>>,
 }
 
-/// Who hears when a payload has left: a log of this core, or one that another core owns.
+/// The log to notify when a payload has been sent. It may be on this core or another.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Teller {
     /// By its place among this core's logs.
@@ -101,7 +101,7 @@ struct Frame {
     parts: Vec<Part>,
     sent: usize,
     total: usize,
-    /// Bytes of memory that it keeps until it has left whole.
+    /// Bytes of memory that the frame holds until it is fully sent.
     held: usize,
     tell: Option<Teller>,
 }
@@ -143,7 +143,7 @@ impl Connection {
         self.dead.get() || self.closing.get()
     }
 
-    /// Whether it only waits for the other side to close: all that it had to say has left.
+    /// Whether everything has been sent and the connection only waits for the remote close.
     pub(super) fn has_said_why(&self) -> bool {
         self.closing.get() && !self.has_queue()
     }
@@ -153,7 +153,7 @@ impl Connection {
         !self.queue.borrow().is_empty()
     }
 
-    /// Whether something is queued, or will be: answers of other cores are on their way.
+    /// Whether frames are queued or responses from other cores are pending.
     pub(super) fn has_words_to_say(&self) -> bool {
         let asks_others = !self.asked_cores.borrow().is_empty();
         self.has_queue() || (asks_others && !self.unanswered.borrow().is_empty())
@@ -166,7 +166,7 @@ impl Connection {
         }
     }
 
-    /// Queues a frame whose payload is a copy. `tell` names the log that hears of it.
+    /// Queues a frame whose payload is a copy. `tell` names the log to notify once it is sent.
     pub(super) fn send_bytes(&self, head: Vec<u8>, payload: Vec<u8>, tell: Teller) {
         if self.takes_more() {
             self.enqueue(head, payload, (Vec::new(), 0), Some(tell));
@@ -188,8 +188,8 @@ impl Connection {
         self.send_body(body, correlation, log);
     }
 
-    /// Queues a frame whose payload lies in buffers, which are held until it has left. `tell` names
-    /// the log that hears of it.
+    /// Queues a frame whose payload is in buffers, and holds them until it is sent. `tell` names
+    /// the log to notify then.
     pub(super) fn send_parts(
         &self,
         head: Vec<u8>,
@@ -206,8 +206,8 @@ impl Connection {
         self.enqueue(head, Vec::new(), (parts, buffer_bytes), tell);
     }
 
-    /// Whether another frame may be queued. A client's requests are not read while too many answers
-    /// wait; a peer that does not take what it is sent is cut off.
+    /// Whether another frame may be queued. Reading from a client pauses while too many responses
+    /// are queued. A peer that stops reading is disconnected.
     fn takes_more(&self) -> bool {
         let is_peer = matches!(self.kind.get(), Kind::Peer { .. });
         if is_peer && !self.is_ending() && self.held_bytes.get() > limits::PEER_QUEUE_BYTES {
@@ -250,9 +250,8 @@ impl Connection {
         self.writable.notify();
     }
 
-    /// Everything has left: the other side sees the end of the stream. What it still sends is read
-    /// and dropped for a while, because a close with unread bytes would take back what was just
-    /// sent.
+    /// Half-closes the socket after the queue has drained. Input is read and discarded for a while,
+    /// because closing with unread bytes would reset the connection and lose the data just sent.
     fn end_sending(&self, now: Time) {
         // It fails only if the connection has ended already.
         let _ = shutdown(self.socket(), Shutdown::Write);
@@ -282,15 +281,15 @@ impl Connection {
         all.set(all.get() - frame.head.len() - frame.copied.len());
     }
 
-    /// Whether the other side must take answers before more of it is read: it has much to take, or
-    /// something while this core has much for all.
+    /// Whether reading pauses until the remote end drains responses. It does if this connection is
+    /// at its limit, or if it has queued frames while the core is at its limit.
     pub(super) fn must_take_answers(&self) -> bool {
         let all = self.core_queued_bytes.get();
         self.held_bytes.get() >= limits::CONNECTION_ANSWER_BYTES
             || (self.has_queue() && all >= limits::CORE_ANSWER_BYTES)
     }
 
-    /// What was queued and never left, with the log that wants to hear of it.
+    /// Drops unsent frames. Returns the logs to notify, with payload sizes.
     pub(super) fn drop_queue(&self, pool: &mut Pool) -> Vec<(Teller, usize)> {
         let frames = std::mem::take(&mut *self.queue.borrow_mut());
         let mut dropped = Vec::new();
@@ -302,7 +301,7 @@ impl Connection {
     }
 }
 
-/// Lets go of a frame's buffers; the log and the bytes to tell it of.
+/// Releases a frame's buffers. Returns the log to notify and the payload size.
 fn finish(frame: &Frame, pool: &mut Pool) -> Option<(Teller, usize)> {
     frame.parts.iter().for_each(|part| pool.unhold(part.buffer));
     let bytes = frame.total - frame.head.len();
@@ -413,7 +412,7 @@ async fn wait_for_room(
     .await
 }
 
-/// So many bytes have left: frames that are done let go of their buffers.
+/// Advances the queue by `count` sent bytes and releases the buffers of completed frames.
 fn advance(core: &Core, connection: &Connection, count: usize) {
     let mut left = count;
     let mut told = Vec::new();

@@ -42,7 +42,7 @@ struct Dialed {
     cores: usize,
 }
 
-/// Why there is none.
+/// Why a dial failed.
 enum Refusal {
     Io(io::Error),
     /// The log lives on another port.
@@ -98,7 +98,7 @@ async fn data(core: Rc<Core>, local: usize, node: NodeId) {
                 tracing::debug!(%node, %log, %error, "no connection");
                 break;
             }
-            // The shard says it, with its link.
+            // The shard reports the refusal with its link.
             Err(Refusal::There(refused) | Refusal::Here(refused)) => {
                 why = Some(refused);
                 break;
@@ -125,8 +125,8 @@ pub(super) async fn control(
                 backoff = FIRST_BACKOFF.min(longest);
                 core.refusals.over(Met::Dialing, node, None);
                 let cores = dialed.cores.max(1);
-                // One task more for each further core that may own logs of this core. A core past
-                // the number of shards owns none, whatever number the peer says.
+                // Start a task for each further peer core that may own logs of this core. The shard
+                // count caps the number of such cores, whatever the peer reports.
                 let shards = usize::from(core.node.config.cluster.shards);
                 for more in others.get()..cores.min(shards) {
                     let next = control(core.clone(), node, more, others.clone());
@@ -161,8 +161,8 @@ async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, lo
     super::server::end(core, &connection, &mut reader, ended).await;
 }
 
-/// Opens a connection to one of the addresses of a node. What a node said in refusal tells more
-/// than an address where nobody answers.
+/// Connects to one of a node's addresses. On failure, prefers an explicit refusal to an unreachable
+/// address, because it is more informative.
 async fn dial(
     core: &Rc<Core>,
     node: NodeId,
@@ -200,7 +200,7 @@ async fn dial(
     Err(refusal)
 }
 
-/// Why operators should look at a port where nobody answers; nothing if the node may just be down.
+/// The problem to report to operators for an unreachable port. None if the node may just be down.
 fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
     let name = core.node.address(node)?;
     let may_be_down = match base_port(core, node) == Some(port) {
@@ -238,8 +238,8 @@ async fn dial_address(
 }
 
 /// Registers a connection and starts its writing task. Every connection, dialed or accepted, passes
-/// here before its first byte: what is to wrap the stream (TLS) belongs here, under the frames and
-/// so under the exchange of proofs.
+/// here before its first byte. A stream wrapper such as TLS belongs here, below framing and
+/// authentication.
 pub(super) fn open(
     core: &Rc<Core>,
     stream: TcpStream,
@@ -260,7 +260,7 @@ pub(super) fn open(
     Ok((connection, reader))
 }
 
-/// Says Hello and proves what is asked for; the cores of the node that let this one in.
+/// Sends Hello and authenticates if challenged. Returns the peer's core count.
 async fn greet(
     core: &Core,
     connection: &Connection,

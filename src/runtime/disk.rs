@@ -48,7 +48,7 @@ pub(super) struct Request {
     spares: Arc<Spares>,
 }
 
-/// What came of it.
+/// The result of a request.
 #[derive(Debug)]
 pub(super) struct Outcome {
     log: usize,
@@ -62,7 +62,7 @@ pub(super) struct Outcome {
 }
 
 impl Request {
-    /// Blocks.
+    /// Runs the job, blocking the calling thread.
     pub(super) fn carry_out(self) -> Outcome {
         let opened = self.place.carry_out(self.job, &self.spares);
         let written = match (&opened, &self.write) {
@@ -128,7 +128,7 @@ struct Log {
     files: BTreeMap<FileId, OpenFile>,
     /// Changes to files that have a hard link, or had one a moment ago.
     lines: BTreeMap<FileId, Line>,
-    /// The file that gets its name.
+    /// The file being renamed.
     naming: Option<FileId>,
 }
 
@@ -136,7 +136,7 @@ struct Log {
 struct OpenFile {
     file: Rc<File>,
     name: FileName,
-    /// Bytes from the start in which a write need not ask to be durable.
+    /// Length of the file prefix in which writes need no sync flag.
     settled: u64,
 }
 
@@ -148,14 +148,14 @@ struct Operation {
     /// When a write was handed over.
     write_began: Option<Instant>,
     transfer: Transfer,
-    /// Of a read that met what cannot be read: its way around it.
+    /// Retry state of a read that hit unreadable pages.
     around: Option<Box<Around>>,
-    /// Open until the kernel is done with it.
+    /// Keeps the file open until the operation completes.
     open: OpenFile,
 }
 
 impl Operation {
-    /// The kernel is done with it. What is to be read next, if it met what cannot be read.
+    /// Handles a completion. Returns the next read if this read hit unreadable pages.
     fn read_around(&mut self, count: i32) -> Option<Transfer> {
         let Transfer::Read {
             fd,
@@ -193,7 +193,7 @@ impl Operation {
         })
     }
 
-    /// Fills in what could not be read. What the read came to.
+    /// Fills in the unreadable pages. Returns the result of the whole read.
     fn fill(&self, around: &Around) -> i32 {
         let Transfer::Read { to, len, .. } = self.transfer else {
             unreachable!("only reads go around anything");
@@ -312,7 +312,7 @@ impl Disk {
         open.expect("the file is open").clone()
     }
 
-    /// A change to a file: at once, or in the file's line if it has one.
+    /// Starts a change to a file, or queues it if the file has a queue.
     fn change(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
         if let Some(line) = self.logs[log].lines.get_mut(&file) {
             line.waiting.push_back((ticket, change));
@@ -322,7 +322,7 @@ impl Disk {
         }
     }
 
-    /// Begins the next change in a file's line, once nothing else changes the file.
+    /// Starts a file's next queued change once no other change is in flight.
     fn go_on(&mut self, log: usize, file: FileId) {
         let writes = |operation: &Operation| {
             (operation.log, operation.file) == (log, file) && operation.write_began.is_some()

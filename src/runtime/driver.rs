@@ -34,12 +34,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-/// A shard whose time has come again at once still lets others run.
+/// Minimum timer wait, so that a shard that is due again at once lets other tasks run.
 const SHORTEST_WAIT: Duration = Duration::from_micros(50);
 
-/// Lines a second about what others did wrong.
+/// Maximum log lines per second about errors of clients and peers.
 const COMPLAINTS: u32 = 5;
-/// A connection's id begins with the core that it belongs to: no two of a node are equal.
+/// The high bits of a connection id hold its core's index, so ids are unique within a node.
 const HOME_SHIFT: u32 = 48;
 
 /// What the tasks of one executor share.
@@ -62,19 +62,19 @@ pub(super) struct Core {
     pub(super) stopped: Signal,
     /// Data connections that shards asked for.
     pub(super) dials: Dials,
-    /// The second of the last line about somebody else's mistake, and lines in it.
+    /// The second of the last log line about a remote error, and the line count in that second.
     complaints: Cell<(u64, u32)>,
-    /// Refusals between nodes that were told already.
+    /// Refusals between nodes that have already been logged.
     pub(super) refusals: Refusals,
-    /// Nodes that seem to be two.
+    /// Detects two processes running with the same node id.
     twins: Twins,
-    /// When a line last told that clients are turned away, and how many were since.
+    /// When refused clients were last logged, and how many have been refused since.
     pub(super) full_told: Cell<(Time, u64)>,
-    /// The same of connections that the system did not let it take.
+    /// The same for failed `accept` calls.
     pub(super) not_accepted_told: Cell<(Time, u64)>,
-    /// Bytes outside buffers that wait for sockets, of all connections.
+    /// Bytes queued outside pool buffers, summed over all connections.
     pub(super) queued_bytes: Rc<Cell<usize>>,
-    /// What each shard took so far, in the order of `logs`.
+    /// Resource usage of each shard, in the order of `logs`.
     pub(super) usage: Usage,
     /// Lanes to other cores.
     pub(super) handoffs: Handoffs,
@@ -175,7 +175,7 @@ impl Core {
         self.shards.borrow()[log].shard.can_promote(to)
     }
 
-    /// Whether a log is read again to find damage.
+    /// Whether a log can be scrubbed.
     fn can_scrub(&self, log: usize) -> bool {
         self.shards.borrow()[log].shard.can_scrub()
     }
@@ -185,15 +185,15 @@ impl Core {
         self.shards.borrow()[log].shard.is_link_paused(peer)
     }
 
-    /// What the shards of this core say of themselves.
+    /// The status of each shard of this core.
     pub(super) fn statuses(&self) -> Vec<LogStatus> {
         let now = self.clock.now();
         let shards = self.shards.borrow();
         shards.iter().map(|local| local.shard.status(now)).collect()
     }
 
-    /// Logs whose leader has an open epoch as far as this node knows: those of this core as they
-    /// are, those of other cores as they last published themselves.
+    /// Logs whose leader has an open epoch, as far as this node knows. Uses live state for this
+    /// core and the last published status for other cores.
     pub(super) fn open_epochs(&self) -> BTreeMap<LogId, Epoch> {
         let now = self.clock.now();
         let mut open = BTreeMap::new();
@@ -210,7 +210,7 @@ impl Core {
         open
     }
 
-    /// Who leads each log, as far as this node knows: from the same sources.
+    /// The known leader of each log, from the same sources as `open_epochs`.
     pub(super) fn leaders(&self) -> BTreeMap<LogId, NodeId> {
         let mut leaders = BTreeMap::new();
         for (log, local) in self.logs.iter().zip(self.shards.borrow().iter()) {
@@ -226,7 +226,7 @@ impl Core {
         leaders
     }
 
-    /// A buffer may have been let go of by somebody other than a shard.
+    /// Call this when code outside the shards may have released a buffer.
     pub(super) fn memory_may_have_come_back(&self) {
         if self.pool.borrow_mut().core_may_go_on() {
             for log in 0..self.logs.len() {
@@ -235,7 +235,7 @@ impl Core {
         }
     }
 
-    /// Somebody found no buffer: the logs give back what they only keep.
+    /// Asks the logs to release cached buffers if an allocation has failed.
     fn relieve(&self) {
         let bytes = self.pool.borrow_mut().take_shortage();
         if bytes > 0 {
@@ -270,7 +270,7 @@ impl Core {
         }
     }
 
-    /// Takes in what the disk has done, then carries out all that the shards want.
+    /// Processes disk completions, then executes the shards' actions.
     fn collect(&self) {
         self.take_completions();
         self.relieve();
@@ -337,7 +337,7 @@ impl Core {
             }
             Action::Close { connection, code } => {
                 if let Some(connection) = self.connection(connection) {
-                    // The shard has forgotten it: no event of it may reach the shard any more.
+                    // The shard has dropped the connection and must get no more events from it.
                     connection.known_to.borrow_mut().remove(&log);
                     connection.refuse(code, [0, 0], 0, self.logs[log]);
                     connection.close_after_queue(self.close_by());
@@ -379,7 +379,7 @@ impl Core {
         }
     }
 
-    /// A request has its answer: the connection that it goes to, if that is still there.
+    /// Marks a request as answered. Returns its connection if that still exists.
     pub(super) fn answered(&self, request: Request) -> Option<Rc<Connection>> {
         let connection = self.connection(request.connection)?;
         let waiting = connection
@@ -426,8 +426,8 @@ impl Core {
         self.deliver(done.log, Event::Disk { ticket, result });
     }
 
-    /// Whether there may be a line about what somebody else did wrong. A few a second: strangers
-    /// can make as many mistakes as they like, and the counters tell of all.
+    /// Rate-limits log lines about remote errors to a few a second. Remote hosts can cause any
+    /// number of errors, and the counters record them all.
     pub(super) fn may_complain(&self) -> bool {
         let second = self.clock.now().0 / 1_000_000;
         let (last, lines) = self.complaints.get();
@@ -436,7 +436,7 @@ impl Core {
         lines <= COMPLAINTS
     }
 
-    /// Publishes what this core and its shards are.
+    /// Publishes the status of this core and its shards.
     pub(super) fn publish(&self) {
         resources::watch(&self.node.config.node.data_dir);
         let statuses = self.statuses();
@@ -566,7 +566,7 @@ impl Core {
         }
     }
 
-    /// When a payload whose buffer was just taken must be here.
+    /// The deadline for receiving a payload whose buffer was just taken.
     pub(super) fn payload_by(&self) -> Time {
         self.clock.now().plus_us(limits::PAYLOAD_MS * 1000)
     }
@@ -597,7 +597,7 @@ impl Core {
         let dropped = connection.drop_queue(&mut self.pool.borrow_mut());
         self.memory_may_have_come_back();
         for (teller, bytes) in dropped {
-            // The owner of a log elsewhere was told that all is gone.
+            // Logs on other cores were already notified that the connection is gone.
             if let Teller::Log(log) = teller
                 && connection.known_to.borrow().contains(&log)
             {
@@ -607,19 +607,19 @@ impl Core {
         self.connection_ends(connection);
     }
 
-    /// Looks up when a shard wants to see the clock again.
+    /// Updates the earliest timer deadline of the shards.
     fn note_deadline(&self) {
         let shards = self.shards.borrow();
         let next = shards.iter().filter_map(|local| local.shard.poll_timeout());
         let next = next.min();
         let before = self.deadline.replace(next);
-        // A later one than before is looked up when the earlier one has passed.
+        // The timer task picks up a later deadline when the earlier one expires.
         if next.is_some_and(|next| before.is_none_or(|before| next < before)) {
             self.deadline_moved.notify();
         }
     }
 
-    /// The task that tells shards that their time has come: never ends.
+    /// The task that fires the shards' timers. It never ends.
     pub(super) async fn keep_time(self: Rc<Core>) {
         let mut timer = Timer::new(Duration::ZERO);
         let mut armed = None;

@@ -63,20 +63,20 @@ pub(super) async fn run(
         let fix = preflight::ring_fix(&error);
         ConfigError::new("io_uring", error, rule, fix)
     };
-    // Before anything else waits: only the metronome gets an executor going that parks too soon.
+    // This must precede any await: only the metronome wakes an executor that parks too soon.
     let started = listen_to_metronome(&node.metronomes[index]);
-    // The first park takes about 10 ms; now nobody waits for it.
+    // The first park takes about 10 ms. Do it now, while no request is waiting.
     sleep(Duration::from_millis(1)).await;
     let (ring, eventfd) = Ring::new(RING_DEPTH, &node.cpus, node.lock.as_raw_fd()).map_err(fail)?;
     let core = build(index, node, ring, prepared, lanes)?;
-    // Whoever finds the port open finds a status too.
+    // Publish a status before the port opens.
     core.publish();
     started.replace(Some(core.clone()));
     start_tasks(&core, eventfd);
     let address = listen(&core, socket)?;
     tracing::info!(core = index, %address, "listening");
     core.stopped.wait().await;
-    // Requests that others handed to this core are answered as long as any core is at work.
+    // Keep answering handed-over requests while any core is still running.
     let node = &core.node;
     node.cores_stopped.fetch_add(1, Ordering::AcqRel);
     while node.cores_stopped.load(Ordering::Acquire) < node.config.cores.count {
@@ -168,15 +168,16 @@ fn shard_config(node: &Node, log: LogId) -> LogSettings {
     }
 }
 
-/// When this process asked, nanoseconds: nodes that are started together differ in it, so their
-/// election timeouts do as well.
+/// The wall clock in nanoseconds. It differs between nodes started together, so their election
+/// timeouts differ too.
 fn started_at() -> u64 {
     let now = std::time::SystemTime::now();
     let since = now.duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// Starts the task that the metronome wakes; the core goes to where it looks once it is there.
+/// Starts the task that the metronome wakes. The caller stores the core in the returned slot once
+/// the core exists.
 fn listen_to_metronome(metronome: &Arc<Metronome>) -> Rc<RefCell<Option<Rc<Core>>>> {
     let started = Rc::new(RefCell::new(None));
     let (metronome, listener) = (metronome.clone(), started.clone());
@@ -202,8 +203,8 @@ fn start_tasks(core: &Rc<Core>, eventfd: OwnedFd) {
     glommio::spawn_local(dial::dial_for_shards(core.clone())).detach();
     let config = &core.node.config;
     let peers = config.cluster.members().into_iter();
-    // One connection a pair: two would each be the newest to one side, and heartbeats would pass
-    // each other.
+    // Use one connection per pair. With two, each side could consider a different one the newest,
+    // and heartbeats would miss each other.
     for node in peers.filter(|node| *node > config.node.id) {
         let known_cores = Rc::new(Cell::new(1));
         glommio::spawn_local(dial::control(core.clone(), node, 0, known_cores)).detach();

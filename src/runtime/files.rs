@@ -28,7 +28,7 @@ pub(super) enum Job {
     Provide,
     Name(BlockNo),
     Free(FileName),
-    /// Opens a file again, after a copy has taken its place if it has a hard link.
+    /// Reopens a file. A hard-linked file is first replaced with a copy.
     Separate(FileName),
     SyncDirectory,
 }
@@ -41,7 +41,7 @@ pub(super) struct Place {
 }
 
 impl Job {
-    /// The file that it is about, by its name in the log's directory; empty for the directory.
+    /// The name of the job's file in the log's directory. Empty for the directory itself.
     fn file(self) -> String {
         match self {
             Job::Open(name) | Job::Free(name) | Job::Separate(name) => file_name(name),
@@ -56,10 +56,10 @@ impl Place {
         self.directory.join(file_name(name))
     }
 
-    /// Bytes from the start of a file in which a write need not ask to be durable.
+    /// Length of the file prefix in which writes need no sync flag.
     pub(super) fn settled(&self, file: &File) -> u64 {
         if self.dsync {
-            // Each write waits for the medium as the file was opened.
+            // The file's open flags already make every write durable.
             return u64::MAX;
         }
         settled_bytes(file)
@@ -74,7 +74,7 @@ impl Place {
                 spares.provide(&target).and_then(|()| {
                     let opened = open_direct(&target, false, self.dsync);
                     if opened.is_err() {
-                        // It was not provided: the next attempt must find the name free.
+                        // Provisioning failed. Free the name for the next attempt.
                         let _ = fs::remove_file(&target);
                     }
                     opened.map(Some)
@@ -100,7 +100,7 @@ impl Place {
                 return DiskError::NoSpace;
             }
             let failed = disk_error(&error);
-            // A full disk is told of once, by the log that needs the space.
+            // The log that needs the space reports a full disk, once.
             if let Some(denied) = denied(&self.directory.join(job.file()), &error) {
                 tracing::error!("{denied}; fix: {}", OWNER_FIX);
             } else if failed != DiskError::NoSpace {
@@ -111,8 +111,7 @@ impl Place {
         })
     }
 
-    /// Gives a file back. One that has the name of a segment and never was one stays, under another
-    /// name.
+    /// Reclaims a file. A foreign file that is only named like a segment is renamed and kept.
     fn free(&self, name: FileName, spares: &Spares) -> io::Result<()> {
         let path = self.path(name);
         if begins_as_segment(&path)? {
@@ -130,7 +129,8 @@ impl Place {
         sync_directory(&self.directory)
     }
 
-    /// The file, after which no write of the node reaches what a hard link names.
+    /// Opens a file, first replacing it with a copy if it is hard-linked. The node's writes then
+    /// never reach the link.
     fn separate(&self, name: FileName, spares: &Spares) -> io::Result<File> {
         let path = self.path(name);
         if is_linked(&File::open(&path)?) {
@@ -140,21 +140,20 @@ impl Place {
             tracing::info!(%path, "this file has a hard link (cp -al?): the node goes on in a \
                 copy, and the link keeps the old file");
         }
-        // Also after a copy whose name may not have become durable.
+        // Always sync: the rename of an earlier copy may not be durable yet.
         sync_directory(&self.directory)?;
         open_direct(&path, false, true)
     }
 
     fn name(&self, base: BlockNo) -> io::Result<()> {
-        // First, so that nothing is renamed without a descriptor for the rest.
+        // Open the directory first, so that the sync after the rename cannot lack a descriptor.
         let directory = File::open(&self.directory)?;
         let (from, to) = (FileName::Next, FileName::Segment(base));
         rename_new(&self.path(from), &self.path(to))?;
         directory.sync_all()
     }
 
-    /// Creates the directory and its zeroed checkpoint if they are not there, durably; lists the
-    /// log's files.
+    /// Durably creates the directory and a zeroed checkpoint if missing. Returns the log's files.
     pub(super) fn prepare(&self) -> io::Result<Vec<FileEntry>> {
         create_directory(&self.directory)?;
         check_with_neighbours(&self.directory)?;
@@ -168,7 +167,7 @@ impl Place {
             }
             let file = open_direct(&checkpoint, true, false)?;
             allocate(&file, whole)?;
-            // Whatever a shorter file holds stays: it is for recovery to judge.
+            // Keep the contents of a short file: recovery validates them.
             let from = len.next_multiple_of(CHECKPOINT_COPY as u64);
             let zeros = AlignedBytes::zeroed(2 * CHECKPOINT_COPY);
             file.write_all_at(&zeros.bytes()[from as usize..], from)?;
@@ -194,7 +193,7 @@ impl Place {
     }
 }
 
-/// Whether a file begins with what this program writes there: the mark of a segment, or zeros.
+/// Whether a file begins with the segment magic or zeros, as this program's files do.
 fn begins_as_segment(path: &Path) -> io::Result<bool> {
     let mut bytes = Vec::new();
     let first = DISK_ALIGNMENT as u64;
@@ -228,7 +227,7 @@ pub(super) fn parse_name(name: &str) -> Option<FileName> {
 pub(super) const OWNER_FIX: &str =
     "give the file to that user (chown), or let it read and write (chmod u+rw)";
 
-/// That a file may not be used, with its name and the user, if that is what the error says.
+/// For a permission error, a message that names the file and the user.
 pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
     let is_denied = matches!(error.raw_os_error(), Some(libc::EACCES | libc::EPERM));
     let user = rustix::process::geteuid().as_raw();
@@ -260,7 +259,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// What the log is told of a failure.
+/// Converts an I/O error to the error that the log receives.
 pub(super) fn disk_error(error: &io::Error) -> DiskError {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => DiskError::NoSpace,
@@ -279,7 +278,7 @@ pub(super) fn open_direct(path: &Path, create: bool, dsync: bool) -> io::Result<
         .open(path)
 }
 
-/// Files can do without it: the disk is then full earlier.
+/// Tries to disable copy-on-write. Failure only means that the disk fills up earlier.
 pub(super) fn prefer_in_place(directory: &Path) {
     if let Err(error) = write_in_place(directory) {
         let path = directory.display();
@@ -288,7 +287,7 @@ pub(super) fn prefer_in_place(directory: &Path) {
     }
 }
 
-/// Creates a directory that may exist, with its name durable in the one above it.
+/// Creates a directory if missing and syncs its parent.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         fs::create_dir_all(path)?;
@@ -302,7 +301,7 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     sync_directory(path)
 }
 
-/// Bytes that may still be taken of the file system that holds `path`, by those who are not root.
+/// Bytes available to non-root users on the file system that holds `path`.
 pub(super) fn available(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(path)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
@@ -323,7 +322,7 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     fallocate(file, FallocateFlags::empty(), bytes)
 }
 
-/// The same, and all of it reads as zeros without being written.
+/// Like `allocate`, but the whole file then reads as zeros without being written.
 pub(super) fn allocate_zero_range(file: &File, bytes: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::ZERO_RANGE, bytes) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {

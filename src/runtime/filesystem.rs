@@ -14,8 +14,8 @@ use std::path::Path;
 
 /// `FS_IOC_FIEMAP`, `FIEMAP_EXTENT_*`: the kernel's `linux/fiemap.h`.
 const FIEMAP: libc::c_ulong = 0xC020_660B;
-/// Unknown, delayed, encoded, encrypted, not aligned, inline, tail, unwritten, shared: a write
-/// there changes more than bytes of the file.
+/// Extent flags under which a write also changes metadata: unknown, delayed, encoded, encrypted,
+/// not aligned, inline, tail, unwritten, shared.
 const UNSETTLED: u32 = 0x2 | 0x4 | 0x8 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800 | 0x2000;
 const LAST: u32 = 0x1;
 const EXTENTS: usize = 32;
@@ -43,7 +43,7 @@ struct Extents {
     list: [Extent; EXTENTS],
 }
 
-/// Says once, at the start, that the data lies in memory.
+/// Warns once at startup if the data is on an in-memory file system.
 pub(super) fn warn_of_memory(directory: &Path) {
     if let Ok(Some(name)) = memory_file_system(directory) {
         tracing::warn!(
@@ -58,9 +58,9 @@ fn kind(file: &File) -> io::Result<i64> {
     Ok(fstatfs(file)?.f_type)
 }
 
-/// Bytes from the start of a file in which a write changes nothing but bytes of the file: no
-/// metadata that would lie in the journal of the file system, in memory, when the write has ended.
-/// Known of ext4 alone: xfs and btrfs may move a write elsewhere after a copy by reflink.
+/// Length of the file prefix in which a write changes only file data. Such a write leaves no
+/// metadata pending in the file system's in-memory journal. This is known only for ext4: xfs and
+/// btrfs may relocate a write after a reflink copy.
 pub(super) fn settled_bytes(file: &File) -> u64 {
     if kind(file).ok() != Some(libc::EXT4_SUPER_MAGIC) {
         return 0;
@@ -91,9 +91,8 @@ pub(super) fn settled_bytes(file: &File) -> u64 {
     }
 }
 
-/// Has new files of a directory written in place, on a file system that would not: a segment whose
-/// space is taken could otherwise meet a full disk at every write. Blocks have checksums of their
-/// own.
+/// Disables copy-on-write for new files in a directory. Otherwise any write to a preallocated
+/// segment could hit a full disk. Blocks have their own checksums.
 pub(super) fn write_in_place(directory: &Path) -> io::Result<()> {
     let directory = File::open(directory)?;
     if kind(&directory)? != libc::BTRFS_SUPER_MAGIC {
@@ -103,10 +102,10 @@ pub(super) fn write_in_place(directory: &Path) -> io::Result<()> {
     Ok(ioctl_setflags(&directory, flags)?)
 }
 
-/// Refuses a directory into which no file can be renamed from beside it: on a disk of its own, by a
-/// symlink or a mount.
+/// Refuses a directory that a symlink or mount puts on another disk than its siblings. Files could
+/// not be renamed into it.
 pub(super) fn check_with_neighbours(directory: &Path) -> io::Result<()> {
-    // By its name: what is above the target of a symlink is no neighbour.
+    // Use the lexical parent: the parent of a symlink's target does not hold the siblings.
     let above = directory
         .parent()
         .filter(|above| !above.as_os_str().is_empty());
@@ -116,7 +115,7 @@ pub(super) fn check_with_neighbours(directory: &Path) -> io::Result<()> {
     Err(io::Error::from_raw_os_error(libc::EXDEV))
 }
 
-/// Device and mount of a directory: a rename must leave neither.
+/// Device and mount of a directory. A rename cannot cross either.
 fn mount_of(path: &Path) -> io::Result<(u32, u32, u64)> {
     let wanted = StatxFlags::BASIC_STATS | StatxFlags::MNT_ID;
     let found = statx(CWD, path, AtFlags::empty(), wanted)?;

@@ -26,7 +26,7 @@ use std::task::Poll;
 /// What goes to the core that owns a log.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// A client asks. The batch of an append is here; its event names no buffer yet.
+    /// A client request. An append carries its batch here; its event has no buffer yet.
     Event {
         log: LogId,
         event: Event,
@@ -38,11 +38,11 @@ pub(super) enum Ask {
         log: LogId,
         bytes: usize,
     },
-    /// The client is gone; nothing of it follows.
+    /// The client disconnected. No more messages follow for this connection.
     Gone { connection: ConnectionId },
 }
 
-/// What comes back.
+/// A response from the owning core.
 #[derive(Debug)]
 pub(super) struct Answer {
     request: Request,
@@ -102,18 +102,18 @@ struct Neighbour {
     lanes: LaneEnds,
     /// Connections that wait for room among the requests.
     room: Line,
-    /// The task that takes requests, when there may be one.
+    /// Wakes the task that receives requests.
     asked: Signal,
-    /// The task that sends answers, when it may send one.
+    /// Wakes the task that sends responses.
     outgoing: Signal,
-    /// The task that takes answers, when there may be one.
+    /// Wakes the task that receives responses.
     answered: Signal,
     /// Answers that wait for room. Their buffers are held.
     outbox: RefCell<VecDeque<Waiting>>,
-    /// What the owner of a log has yet to hear of payloads that have left: at most one entry for
-    /// each live connection and log.
+    /// Sent payload bytes not yet reported to the log's owner. Has at most one entry for each live
+    /// connection and log.
     owed: RefCell<BTreeMap<(ConnectionId, LogId), usize>>,
-    /// Logs here that know of a connection there.
+    /// For each connection of the other core, the local logs that know it.
     known: RefCell<BTreeMap<ConnectionId, BTreeSet<usize>>>,
 }
 
@@ -169,7 +169,7 @@ impl Handoffs {
     }
 }
 
-/// Somebody rang: wakes the tasks that may go on now. Cheap when nothing is there.
+/// Handles a wake-up by waking the tasks that can proceed. Cheap when there is no work.
 pub(super) fn hear(core: &Core) {
     for (index, neighbour) in core.handoffs.neighbours() {
         pay(core, index, neighbour);
@@ -195,8 +195,8 @@ pub(super) fn start(core: &Rc<Core>) {
     }
 }
 
-/// Hands a request to the owner of its log once there is room; false if the connection ended
-/// before. The batch is copied when there is room, not before.
+/// Hands a request to the core that owns its log. Waits for room in the lane before copying the
+/// batch. Returns false if the connection ended first.
 pub(super) async fn hand_over(
     core: &Core,
     connection: &Connection,
@@ -276,7 +276,7 @@ async fn wait_for_room(
     .await
 }
 
-/// The owner of a log is to hear that a payload has left, when there is room to say so.
+/// Reports a sent payload to the log's owner once the lane has room.
 pub(super) fn owe(core: &Core, connection: ConnectionId, (owner, log): (usize, LogId), n: usize) {
     let neighbour = core.handoffs.with(owner);
     *neighbour
@@ -380,7 +380,7 @@ fn request_of(event: &Event) -> Request {
     }
 }
 
-/// A log of this core answers a client of core `home`: the answer goes there in its turn.
+/// Queues a local log's response for a client of core `home`.
 pub(super) fn answer(
     core: &Core,
     home: usize,

@@ -20,10 +20,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a dead process's last writes may take before its lock counts as that of a live one.
+/// How long a dead process's in-flight writes may hold the lock. After that the holder counts as
+/// alive.
 const LAST_WRITES: Duration = Duration::from_secs(2);
 
-/// Which disk it is, and which ones belong to the cluster.
+/// The file that identifies this disk and the cluster's member disks.
 const MEMBERS: &str = "members.toml";
 
 /// Version of everything in the directory.
@@ -36,7 +37,7 @@ struct Identity {
     cluster: u32,
     node: u32,
     shards: u16,
-    /// Directories of before there was a choice are a set's.
+    /// Directories that predate this field belong to a set.
     #[serde(default = "set")]
     kind: String,
     /// Names of the capabilities that the cluster is finalized with.
@@ -111,8 +112,9 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
     fail(value, rule, "stop that process, or name another directory")
 }
 
-/// Whether the directory belongs to the configured node; writes that down if nobody did before and
-/// `write` is set. What its cluster is finalized with; refused if this version does not know that.
+/// Checks that the directory belongs to the configured node. Records the identity if there is none
+/// and `write` is set. Returns the cluster's finalized capabilities, or an error if this version
+/// does not know them.
 pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> {
     let directory = &config.node.data_dir;
     let ours = of(config, Capabilities::NONE);
@@ -136,7 +138,7 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
             if !write {
                 return Ok(Capabilities::NONE);
             }
-            // Before node.toml: a directory that has that one alone is of an older version.
+            // Write members.toml first: node.toml alone marks a directory of an older version.
             check_members(config, true)?;
             let written = write_down(directory, &ours);
             written.map(|()| Capabilities::NONE).map_err(|error| {
@@ -261,7 +263,7 @@ pub(super) fn write_standing(config: &Config, standing: &Standing) -> io::Result
     sync_directory(directory)
 }
 
-/// What a node of this configuration writes down.
+/// The identity that a node with this configuration records.
 fn of(config: &Config, finalized: Capabilities) -> Identity {
     Identity {
         format: FORMAT,
@@ -273,7 +275,7 @@ fn of(config: &Config, finalized: Capabilities) -> Identity {
     }
 }
 
-/// What a directory says that its cluster is finalized with.
+/// The finalized capabilities recorded in a directory.
 fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError> {
     let names = found.finalized.iter().map(String::as_str);
     Capabilities::from_names(names).map_err(|name| {
@@ -289,7 +291,7 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
     })
 }
 
-/// Writes down, durably, that the cluster is finalized with these. The directory is this process's.
+/// Durably records the finalized capabilities. This process must hold the directory lock.
 pub(super) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
     let directory = &config.node.data_dir;
     let text = toml::to_string(&of(config, capabilities)).map_err(io::Error::other)?;

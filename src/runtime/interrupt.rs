@@ -25,8 +25,8 @@ impl Sleeper {
         Sleeper(rustix::thread::gettid().as_raw_pid())
     }
 
-    /// Ends the wait that the thread is in. One that it is only about to begin is not ended: call
-    /// again until the thread is seen to go on.
+    /// Interrupts the thread's current wait. A wait that has not begun yet is unaffected, so retry
+    /// until the thread makes progress.
     pub(super) fn interrupt(&self) {
         // SAFETY: three integers. A thread that has ended is not found, which is no harm.
         unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), self.0, SIGNAL) };

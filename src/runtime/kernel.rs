@@ -6,9 +6,8 @@ use std::fs;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The kernel's boot id: another one means that the machine was restarted in between. If it cannot
-/// be read, nobody knows whether it was, so each start gets one of its own. `dsync`: whether writes
-/// survive a restart anyway.
+/// The kernel's boot id, which changes with each reboot. If it is unreadable, a reboot cannot be
+/// ruled out, so each start gets a new id. `dsync`: whether writes survive a reboot anyway.
 pub(super) fn boot_id(dsync: bool) -> [u8; 16] {
     let text = fs::read_to_string(BOOT_ID).unwrap_or_default();
     read_boot_id(&text).unwrap_or_else(|| {
@@ -59,14 +58,14 @@ pub(super) fn warn_of_stalls() {
     }
 }
 
-/// Kernels without "io-wq: serialize hash clear with wakeup", of which workers may miss that a file
-/// is free for the next write. 5.11 to 5.13 never got it.
+/// Whether the kernel lacks the fix "io-wq: serialize hash clear with wakeup". Without it, workers
+/// may miss that a file is free for the next write. 5.11 to 5.13 never got the fix.
 fn stalls_writes(version: Version) -> bool {
     matches!(version, (5, 11..=13, _) | (5, 14, 0..=18) | (5, 15, 0..=2))
 }
 
-/// The version of the kernel's authors. Distributions stay at patch 0 and bring in later ones:
-/// Ubuntu and Debian say up to which; of the others' nothing is known.
+/// The upstream kernel version. Distributions report patch level 0 and backport later patches.
+/// Ubuntu and Debian expose the real level; for other distributions it is unknown.
 fn upstream(release: &str, build: &str, signature: &str) -> Option<Version> {
     if let Some(version) = signature.split_whitespace().last() {
         return numbers(version);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, SyncSender};
 
-/// What both ends count. The sender alone adds, the receiver alone takes away.
+/// Counters shared by both ends. Only the sender adds, and only the receiver subtracts.
 #[derive(Debug, Default)]
 struct Load {
     entries: AtomicUsize,
@@ -45,13 +45,13 @@ pub(super) fn lane<T>() -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Sender<T> {
-    /// Whether a message of so many bytes may be sent now. If not, the receiver will ring.
+    /// Whether a message of `bytes` fits now. If not, the receiver will wake the sender.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         if self.load.has_room(bytes) {
             return true;
         }
-        // Said first and looked at again: the receiver takes a message away and then looks whether
-        // room is wanted, so one of the two sees the other.
+        // Set the flag, then check again. The receiver removes a message and then reads the flag,
+        // so at least one side sees the other's update.
         self.load.wanted.store(true, Ordering::SeqCst);
         self.load.has_room(bytes)
     }
@@ -62,14 +62,14 @@ impl<T> Sender<T> {
         self.load.entries.fetch_add(1, Ordering::SeqCst);
         self.load.bytes.fetch_add(bytes, Ordering::SeqCst);
         let sent = self.channel.try_send((message, bytes));
-        // Full never happens: entries count what is in the channel. A receiver that is gone has
-        // ended with its executor, and with the process.
+        // The channel is never full, because `entries` counts its messages. The receiver is gone
+        // only if its executor has ended and the process is exiting.
         drop(sent);
     }
 }
 
 impl<T> Receiver<T> {
-    /// The next message, and whether the sender wants to hear of the room that it leaves.
+    /// The next message, and whether the sender is waiting for room.
     pub(super) fn take(&self) -> Option<(T, bool)> {
         let (message, bytes) = self.channel.try_recv().ok()?;
         self.load.bytes.fetch_sub(bytes, Ordering::SeqCst);

@@ -22,8 +22,8 @@ pub(super) fn is_linked(file: &File) -> bool {
     file.metadata().is_ok_and(|found| found.nlink() > 1)
 }
 
-/// Puts a copy in the place of a file, by way of `scratch`. What the copy holds is durable; its
-/// name is once the directory is synced.
+/// Replaces a file with a copy made at `scratch`. The copy's contents are durable on return. The
+/// rename is durable once the directory is synced.
 pub(super) fn replace_by_copy(path: &Path, scratch: &Path) -> io::Result<()> {
     let copied = copy(path, scratch).and_then(|()| fs::rename(scratch, path));
     if copied.is_err() {
@@ -32,8 +32,7 @@ pub(super) fn replace_by_copy(path: &Path, scratch: &Path) -> io::Result<()> {
     copied
 }
 
-/// Opens a file of a node that is stopped, or of a backup, to write in it: no hard link sees the
-/// writes.
+/// Opens a file of a stopped node or a backup for writing. The writes reach no hard link.
 pub(super) fn open_alone(path: &Path) -> io::Result<File> {
     if is_linked(&File::open(path)?) {
         replace_by_copy(path, &path.with_extension("copy"))?;
@@ -88,7 +87,7 @@ impl OwnWrite {
     }
 }
 
-/// A change to a file that waits until the file is the node's alone.
+/// A change that waits until its file has no hard link.
 #[derive(Debug)]
 pub(super) enum Change {
     Write(OwnWrite),
@@ -102,6 +101,6 @@ pub(super) struct Line {
     pub(super) waiting: VecDeque<(Ticket, Change)>,
     /// Whether a blocking thread is at work on one.
     pub(super) is_busy: bool,
-    /// Whether the file that is open may not be the one with the name: the copying failed.
+    /// The copy failed, so the open file may no longer be the file at the path.
     pub(super) is_unsure: bool,
 }

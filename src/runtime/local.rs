@@ -38,7 +38,7 @@ impl Signal {
         .await;
     }
 
-    /// Whether it was given since it was last waited for; takes it back.
+    /// Clears the signal. Returns whether it was pending.
     pub(super) fn take(&self) -> bool {
         self.given.replace(false)
     }
@@ -52,8 +52,7 @@ impl Signal {
     }
 }
 
-/// Tasks that wait for something of which there is never enough: the first to come is the first to
-/// go, so that none waits for ever.
+/// A queue of tasks waiting for a scarce resource. It is FIFO, so no task starves.
 #[derive(Debug, Default)]
 pub(super) struct Line {
     next: Cell<u64>,
@@ -64,8 +63,8 @@ pub(super) struct Line {
 pub(super) type Ticket = Option<u64>;
 
 impl Line {
-    /// Whether this task may go on, which is when those before it have and `room` says so. Takes a
-    /// place in the line if not.
+    /// Whether this task may proceed: no task is ahead of it and `room` returns true. Otherwise the
+    /// task joins the queue.
     pub(super) fn may_go(
         &self,
         ticket: &mut Ticket,
@@ -91,7 +90,7 @@ impl Line {
         false
     }
 
-    /// Gives up the place, if one was taken; the next one may look.
+    /// Leaves the queue, if queued, and wakes the next task.
     pub(super) fn leave(&self, ticket: &mut Ticket) {
         if let Some(number) = ticket.take() {
             self.waiting
@@ -115,8 +114,7 @@ fn off(us: u64) -> u64 {
     us
 }
 
-/// The wall clock, off by what `MILLRACE_CLOCK_OFFSET_MS` says: for tests, which never touch the
-/// machine's own.
+/// The wall clock shifted by `MILLRACE_CLOCK_OFFSET_MS`, so that tests never set the system clock.
 #[cfg(feature = "faults")]
 fn off(us: u64) -> u64 {
     let Ok(offset) = std::env::var("MILLRACE_CLOCK_OFFSET_MS") else {

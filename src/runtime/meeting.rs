@@ -23,14 +23,14 @@ use std::time::Duration;
 
 /// Two nodes agree after three rounds; others may change the lists meanwhile.
 const ROUNDS: usize = 16;
-/// Time between two looks whether the list of members has changed.
+/// Interval between checks for a changed member list.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The list of members that a connection was made with, as a count of its changes. None: the other
-/// node knows of no such list.
+/// The member list's change count when a connection was made. None if the peer does not support
+/// member lists.
 pub(super) type Agreed = Option<u64>;
 
-/// Compares disks with a node that has said what it can.
+/// Compares disks with a node that has announced its capabilities.
 pub(super) async fn agree(
     core: &Rc<Core>,
     connection: &Connection,
@@ -86,8 +86,8 @@ async fn is_at_home(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> b
     found.iter().any(|address| address.ip() == from)
 }
 
-/// Makes the first list of members if it is this node's to make and all others are connected.
-/// `order`: a node that was replaced, and what its new disk says.
+/// Creates the first member list if this node is responsible for it and all other nodes are
+/// connected. `order`: a replaced node and the report of its new disk.
 pub(super) async fn found(
     core: &Rc<Core>,
     order: Option<(NodeId, &Disks)>,

@@ -19,7 +19,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Beside what a node said, in the bit that is no capability's: it said something.
+/// Marks that a node has announced its capabilities. No capability uses this bit.
 const HEARD: u64 = 1;
 
 /// The other nodes.
@@ -28,7 +28,8 @@ pub(super) struct Members {
     others: BTreeMap<NodeId, Member>,
     /// In `node.toml`.
     finalized: AtomicU64,
-    /// What a node must have: the same, and ahead of it while it is being written.
+    /// Capabilities required of peers. Equals `finalized`, but is raised before the file is
+    /// written.
     demanded: AtomicU64,
     /// What `members.toml` says. Held for a moment only.
     standing: Mutex<Arc<Standing>>,
@@ -41,7 +42,7 @@ pub(super) struct Members {
 #[derive(Debug, Default)]
 struct Member {
     said: AtomicU64,
-    /// Number of its disk, as it said; 0: it has not said one.
+    /// The disk number that the node reported, or 0 if it has reported none.
     disk: AtomicU64,
     connections: AtomicUsize,
 }
@@ -122,7 +123,7 @@ impl Members {
         lock(&self.standing).clone()
     }
 
-    /// Where a node is: what `millrace replace` said last, else what the configuration says.
+    /// A node's address: from the latest `millrace replace`, else from the configuration.
     pub(super) fn address(&self, config: &Config, node: NodeId) -> String {
         let standing = self.standing();
         let told = standing
@@ -146,7 +147,7 @@ impl Members {
         }
     }
 
-    /// Changes what `members.toml` says: writes to the disk. Nothing happens if `change` says so.
+    /// Updates `members.toml` on disk. Does nothing if `change` returns `None`.
     fn change(
         &self,
         config: &Config,
@@ -195,8 +196,8 @@ impl Members {
         })
     }
 
-    /// The first list of the cluster's members, if it is this node's to make and all are there, but
-    /// for one that is replaced.
+    /// The first member list, if this node is responsible for creating it and all nodes are
+    /// connected. A replaced node need not be connected.
     pub(super) fn can_found(&self, config: &Config, replaced: Option<Entry>) -> Option<Vec<Entry>> {
         let standing = self.standing();
         let is_first = self.others.keys().all(|other| *other > config.node.id);
@@ -224,9 +225,9 @@ impl Members {
         Some(entries)
     }
 
-    /// A configured node says what it can; refused if it lacks what is finalized.
+    /// Records a configured node's capabilities. Refuses the node if it lacks a finalized one.
     pub(super) fn check(&self, node: NodeId, said: Capabilities) -> Result<(), Refused> {
-        // Noted before the look, as `finalize` demands before it looks: one of the two sees it.
+        // Store before checking, as `finalize` does, so at least one side sees the other's update.
         if let Some(member) = self.others.get(&node) {
             member.said.store(said.bits() | HEARD, Ordering::SeqCst);
         }
@@ -237,7 +238,7 @@ impl Members {
         }
     }
 
-    /// What a node said last; nothing if it said nothing yet.
+    /// The capabilities that a node last announced. Empty if it has announced none.
     pub(super) fn said(&self, node: NodeId) -> Capabilities {
         let member = self.others.get(&node);
         member.and_then(Member::capabilities).unwrap_or_default()
@@ -270,7 +271,8 @@ impl Members {
         })
     }
 
-    /// Finalizes the cluster, at this node, with all that it has. What came of it, or why not.
+    /// Finalizes all of this node's capabilities, on this node. Returns the outcome or the reason
+    /// for refusing.
     pub(super) fn finalize(&self, config: &Config) -> Result<String, String> {
         let (node, all) = (config.node.id, Capabilities::HERE);
         let names = all.names().join(" ");
@@ -305,7 +307,7 @@ impl Members {
         }
     }
 
-    /// Whether all others are connected and have these.
+    /// Checks that all other nodes are connected and have these capabilities.
     fn all_have(&self, all: Capabilities) -> Result<(), String> {
         for (node, member) in &self.others {
             let lacks = all.without(member.capabilities().unwrap_or_default());
@@ -325,7 +327,7 @@ impl Members {
         Ok(())
     }
 
-    /// Each configured node: address, whether it is connected, what it said that it can.
+    /// The address, connection state and announced capabilities of each configured node.
     pub(super) fn json(&self, config: &Config) -> Value {
         let standing = self.standing();
         let row = |node: NodeId| {

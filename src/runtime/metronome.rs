@@ -21,9 +21,9 @@ const BEAT: Duration = Duration::from_millis(1);
 const BUSY_BEATS: u32 = 20;
 /// Time between two looks while every executor is idle.
 const IDLE_BEAT: Duration = Duration::from_millis(5);
-/// Beats after which a poke that was not taken is repeated the first time; each time doubles it.
+/// Beats before an unhandled poke is first repeated. The interval doubles with each repeat.
 const FIRST_REPEAT: u32 = 8;
-/// And no more than this: a core that hangs for hours still gets fewer than 32,767.
+/// Caps the repeat interval. A core that hangs for hours still gets fewer than 32,767 pokes.
 const LAST_REPEAT: u32 = 1024;
 
 /// What the thread and one executor share.
@@ -69,7 +69,7 @@ impl Metronome {
         }
     }
 
-    /// One look of the thread: pokes, and pokes again if the last one was not taken for too long.
+    /// Pokes the executor. Repeats a poke that has been unhandled for too long.
     fn beat(&self, patience: &mut Patience) {
         if patience.is_over(self.poked.load(Ordering::Acquire)) {
             self.poked.store(false, Ordering::Release);
@@ -77,13 +77,13 @@ impl Metronome {
         self.poke();
     }
 
-    /// The task that is woken: calls `hear` each time and, once a stop was asked for, `stop` until
-    /// that says that it was heard. It never ends.
+    /// The task that pokes wake. It calls `hear` on every wake-up. After a stop request it also
+    /// calls `stop`, until that returns true. It never ends.
     pub(super) async fn listen(&self, stop: impl Fn() -> bool, hear: impl Fn()) {
         let mut told = false;
         poll_fn(|context| {
             self.waker.get_or_init(|| context.waker().clone());
-            // Before anything is looked at: a poke from now on comes again.
+            // Clear the flag before any check, so that a later poke wakes this task again.
             self.poked.swap(false, Ordering::AcqRel);
             if self.stop.load(Ordering::Acquire) && !told {
                 told = stop();
@@ -110,7 +110,7 @@ impl Patience {
         }
     }
 
-    /// Whether the poke is to be repeated, at a beat that finds it untaken or not.
+    /// Counts a beat and returns whether to repeat the poke. `untaken`: the poke is still pending.
     fn is_over(&mut self, untaken: bool) -> bool {
         if !untaken {
             *self = Patience::new();

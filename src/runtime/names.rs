@@ -25,14 +25,14 @@ struct Name {
     found: Vec<SocketAddr>,
     /// Where a connection to the node was opened last.
     worked: Option<IpAddr>,
-    /// Since when a thread looks it up.
+    /// When the running lookup began.
     looking_since: Option<Instant>,
     /// When the last look-up ended, and its error.
     answered: Option<(Instant, Option<String>)>,
 }
 
 impl Name {
-    /// What a dial goes by now.
+    /// The addresses to dial now.
     fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
         if self.found.is_empty() {
             let error = self.answered.as_ref().and_then(|(_, error)| error.clone());
@@ -77,8 +77,8 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let parts = address.rsplit_once(':');
     let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let (host, port) = parts.ok_or(io::ErrorKind::InvalidInput)?;
-    // Brackets are not part of the address. `fe80::1%eth0` is: the system turns the name of the
-    // interface into the scope.
+    // Strip the brackets but keep a zone, as in `fe80::1%eth0`. The resolver turns the interface
+    // name into the scope id.
     let inner = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
     let found: Vec<SocketAddr> = (inner.unwrap_or(host), port).to_socket_addrs()?.collect();
     match found.is_empty() {
@@ -87,7 +87,8 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// The addresses of `host:port` for somebody who asked at `asked`; none while it is worth waiting.
+/// The addresses of `host:port` for a request made at `asked`. None if the caller should keep
+/// waiting.
 fn answer(address: &str, asked: Instant) -> Option<io::Result<Vec<SocketAddr>>> {
     let mut names = known();
     let name = names.entry(address.to_owned()).or_default();

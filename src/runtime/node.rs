@@ -24,16 +24,16 @@ pub(super) struct Node {
     pub(super) fingerprint: u32,
     /// What members prove to each other, if the cluster has a secret.
     pub(super) secrets: Option<Secrets>,
-    /// What the other nodes can, and what the cluster is finalized with.
+    /// The peers' capabilities and the cluster's finalized capabilities.
     pub(super) members: Members,
     /// The lock of the data directory, held until the process ends.
     pub(super) lock: File,
     pub(super) spares: Arc<Spares>,
     /// One for each core.
     pub(super) metronomes: Vec<Arc<Metronome>>,
-    /// What each core last said of its shards.
+    /// The shard statuses that each core last published.
     pub(super) published: Vec<Slot<Vec<LogStatus>>>,
-    /// What each core last said of itself.
+    /// The report that each core last published.
     pub(super) reports: Vec<Slot<CoreReport>>,
     /// Orders for each core.
     pub(super) mailboxes: Vec<Mailbox>,
@@ -65,18 +65,18 @@ pub(super) struct Counters {
     pub(super) refused_peers: AtomicU64,
     /// Connections accepted.
     pub(super) accepted: AtomicU64,
-    /// Connections closed because a core had enough, or not taken for want of a descriptor.
+    /// Connections refused at a core's connection limit or for lack of a descriptor.
     pub(super) refused: AtomicU64,
 }
 
 impl Node {
-    /// Where a node of the cluster is: what `millrace replace` said last, else what is configured.
+    /// A node's address: from the latest `millrace replace`, else from the configuration.
     pub(super) fn address(&self, node: NodeId) -> Option<String> {
         self.config.cluster.address(node)?;
         Some(self.members.address(&self.config, node))
     }
 
-    /// What one log gets of a pace that is set for the whole node; 0 for no bound.
+    /// One log's share of a node-wide rate limit. 0 means unlimited.
     pub(super) fn share_of_pace(&self, bytes_per_s: u64) -> u64 {
         let logs = self.config.cluster.logs().count() as u64;
         bytes_per_s.div_ceil(logs.max(1))

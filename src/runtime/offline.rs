@@ -21,7 +21,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// The first place of a log that is not what it must be.
+/// The first damaged position in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The file; it may be missing.

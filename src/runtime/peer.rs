@@ -90,7 +90,7 @@ async fn greet(
     trust::trusted(core, reader).await
 }
 
-/// A node that dialed stays outside: it, the shards and the operator hear why.
+/// Refuses a dialing node. Reports the reason to that node, the shards and the operator.
 fn turn_away(
     core: &Core,
     connection: &Connection,
@@ -180,8 +180,8 @@ pub(super) async fn serve(
     }
 }
 
-/// The disks of this node and of one that it dialed do not belong together: both nodes, the shards
-/// and the operator hear why.
+/// Handles a disk mismatch with a dialed node. Reports the reason to both nodes, the shards and the
+/// operator.
 async fn keep_away(
     core: &Core,
     connection: &Connection,
@@ -209,16 +209,16 @@ async fn keep_away(
             core.deliver(*local, Event::DialFailed { peer, why });
         }
     } else if refused.is_some() {
-        // Only an operator changes this, so the next attempt has time.
+        // Only an operator can fix this, so delay the retry.
         let ms = core.node.config.link.retry_backoff_ms;
         glommio::timer::sleep(Duration::from_millis(ms)).await;
     }
     ended
 }
 
-/// Tells the shards of an open connection and hands them its frames until it ends. A node that
-/// asks and does not take the answers is read no further; the side that dialed always reads, so
-/// the two never wait for each other.
+/// Announces an open connection to the shards and delivers its frames until it ends. The accepting
+/// side stops reading if the peer does not read its responses. The dialing side always reads, so
+/// the two cannot deadlock.
 async fn take_frames(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
@@ -368,7 +368,7 @@ fn deliver(
     }
 }
 
-/// A peer says that something of the log is wrong: a line, if it did not say so before.
+/// Logs an error that a peer reports for a log, unless it is a repeat.
 fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
     let Kind::Peer { node, .. } = connection.kind.get() else {
         return;

@@ -19,21 +19,22 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Limit of locked memory that the executors ask for, whatever they need.
+/// The locked-memory limit that the executors require, regardless of actual use.
 const MEMLOCK_LEAST: u64 = 512 << 10;
 
-/// The rings of an executor, the disk's last: bytes of the queues and of the entries to submit.
+/// Sizes in bytes of the queues and submission entries of an executor's rings. The disk ring is
+/// last.
 const RINGS: [(u64, u64); 4] = [(4672, 8192), (4672, 8192), (4672, 8192), (9280, 16_384)];
 
 /// How long a port may stay in use before it counts as another process's.
 const PORT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Whether io_uring may be used here, and knows what is asked of it.
+/// Checks that io_uring is permitted and supports the required operations.
 pub fn io_uring() -> Result<(), ConfigError> {
     let error = match io_uring::IoUring::new(8) {
         Ok(ring) => {
             let mut probe = io_uring::Probe::new();
-            // A kernel that cannot be asked knows none of the later operations.
+            // A kernel without probe support has none of the newer operations.
             let asked = ring.submitter().register_probe(&mut probe).is_ok();
             return operations(|code| asked && probe.is_supported(code));
         }
@@ -83,7 +84,7 @@ const OPERATIONS: [(u8, &str); 23] = [
     (opcode::Recv::CODE, "RECV"),
 ];
 
-/// Whether the kernel knows every operation; if not, all that it does not know are named.
+/// Checks that the kernel supports every operation. The error lists all missing ones.
 fn operations(knows: impl Fn(u8) -> bool) -> Result<(), ConfigError> {
     let unknown = OPERATIONS.iter().filter(|(code, _)| !knows(*code));
     let names: Vec<&str> = unknown.map(|(_, name)| *name).collect();
@@ -133,9 +134,8 @@ pub fn memlock(cores: usize) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Bytes that the kernel counts for so many executors. It counts the I/O memory once for each ring
-/// of the executor that it is registered with. Linux before 5.12 counts the rings too, and so does
-/// 6.18.
+/// Locked bytes that the kernel charges for `cores` executors. It charges the I/O memory once for
+/// each ring that registers it. Linux before 5.12 also charges the rings, and so does 6.18.
 fn memlock_needed(cores: usize, page: u64) -> u64 {
     let pages = |bytes: u64| bytes.div_ceil(page).next_power_of_two() * page;
     let rings = RINGS
@@ -144,7 +144,7 @@ fn memlock_needed(cores: usize, page: u64) -> u64 {
     // On large pages the memory may begin and end within one.
     let within = if page > 4096 { page } else { 0 };
     let io_memory = 3 * (pages(super::IO_MEMORY as u64) + within);
-    // What the start looks at io_uring with may not be gone yet.
+    // The rings of the startup probes may not be freed yet.
     let probes = 4 * page;
     MEMLOCK_LEAST.max(cores as u64 * (rings.sum::<u64>() + io_memory) + probes)
 }
@@ -161,7 +161,7 @@ fn may_lock_all() -> bool {
 /// Connections that a core lets in.
 #[derive(Clone, Copy, Debug)]
 pub struct Connections {
-    /// Of clients; those above it are told so.
+    /// Limit for clients. Further clients get an error.
     pub clients: usize,
     /// Of clients and members of the cluster.
     pub all: usize,
@@ -172,7 +172,7 @@ pub struct Connections {
 const CORE_DESCRIPTORS: usize = 24;
 const PROCESS_DESCRIPTORS: usize = 16;
 
-/// Lets this process open as many files as it may: that many. None if that cannot be done.
+/// Raises the open-file limit to the maximum and returns it. None on failure.
 pub fn raise_open_files() -> Option<usize> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -180,10 +180,10 @@ pub fn raise_open_files() -> Option<usize> {
     Some(limit.maximum.map_or(usize::MAX, |most| most as usize))
 }
 
-/// Raises the soft limit of open files to the hard one, and shares it out: each log has a
-/// descriptor for each of its files and three more, a connection takes two, and a quarter of what
-/// is left is kept for segments to come, so that clients never take what a log needs. A limit that
-/// does not carry the logs is refused; one that carries fewer connections than usual is told.
+/// Raises the soft open-file limit to the hard limit and divides it up. Each log gets one
+/// descriptor per file plus three. A connection takes two. A quarter of the remainder is reserved
+/// for future segments, so that clients never starve a log. Fails if the limit is too low for the
+/// logs. Warns if it allows fewer connections than usual.
 pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
     let usual = CORE_CONNECTIONS + CORE_CONNECTIONS_MORE;
     let cores = config.cores.count;
@@ -271,8 +271,8 @@ pub fn data_directory(path: &Path) -> Result<(), ConfigError> {
     existing_directory(path)
 }
 
-/// The directory itself if something is there, else the nearest one above it that exists: where a
-/// start creates what is missing.
+/// The path itself if it exists, else its nearest existing ancestor. Startup creates the missing
+/// directories there.
 pub fn nearest_directory(path: &Path) -> &Path {
     let above = |path: &&Path| !path.as_os_str().is_empty();
     let missing = |path: &Path| fs::symlink_metadata(path).is_err_and(|error| gone(&error));
@@ -329,8 +329,8 @@ fn direct_io(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The addresses on which the cores listen: base port, base port + 1 and so on. Of a name with
-/// several addresses the first one that other machines can reach.
+/// The cores' listen addresses: base port, base port + 1 and so on. If the name has several
+/// addresses, uses the first that other machines can reach.
 pub fn addresses(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
     let address = &config.node.address;
     let found = names::resolve(address).map_err(|error| {
@@ -342,7 +342,7 @@ pub fn addresses(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
     let outside = found.iter().find(|address| !address.ip().is_loopback());
     let base = *outside.unwrap_or(&found[0]);
     let at = |index: usize| {
-        // With all that an address has, such as the scope of a link-local one.
+        // Copy the whole address to keep fields such as a link-local scope id.
         let mut address = base;
         address.set_port(base.port() + index as u16);
         address
@@ -411,8 +411,8 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
     }
 }
 
-/// A socket bound to the address; nobody else may be listening there. The port of a process that
-/// was just killed is free only when the kernel has taken its rings apart, a little later.
+/// Binds a socket to an address that no other process listens on. A killed process frees its port
+/// after a short delay, once the kernel has torn down its rings.
 pub fn bind(address: SocketAddr) -> Result<Socket, ConfigError> {
     let until = Instant::now() + PORT_PATIENCE;
     loop {
@@ -430,7 +430,7 @@ pub fn bind(address: SocketAddr) -> Result<Socket, ConfigError> {
 fn try_bind(address: SocketAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(address);
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
-    // A port whose last connections still fade away can be used again at once.
+    // Allows binding while old connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
     Ok(socket)

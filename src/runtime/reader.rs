@@ -36,7 +36,7 @@ pub(super) struct Reader {
 /// A frame whose payload is still to be read.
 pub(super) struct Incoming {
     pub(super) header: FrameHeader,
-    /// None: no frame has this number.
+    /// None if the frame type is unknown.
     pub(super) body: Option<Result<Body, BodyError>>,
 }
 
@@ -87,7 +87,7 @@ impl Reader {
         Ok(Incoming { header, body })
     }
 
-    /// Has `count` bytes in the read buffer; false if the stream ended before the first of them.
+    /// Buffers `count` bytes. Returns false if the stream ended before the first byte.
     async fn fill(&mut self, count: usize) -> Result<bool, ReadError> {
         if self.filled.len() >= count {
             return Ok(true);
@@ -176,9 +176,9 @@ impl Reader {
         }
     }
 
-    /// Reads a run of `count` blocks, `payload` bytes in all, into a buffer of which it may use the
-    /// first `room` bytes. A block that cannot be found, because a header before it is broken or
-    /// says more than there is, leaves zeros in its place: whoever checks the run refuses it there.
+    /// Reads a run of `count` blocks, `payload` bytes in total, into the first `room` bytes of a
+    /// buffer. A corrupt header or an excessive length makes later blocks impossible to locate.
+    /// Zeros take their place, so validation rejects the run there.
     pub(super) async fn read_run(
         &mut self,
         buffer: BufferId,
@@ -197,7 +197,7 @@ impl Reader {
             let Some(used) = header.ok().map(|header| header.used_len as usize) else {
                 break;
             };
-            // A sound header is never below its own length.
+            // A valid header never declares a length below the header size.
             let rest = used - BLOCK_HEADER;
             if rest > left || padded(used) > room - at {
                 break;

@@ -23,14 +23,14 @@ pub(super) enum Met {
 /// Where, with whom and about which log.
 type Whose = (Met, NodeId, Option<LogId>);
 
-/// What was told and is not over.
+/// Refusals that have been logged and still apply.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     told: RefCell<BTreeMap<Whose, Code>>,
 }
 
 impl Refusals {
-    /// That is over: the next refusal is news.
+    /// Clears a refusal, so that the next one is logged.
     pub(super) fn over(&self, met: Met, node: NodeId, log: Option<LogId>) {
         self.told.borrow_mut().remove(&(met, node, log));
     }

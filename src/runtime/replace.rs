@@ -27,7 +27,7 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
         super::preflight::data_directory(directory)?;
         match identity::lock(directory) {
             Ok(_lock) => identity::check(config, true).map(|_| ())?,
-            // A node that was just started holds it, and has written the file meanwhile.
+            // A node that just started holds the lock and has written the file meanwhile.
             Err(error) => identity::standing(config).map(|_| ()).map_err(|_| error)?,
         }
     }
@@ -43,8 +43,8 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
     })
 }
 
-/// Tells one node that this disk takes the place of the one that it knows. Returns once the node
-/// has written that down; why not otherwise.
+/// Tells one node that this disk replaces the disk it has on record. Returns once the node has
+/// persisted the change, or with the reason for failure.
 pub fn order(
     config: &Config,
     secrets: Option<&Secrets>,

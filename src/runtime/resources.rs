@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 const EVERY: Duration = Duration::from_secs(5);
 /// Numbers older than this are no longer shown: the thread waits for the file system.
 const STALE: Duration = Duration::from_secs(30);
-/// A warning comes when less than this part is left, and once more at half of it, percent. It may
-/// come again when twice as much is left.
+/// Warn when free space drops below this percentage, and again below half of it. The warning rearms
+/// at twice this percentage.
 const DISK_LOW: u64 = 10;
 const FILES_LOW: u64 = 20;
 
-/// What was measured last: both belong to the process.
+/// The latest measurement. It is process-wide.
 static LAST: Mutex<Option<(Instant, Resources)>> = Mutex::new(None);
 
 /// Begins to measure; once is enough.
@@ -74,7 +74,7 @@ fn measure_for_ever(directory: &Path) {
     }
 }
 
-/// Whether the file that each data directory has is not there any more.
+/// Whether `node.toml`, which every data directory has, is missing.
 fn is_gone(directory: &Path) -> bool {
     let found = std::fs::metadata(directory.join("node.toml"));
     found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -115,8 +115,8 @@ fn measure(directory: &Path) -> io::Result<Resources> {
     })
 }
 
-/// Files that this process has open. Since Linux 6.2 the kernel says their number as the size of
-/// the directory that lists them; before, the size is 0 and they are counted.
+/// The number of open files in this process. Linux 6.2 and later report it as the size of the
+/// descriptor directory. Older kernels report 0, so the entries are counted.
 fn open_files() -> io::Result<u64> {
     let list = PathBuf::from("/proc/self/fd");
     match std::fs::metadata(&list)?.len() {
@@ -125,7 +125,7 @@ fn open_files() -> io::Result<u64> {
     }
 }
 
-/// Says once that little is left, once more at half of that, and again after it was better.
+/// Warns once below a threshold and once below half of it. Rearms at twice the threshold.
 #[derive(Debug)]
 struct Warning {
     percent: u64,

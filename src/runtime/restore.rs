@@ -26,7 +26,7 @@ const HARMLESS: [&str; 3] = ["lock", "lost+found", "node.toml.new"];
 pub enum RestoreError {
     /// The configuration does not fit the backup or the place.
     Config(ConfigError),
-    /// A byte of the backup is another one.
+    /// The backup is corrupt.
     Damaged(Damage),
     /// A file could not be read or written.
     Files(io::Error),
@@ -44,7 +44,7 @@ impl From<ConfigError> for RestoreError {
     }
 }
 
-/// Makes the data directory that the configuration names; what each log holds.
+/// Restores a backup into the configured data directory. Returns what each log holds.
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
     let logs = backup.logs()?;
     refuse_other_logs(&logs, config)?;
@@ -57,7 +57,7 @@ pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreErr
     refuse_taken(directory)?;
     let done = fill(backup, &logs, config);
     if done.is_err() {
-        // What cannot be removed does not start: `node.toml` goes last. The error stands.
+        // Remove `node.toml` last, so that no node starts on leftovers. Keep the original error.
         let cleared = clear(directory).and_then(|()| fs::remove_file(directory.join("node.toml")));
         if cleared.is_ok() && !was_there {
             let _ = fs::remove_dir_all(directory);

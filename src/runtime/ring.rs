@@ -32,8 +32,8 @@ pub(super) enum Transfer {
         len: u32,
         /// Where in the file.
         position: u64,
-        /// Whether it ends only when the medium has it, with all that is needed to read it again;
-        /// else that is as the file was opened.
+        /// Whether the write completes only once its data and the metadata needed to read it are
+        /// durable. If false, the file's open flags decide.
         durable: bool,
     },
     /// Reads a file to memory.
@@ -55,10 +55,9 @@ pub(super) enum Transfer {
 }
 
 impl Ring {
-    /// A ring with room for `depth` operations, and the eventfd that its completions count up.
-    /// Worker threads of the kernel may run on any of `cpus`: without that they share the
-    /// executor's.
-    /// `lock` stays open until the last operation has ended, even if the process is killed.
+    /// Creates a ring for `depth` operations and the eventfd that signals its completions. Kernel
+    /// workers may run on any of `cpus`; by default they would share the executor's CPU. `lock`
+    /// stays open until the last operation completes, even if the process is killed.
     pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<(Ring, OwnedFd)> {
         let quiet = IoUring::builder().setup_coop_taskrun().build(depth);
         let ring = quiet.or_else(|_| IoUring::new(depth))?;
@@ -83,8 +82,8 @@ impl Ring {
         Ok((ring, eventfd))
     }
 
-    /// Queues an operation; `name` comes back with its completion. Memory and file stay as they are
-    /// until then: that is the caller's promise.
+    /// Queues an operation whose completion will carry `name`. The caller must keep the memory and
+    /// the file unchanged until then.
     pub(super) fn push(&mut self, transfer: Transfer, name: u64) {
         let entry = match transfer {
             Transfer::Write {
@@ -110,8 +109,8 @@ impl Ring {
         self.waiting.push_back(entry.user_data(name));
     }
 
-    /// Hands to the kernel what is queued, as far as there is room for its completions: what does
-    /// not fit waits for some of those.
+    /// Submits as many queued operations as the completion queue has room for. The rest wait for
+    /// completions.
     pub(super) fn submit(&mut self) {
         while !self.waiting.is_empty() && self.in_flight < self.depth {
             let mut queue = self.ring.submission();
@@ -153,8 +152,8 @@ impl Ring {
         Some((entry.user_data(), entry.result()))
     }
 
-    /// Whether the kernel did not take something that it has room for: it must be asked again, no
-    /// completion will tell.
+    /// Whether the kernel left entries unsubmitted despite having room. The caller must retry,
+    /// because no completion will signal this.
     pub(super) fn must_ask_again(&mut self) -> bool {
         !self.ring.submission().is_empty()
             || (!self.waiting.is_empty() && self.in_flight < self.depth)

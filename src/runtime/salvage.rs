@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 /// Bytes copied or zeroed at once.
 const CHUNK: u64 = 1 << 20;
 
-/// Sound blocks behind a damaged place.
+/// Valid blocks after the damage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Behind {
     /// How many.
@@ -42,18 +42,18 @@ pub struct Behind {
 pub struct Survey {
     /// First block kept.
     pub log_start: BlockNo,
-    /// Blocks below it are sound, one behind the other.
+    /// Blocks below it are valid and contiguous.
     pub sound_end: BlockNo,
     /// Offset behind their last record.
     pub sound_offset: Offset,
-    /// What ends them, if blocks behind are known to have existed: else it is a torn tail, or
-    /// nothing, and the next start deals with it.
+    /// The damage that ends the valid blocks, if later blocks are known to have existed. Otherwise
+    /// the log ends cleanly or in a torn tail, which the next start handles.
     pub damage: Option<Damage>,
     /// What lies behind the damage.
     pub behind: Behind,
 }
 
-/// What a log gave up.
+/// The truncated part of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenUp {
     /// Where it lies now.
@@ -107,8 +107,8 @@ pub fn survey(directory: &Path, log: LogId, members: Vec<NodeId>) -> io::Result<
     })
 }
 
-/// The first block that goes if no record from `offset` on may stay: right behind the last records
-/// before it.
+/// The block at which to truncate to remove all records from `offset` on. It directly follows the
+/// last kept block that has records.
 pub fn block_at(directory: &Path, log: LogId, offset: Offset) -> io::Result<BlockNo> {
     let known = read_checkpoint(directory)?;
     let segments = segments(directory, log)?;
@@ -166,8 +166,8 @@ pub fn give_up(directory: &Path, log: LogId, from: BlockNo, lost: bool) -> io::R
     Ok(GivenUp { aside, end: from })
 }
 
-/// The marked checkpoint. A replica's says that its history is lost. A log without peers claims a
-/// block beyond `from`, so that recovery refuses it.
+/// The checkpoint that marks a truncation in progress. For a replica it marks the history as lost.
+/// For a log without peers it claims a block beyond `from`, so that recovery refuses the log.
 fn begun(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     let known = known.clone();
     let high_watermark = match lost {
@@ -189,7 +189,7 @@ fn ended(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     let mut faulty = known.faulty.clone();
     faulty.retain(|(_, end)| *end <= from);
     Checkpoint {
-        // That of `begun` came between.
+        // The checkpoint from `begun` used the sequence number in between.
         sequence: known.sequence + 2,
         scan_from: known.scan_from.min(from),
         high_watermark: known.high_watermark.min(from),
@@ -237,7 +237,7 @@ fn log_start(known: Option<&Checkpoint>, segments: &[Segment], log: LogId) -> io
     })
 }
 
-/// Copies a file durably into another directory, with ones for what of it cannot be read.
+/// Durably copies a file into another directory. Unreadable bytes become 0xFF.
 fn copy(path: &Path, to: &Path) -> io::Result<()> {
     let from = File::open(path)?;
     let copied = File::create(to.join(path.file_name().unwrap_or_default()))?;
@@ -264,8 +264,7 @@ fn new_aside(directory: &Path, log: LogId) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Zeroes a file from `from` on, the last bytes first, so that no sound block stands behind an
-/// erased one.
+/// Zeroes a file from `from` on. Works backwards, so that no valid block follows an erased one.
 fn zero_from(path: &Path, from: u64, len: u64) -> io::Result<()> {
     let file = open_alone(path)?;
     let zeros = vec![0; CHUNK as usize];
@@ -283,8 +282,8 @@ fn zero_from(path: &Path, from: u64, len: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// After the first of its two checkpoints and before the second, a member of a set has lost its
-    /// history, and a log without peers ends before what it says that it had.
+    /// Between the two checkpoints of a truncation, a replica's history counts as lost. A log
+    /// without peers ends earlier than its checkpoint claims.
     #[test]
     fn an_interrupted_cut_is_known_by_its_checkpoint() {
         let known = Checkpoint {

@@ -37,7 +37,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
                     /dev/urandom`, and mode 0600";
         refused(error.to_string(), rule, fix.to_owned())
     };
-    // A pipe would wait for somebody who writes into it.
+    // A blocking open of a FIFO would wait for a writer.
     let mut options = OpenOptions::new();
     let file = options.read(true).custom_flags(libc::O_NONBLOCK).open(path);
     let file = file.map_err(failed)?;
@@ -82,7 +82,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
     })
 }
 
-/// Says once that members have no secret to prove, where other machines may connect.
+/// Warns once if the cluster has no secret and other machines can connect.
 pub(super) fn warn_of_none(config: &Config, listens: &[SocketAddr]) {
     let open = listens.iter().find(|address| !address.ip().is_loopback());
     let alone = config.cluster.nodes.len() == 1;

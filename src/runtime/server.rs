@@ -25,12 +25,12 @@ use std::time::Duration;
 const WATCH: Duration = Duration::from_millis(100);
 /// Time between two lines about connections that are turned away, microseconds.
 const FULL_TOLD_US: u64 = 10_000_000;
-/// How long, and how often, a place that is being given up is waited for.
+/// Interval and number of waits for a closing connection to free its slot.
 const WAIT_FOR_PLACE: Duration = Duration::from_millis(1);
 const WAITS_FOR_PLACE: usize = 100;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
-/// Unacknowledged bytes for so long end a connection: the other side's machine is gone. Longer if
-/// `link.rpc_timeout_ms` is.
+/// A connection ends if bytes stay unacknowledged this long: the remote machine is gone.
+/// `link.rpc_timeout_ms` applies instead if it is longer.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The accepting task: ends with the process.
@@ -67,9 +67,9 @@ pub(super) async fn accept(core: Rc<Core>, listener: TcpListener) {
     }
 }
 
-/// Whether there is a place for one more connection. If all are taken, the one that has said
-/// nothing for longest goes, else one that was told why it is refused: so whoever comes next is at
-/// least told that he is. Those that go keep their places for a moment, which is waited for.
+/// Finds a slot for one more connection; false if there is none. At the limit, evicts the oldest
+/// silent connection, or else one that was already sent its refusal. The new client then at least
+/// gets an error. Evicted connections hold their slots briefly, so this may wait.
 async fn make_place(core: &Core) -> bool {
     let most = core.node.connections.all;
     let open = || core.connections.borrow().len();
@@ -93,7 +93,7 @@ async fn make_place(core: &Core) -> bool {
     goes.inspect(|connection| connection.kill()).is_some()
 }
 
-/// Whether a line about those that are turned away is due, and how many there were since the last.
+/// If a log line about refused connections is due, returns their count since the last line.
 fn turned_away(core: &Core, told: &Cell<(Time, u64)>) -> Option<u64> {
     core.node.counters.refused.fetch_add(1, Ordering::Relaxed);
     let (at, since) = told.get();
@@ -106,7 +106,7 @@ fn turned_away(core: &Core, told: &Cell<(Time, u64)>) -> Option<u64> {
     Some(since + 1)
 }
 
-/// The system has nothing left for one more connection, most often no descriptor.
+/// Records that `accept` failed for lack of resources, usually descriptors.
 fn note_not_accepted(core: &Core, error: &str) {
     let Some(refused) = turned_away(core, &core.not_accepted_told) else {
         return;
@@ -123,7 +123,7 @@ fn note_not_accepted(core: &Core, error: &str) {
     );
 }
 
-/// A client is turned away: a line once in a while, with how many there were since the last one.
+/// Records a refused client. Periodically logs the count since the last log line.
 fn note_full(core: &Core) {
     let Some(refused) = turned_away(core, &core.full_told) else {
         return;
@@ -135,7 +135,7 @@ fn note_full(core: &Core) {
     tracing::warn!(id, core, most, refused, "{}; fix: {fix}", message.meaning());
 }
 
-/// Sets what every connection wants.
+/// Sets the socket options common to all connections.
 pub(super) fn tune(core: &Core, stream: &TcpStream) {
     let rpc_timeout = Duration::from_millis(core.node.config.link.rpc_timeout_ms);
     let user_timeout = USER_TIMEOUT.max(rpc_timeout);
@@ -185,7 +185,8 @@ async fn first_frame(
     client::serve(core, connection, reader, first).await
 }
 
-/// The last thing on a connection: says why if it can, waits for the other side, tells the shards.
+/// Ends a connection: sends the reason if possible, waits for the remote close and notifies the
+/// shards.
 pub(super) async fn end(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
@@ -216,11 +217,12 @@ pub(super) async fn end(
     }
     let says_why = connection.is_ending() && !connection.is_dead();
     if says_why {
-        // The shards hear of the end first: a client that lingers keeps nothing of theirs.
+        // Notify the shards first, so that a lingering client holds none of their resources.
         core.connection_ends(connection);
         reader.drain().await;
     }
-    // It counts until other cores know: so what they are yet to hear is bounded too.
+    // The connection keeps its slot until other cores are notified. This bounds the pending
+    // notifications too.
     connection.kill();
     handoff::leave(core, connection).await;
     core.connection_down(connection);
@@ -230,9 +232,8 @@ pub(super) async fn end(
     }
 }
 
-/// The task that ends connections whose first frame, or whose end, is overdue: never ends. Also
-/// takes operators' orders, publishes what this core says of itself and gives back memory that
-/// nobody wanted.
+/// The task that kills connections whose first frame or close is overdue. It also runs operator
+/// commands, publishes the core's status and frees idle buffers. It never ends.
 pub(super) async fn watch(core: Rc<Core>) {
     let mut trim_at = core.clock.now();
     loop {

@@ -71,7 +71,7 @@ fn handle(mut signals: iterator::Signals, stop: &Sender<&'static str>) {
             );
         } else if let Some((_, signal)) = STOPS.iter().find(|(known, _)| *known == number) {
             stopping = true;
-            // The other end goes only with the process.
+            // The receiver is dropped only when the process exits.
             let _ = stop.send(signal);
         }
     }

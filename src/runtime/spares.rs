@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 const NUMBER_DIGITS: usize = 20;
 const SLICE: usize = 1 << 20;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
-/// How long no log must have written for the disk to count as free.
+/// The disk counts as idle after this long without a log write.
 const QUIET: Duration = Duration::from_millis(100);
-/// Between two looks at what the logs do.
+/// Interval between checks of the logs' write activity.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// The spares of one node.
@@ -162,8 +162,8 @@ impl Spares {
         }
     }
 
-    /// Zeroes one file: a dirty one, else a new one. `turn` waits until the next bytes may be
-    /// written, and says how many.
+    /// Zeroes a dirty file, or a new file if none is dirty. `turn` blocks until the next write is
+    /// allowed and returns its size in bytes.
     fn make_one(&self, turn: &mut dyn FnMut() -> usize) -> io::Result<()> {
         let dirty = self.take(|state| &mut state.dirty)?;
         let path = match dirty {
@@ -185,7 +185,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Whether the file is zeros now: one that has a hard link stays as it is from there on.
+    /// Zeroes a file. Stops and returns false as soon as the file has a hard link.
     fn zero(&self, path: &Path, turn: &mut dyn FnMut() -> usize) -> io::Result<bool> {
         let file = files::open_direct(path, true, false)?;
         files::allocate(&file, self.segment_bytes)?;
@@ -202,8 +202,8 @@ impl Spares {
         file.sync_all().map(|()| true)
     }
 
-    /// A path for a copy that will take the place of a segment, if there is space for it. A start
-    /// removes what is left there. The last bytes of the file system are for small files.
+    /// A temporary path for a copy that will replace a segment. Fails if space is short. Startup
+    /// removes leftover copies. The file system's last free bytes are reserved for small files.
     pub(super) fn scratch(&self, takes_reserve: bool) -> io::Result<PathBuf> {
         if !takes_reserve {
             self.check_space()?;
@@ -227,7 +227,8 @@ impl Spares {
         self.directory.join(format!("{number:020}.{end}"))
     }
 
-    /// Takes a file off a list. Those that have a hard link are removed: the link keeps the bytes.
+    /// Takes a file from a list. Hard-linked files are unlinked instead, so the link keeps its
+    /// data.
     fn take(&self, list: fn(&mut State) -> &mut Vec<PathBuf>) -> io::Result<Option<PathBuf>> {
         loop {
             let Some(path) = list(&mut self.state()).pop() else {
@@ -235,7 +236,7 @@ impl Spares {
             };
             match fs::metadata(&path) {
                 Ok(found) if found.nlink() == 1 => return Ok(Some(path)),
-                // Somebody made room.
+                // The file was deleted externally to free space.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 _ => fs::remove_file(&path)?,
             }
@@ -244,7 +245,7 @@ impl Spares {
 
     /// Puts a file of zeros at `target`, where none is, and makes its name durable there.
     pub(super) fn provide(&self, target: &Path) -> io::Result<()> {
-        // First, so that no file is moved without a descriptor for the rest.
+        // Open the directory first, so that the sync after the rename cannot lack a descriptor.
         let directory = target.parent().expect("a segment lies in a directory");
         let directories = [File::open(directory)?, File::open(&self.directory)?];
         let ready = self.take(|state| &mut state.ready)?;
@@ -264,13 +265,14 @@ impl Spares {
         }
         let synced = directories.iter().try_for_each(File::sync_all);
         if synced.is_err() {
-            // It was not provided: the next attempt must find the name free.
+            // Provisioning failed. Free the name for the next attempt.
             let _ = fs::remove_file(target);
         }
         synced
     }
 
-    /// Without a ready file: a dirty one whose space is marked as unwritten, else a new one.
+    /// The fallback when no spare is ready. Marks a dirty file's extents as unwritten, or else
+    /// creates a file.
     fn provide_cold(&self, target: &Path) -> io::Result<()> {
         let dirty = self.take(|state| &mut state.dirty)?;
         let path = match dirty {
@@ -292,7 +294,7 @@ impl Spares {
         made
     }
 
-    /// Takes a file out of a log's directory, durably: a spare to be zeroed, or nothing.
+    /// Durably removes a file from a log's directory. It becomes a dirty spare or is deleted.
     pub(super) fn reclaim(&self, path: &Path) -> io::Result<()> {
         let enough = {
             let state = self.state();
@@ -305,7 +307,7 @@ impl Spares {
         } else {
             let target = self.new_path("dirty");
             match files::rename_new(path, &target) {
-                // Not even a name fits in: then the space serves the file system better.
+                // The disk has no room even for a directory entry, so free the file's space.
                 Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => {
                     fs::remove_file(path)?;
                 }
@@ -326,7 +328,7 @@ struct Turns {
     seen: u64,
     /// When that changed last.
     changed: Instant,
-    /// Bytes that may be zeroed for what the logs have written.
+    /// Zeroing credit in bytes, earned by log writes.
     earned: u64,
 }
 
@@ -339,7 +341,7 @@ impl Turns {
         }
     }
 
-    /// Waits for a moment that is the logs' least loss. Bytes that may be zeroed in it.
+    /// Waits until zeroing disturbs the logs least. Returns how many bytes may be zeroed.
     fn wait(&mut self, spares: &Spares) -> usize {
         loop {
             let written = spares.log_bytes.load(Ordering::Relaxed);
@@ -351,11 +353,11 @@ impl Turns {
         }
     }
 
-    /// Bytes that may be zeroed now, if any: `written` by the logs so far, `is_free` without a
-    /// write of theirs under way.
+    /// Bytes that may be zeroed now, if any. `written`: bytes that the logs have written so far.
+    /// `is_free`: no log write is in flight.
     fn look(&mut self, written: u64, is_free: bool, now: Instant) -> Option<usize> {
         if written != self.seen {
-            // What was earned long ago would come as a burst.
+            // Cap the credit, or old credit would cause a burst.
             let earned = self.earned + limits::ZERO_SHARE * (written - self.seen);
             self.earned = earned.min(SLICE as u64);
             (self.seen, self.changed) = (written, now);
@@ -374,8 +376,7 @@ impl Turns {
     }
 }
 
-/// The disk takes writes of this thread when nobody else has any, where its scheduler can tell
-/// (mq-deadline, bfq).
+/// Gives this thread idle I/O priority, if the disk's scheduler supports it (mq-deadline, bfq).
 fn yield_to_others() {
     const WHO_PROCESS: libc::c_int = 1;
     const CLASS_IDLE: libc::c_int = 3 << 13;

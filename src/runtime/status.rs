@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// The node as its cores last published themselves.
+/// The node's status, as last published by its cores.
 pub(super) fn snapshot(node: &Node) -> Snapshot {
     let cores: Vec<_> = node.reports.iter().map(Slot::read).collect();
     let published = node.published.iter().map(Slot::read);

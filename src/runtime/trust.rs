@@ -47,7 +47,7 @@ pub(super) fn agree(core: &Core, hello: &Hello) -> Result<(), Refused> {
     }
 }
 
-/// The next frame, of a node that has proved nothing yet.
+/// Reads the next frame from an unauthenticated node.
 pub(super) async fn next(reader: &mut Reader) -> Result<Body, Distrust> {
     let incoming = reader.frame().await?;
     if incoming.header.payload_len > 0 {
@@ -67,7 +67,8 @@ pub(super) async fn next(reader: &mut Reader) -> Result<Body, Distrust> {
     }
 }
 
-/// The dialing side, whose Hello was answered by `first`; the frame behind the exchange.
+/// Authenticates as the dialing side. `first` is the reply to the Hello. Returns the frame that
+/// follows the handshake.
 pub(super) async fn prove(
     core: &Core,
     connection: &Connection,
@@ -96,7 +97,7 @@ pub(super) async fn prove(
     next(reader).await
 }
 
-/// The accepting side up to its own proof: from then on it waits for [`trusted`].
+/// Authenticates as the accepting side, up to sending its own proof. Call [`trusted`] next.
 pub(super) async fn demand(
     core: &Core,
     connection: &Connection,
@@ -120,7 +121,7 @@ pub(super) async fn demand(
     Ok(())
 }
 
-/// Waits until the dialing node says that it takes this node for what it is.
+/// Waits until the dialing node confirms that it has authenticated this node.
 pub(super) async fn trusted(core: &Core, reader: &mut Reader) -> Result<(), Distrust> {
     if core.node.secrets.is_none() {
         return Ok(());

@@ -8,7 +8,7 @@ use crate::types::{LogId, NodeId, Time};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-/// So many within so long are no restart.
+/// A restart cannot explain this many replaced connections within the time window.
 const REPLACED: u32 = 4;
 const WITHIN_US: u64 = 30_000_000;
 

@@ -12,10 +12,10 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 const PAGE: usize = DISK_ALIGNMENT;
-/// What stands for a page that cannot be read.
+/// The fill byte for unreadable pages.
 const ONES: u8 = 0xFF;
 
-/// Whether an errno says that a medium cannot be read: its sector, its checksum, or anything.
+/// Whether an errno means a media error: a bad sector, a bad checksum or a generic I/O error.
 pub(super) fn is_unreadable(errno: i32) -> bool {
     matches!(errno, libc::EIO | libc::ENODATA | libc::EILSEQ)
 }
@@ -31,7 +31,7 @@ pub(super) struct Span {
     pub(super) len: usize,
 }
 
-/// A read that failed, on its way around what cannot be read.
+/// Retries a failed read in parts, skipping unreadable pages.
 #[derive(Debug)]
 pub(super) struct Around {
     position: u64,
@@ -67,7 +67,7 @@ impl Around {
         around
     }
 
-    /// A read of `len` bytes at `position` came to `count` although the file goes on.
+    /// A read of `len` bytes at `position` returned only `count`, before the end of the file.
     pub(super) fn after_short(position: u64, len: usize, count: usize) -> Around {
         let mut around = Around {
             position,
@@ -82,8 +82,8 @@ impl Around {
         around
     }
 
-    /// Of `len` bytes from `start` on, `count` were read. Only 0 is the end of the file; direct
-    /// reads go on from whole pages alone.
+    /// Continues after a read of `len` bytes at `start` returned `count`. Only 0 means end of file.
+    /// Direct reads can resume only at page boundaries.
     fn go_on_behind(&mut self, start: usize, len: usize, count: usize) {
         let whole = count / PAGE * PAGE;
         if whole == 0 {
@@ -113,7 +113,7 @@ impl Around {
                 len,
             });
         }
-        // Every page asked for is lost and will be filled: a probe may lie where they do.
+        // All requested pages are unreadable and will be filled, so a probe may use their memory.
         let probe = self.probes.last().filter(|_| !self.reads_any);
         probe.map(|position| Span {
             position: *position,
@@ -148,7 +148,7 @@ impl Around {
         self.lost.len()
     }
 
-    /// Fills in the pages that cannot be read. What the whole read came to: a count of bytes, or a
+    /// Fills in the unreadable pages. Returns the result of the whole read: a byte count or a
     /// negative errno.
     pub(super) fn finish(&self, bytes: &mut [u8]) -> i32 {
         if !self.reads_any {
@@ -162,7 +162,7 @@ impl Around {
     }
 }
 
-/// Fills `bytes` from a file, and waits for it. A file that ends before is an error.
+/// Fills `bytes` from a file, blocking. An early end of file is an error.
 pub(super) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Result<()> {
     let unreadable = |error: &io::Error| error.raw_os_error().filter(|errno| is_unreadable(*errno));
     let Err(error) = file.read_exact_at(bytes, position) else {
@@ -171,7 +171,7 @@ pub(super) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Resul
     let Some(errno) = unreadable(&error) else {
         return Err(error);
     };
-    // What the kernel reads ahead fails as a whole, and it keeps that.
+    // Readahead fails as a whole, and the kernel caches the failure.
     for advice in [Advice::DontNeed, Advice::Random] {
         let _ = fadvise(file, 0, None, advice);
     }

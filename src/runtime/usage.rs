@@ -70,7 +70,7 @@ impl Usage {
         let Kind::Peer { node, channel, .. } = connection.kind.get() else {
             return;
         };
-        // A control connection carries many logs, and next to nothing.
+        // A control connection serves many logs and carries negligible traffic.
         let log = connection.known_to.borrow().first().copied();
         if let Some(log) = log.filter(|_| channel == Channel::Data) {
             self.note_link(log, node, |link| link.cpu_ns += elapsed_ns(began));
