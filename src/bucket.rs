@@ -49,7 +49,7 @@ use store::{Base, Store, Task, Told, Trouble, lock, paths};
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// Answers of readers that wait for the indexer.
+/// Capacity of the channel from the readers to the indexer.
 const NEWS: usize = 16;
 
 /// Senders get a tenth of a busy CPU. The indexer keeps its share: HTTP reads wait for it.
@@ -81,7 +81,8 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks the filters alone: a node starts without the files of a task, and tells so in its status.
+/// Checks only the filters. A node starts even if a task's files are missing, and reports that in
+/// its status.
 pub fn check_filters(config: &Config) -> Result<(), ConfigError> {
     filters(config).map(|_| ())
 }
@@ -98,10 +99,10 @@ fn filters(config: &Config) -> Result<Vec<Filter>, ConfigError> {
     config.forward.iter().map(filter).collect()
 }
 
-/// What one opening of the index has in common with the next one.
+/// State that survives reopening the index.
 struct Bucket {
     base: Arc<Base>,
-    /// The index while it is open, and why it is not.
+    /// The open index, or the reason why it is closed.
     store: RwLock<Option<Arc<Store>>>,
     problem: Mutex<Option<String>>,
 }
@@ -196,7 +197,7 @@ fn now_us() -> u64 {
     now.map_or(0, |now| now.as_micros() as u64)
 }
 
-/// Where this machine reaches a node that listens at an address.
+/// Converts a listen address into an address that this machine can connect to.
 fn local(address: &str) -> String {
     match address.rsplit_once(':') {
         Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
@@ -206,7 +207,7 @@ fn local(address: &str) -> String {
 }
 
 impl Bucket {
-    /// Opens the index, works, and opens it again after whatever went wrong.
+    /// Opens and runs the index, and reopens it after any failure.
     fn keep_open(&self) {
         let mut pause = FIRST_PAUSE;
         loop {
@@ -221,7 +222,7 @@ impl Bucket {
                     "{trouble}; it is made anew from the logs"
                 );
                 for path in paths(&self.base.folder) {
-                    // What cannot be deleted is told when it cannot be opened.
+                    // A failed deletion is reported when the next open fails.
                     let _ = std::fs::remove_file(path);
                 }
             } else {
@@ -265,7 +266,7 @@ fn write<T>(value: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
     value.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Why some work ended; a panic is a reason like others.
+/// Runs `work` and returns why it ended. A panic becomes an ordinary error.
 fn caught(work: impl FnOnce() -> Result<(), Trouble>) -> Trouble {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => Trouble::Closed,
@@ -305,7 +306,8 @@ fn start_threads(store: &Arc<Store>, news: &SyncSender<News>) -> Result<(), Trou
     Ok(())
 }
 
-/// Starts some work again until the store is closed. What the whole store must know, it is told.
+/// Restarts `work` until the store is closed. Reports errors that affect the whole store to the
+/// indexer.
 fn keep_on(store: &Store, news: &SyncSender<News>, work: impl Fn() -> Result<(), Trouble>) {
     while !store.is_closed() {
         match caught(&work) {

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What a request asks for behind `?`.
+/// The query parameters of a request.
 #[derive(Debug, Deserialize)]
 pub(super) struct Range {
     #[serde(default)]
@@ -32,7 +32,7 @@ pub(super) struct Range {
     /// An entry.
     #[serde(default)]
     name: String,
-    /// The answer before had more.
+    /// The request continues from the previous page.
     #[serde(default)]
     goes_on: bool,
     /// Patterns of entries, with commas between them.

@@ -51,15 +51,15 @@ impl Names {
         })
     }
 
-    /// Whether no stranger can have this name point here: an address, a name of this machine's own
-    /// network (it has no dot), or one of the configuration.
+    /// Whether the host is safe from DNS rebinding: an IP address, a local name (without a dot), or
+    /// a name from the configuration.
     fn is_known(&self, host: &str) -> bool {
         let local = !host.contains('.') || host.ends_with(".localhost");
         local || host.parse::<IpAddr>().is_ok() || self.0.iter().any(|known| known == host)
     }
 }
 
-/// A header's value; one that is no text is no name that anybody knows.
+/// A header's value. A value that is not text matches no known name.
 fn text(value: &HeaderValue) -> &str {
     value.to_str().unwrap_or("an unreadable name.")
 }

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// How long the cores may take for an order: they look ten times a second.
+/// How long the cores may take to apply an order. They poll ten times a second.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Tools hold one connection each, briefly. The timeout is twice what an order may take.
+/// Each tool holds one connection briefly. The timeout is twice `ORDER_TIMEOUT`.
 const LIMITS: Limits = Limits {
     connections: 64,
     timeout: Duration::from_secs(10),
@@ -34,7 +34,7 @@ pub(super) const ONLY_SHOWS: &str =
 
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What the pages are made of.
+/// State shared by the handlers.
 #[derive(Clone)]
 pub(super) struct Desk {
     pub(super) board: Arc<dyn Board>,
@@ -201,7 +201,7 @@ fn leader_of(desk: &Desk, shard: ShardId) -> Option<Option<u64>> {
     Some(found["leader"].as_u64())
 }
 
-/// Sets the pace at which this node lets itself be brought up.
+/// Sets this node's catch-up rate.
 async fn catch_up(State(desk): State<Desk>, Path(bytes_per_s): Path<String>) -> Response {
     if !desk.control {
         return refuse(StatusCode::FORBIDDEN, ONLY_SHOWS.to_owned());
@@ -224,7 +224,7 @@ async fn catch_up(State(desk): State<Desk>, Path(bytes_per_s): Path<String>) -> 
     }
 }
 
-/// Reads the logs again, or asks at once for what is damaged.
+/// Starts a scrub of the logs, or requests an immediate repair of damaged data.
 async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response {
     let read = match action.as_str() {
         "now" => true,
@@ -262,7 +262,7 @@ async fn finalize(State(desk): State<Desk>) -> Response {
     }
 }
 
-/// Leaves the order with every core; what became of each link.
+/// Sends the order to every core. Returns the result for each link.
 async fn give(desk: &Desk, wish: Wish) -> Result<Vec<(LogId, bool)>, &'static str> {
     let mut answers = Vec::new();
     for mailbox in desk.board.mailboxes() {

@@ -94,7 +94,7 @@ impl axum::serve::Listener for Listener {
         loop {
             match self.inner.accept().await {
                 Ok((stream, address)) => {
-                    // Without it answers come late, and nothing else is wrong.
+                    // A failure here only delays responses.
                     let _ = stream.set_nodelay(true);
                     return (self.take_in(stream), address);
                 }

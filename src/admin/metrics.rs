@@ -365,7 +365,7 @@ fn process(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     page.gauge("core_report_age", Some(Unit::Seconds), help, rows.collect())
 }
 
-/// What the process can run out of; nothing if it could not be measured lately.
+/// Resources that the process can exhaust. Omitted without a recent measurement.
 fn resources(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     let Some(found) = look.resources else {
         return Ok(());
@@ -504,7 +504,7 @@ fn links(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     page.write(kind, "replication_lag", unit, help, rows.collect())
 }
 
-/// What shards and links took, on either side of a link.
+/// Resource usage of shards and links, on either side of a link.
 fn usage(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     let shards = || {
         let cores = look.cores.iter();

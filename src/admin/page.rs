@@ -8,8 +8,8 @@ use axum::response::{IntoResponse, Response};
 
 const PAGE: &str = include_str!("page.html");
 
-/// The page. Script and style carry a number that nobody can guess, new with each answer; the
-/// policy admits nothing else.
+/// Serves the page. Script and style carry a fresh random nonce in each response. The content
+/// security policy allows nothing else.
 pub(super) async fn page() -> Response {
     let mut random = [0; 16];
     if let Err(error) = getrandom::fill(&mut random) {

@@ -48,8 +48,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use write::Writer;
 
-/// Senders keep a connection for days, so only silence closes it. Clients close idle connections
-/// within 90 s and must be first: a replicating ReductStore drops what it sends at that moment.
+/// Senders keep a connection for days, so only an idle timeout closes it. Clients close idle
+/// connections within 90 s and must close first. A replicating ReductStore drops the records that
+/// it is sending when the server closes.
 const LIMITS: Limits = Limits {
     connections: BUCKET_CONNECTIONS,
     timeout: Duration::from_secs(300),
@@ -108,7 +109,7 @@ impl Api {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .thread_name(format!("{BUCKET_THREADS}api"))
-            // One looks up the node's name.
+            // The extra thread resolves the node's name.
             .max_blocking_threads(BUCKET_READERS + 1)
             .build()
             .map_err(refused)?;

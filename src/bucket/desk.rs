@@ -26,12 +26,12 @@ const EVERY: Duration = Duration::from_secs(1);
 const RATE_S: f64 = 5.0;
 /// How long the index may take to forget a ring.
 const FORGOTTEN: Duration = Duration::from_secs(3);
-/// The cores say ten times a second what they have.
+/// The cores publish their state ten times a second.
 const PUBLISHED: Duration = Duration::from_millis(150);
 /// Rows in one answer.
 const ROWS: usize = 1_000;
 
-/// What a task had done when it was last looked at, and how fast it is.
+/// A task's counters at the last sample, and its rates.
 #[derive(Clone, Copy, Default)]
 struct Pace {
     sent: u64,
@@ -62,7 +62,7 @@ pub(super) fn run(bucket: &Bucket) {
             Ok(BucketOrder { wish, answer }) => {
                 let done = catch_unwind(AssertUnwindSafe(|| carry_out(bucket, wish)));
                 let done = done.unwrap_or_else(|_| Err("it failed; see the node's log".to_owned()));
-                // Who asked may not wait any more.
+                // The requester may have stopped waiting.
                 let _ = answer.send(done);
             }
             Err(RecvTimeoutError::Timeout) => {}
@@ -160,8 +160,7 @@ fn task_report(
     }
 }
 
-/// How long retention will still keep the record at an offset, seconds; none if it keeps
-/// everything.
+/// Seconds until retention trims the record at an offset. None if retention is unlimited.
 fn trimmed_in(store: &Store, shard: u16, [start, offset]: [u64; 2]) -> Option<f64> {
     let base = &store.base;
     let tick = |offset| store.index(|index| index.tick(Place { shard, offset }));
@@ -358,7 +357,7 @@ fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
     }))
 }
 
-/// Waits until the index has what was committed when it was asked, as far as the cores have said.
+/// Waits until the index has all records committed before this call, as reported by the cores.
 fn catch_up(store: &Store, shard: u16) {
     thread::sleep(PUBLISHED);
     let (_, committed) = store.base.logs().get(&shard).copied().unwrap_or_default();

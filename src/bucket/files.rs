@@ -15,9 +15,9 @@ const PIECE: usize = 64 << 10;
 /// Why a ring could not be used.
 #[derive(Debug)]
 pub(super) enum RingError {
-    /// The disk, or the limit of files.
+    /// A disk error, or too many open files.
     Io(PathBuf, io::Error),
-    /// Make it anew, and queue what it had again.
+    /// Recreate the ring and requeue its references.
     Damaged(Damaged),
 }
 
@@ -48,8 +48,8 @@ fn at(path: &Path) -> impl Fn(io::Error) -> RingError {
     }
 }
 
-/// Makes an empty ring file in the place of any other, at its full size: later syncs change no
-/// metadata.
+/// Creates an empty ring file, replacing any existing one. The file gets its full size, so later
+/// syncs change no metadata.
 pub(super) fn create(path: &Path, capacity: u32) -> Result<()> {
     let folder = path.parent().expect("a ring file is in a folder");
     fs::create_dir_all(folder).map_err(at(folder))?;
@@ -121,8 +121,8 @@ pub(super) fn read_header(path: &Path) -> Result<(Totals, Option<Reference>)> {
     Ok((ring.totals(), ring.newest(read)?))
 }
 
-/// Makes a ring file fit a capacity. Returns the totals with which to open it: what a smaller ring
-/// cannot hold counts as read.
+/// Resizes a ring file to `capacity`. Returns the totals to open it with. References that do not
+/// fit into a smaller ring count as read.
 pub(super) fn fit(path: &Path, capacity: u32, totals: Totals) -> Result<Totals> {
     let bytes = size(path)?;
     let kept = Totals {
@@ -140,7 +140,7 @@ pub(super) fn fit(path: &Path, capacity: u32, totals: Totals) -> Result<Totals> 
         .iter()
         .filter(|pending| pending.sequence >= kept.read);
     let references: Vec<Reference> = pending.map(|pending| pending.reference).collect();
-    // The same references keep their numbers, so a crash before the index knows changes nothing.
+    // References keep their sequence numbers, so a crash before the index commits is harmless.
     let start = Totals {
         written: kept.read,
         read: kept.read,

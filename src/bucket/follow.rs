@@ -15,13 +15,13 @@ use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::Duration;
 
-/// Between two attempts to read at a node that does not answer, or is behind.
+/// Delay before retrying a read from a node that does not answer or is behind.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// How often a reader that follows looks whether the store is closed.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Bytes that one answer of the node may have, at most a batch more.
+/// Size limit of a read response. A response may exceed it by one batch.
 const READ_BYTES: u32 = 256 << 10;
 
 /// What reaches the indexer.
@@ -32,7 +32,7 @@ pub(super) enum News {
     Reached(u16),
     /// References to queue again.
     Again(Again),
-    /// A ring is damaged: make it anew, and queue what it had again.
+    /// A ring is damaged: recreate it and requeue its references.
     Damaged(usize, Arc<str>),
     /// The store cannot go on.
     Failed(Trouble),
@@ -45,9 +45,9 @@ pub(super) struct Again {
     pub(super) references: Vec<Reference>,
     /// No reference names a record below this offset.
     pub(super) oldest: u64,
-    /// The gap that they come from begins here now, if it still began there.
+    /// Old and new start of the references' gap. Applies only if the gap still has the old start.
     pub(super) moves: Option<(u64, u64)>,
-    /// Told when they are in the ring; false if they did not fit.
+    /// Receives true once the references are in the ring, false if they did not fit.
     pub(super) done: SyncSender<bool>,
 }
 
@@ -80,7 +80,7 @@ pub(super) fn follow(
     Err(Trouble::Closed)
 }
 
-/// Whether the node had records at the first look that it does not call committed yet.
+/// Whether records that the node held at the first check are not yet known to be committed.
 fn is_behind(ends: Option<Ends>, held: &mut Option<Offset>) -> bool {
     ends.is_some_and(|ends| ends.readable < *held.get_or_insert(ends.held))
 }
@@ -143,8 +143,8 @@ fn read(
     Err(Trouble::Closed)
 }
 
-/// Looks whether the log still has the last record that the index read of a shard: it may not,
-/// after an operator gave up damaged or diverged blocks. Fails as long as the log ends before it.
+/// Checks that the log still has the shard's last indexed record. The record may be gone after an
+/// operator discarded damaged or diverged blocks. Fails while the log ends before the record.
 fn check(store: &Store, shard: u16, next: u64) -> Result<(), Trouble> {
     let Some(last) = next.checked_sub(1) else {
         return Ok(());

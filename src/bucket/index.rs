@@ -31,7 +31,7 @@ const TASKS: TableDefinition<&str, u64> = TableDefinition::new("tasks");
 /// Memory for pages of the file.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// What the library of the index says; boxed, because it is large.
+/// A result with redb's error, which is boxed because it is large.
 pub(super) type Result<T> = std::result::Result<T, Box<redb::Error>>;
 
 fn boxed<E: Into<redb::Error>>(error: E) -> Box<redb::Error> {
@@ -58,7 +58,7 @@ pub struct Row {
     pub operation: Operation,
 }
 
-/// Part of a log whose records one ring lost: they are queued again once there is room.
+/// A log range whose references a ring lost. They are requeued once the ring has room.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Gap {
     pub(super) task: Arc<str>,
@@ -99,8 +99,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Opens the index, or makes an empty one. Reads all of it, so damage is an error here and not
-    /// a wrong answer later.
+    /// Opens the index, or creates an empty one. Reads the whole file, so corruption causes an
+    /// error now instead of a wrong result later.
     pub(super) fn open(path: &Path) -> Result<Index> {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
@@ -112,8 +112,8 @@ impl Index {
         Ok(index)
     }
 
-    /// Stores changes; all of them or none. Without `durable` a crash takes them back, together
-    /// with all others since the last durable commit.
+    /// Commits changes atomically. Without `durable`, a crash rolls back to the last durable
+    /// commit.
     pub(super) fn commit(&self, changes: &Changes, durable: bool) -> Result<()> {
         let mut transaction = self.database.begin_write().map_err(boxed)?;
         let durability = if durable {
@@ -126,7 +126,7 @@ impl Index {
         transaction.commit().map_err(boxed)
     }
 
-    /// What is committed now. Drop it before waiting for anything.
+    /// A snapshot of the committed state. Drop it before blocking.
     pub(super) fn look(&self) -> Result<Look> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let records = transaction.open_table(RECORDS).map_err(boxed)?;
@@ -192,7 +192,7 @@ impl Index {
         .collect()
     }
 
-    /// An offset of a log that is not behind this tick, and less than a second before it.
+    /// An offset appended at or before `tick`, and less than a second before it.
     pub(super) fn offset_at(&self, shard: u16, tick: u64) -> Result<u64> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let table = transaction.open_table(TICKS).map_err(boxed)?;
@@ -272,13 +272,12 @@ pub(super) struct Look {
 }
 
 impl Look {
-    /// The rows of an entry from one time to another, both included, in ascending order of time,
-    /// then place; at most so many.
+    /// Up to `most` rows of an entry with times in `from..=to`, sorted by time, then place.
     pub(super) fn rows(&self, entry: &str, from: u64, to: u64, most: usize) -> Result<Vec<Row>> {
         self.page(entry, None, (from, to), most)
     }
 
-    /// As `rows`, going on behind a row that was read before.
+    /// As `rows`, but continues after a previously read row.
     pub(super) fn page(
         &self,
         entry: &str,
@@ -334,8 +333,8 @@ impl Look {
         Ok(Some((first, last)))
     }
 
-    /// Every row behind this one, over all entries, at most so many; from the first one on if none
-    /// is named.
+    /// A limited number of rows after the given row, across all entries. Starts at the first row if
+    /// none is given.
     pub(super) fn after(
         &self,
         behind: Option<&(Arc<str>, Row)>,
@@ -362,7 +361,7 @@ impl Look {
         Ok(found)
     }
 
-    /// The entry that follows this one in the order of names; the first one behind "".
+    /// The next entry in name order. Pass "" for the first entry.
     pub(super) fn next_entry(&self, behind: &str) -> Result<Option<Arc<str>>> {
         use std::ops::Bound::{Excluded, Unbounded};
         let key = (behind, u64::MAX, u16::MAX, u64::MAX);

@@ -26,8 +26,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// How long records are gathered for one commit, and while a ring is full: then each commit is
-/// durable, and syncs would slow the writers down.
+/// How long records are collected for one commit. `GATHER_FULL` applies while a ring is full: every
+/// commit is then durable, and frequent syncs would slow the writers down.
 const GATHER: Duration = Duration::from_millis(100);
 const GATHER_FULL: Duration = Duration::from_secs(1);
 /// Rows of one commit, about.
@@ -57,7 +57,7 @@ pub(super) struct Indexer<'a> {
     look: Option<Look>,
     /// When a tick was last noted, for each shard.
     ticks: BTreeMap<u16, u64>,
-    /// Shards of which not everything is read yet that was there when the index was opened.
+    /// Shards not yet read to the end that they had when the index was opened.
     unread: BTreeSet<u16>,
     /// The index is being made anew.
     rebuilds: bool,
@@ -98,7 +98,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         is_full: false,
         sweep: Sweep::default(),
     };
-    // What opening the rings changed, before anything is built on it.
+    // Persist the changes from opening the rings before anything depends on them.
     indexer.commit_durably()?;
     while !store.is_closed() {
         indexer.gather(news)?;
@@ -112,7 +112,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
 }
 
 impl Indexer<'_> {
-    /// Takes in what comes, until it is time to commit.
+    /// Collects incoming messages until the next commit is due.
     fn gather(&mut self, news: &Receiver<News>) -> Result<(), Trouble> {
         let hurry = &self.store.progress.hurry;
         let time = if self.is_full { GATHER_FULL } else { GATHER };
@@ -158,16 +158,16 @@ impl Indexer<'_> {
         }
     }
 
-    /// Makes a damaged ring anew, and notes that what it had is to be queued again.
+    /// Recreates a damaged ring and marks its references for requeuing.
     fn renew(&mut self, task: usize, entry: &Arc<str>) -> Result<(), Trouble> {
         let from = lock(&self.store.rings[task]).renew(entry)?;
         let end = self.next_of(self.store.shard_of(entry));
         self.store.open_gap(task, entry, (from, end));
-        // Before newer references take slots that the index still counts as pending.
+        // Commit before newer references overwrite slots that the index still counts as pending.
         self.commit_durably()
     }
 
-    /// Does something with a ring. If it is damaged it is made anew, and the work is done again.
+    /// Runs an operation on a ring. If the ring is damaged, recreates it and retries.
     fn with_ring<T>(
         &mut self,
         task: usize,
@@ -191,7 +191,7 @@ impl Indexer<'_> {
     fn take(&mut self, batch: &RecordBatch) -> Result<(), Trouble> {
         let shard = batch.shard.0;
         if batch.is_update() {
-            // What it updates must be there to be looked up.
+            // Flush first, so that a lookup finds the record being updated.
             self.flush()?;
         }
         let noted = self.ticks.entry(shard).or_default();
@@ -224,8 +224,7 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// The entry of a record; none if its key is no name, or the record lies in another shard than
-    /// its key says.
+    /// The entry of a record. None if the key is not a valid entry name or maps to another shard.
     fn entry_of(&self, shard: u16, record: &Record<'_>) -> Option<Arc<str>> {
         let entry = std::str::from_utf8(record.key).ok();
         let entry = entry.filter(|entry| super::is_entry(entry))?;
@@ -314,7 +313,7 @@ impl Indexer<'_> {
     /// Queues a record or an update for every task that wants it.
     fn offer(&mut self, entry: &Arc<str>, row: Row, labels: &Labels, tick: u64) {
         for (place, task) in self.store.base.tasks.iter().enumerate() {
-            // What the log had before the task was configured is no news for it.
+            // Records appended before the task was configured do not count as new.
             let is_old = tick < self.store.since_us[place];
             if is_old || self.rebuilds && self.had_rings[place] {
                 continue;
@@ -331,7 +330,7 @@ impl Indexer<'_> {
     }
 
     fn queue_again(&mut self, again: &Again) -> Result<(), Trouble> {
-        // What came before keeps its place.
+        // Flush first, so that earlier references stay ahead.
         self.flush()?;
         let (task, entry) = (again.task, &again.entry);
         let count = again.references.len();
@@ -344,7 +343,7 @@ impl Indexer<'_> {
             self.commit_durably()?;
         }
         if let Some(moves) = again.moves.filter(|_| fits) {
-            // Here, because what overflows next may be what comes now.
+            // Move the gap now: the next overflow may discard these same references.
             self.store.move_gap(task, entry, moves);
             self.is_dirty = true;
         }
@@ -355,7 +354,7 @@ impl Indexer<'_> {
             lock(&self.store.rings[task]).queue_again(entry, count as u64, again.oldest);
             self.is_dirty = true;
         }
-        // Who asked may have ended.
+        // The requesting thread may have ended.
         let _ = again.done.send(fits);
         Ok(())
     }
@@ -428,7 +427,7 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// Forgets some of what retention removed, if it is time to.
+    /// Deletes some rows of trimmed records, if a sweep is due.
     fn sweep(&mut self) -> Result<(), Trouble> {
         if !self.rebuilds {
             self.changes.trimmed = self.sweep.step(self.store, &self.next)?;
@@ -439,7 +438,7 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// What is to be done every few seconds.
+    /// Housekeeping that runs every few seconds.
     fn keep(&mut self) -> Result<(), Trouble> {
         if !self.rebuilds {
             for (task, entry) in self.sweep.note_oldest(self.store)? {
@@ -456,8 +455,8 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// Makes everything durable that was appended and committed so far: first the slots of the
-    /// rings, then the index with their totals. What is queued or gathered comes later.
+    /// Makes all appends and commits so far durable: first the ring slots, then the index with the
+    /// ring totals. Queued references and collected rows go into a later commit.
     pub(super) fn commit_durably(&mut self) -> Result<(), Trouble> {
         let mut changes = Changes::default();
         for rings in &self.store.rings {

@@ -36,7 +36,8 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
                     let time = newest.time_us;
                     let rows =
                         store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
-                    // Of several updates the first one: to ask about a record twice does no harm.
+                    // Use the first of several updates: querying the target twice for a record is
+                    // harmless.
                     let mut rows = rows.iter();
                     let row = rows.find(|row| row.operation == newest.operation);
                     row.map_or(0, |row| row.place.offset + 1)

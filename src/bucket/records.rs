@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Names and values.
 pub type Labels = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A record with its labels of now.
+/// A record with its current labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Its labels, updates included.
@@ -58,14 +58,14 @@ impl Records {
         }
     }
 
-    /// The record that these rows of the index speak of, all of one entry and one time: the first
-    /// record, and the updates behind it.
+    /// Reads the first record in `rows` and applies the updates after it. All rows must have the
+    /// same entry and time.
     pub fn read(&mut self, entry: &str, rows: &[Row]) -> Result<At, ClientError> {
         let records = rows.iter().enumerate();
         for (place, first) in records.filter(|(_, row)| row.operation == Operation::Write) {
             let mut found = match self.at(entry, first.time, first.place)? {
                 At::There(found) => found,
-                // The time may have been taken again since.
+                // A later record may have reused the timestamp.
                 At::Trimmed => continue,
                 other => return Ok(other),
             };
@@ -173,7 +173,7 @@ impl Records {
     }
 }
 
-/// Labels as filters see them: one that is no text counts as missing.
+/// Labels as filters see them. A label that is not text counts as missing.
 pub(super) fn texts(labels: &Labels) -> Vec<(&str, &str)> {
     let texts = labels.iter().filter_map(|(name, value)| {
         let name = std::str::from_utf8(name).ok()?;

@@ -17,7 +17,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-/// Between two looks for something to do.
+/// How often to poll for work.
 const LOOK: Duration = Duration::from_millis(500);
 /// Rows handed over at once.
 const STEP: usize = 4_096;
@@ -75,7 +75,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
 }
 
 impl Requeue<'_> {
-    /// Queues the oldest records of a gap, if there is room; whether there was something to do.
+    /// Queues the oldest records of a gap, if there is room. Returns whether there was work.
     fn fill(&mut self, gap: &Gap) -> Result<bool, Trouble> {
         let Some(task) = self.store.place_of(&gap.task) else {
             return Ok(false);
@@ -98,14 +98,14 @@ impl Requeue<'_> {
         Ok(self.queue(task, &gap.entry, &rows, moves)?.is_some())
     }
 
-    /// Where a log begins: what was before is not to be had any more.
+    /// The log start. Earlier records are trimmed.
     fn start(&self, shard: u16) -> u64 {
         let logs = self.store.base.logs();
         logs.get(&shard).map_or(0, |(start, _)| *start)
     }
 
-    /// How many references a ring takes now: none until it is half empty, and then not a few at a
-    /// time, since each look for them goes over the whole entry.
+    /// How many references a ring accepts now. None until the ring is half empty: each refill scans
+    /// the whole entry, so refills must be large.
     fn room(&self, task: usize, entry: &str) -> Option<usize> {
         let capacity = u64::from(self.store.base.tasks[task].config.capacity);
         let free = lock(&self.store.rings[task]).free(entry);
@@ -149,7 +149,7 @@ impl Requeue<'_> {
             .collect())
     }
 
-    /// Hands over those rows that the filter lets through; how many, or none if there was no room.
+    /// Queues the rows that pass the filter. Returns their count, or none if there was no room.
     fn queue(
         &mut self,
         task: usize,
@@ -207,7 +207,7 @@ impl Requeue<'_> {
         }
     }
 
-    /// Goes on with manual copies as far as there is room; whether one moved.
+    /// Advances manual copies while there is room. Returns whether any made progress.
     fn copy(&mut self) -> Result<bool, Trouble> {
         let copies = lock(&self.store.base.copies).clone();
         let mut has_moved = false;

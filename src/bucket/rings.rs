@@ -30,7 +30,7 @@ struct Queue {
     first: Option<(u64, Option<u64>)>,
 }
 
-/// What a ring file told that the index knew nothing of.
+/// The state of a ring file that is unknown to the index.
 pub(super) enum Adopted {
     /// It has everything up to this reference.
     UpTo(Reference),
@@ -76,9 +76,8 @@ impl Rings {
         path_of(&self.folder, entry, &self.task)
     }
 
-    /// Opens a ring of which the index has this state. Returns how many references are lost,
-    /// because the file is damaged or has become too small: queue them again, from
-    /// `RingState::oldest` on.
+    /// Opens a ring with its state from the index. Returns the number of references lost because
+    /// the file is damaged or has become too small. Requeue them starting at `RingState::oldest`.
     pub(super) fn open(&mut self, entry: &Arc<str>, mut state: RingState) -> Result<u64> {
         let path = self.path(entry);
         let before = state.totals;
@@ -149,8 +148,8 @@ impl Rings {
         self.queues.contains_key(entry) || self.queues.len() < BUCKET_RINGS
     }
 
-    /// Whether so many references can be appended at once. If not, call [`Rings::make_room`] and
-    /// commit durably first.
+    /// Whether `count` references can be appended now. If not, call [`Rings::make_room`] and commit
+    /// durably first.
     pub(super) fn has_room(&self, entry: &str, count: usize) -> bool {
         let queue = self.queues.get(entry);
         queue.is_none_or(|queue| queue.ring.room(queue.durable_read) >= count as u64)
@@ -193,12 +192,12 @@ impl Rings {
         Ok(queue.discarded(appended.discarded))
     }
 
-    /// Has a new sender look at every ring.
+    /// Marks every ring as changed, for a new sender.
     pub(super) fn touch_all(&mut self) {
         self.touched.extend(self.queues.keys().cloned());
     }
 
-    /// Has the sender look at a ring again.
+    /// Marks a ring as changed, so that the sender rereads it.
     pub(super) fn touch(&mut self, entry: &Arc<str>) {
         self.touched.insert(entry.clone());
     }
@@ -291,7 +290,7 @@ impl Rings {
         self.queues.values().any(|queue| queue.is_news)
     }
 
-    /// Makes a damaged ring anew, and returns the offset from which on to queue again.
+    /// Recreates a damaged ring. Returns the offset to requeue from.
     pub(super) fn renew(&mut self, entry: &Arc<str>) -> Result<u64> {
         let Some(queue) = self.queues.get_mut(entry) else {
             return Ok(0);

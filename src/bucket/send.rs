@@ -26,11 +26,11 @@ use std::sync::{Arc, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// References of a ring that are in view at once.
+/// How many references of a ring the sender sees at once.
 const VIEW: usize = crate::forward::http::RECORDS_MOST;
-/// The rings and the orders are looked at so often.
+/// How often rings and orders are polled.
 const LOOK: Duration = Duration::from_millis(100);
-/// One line tells of the losses of so much time.
+/// Losses within this interval share one log line.
 const LOG_LOSSES: Duration = Duration::from_secs(10);
 /// Pages of a list that are read at once.
 const PAGES_MOST: usize = 20;
@@ -108,7 +108,7 @@ impl Sending<'_> {
             if !whole.contains(&shard) {
                 let why = format!("the log of shard {shard} is still read for the index");
                 lock(&self.task.told).cause = why;
-                // What comes later would be taken for new, and may have been sent.
+                // References queued later would count as new, although they may have been sent.
                 self.rings().touch(&entry);
                 continue;
             }
@@ -284,7 +284,7 @@ impl Sending<'_> {
         Duration::from_micros(self.sender.time_out(bytes))
     }
 
-    /// Where an entry is at the target, behind its bucket.
+    /// The entry's path at the target, relative to the bucket.
     fn path(&self, request: &Request) -> String {
         let prefix = &self.task.config.prefix;
         let slash = if prefix.is_empty() { "" } else { "/" };
@@ -377,8 +377,9 @@ impl Sending<'_> {
         })
     }
 
-    /// The value that the target has; none if it cannot read it itself. Twice it then sends too
-    /// little, or nothing although it answers a question for the head of the same record.
+    /// Fetches a value from the target. None if the target cannot read the value. That is assumed
+    /// after two `GET`s that return a short body, or fail while `HEAD` for the record gets a
+    /// response.
     fn fetch(&self, request: &Request, time: u64, length: u64) -> Result<Option<Vec<u8>>, String> {
         let target = self.target.as_ref().map_err(String::clone)?;
         let path = format!("{}?ts={time}", self.path(request));
@@ -391,7 +392,7 @@ impl Sending<'_> {
             match heard.status {
                 200 if heard.body.len() as u64 == length => return Ok(Some(heard.body)),
                 200 => {}
-                // It has the record, and does not say what is in it.
+                // The target lists the record but does not return its value.
                 404 | 500 => return Ok(None),
                 status => return Err(format!("a record was not read: {status}")),
             }
@@ -412,7 +413,7 @@ impl Sending<'_> {
                 Err(error @ (Trouble::Node(_) | Trouble::Later)) if taken == 0 => {
                     return Ok(unread(error.to_string()));
                 }
-                // Those before it can go.
+                // The earlier records can still be sent.
                 Err(Trouble::Node(_) | Trouble::Later) => break,
                 read => read?,
             };
@@ -464,7 +465,7 @@ impl Sending<'_> {
         })
     }
 
-    /// Has a damaged ring made anew; this sender then begins anew too.
+    /// Asks the indexer to recreate a damaged ring. This sender then restarts.
     fn renew(&self, entry: &Arc<str>) -> Trouble {
         let damaged = News::Damaged(self.place, entry.clone());
         match self.news.send(damaged) {
@@ -473,8 +474,8 @@ impl Sending<'_> {
         }
     }
 
-    /// The rows of the records of a request. A time that the index does not know is none of a
-    /// record: the ring is damaged.
+    /// The index rows of a request's records. A time that is not in the index belongs to no record,
+    /// which means that the ring is damaged.
     fn rows(&self, entry: &str, times: &[u64]) -> Result<Vec<(u64, Vec<Row>)>, Trouble> {
         let found = self.store.index(|index| {
             let look = index.look()?;

@@ -48,7 +48,7 @@ pub(super) enum Trouble {
     /// A queue file was damaged; its task begins anew.
     #[error("{0}")]
     Renewed(String),
-    /// A bug, or a file that a library cannot stand; printed where it happened.
+    /// A bug, or a file that makes a library panic. The panic was printed where it happened.
     #[error("a thread of the bucket failed")]
     Panic,
     /// Another thread failed first.
@@ -62,7 +62,7 @@ impl Trouble {
         match self {
             Trouble::Stale(_) => true,
             Trouble::Index(error) => match &**error {
-                // A file that is none of an index, or was cut off.
+                // The file is not an index, or is truncated.
                 redb::Error::Io(error) => {
                     matches!(
                         error.kind(),
@@ -83,7 +83,7 @@ impl Trouble {
 /// Why records are in no index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeftOut {
-    /// Their key is no name of an entry.
+    /// The key is not a valid entry name.
     Key,
     /// The entry has a record with that time.
     Taken,
@@ -91,9 +91,9 @@ pub(super) enum LeftOut {
     NoRecord,
     /// Retention removed them first.
     Trimmed,
-    /// A task has as many rings as it may.
+    /// A task has reached its limit of rings.
     Entries,
-    /// No batch here can hold what somebody wrote over HTTP.
+    /// A record written over HTTP exceeds the batch size limit.
     Large,
 }
 
@@ -108,7 +108,7 @@ impl LeftOut {
     ];
 }
 
-/// What a bucket is for as long as its node runs.
+/// Bucket state that lives as long as the node runs.
 pub(super) struct Base {
     pub(super) name: String,
     pub(super) listen: Option<String>,
@@ -185,8 +185,8 @@ impl Base {
         sizes.map(|found| found.len()).sum()
     }
 
-    /// Where each log begins and where what is committed of it ends, by shard, as the cores last
-    /// said. Takes a look at the whole node: once a second is often enough.
+    /// Log start and high watermark of each shard, as the cores last published them. Takes a
+    /// snapshot of the whole node; once a second is often enough.
     pub(super) fn logs(&self) -> BTreeMap<u16, (u64, u64)> {
         let snapshot = self.board.snapshot();
         let own = snapshot.shards.iter();
@@ -223,7 +223,7 @@ impl Task {
     }
 }
 
-/// What the sender of a task says of itself.
+/// The status that a task's sender publishes.
 #[derive(Clone, Debug)]
 pub(super) struct Told {
     pub(super) status: LinkStatus,
@@ -248,7 +248,7 @@ impl Default for Told {
     }
 }
 
-/// How far the index is, for those who wait for it.
+/// Indexing progress, for threads that wait for the index.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     next: Mutex<BTreeMap<u16, u64>>,
@@ -271,8 +271,8 @@ impl Progress {
         lock(&self.reached).insert(shard);
     }
 
-    /// Whether the index has what the log of a shard had when the store was opened. A crash takes
-    /// back what was not durable yet.
+    /// Whether the index has all records that the shard's log had when the store was opened. A
+    /// crash rolls back commits that were not durable.
     pub(super) fn has_reached(&self, shard: u16) -> bool {
         lock(&self.reached).contains(&shard)
     }
@@ -295,7 +295,7 @@ pub(super) struct Store {
     pub(super) rebuilds: AtomicBool,
 }
 
-/// Where the index is, and where it is while it is made anew.
+/// The path of the index, and its path during a rebuild.
 pub(super) fn paths(folder: &Path) -> [PathBuf; 2] {
     ["index.redb", "index.new"].map(|name| folder.join(name))
 }
@@ -356,7 +356,7 @@ impl Store {
         crate::client::shard_of_key(entry.as_bytes(), usize::from(self.base.shards)).0
     }
 
-    /// Does something with the index, quickly: it cannot be closed meanwhile.
+    /// Runs an operation on the index. Keep it short: it blocks closing the index.
     pub(super) fn index<T>(
         &self,
         work: impl FnOnce(&Index) -> super::index::Result<T>,
@@ -366,8 +366,9 @@ impl Store {
         Ok(work(index)?)
     }
 
-    /// Notes that records of an entry, from an offset to another, are to be queued again. A ring
-    /// has one such range: what lies between two of them is asked about and not sent again.
+    /// Marks an entry's records in `first..end` for requeuing. A ring has only one gap, so ranges
+    /// are merged. The sender checks records between two ranges at the target and does not resend
+    /// them.
     pub(super) fn open_gap(&self, task: usize, entry: &Arc<str>, (first, end): (u64, u64)) {
         if first >= end {
             return;
@@ -393,7 +394,7 @@ impl Store {
         });
     }
 
-    /// Notes that the records of a gap are queued up to an offset, unless it has grown downwards.
+    /// Advances a gap's start past the requeued records, unless the start has moved back meanwhile.
     pub(super) fn move_gap(&self, task: usize, entry: &str, (from, to): (u64, u64)) {
         let task = &self.base.tasks[task].config.name;
         let mut gaps = lock(&self.gaps);
@@ -428,7 +429,7 @@ impl Store {
     }
 }
 
-/// Locks, also what a thread that failed had locked: it is about to be opened anew.
+/// Locks a mutex and ignores poisoning: the state of a failed thread is about to be reopened.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

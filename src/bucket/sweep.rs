@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Rows looked at in one step.
 const STEP: usize = 20_000;
 
-/// A sweep begins when one in so many of the records kept has gone.
+/// A sweep starts once 1/`SHARE` of the retained records has been trimmed.
 const SHARE: u64 = 4;
 
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl Sweep {
         Ok(old)
     }
 
-    /// From which offsets on ticks are still of use.
+    /// The offset in each log from which ticks are still needed.
     pub(super) fn ticks_from(&self, store: &Store) -> Result<BTreeMap<u16, u64>, Trouble> {
         let mut from = BTreeMap::new();
         for (shard, start) in &self.starts {
@@ -117,7 +117,7 @@ impl Sweep {
                 shard: *shard,
                 offset: *start,
             };
-            // The one at or before the start tells how old the start is.
+            // The tick at or before the log start gives the age of the log start.
             if let Some((offset, _)) = store.index(|index| index.tick(place))? {
                 from.insert(*shard, offset);
             }

@@ -36,7 +36,7 @@ impl Tally {
         self.lost[place.expect("every cause is in the list")] += count;
     }
 
-    /// What was counted but losses, by name.
+    /// All counters except losses, by name.
     pub fn names(&self) -> BTreeMap<&'static str, u64> {
         BTreeMap::from([
             ("queued", self.queued),

@@ -15,7 +15,7 @@ use ureq::{Agent, Error};
 
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// A line on which nothing arrives for so long while an answer does is dead.
+/// A connection counts as dead if a response stalls for this long.
 const SILENCE: Duration = Duration::from_secs(60);
 
 /// Bytes of headers that an answer may have: a page of records with all their labels.
@@ -72,7 +72,7 @@ impl Target {
         })
     }
 
-    /// Sends a request. `path` goes on behind the bucket. An error is the reason for no answer.
+    /// Sends a request. `path` is relative to the bucket. An error says why no response arrived.
     pub(super) fn ask(
         &self,
         method: &str,
@@ -111,8 +111,8 @@ impl Target {
         let status = answer.status().as_u16();
         let body = answer.body_mut().with_config().limit(BODY_MOST);
         let mut bytes = Vec::new();
-        // A server that cannot read a value of its own ends in the middle of it. Who needs all of a
-        // body notices that it is short.
+        // A server that cannot read a stored value stops in the middle of it. Callers that need the
+        // whole body detect that it is short.
         let _ = body.reader().read_to_end(&mut bytes);
         Ok(Heard {
             status,
@@ -139,7 +139,7 @@ fn read(key: &str, path: &Path) -> Result<String, String> {
     text.map_err(|error| format!("{key} {}: {error}", path.display()))
 }
 
-/// The token in a file, without the line end and the mark that editors put around it.
+/// Reads a token file. Strips the line ending and the byte order mark that editors add.
 pub(super) fn token(path: Option<&Path>) -> Result<Option<String>, String> {
     let Some(path) = path else {
         return Ok(None);

@@ -12,10 +12,10 @@ use crate::wire::record::{BatchBuilder, FIELD_MAX, HEADER, Record};
 /// A record to be appended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord {
-    /// Where it goes; none: by its key, and without one to each shard in turn.
+    /// The target shard. If none, the key decides; records without a key go round-robin.
     pub shard: Option<ShardId>,
-    /// Record time, microseconds since the Unix epoch; none: when it is given to the producer, or
-    /// just after the record before, as no two records of a key have one time.
+    /// Record time, microseconds since the Unix epoch. Defaults to the time when the producer gets
+    /// the record, or just after the previous record, because times are unique within a key.
     pub timestamp_us: Option<u64>,
     /// The entry that it belongs to; at most 65,535 bytes. Records of one key stay in order.
     pub key: Vec<u8>,
@@ -94,12 +94,12 @@ impl NewRecord {
     }
 }
 
-/// What a batch may take.
+/// The size limit of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Most {
     /// Bytes of a batch, header included.
     pub(super) bytes: usize,
-    /// Whether the producer's own setting says so, and not the cluster.
+    /// Whether the limit comes from the producer's setting instead of the cluster.
     pub(super) is_own: bool,
 }
 

@@ -52,8 +52,8 @@ impl fmt::Display for CodecError {
 
 impl std::error::Error for CodecError {}
 
-/// Packs the body of a finished batch, as `BatchBuilder::finish` returns it, and makes its header
-/// fit; the batch as it was if that makes it no smaller.
+/// Compresses the body of a batch from `BatchBuilder::finish` and updates its header. Returns the
+/// batch unchanged if compression does not shrink it.
 pub fn pack(batch: Vec<u8>, codec: Codec) -> Vec<u8> {
     match codec {
         Codec::None => batch,
@@ -70,7 +70,7 @@ fn zstd_packed(batch: Vec<u8>) -> Vec<u8> {
     }
     let body = &batch[BATCH_HEADER..];
     let mut packed = vec![0; batch.len()];
-    // No room for more than it was: that ends in an error, and the batch goes as it is.
+    // Output larger than the input does not fit the buffer. The batch is then sent uncompressed.
     let stored = zstd::bulk::compress_to_buffer(body, &mut packed[BATCH_HEADER..], ZSTD_LEVEL);
     let Some(stored) = stored.ok().filter(|stored| *stored < body.len()) else {
         return batch;
@@ -82,7 +82,7 @@ fn zstd_packed(batch: Vec<u8>) -> Vec<u8> {
     packed
 }
 
-/// The records' bytes of a stored body, with the client's half of its batch's header.
+/// Decompresses a stored body. `half` is the client's half of the batch header.
 pub fn unpack<'a>(half: &ClientHalf, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, CodecError> {
     match half.flags & batch::CODEC_MASK {
         0 => Ok(Cow::Borrowed(stored)),

@@ -13,9 +13,9 @@ use core::fmt;
 /// What happened.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A connection that was asked for is there.
+    /// A requested connection is established.
     Connected(ConnectionId),
-    /// A connection is gone or never came, and why, in a few words.
+    /// A connection closed or failed to open, with a short reason.
     Lost(ConnectionId, String),
     /// A whole frame arrived.
     Frame {
@@ -51,7 +51,7 @@ pub enum Action {
         /// What follows them.
         payload: Bytes,
     },
-    /// Close a connection. Nothing more needs to be told of it.
+    /// Close a connection. The driver need not report further events for it.
     Close(ConnectionId),
 }
 
@@ -66,17 +66,17 @@ pub trait Session {
     /// When to call again with `Tick`, if nothing happens before.
     fn poll_timeout(&self) -> Option<Time>;
 
-    /// What the cluster said of itself, once it did.
+    /// The cluster's metadata, once received.
     fn cluster(&self) -> Option<&MetadataOk>;
 
-    /// Why nothing will ever work: a node refused to talk at all.
+    /// The fatal error, if a node refused the session outright.
     fn fatal(&self) -> Option<&Failure>;
 
-    /// The last thing that kept the session from a node, for messages; may be empty.
+    /// The latest connection problem, for error messages. May be empty.
     fn problem(&self) -> &str;
 }
 
-/// Why something that was asked for did not come about.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// Refused for good; it is not in the log.
@@ -86,17 +86,17 @@ pub enum Failure {
         /// The numbers that belong to the code.
         details: [u64; 2],
     },
-    /// The time was over before a node took it; it is not in the log.
+    /// Timed out before a node accepted the record. The record is not in the log.
     NotTaken {
         /// What a node said last, if one said anything.
         code: Option<Code>,
         /// The numbers that belong to the code.
         details: [u64; 2],
-        /// What kept the session from a node, if that was it.
+        /// The connection problem, if that was the cause.
         problem: String,
     },
-    /// The time was over without an answer, or the node itself cannot tell: it is in the log once,
-    /// or not at all.
+    /// Timed out without a response, or the node does not know the outcome. The record is in the
+    /// log once or not at all.
     Unknown,
     /// A record that no batch can hold.
     TooLarge {
@@ -104,7 +104,7 @@ pub enum Failure {
         bytes: usize,
         /// Bytes that a record may have.
         most: usize,
-        /// Whether the producer's own setting says so, and not the cluster.
+        /// Whether the limit comes from the producer's setting instead of the cluster.
         is_own: bool,
     },
     /// A key, a label or the number of labels is above 65,535.
@@ -125,9 +125,9 @@ pub enum Failure {
         /// The cluster of the node that answered.
         found: u32,
     },
-    /// The record that the reader stands behind is not in the log any more.
+    /// The last record that the reader read is no longer in the log.
     Truncated {
-        /// The first offset that the reader has not seen as it is now.
+        /// The first offset whose current record the reader has not seen.
         last_common: u64,
     },
     /// What was asked for lies outside the log.
@@ -149,7 +149,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Whether what was asked for may have taken effect all the same.
+    /// Whether the request may have taken effect despite the failure.
     pub fn is_unknown(&self) -> bool {
         *self == Failure::Unknown
     }
@@ -188,7 +188,7 @@ impl fmt::Display for Failure {
 }
 
 impl Failure {
-    /// What this side found out by itself.
+    /// Formats failures that the client detected itself.
     fn fmt_local(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::TooLarge {

@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// How long a connection and its first answer may take.
 const OPEN_US: u64 = 5_000_000;
-/// Silence after which a connection that owes an answer is asked whether it lives.
+/// A connection with a request in flight is probed after this much silence.
 const SILENCE_US: u64 = 2_000_000;
-/// How long it may leave that unanswered.
+/// Timeout of a probe.
 const PROBE_US: u64 = 5_000_000;
 /// A connection that takes longer to open is slow: others are asked meanwhile.
 const SLOW_US: u64 = 300_000;
@@ -43,13 +43,13 @@ struct Link {
     state: State,
     /// Who answered.
     node: Option<NodeId>,
-    /// When it must have come further: opened, or answered a probe.
+    /// Deadline for opening the connection or for answering a probe.
     deadline: Option<Time>,
     /// When it was asked for.
     since: Time,
     /// It takes long to open.
     is_slow: bool,
-    /// When a frame last came, or when it began to owe one.
+    /// When the last frame arrived, or when the wait for a response began.
     heard: Time,
     /// Requests without an answer.
     owed: usize,
@@ -92,12 +92,12 @@ pub(super) struct Hub {
     seeds: Vec<String>,
     /// The seed or node that is asked for the cluster next.
     next_place: usize,
-    /// When to ask for the cluster again, if something showed that it is not as known.
+    /// When to refresh the metadata, if it appears stale.
     refresh_at: Option<Time>,
-    /// How often it was asked for since a request succeeded.
+    /// Metadata refreshes since the last successful request.
     refreshes: u32,
     links: BTreeMap<ConnectionId, Link>,
-    /// Addresses that failed: how often, and until when to leave them alone.
+    /// Failed addresses, with the failure count and the end of the backoff.
     failed: BTreeMap<String, (u32, Time)>,
     asked: BTreeMap<u64, Asked>,
     last_connection: u64,
@@ -124,7 +124,7 @@ impl Hub {
         }
     }
 
-    /// What keeps the session from a node: the last thing that went wrong, else what it waits for.
+    /// Why the session cannot reach a node: the last error, or else what the session waits for.
     pub(super) fn problem(&self) -> &str {
         let any = |state| self.links.values().any(|link| link.state == state);
         if !self.problem.is_empty() {
@@ -142,7 +142,7 @@ impl Hub {
         self.actions.pop_front()
     }
 
-    /// The connection over which a node is asked about a shard, if it is there; else it is opened.
+    /// The connection to a node for a shard. Starts connecting if there is none.
     pub(super) fn connection(
         &mut self,
         now: Time,
@@ -158,7 +158,7 @@ impl Hub {
         let mut is_out_of_reach = tries >= OUT_OF_REACH;
         match self.find(address) {
             Some((id, State::Ready)) if self.links[&id].node == Some(node) => return Some(id),
-            // Another node answers there: the address holds for other machines than this one.
+            // Another node answers at this address: it is valid only from other machines.
             Some((_, State::Ready)) => is_out_of_reach = true,
             Some((id, _)) => is_out_of_reach |= self.links[&id].is_slow,
             None if is_out_of_reach && until.plus_us(DETOUR_US) > now => {}
@@ -180,7 +180,8 @@ impl Hub {
         links.find(|(_, link)| is_there(link)).map(|(id, _)| *id)
     }
 
-    /// Asks a node at its base port how many cores it has; what a new connection begins with too.
+    /// Requests a node's core count at its base port. Every new connection starts with this
+    /// request.
     fn ask_for_cores(&mut self, now: Time, node: NodeId) {
         if let Some(id) = self.detour(node) {
             return self.ask_metadata_once(now, id);
@@ -242,13 +243,13 @@ impl Hub {
         });
     }
 
-    /// Asks for the cluster again, soon.
+    /// Schedules a metadata refresh.
     pub(super) fn refresh(&mut self, now: Time) {
         let soon = now.plus_us(backoff_us(self.refreshes).min(SEARCH_MOST_US));
         self.refresh_at.get_or_insert(soon);
     }
 
-    /// Asks the next seed or node for the cluster; those that are being connected are passed over.
+    /// Requests metadata from the next seed or node. Skips addresses that are still connecting.
     fn ask_for_cluster(&mut self, now: Time) {
         self.refreshes = self.refreshes.saturating_add(1);
         let nodes = self.routes.cluster().map_or(&[][..], |known| &known.nodes);
@@ -291,7 +292,7 @@ impl Hub {
         );
     }
 
-    /// Sends a request about a log; its number.
+    /// Sends a request about a log. Returns its correlation id.
     pub(super) fn ask(
         &mut self,
         now: Time,
@@ -337,7 +338,7 @@ impl Hub {
         self.ask_metadata(now, connection);
     }
 
-    /// A connection is gone: the requests that it leaves without an answer.
+    /// Handles a lost connection. Returns its unanswered requests.
     pub(super) fn lost(&mut self, now: Time, connection: ConnectionId, why: &str) -> Vec<u64> {
         let Some(link) = self.links.remove(&connection) else {
             return Vec::new();
@@ -345,7 +346,7 @@ impl Hub {
         self.problem = format!("{}: {why}", link.address);
         let (tries, _) = self.failed.get(&link.address).copied().unwrap_or_default();
         let pause_us = match link.state {
-            // One that served for a while may be opened again at once: its node was restarted.
+            // Reconnect at once if the connection was up for a while: its node was restarted.
             State::Ready if now.since_us(link.since) >= BACKOFF_MOST_US => 0,
             State::Ready => SEARCH_MOST_US,
             State::Dialing | State::Asking => backoff_us(tries),
@@ -397,7 +398,8 @@ impl Hub {
         }
         let known = self.asked.get(&correlation).copied();
         let Some(asked) = known.filter(|asked| asked.connection == connection) else {
-            // An error about no request is about the connection; a second answer is dropped.
+            // An error without a request applies to the connection. A duplicate response is
+            // dropped.
             return match body {
                 Body::Error(error) if correlation == 0 => {
                     let why = self.refuse(connection, None, &error);
@@ -421,7 +423,7 @@ impl Hub {
             (Some(shard), Body::Error(error)) => {
                 let node = link.node;
                 let refusal = self.routes.heed(node, shard, &error);
-                // Who is not ready may be one that led and does not any more.
+                // A node that is not ready may be a deposed leader.
                 let elsewhere = refusal.retry == Retry::Elsewhere && error.detail == 0;
                 if elsewhere || refusal.code == Some(Code::NotReady) {
                     self.refresh(now);
@@ -432,7 +434,7 @@ impl Hub {
         }
     }
 
-    /// A refusal of the connection itself: a few words, and the end of everything if it is final.
+    /// Handles a refused connection and returns a short reason. A final refusal ends the session.
     fn refuse(&mut self, connection: ConnectionId, node: Option<NodeId>, error: &Error) -> String {
         let refusal = self.routes.heed(node, ShardId(0), error);
         let failure = Failure::Refused {
@@ -470,7 +472,7 @@ impl Hub {
         if opened {
             self.forgive(known.node);
         }
-        // What a slow connection is for may be had elsewhere by now.
+        // Another node may by now serve the requests that wait for a slow connection.
         let mut opening = self
             .links
             .values()
@@ -480,15 +482,15 @@ impl Hub {
         self.leave_deposed(now)
     }
 
-    /// A node is there, maybe again: what failed at its host is worth another attempt.
+    /// Allows retries of failed addresses on a node's host, because the node is reachable.
     fn forgive(&mut self, node: NodeId) {
         let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
         let here = self.routes.base_of(node).and_then(host);
         self.failed.retain(|address, _| host(address) != here);
     }
 
-    /// Closes connections that are asked whether they live, if what was asked of them as leaders is
-    /// led by others in a later epoch; while there are more of them, the others are asked again.
+    /// Closes probed connections to deposed leaders: another node leads the requested shard in a
+    /// later epoch. Refreshes the metadata from other nodes while probed connections remain.
     fn leave_deposed(&mut self, now: Time) -> News {
         let probed = |link: &Link| link.state == State::Ready && link.deadline.is_some();
         let probed = self.links.iter().filter(|(_, link)| probed(link));
@@ -519,7 +521,7 @@ impl Hub {
         }
     }
 
-    /// Does what is due; the requests that thereby get no answer.
+    /// Handles expired timers. Returns the requests that will now get no response.
     pub(super) fn tick(&mut self, now: Time) -> Vec<u64> {
         let mut lost = Vec::new();
         let late = |link: &Link| link.deadline.is_some_and(|deadline| deadline <= now);

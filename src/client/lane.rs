@@ -19,7 +19,7 @@ use crate::wire::code::{Code, Retry};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Batches of one producer that a log remembers, and so the most that may be unanswered.
+/// A log remembers this many batches per producer, so at most this many may be in flight.
 pub(super) const UNANSWERED: usize = 5;
 /// Added to a producer's id when its epochs are used up.
 const NEXT_ID: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -31,7 +31,7 @@ pub struct Done<T> {
     pub shard: ShardId,
     /// What the driver gave with each record, in order.
     pub tokens: Vec<T>,
-    /// The offset of the first one, the others follow; or why not.
+    /// The offset of the first record, or the failure. The other records follow consecutively.
     pub outcome: Result<Offset, Failure>,
 }
 
@@ -55,7 +55,7 @@ struct Batch<T> {
     deadline: Time,
     generation: u64,
     stage: Stage,
-    /// Whether an attempt ended without an answer that says that it is not in the log.
+    /// Whether an attempt had an unknown outcome, so that the batch may be in the log.
     may_be_in: bool,
     /// What a node said last.
     refusal: (Option<Code>, [u64; 2]),
@@ -71,9 +71,9 @@ pub(super) struct Lane<T> {
     epoch: u16,
     next_sequence: u32,
     next_serial: u64,
-    /// Nothing is sent before all that is under way has its answer.
+    /// Sending is paused until every batch in flight has its response.
     holding: bool,
-    /// The queued batches need names under a new epoch: one before them will never be in the log.
+    /// Queued batches need renumbering in a new epoch: an earlier batch will never reach the log.
     renewing: bool,
     retry_at: Time,
     tries: u32,
@@ -96,14 +96,14 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Seals the open batch, names it, and queues it; the bytes by which its codec shrank it.
+    /// Seals, numbers and queues the open batch. Returns the bytes saved by compression.
     pub(super) fn seal(&mut self, codec: Codec, timeout_us: u64) -> usize {
         let Some(mut open) = self.open.take() else {
             return 0;
         };
         let records = open.builder.record_count();
         let raw = open.builder.len();
-        // A sequence that has no room is given under the next epoch.
+        // If the sequence number would overflow, the batch is numbered in the next epoch.
         if self.next_sequence.checked_add(records).is_none() {
             self.renewing = true;
             self.next_sequence = 0;
@@ -148,7 +148,7 @@ impl<T> Lane<T> {
             .any(|batch| batch.stage == Stage::Queued)
     }
 
-    /// The oldest flush that something here was given before.
+    /// The oldest flush generation among this lane's batches.
     pub(super) fn oldest_generation(&self) -> Option<u64> {
         let open = self.open.iter().map(|open| open.generation);
         let sealed = self.batches.iter().map(|batch| batch.generation);
@@ -174,8 +174,8 @@ impl<T> Lane<T> {
         (self.holding || self.renewing) && self.under_way().0 > 0
     }
 
-    /// Readies the lane for its next batch to be sent: the bytes of that batch and the connection
-    /// that it must go over, none if any will do. None if nothing may be sent now.
+    /// Prepares the next batch for sending. Returns its size and the connection that it must use,
+    /// if it needs a particular one. None if nothing may be sent now.
     pub(super) fn next(
         &mut self,
         now: Time,
@@ -196,13 +196,13 @@ impl<T> Lane<T> {
             .batches
             .iter()
             .find(|batch| batch.stage == Stage::Queued)?;
-        // Counted from the oldest without an outcome on, answered ones in between included: the log
-        // must know that one still when it comes again.
+        // The window starts at the oldest batch without an outcome and includes answered batches
+        // after it. The log must still remember that oldest batch when it is retried.
         let oldest = self.batches.front()?.serial;
         (next.serial - oldest < UNANSWERED as u64).then_some((next.held, over))
     }
 
-    /// The bytes of the batch that `next` spoke of and how long it may take, microseconds.
+    /// The bytes of the batch that `next` chose, and its timeout in microseconds.
     pub(super) fn payload(&self, now: Time) -> (Bytes, u64) {
         let mut queued = self
             .batches
@@ -222,8 +222,8 @@ impl<T> Lane<T> {
         next.stage = Stage::Sent(connection, correlation);
     }
 
-    /// Gives all queued batches names under a new epoch. One that may be in the log under its old
-    /// name is not sent again.
+    /// Renumbers all queued batches in a new epoch. A batch that may be in the log under its old
+    /// number is not resent.
     fn renew(&mut self, done: &mut Vec<Done<T>>) {
         self.renewing = false;
         match self.epoch.checked_add(1) {
@@ -273,8 +273,8 @@ impl<T> Lane<T> {
         // Of several that fail together the first one counts.
         let is_first = !std::mem::replace(&mut self.holding, true);
         match (refusal.code, refusal.retry) {
-            // What its name did not follow, another one has or has left the log's memory. While an
-            // earlier one has no outcome, that is the reason, and it goes first.
+            // The sequence number is out of order, already used, or forgotten by the log. If an
+            // earlier batch has no outcome, that batch is the cause and is sent first.
             (Some(Code::SequenceGap | Code::SequenceReused | Code::UnknownProducer), _) => {
                 if place > 0 {
                     return None;
@@ -285,7 +285,7 @@ impl<T> Lane<T> {
                 self.renewing = true;
                 None
             }
-            // Elsewhere it may work at once; if not, one waits.
+            // Retry at once on another node. Back off if that fails too.
             (_, Retry::Elsewhere) if is_first && self.tries == 0 => {
                 self.tries = 1;
                 None
@@ -328,14 +328,14 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Ends what is out of time.
+    /// Fails the batches that have timed out.
     pub(super) fn expire(&mut self, now: Time, problem: &str) -> Vec<Done<T>> {
         let mut done = Vec::new();
         while let Some(first) = self.batches.front().filter(|batch| batch.deadline <= now) {
             let failure = if first.may_be_in || first.stage != Stage::Queued {
                 Failure::Unknown
             } else {
-                // Its sequence stays free, so those behind it need other names.
+                // The batch leaves a sequence gap, so later batches need renumbering.
                 (self.holding, self.renewing) = (true, true);
                 let (code, details) = first.refusal;
                 Failure::NotTaken {
@@ -349,7 +349,7 @@ impl<T> Lane<T> {
         done
     }
 
-    /// Ends all that is not under way.
+    /// Fails all batches that are not in flight.
     pub(super) fn give_up(&mut self, failure: &Failure) -> Vec<Done<T>> {
         let mut done = Vec::new();
         for batch in std::mem::take(&mut self.batches) {

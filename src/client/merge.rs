@@ -24,11 +24,11 @@ pub struct Source {
     pub offset: Offset,
 }
 
-/// What an application makes of records of several origins.
+/// Application state built from the records of several origins.
 ///
-/// To converge, the state after a set of records must depend on the set alone, given that the
-/// records of one origin come in order: records of different origins have to commute. What must not
-/// happen twice needs no care: a [`Merge`] never gives a record twice.
+/// To converge, the state must depend only on the set of records applied. Records of one origin
+/// arrive in order; records of different origins must commute. A resolver need not be idempotent: a
+/// [`Merge`] never delivers a record twice.
 pub trait Resolver {
     /// Takes in one record.
     fn apply(&mut self, source: Source, record: &Record<'_>);
@@ -64,19 +64,19 @@ impl<R: Resolver> Merge<R> {
         &self.resolver
     }
 
-    /// Where to read an origin's log of a shard on from.
+    /// The next offset to read in an origin's log of a shard.
     pub fn next(&self, origin: OriginId, shard: ShardId) -> Offset {
         self.next.get(&(origin, shard)).copied().unwrap_or_default()
     }
 
-    /// Everything about one origin and shard that lies below this offset counts as seen: the state
-    /// was kept with it, or its log begins there.
+    /// Marks the records of an origin and shard below `next` as seen. Use it if the saved state
+    /// includes them, or if the log starts at `next`.
     pub fn start_at(&mut self, origin: OriginId, shard: ShardId, next: Offset) {
         self.next.insert((origin, shard), next);
     }
 
-    /// Takes in a batch of an origin. Records seen before are left out, and so are changes of
-    /// labels: they are no records of their own.
+    /// Applies a batch of an origin. Skips records seen before. Also skips label updates, which are
+    /// not separate records.
     pub fn take(&mut self, origin: OriginId, batch: &RecordBatch) -> Result<(), Missing> {
         let records = batch.records().map(|(offset, record)| {
             let shard = batch.shard;
@@ -132,7 +132,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// `amount` reads a record; one of which it makes nothing is left out.
+    /// `amount` extracts a record's number. The record is skipped if it returns none.
     pub fn new(amount: fn(&Record<'_>) -> Option<i64>) -> Counters {
         Counters {
             amount,
@@ -160,8 +160,8 @@ impl Resolver for Counters {
     }
 }
 
-/// What decides between two writes: record time, then the origin, then the place in its log. It is
-/// a total order that every node knows, so the winner is the same everywhere.
+/// Orders writes by record time, then origin, then log position. Every node knows this total order,
+/// so the same write wins everywhere.
 type Stamp = (u64, OriginId, ShardId, Offset);
 
 fn stamp(source: Source, record: &Record<'_>) -> Stamp {
@@ -197,7 +197,7 @@ impl Resolver for Registers {
 pub enum Change {
     /// Its value is a member from now on.
     Add,
-    /// Its value is none any more.
+    /// Removes the record's value from the set.
     Remove,
 }
 
@@ -209,7 +209,7 @@ pub struct Sets {
 }
 
 impl Sets {
-    /// `change` reads a record; one of which it makes nothing is left out.
+    /// `change` extracts a record's change. The record is skipped if it returns none.
     pub fn new(change: fn(&Record<'_>) -> Option<Change>) -> Sets {
         Sets {
             change,

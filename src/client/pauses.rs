@@ -16,7 +16,7 @@ pub(super) fn backoff_us(tries: u32) -> u64 {
     (BACKOFF_US << tries.min(10)).min(BACKOFF_MOST_US)
 }
 
-/// The same for a request that was refused: shorter while it is only the leader that is sought.
+/// Backoff after a refusal. It is shorter while the client only searches for the leader.
 pub(super) fn pause_us(refusal: &Refusal, tries: u32) -> u64 {
     match refusal.code {
         Some(Code::NotLeader | Code::NotReady | Code::Stopping) => {

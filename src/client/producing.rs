@@ -14,7 +14,7 @@ use crate::types::{ConnectionId, Level, ShardId, Time};
 use crate::wire::body::{Append, Body, MetadataOk};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What a producer does by itself.
+/// Settings of a producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerOptions {
     /// Names the producer to the logs; random, not 0, another one for each producer.
@@ -25,13 +25,13 @@ pub struct ProducerOptions {
     pub codec: Codec,
     /// How long a batch that is not full waits for more records, microseconds.
     pub linger_us: u64,
-    /// How long a batch may take from its first record on, microseconds. Then it has failed, or its
-    /// outcome is unknown.
+    /// Timeout of a batch from its first record, microseconds. After it, the batch has failed or
+    /// its outcome is unknown.
     pub timeout_us: u64,
-    /// Records of a batch at most; the cluster's own bound holds too, and alone by default.
+    /// Maximum records per batch. The cluster's limit also applies, and is the default.
     pub max_batch_records: u32,
-    /// Bytes of a batch at most, header included, before its codec; the cluster's own bound holds
-    /// too, and alone by default.
+    /// Maximum bytes per batch before compression, header included. The cluster's limit also
+    /// applies, and is the default.
     pub max_batch_bytes: usize,
     /// Batches unanswered at most, over all shards; of one shard never more than 5.
     pub max_in_flight_batches: usize,
@@ -121,7 +121,7 @@ impl<T> Producing<T> {
         self.held
     }
 
-    /// Bytes of a batch at most, and who says so.
+    /// The batch size limit, and whether the producer or the cluster sets it.
     fn most_bytes(&self) -> Most {
         let known = self.hub.routes.cluster();
         let cluster = known.map_or(MAX_BATCH_BYTES, |known| known.max_batch_bytes as usize);
@@ -138,9 +138,9 @@ impl<T> Producing<T> {
         self.options.max_batch_records.min(cluster).max(1)
     }
 
-    /// Takes a record; its outcome comes with the token. Refused if it fits no batch, names no
-    /// shard of the cluster, or nothing is sent any more. Call it once the cluster is known and
-    /// while there is room.
+    /// Queues a record; its outcome is returned with `token`. Fails if the record fits no batch,
+    /// its shard does not exist, or the producer has stopped. Call it only when the cluster is
+    /// known and there is room.
     pub fn push(&mut self, now: Time, record: &NewRecord, token: T) -> Result<(), Failure> {
         self.take(now, record, What::Records, token)
     }
@@ -216,7 +216,7 @@ impl<T> Producing<T> {
         }
     }
 
-    /// Sends what there is without lingering; the number to ask `is_flushed` for.
+    /// Sends all open batches without lingering. Returns the number to pass to `is_flushed`.
     pub fn flush(&mut self, now: Time) -> u64 {
         for place in 0..self.lanes.len() {
             if self.lanes[place].open.is_some() {
@@ -261,7 +261,7 @@ impl<T> Producing<T> {
         let lane = &mut self.lanes[usize::from(shard.0)];
         let done = match answer {
             Answer::Ok(Body::AppendOk(ok), _) => lane.acked(number, ok.base_offset),
-            // Not an answer to this question; whether it is in the log is not known.
+            // The response does not match the request, so the outcome is unknown.
             Answer::Ok(..) => {
                 lane.lost(number);
                 None
@@ -282,8 +282,8 @@ impl<T> Producing<T> {
         self.wake_at = self.next_wake(now);
     }
 
-    /// With `stop_at_failure` the first failure ends what was not sent; from then on what comes
-    /// back is not sent again.
+    /// With `stop_at_failure`, the first failure fails all unsent batches. Batches in flight are no
+    /// longer retried.
     fn stop_if_failed(&mut self) {
         let stops = self.options.stop_at_failure;
         match self.stopped.clone() {
@@ -323,13 +323,14 @@ impl<T> Producing<T> {
         let lane = &mut self.lanes[place];
         let mut ended = Vec::new();
         let next = lane.next(now, &mut ended);
-        // With those that ended the open batch may be the next one.
+        // If queued batches have ended, the open batch may be next.
         let tries_again = !ended.is_empty();
         self.done.extend(ended);
         let Some((len, over)) = next else {
             return tries_again;
         };
-        // Below the bound, not at it: a node reads no further at its own, which is the default.
+        // Stay strictly below the limit: a node stops reading at its own limit, which is the
+        // default.
         if batches > 0 && bytes + len >= self.options.max_in_flight_bytes {
             return false;
         }
@@ -337,7 +338,7 @@ impl<T> Producing<T> {
         let Some(connection) = self.way(now, shard) else {
             return false;
         };
-        // Over another connection it could overtake those before it.
+        // On another connection, the batch could overtake earlier batches.
         if over.is_some_and(|over| over != connection) {
             return false;
         }
@@ -381,7 +382,7 @@ impl<T> Producing<T> {
         let lingers = lanes.filter(|lane| !lane.has_queued());
         let lingers = lingers.filter_map(|lane| lane.open.as_ref());
         let lingers = lingers.map(|open| open.since.plus_us(self.options.linger_us));
-        // What could have gone by now waits for an answer or a connection, which wake it.
+        // An overdue batch waits for a response or a connection. Either event wakes the session.
         let ahead = retries.chain(lingers).filter(|at| *at > now);
         ends.chain(ahead).chain(self.hub.retry_at(now)).min()
     }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-/// Answers kept ahead of the application.
+/// Responses prefetched for the application.
 const AHEAD: usize = 1;
 
 /// Where a reader begins.
@@ -33,8 +33,8 @@ pub enum Start {
     First,
     /// At this record.
     Offset(Offset),
-    /// At the first record whose time is not below this one, microseconds since the Unix epoch, in
-    /// the first batch up to which such a time occurred. Later records may have earlier times.
+    /// At the first record with at least this time, microseconds since the Unix epoch. The record
+    /// is in the first batch that reaches this time. Later records may have earlier times.
     Time(u64),
 }
 
@@ -49,12 +49,12 @@ pub enum At {
     Seed,
 }
 
-/// What a reader does by itself.
+/// Settings of a reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReaderOptions {
     /// The shard.
     pub shard: ShardId,
-    /// Whose records of it; none: those that clients of the cluster append.
+    /// The origin to read. None: the log that this cluster's clients append to.
     pub origin: Option<OriginId>,
     /// Where to begin.
     pub start: Start,
@@ -68,8 +68,8 @@ pub struct ReaderOptions {
     pub max_bytes: u32,
     /// How long one question waits at the end of the log when following, milliseconds.
     pub wait_ms: u32,
-    /// How long the node may give no useful answer, microseconds. What a question waits at the end
-    /// of the log comes on top, so a log where nothing happens is no failure.
+    /// How long to wait for a useful response, microseconds. The long-poll wait at the end of the
+    /// log is added, so an idle log causes no timeout.
     pub timeout_us: u64,
 }
 
@@ -97,8 +97,7 @@ pub enum Next {
     Batch(RecordBatch),
     /// The log ended here at some time after the application asked.
     End,
-    /// Why it does not go on. Asking again may help, but for `Truncated` and `OutOfRange`: those
-    /// stay until `seek`.
+    /// The read failed. A retry may help, but `Truncated` and `OutOfRange` persist until `seek`.
     Failed(Failure),
 }
 
@@ -114,9 +113,9 @@ pub struct Ends {
 #[derive(Clone, Copy, Debug)]
 struct Question {
     number: u64,
-    /// Whether it was asked after the application asked.
+    /// Whether the request was sent after the application asked for a batch.
     for_want: bool,
-    /// Whether it asks where a time is, not for records.
+    /// Whether the request looks up the offset of a time instead of reading records.
     is_find: bool,
 }
 
@@ -130,13 +129,13 @@ pub struct Reading {
     position: Option<Offset>,
     /// Epoch of the batch that ends at the position; 0 if none was read.
     last_epoch: Epoch,
-    /// Records before this time are left out until one is not.
+    /// Records are skipped until one has at least this time.
     not_before: Option<u64>,
-    /// It is to begin where the log does, and has not begun: the position gives way.
+    /// The reader starts at the log start and has read nothing yet, so the position may move up.
     at_first: bool,
     question: Option<Question>,
     ready: VecDeque<RecordBatch>,
-    /// The application waits; when it has waited too long for a useful answer.
+    /// The deadline for a useful response, while the application waits.
     wanted: Option<Time>,
     /// What the application gets if there is no batch.
     outcome: Option<Next>,
@@ -203,8 +202,8 @@ impl Reading {
         self.position
     }
 
-    /// Where the log ended when there was last nothing more to read. None before that, and of a
-    /// node that does not say.
+    /// Where the log ended when the reader last reached its end. None before that, or if the node
+    /// does not report it.
     pub fn ends(&self) -> Option<Ends> {
         self.ends
     }
@@ -223,7 +222,7 @@ impl Reading {
     pub fn take(&mut self, now: Time) -> Option<Next> {
         let next = match self.ready.pop_front() {
             Some(batch) => {
-                // That the log ends behind it is no answer to what is asked later.
+                // An end of log seen after this batch would be stale for a later call.
                 self.outcome.take_if(|outcome| *outcome == Next::End);
                 Next::Batch(batch)
             }
@@ -317,7 +316,8 @@ impl Reading {
             }
             Answer::Refused(refusal) if refusal.code == Some(Code::Timeout) => {
                 let [readable, held] = refusal.details.map(Offset);
-                // A log holds what may be read of it: less is no answer about ends.
+                // `held` is never below `readable`. Otherwise the details do not describe the log's
+                // ends.
                 let said = held.0 > 0 && readable <= held;
                 self.ends = said.then_some(Ends { readable, held });
                 self.ended(now, asked);
@@ -379,8 +379,8 @@ impl Reading {
         self.fail(failure);
     }
 
-    /// The application gets the failure behind what was fetched before it. Without an application
-    /// that waits, the next one that does finds it out again.
+    /// Reports a failure after the batches fetched before it. If the application is not waiting,
+    /// the failure is dropped, and the next read detects it again.
     fn fail(&mut self, failure: Failure) {
         self.flowing = false;
         if self.wanted.is_some() {
@@ -391,7 +391,7 @@ impl Reading {
     /// Checks and decodes whole batches.
     fn take_in(&mut self, ok: &ReadOk, payload: &Bytes) -> Result<(), Failure> {
         let offset = self.position.unwrap_or_default();
-        // Only whole answers move the reader, the time that it waits for included.
+        // Only a fully valid response changes the reader's position and `not_before`.
         let mut not_before = self.not_before;
         let (batches, end) = self.decode(offset, payload, &mut not_before)?;
         if end <= offset || end != ok.next {

@@ -42,8 +42,8 @@ impl RecordBatch {
         self.end
     }
 
-    /// Whether these are no records of their own, but new labels of earlier ones: each names the
-    /// key and the time of a record, and only the labels that changed. An empty value removes one.
+    /// Whether the batch holds label updates instead of records. Each update has the key and time
+    /// of an earlier record, and only the changed labels. An empty value removes a label.
     pub fn is_update(&self) -> bool {
         self.is_update
     }

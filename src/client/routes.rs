@@ -39,8 +39,8 @@ pub struct Routes {
     /// Ports that nodes named for single shards.
     ports: BTreeMap<(NodeId, ShardId), u16>,
     leaders: BTreeMap<ShardId, NodeId>,
-    /// Nodes that said they do not lead a shard, and the highest epoch known then: others that
-    /// still name them have not heard of it.
+    /// The node that denied leading a shard, and the highest epoch known then. Nodes that still
+    /// name it as leader are stale.
     denied: BTreeMap<ShardId, (NodeId, Epoch)>,
     /// The highest epoch of a shard that a node named.
     epochs: BTreeMap<ShardId, Epoch>,
@@ -57,8 +57,7 @@ impl Routes {
         self.cluster.as_ref().map_or(0, |known| known.leaders.len())
     }
 
-    /// The log of a shard that clients append to: in a mesh the one of the node that was found
-    /// first.
+    /// The shard's log that clients append to. In a mesh, this is the log of the first node found.
     pub fn log(&self, shard: ShardId) -> LogId {
         let known = self.cluster.as_ref();
         let origin = known.map_or(OriginId(0), |known| known.origin);
@@ -100,7 +99,7 @@ impl Routes {
         Some(Route { node, address })
     }
 
-    /// Takes in what a node says. False if it belongs to another cluster than the one known.
+    /// Applies a node's metadata. Returns false if the node belongs to another cluster.
     pub fn learn(&mut self, known: &MetadataOk) -> bool {
         let same = |before: &MetadataOk| before.cluster == known.cluster;
         if !self.cluster.as_ref().is_none_or(same) {
@@ -136,7 +135,7 @@ impl Routes {
         true
     }
 
-    /// A connection to a node is gone: what it said of its ports may not hold any more.
+    /// Forgets a node's ports after a lost connection, because they may be stale.
     pub fn forget_ports(&mut self, node: NodeId) {
         self.cores.remove(&node);
         self.ports.retain(|(of, _), _| *of != node);

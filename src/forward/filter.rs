@@ -22,7 +22,7 @@ use std::fmt;
 
 /// Bytes of a condition.
 pub const WHEN_BYTES_MAX: usize = crate::limits::FORWARD_WHEN_BYTES;
-/// Conditions within one another. It bounds the stack.
+/// Maximum nesting depth of conditions. It bounds the stack.
 pub const WHEN_DEPTH_MAX: usize = 32;
 
 const SYNTAX: &str = "write {\"&label\": {\"$eq\": 10}} or {\"$and\": [condition, ...]}; \
@@ -65,9 +65,9 @@ impl Filter {
     }
 }
 
-/// Entry patterns. `*` stands for any characters within one part of a path, `**` for any number of
-/// whole parts, none included. A pattern behind `!` excludes what it matches, wherever it stands in
-/// the list. A list without other patterns begins with all entries.
+/// Entry patterns. `*` matches any characters within one path component. `**` matches zero or more
+/// whole components. A pattern that starts with `!` excludes its matches, regardless of its
+/// position in the list. A list without other patterns starts from all entries.
 ///
 /// In ReductStore `cam-*` also matches `cam-1/left`; here `cam-*/**` does.
 #[derive(Clone, Debug, Default)]
@@ -119,8 +119,8 @@ fn path_matches(path: &[String], entry: &str) -> bool {
     glob(path, entry.split('/'), |part| part == "**", part_matches)
 }
 
-/// Matches items with a pattern in which a star stands for any number of them. After a mismatch
-/// only the last star takes one item more, so the steps are at most pattern times items.
+/// Matches items against a pattern in which a star matches any number of items. A mismatch
+/// backtracks only to the last star, so the steps are at most pattern length times item count.
 fn glob<P, T>(
     pattern: &[P],
     mut items: impl Iterator<Item = T> + Clone,
@@ -194,7 +194,7 @@ enum Condition {
 }
 
 impl Condition {
-    /// Nothing if a missing label leaves it open.
+    /// None if a missing label leaves the result undecided.
     fn holds(&self, labels: &[(&str, &str)]) -> Option<bool> {
         match self {
             Condition::All(conditions) => decide(conditions, labels, false),
@@ -327,7 +327,7 @@ fn equal(a: Value<'_>, b: Value<'_>) -> bool {
     order(a, b) == Some(Ordering::Equal)
 }
 
-/// Nothing between a number and a text.
+/// None if one value is a number and the other is text.
 fn order(a: Value<'_>, b: Value<'_>) -> Option<Ordering> {
     match (a.number(), b.number(), a.kind, b.kind) {
         (Some(a), Some(b), ..) => a.partial_cmp(&b),
@@ -470,8 +470,8 @@ fn exists(operands: &[&Json]) -> Result<Condition, FilterError> {
     })
 }
 
-/// Parses a label or a constant. `$$` at the start of a text stands for `$`, as in ReductStore,
-/// where `$` and `@` begin references that are not known here.
+/// Parses a label or a constant. A leading `$$` escapes `$`, as in ReductStore. There, `$` and `@`
+/// start references, which are not supported here.
 fn operand(json: &Json) -> Result<Operand, FilterError> {
     let text = match json {
         Json::String(text) => text,
@@ -499,7 +499,7 @@ fn operand(json: &Json) -> Result<Operand, FilterError> {
     }
 }
 
-/// Keys in the text of a JSON value: each has a colon behind it, outside of quotes.
+/// Counts the keys in JSON text by counting colons outside quotes.
 fn colons(json: &str) -> usize {
     let (mut count, mut quoted, mut escaped) = (0, false, false);
     for byte in json.bytes() {

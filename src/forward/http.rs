@@ -94,8 +94,8 @@ impl Head {
         Ok((head, encoded))
     }
 
-    /// The head of a record from the log for those who read it at this node. Unlike [`Head::new`]
-    /// it leaves `%` and quotes alone: labels that were written over HTTP come back as they were.
+    /// The head of a log record, for clients that read from this node. Unlike [`Head::new`], it
+    /// does not encode `%` and quotes, so labels written over HTTP are returned unchanged.
     pub fn to_read<'a>(
         time: u64,
         length: u64,
@@ -204,16 +204,16 @@ impl Head {
         Ok(())
     }
 
-    /// Whether the headers of a single record can carry it. They know no capital letters in names,
-    /// and each label is one of the 100 headers that a server takes.
+    /// Whether the single-record header format can carry this head. That format has no upper-case
+    /// label names, and each label uses one of the 100 headers that a server accepts.
     fn fits_single(&self) -> bool {
         let capital = |name: &String| name.bytes().any(|byte| byte.is_ascii_uppercase());
         self.labels.len() <= RECORDS_MOST && !self.labels.keys().any(capital)
     }
 }
 
-/// The value at the start of a text, and what follows it. A quote or a comma ends a value only if
-/// nothing or another label follows: clients do not escape quotes, and `reduct-py` forgets them.
+/// Splits the leading value from the rest of the text. A quote or comma ends the value only before
+/// another label or the end of the text. Clients do not escape quotes, and `reduct-py` omits them.
 fn take_value(text: &str) -> (&str, &str) {
     let is_end = |behind: &str| {
         let behind = behind.trim_start();
@@ -235,8 +235,8 @@ fn take_value(text: &str) -> (&str, &str) {
     (text.trim(), "")
 }
 
-/// Encodes the bytes that are not visible ASCII or not wanted. Blanks stay, except at both ends,
-/// where servers cut them off.
+/// Percent-encodes bytes that are not visible ASCII or that `wanted` rejects. Encodes spaces only
+/// at the ends, where servers strip them.
 fn encode(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for (at, byte) in bytes.iter().copied().enumerate() {
@@ -250,8 +250,8 @@ fn encode(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> String {
     text
 }
 
-/// Encodes what is not allowed in the name of a header, and `%` unless it is wanted, so that two
-/// names never become one; `%` alone stands for the empty name.
+/// Percent-encodes bytes that a header name cannot contain. Also encodes `%` unless `wanted`
+/// accepts it, so that names never collide. A lone `%` encodes the empty name.
 fn encode_name(name: &[u8], wanted: impl Fn(u8) -> bool) -> String {
     let token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte);
     match name {
@@ -278,8 +278,8 @@ fn number(text: &str) -> Result<u64, Malformed> {
     number.ok_or_else(|| Malformed("a length or time is not a whole number".to_owned()))
 }
 
-/// Reads all records of a batch, in the order of their values in the body. One whose labels are no
-/// good has a fault of its own.
+/// Parses all record heads of a batch, in the order of their values in the body. A record with
+/// invalid labels gets its own `fault`.
 pub fn read_batch<'a>(
     headers: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Vec<Head>, Malformed> {
@@ -326,9 +326,9 @@ pub fn write_page(heads: &[Head], last: bool) -> Vec<Header> {
     headers
 }
 
-/// Times and lengths of the records in such an answer, in the order of their values in the body,
-/// and whether the query has no more. Looks at no labels, because others may have written bad ones.
-/// A query also ends with the status 204.
+/// Returns the times and lengths of a page's records in body order, and whether the page is the
+/// last. Ignores labels, because other clients may have written invalid ones. Status 204 also ends
+/// a query.
 pub fn read_lengths<'a>(
     headers: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<(Vec<(u64, u64)>, bool), Malformed> {
@@ -416,7 +416,7 @@ impl Batch {
         self.heads.is_empty()
     }
 
-    /// The time of the record, if it goes in the request for single records: a cut cannot spoil it.
+    /// The record's time, if it uses a single-record request, which a disconnect cannot corrupt.
     pub fn single(&self) -> Option<u64> {
         match &self.heads[..] {
             [head] if self.attempt == Attempt::Write => {
@@ -480,13 +480,13 @@ pub struct Answer {
     pub errors: BTreeMap<u64, RecordError>,
 }
 
-/// Statuses that speak of the record if a request has only one.
+/// Statuses that apply to the record in a single-record request.
 const OF_THE_RECORD: [u16; 6] = [400, 404, 409, 422, 500, 507];
 
 impl Answer {
-    /// Reads an answer. `single` is [`Batch::single`] of the request: then an error of the whole
-    /// request becomes the error of its record, as a batch would report it. A header value that is
-    /// no text counts as empty.
+    /// Parses a response. `single` is [`Batch::single`] of the request. If it is set, an error of
+    /// the request becomes an error of its record, as in a batch. A header value that is not text
+    /// counts as empty.
     pub fn read<'a>(
         status: u16,
         headers: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -510,8 +510,8 @@ impl Answer {
             errors,
         };
         if matches!(status, 200..=299 | 400 | 413 | 422 | 431) && !reduct {
-            // The log-in page of a hotel answers 200, and a port for HTTPS answers 400 to HTTP:
-            // neither may settle or drop a record.
+            // A captive portal answers 200, and an HTTPS port answers 400 to plain HTTP. Neither
+            // may settle or drop a record.
             answer.status = 0;
             answer.message = "the answer does not come from a ReductStore".to_owned();
         } else if status == 400 && is_cut(&answer.message) {
@@ -530,8 +530,8 @@ impl Answer {
     }
 }
 
-/// Whether a target gave up waiting for the rest of a request. It says 400, but the records are in
-/// the same state as after a cut connection.
+/// Whether the target timed out waiting for the rest of a request. It answers 400, but the records
+/// are in the same state as after a broken connection.
 fn is_cut(message: &str) -> bool {
     message.contains("receiving data") || message.contains("shorter than expected")
 }

@@ -65,8 +65,8 @@ pub struct Pending {
     pub reference: Reference,
 }
 
-/// References ever written to a ring and ever read from it, as the index stores them. They never
-/// wrap. What fell out of a full ring counts as read.
+/// Lifetime counts of references written to and read from a ring, as the index stores them. They
+/// never wrap. References discarded on overflow count as read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// References ever written; also the sequence number of the next one.
@@ -89,7 +89,7 @@ pub struct Appended {
 pub struct Damaged(String);
 
 impl Damaged {
-    /// For what only the file system shows.
+    /// For damage that only the file system reveals.
     pub fn new(what: &str) -> Damaged {
         Damaged(what.to_owned())
     }
@@ -125,8 +125,8 @@ pub fn capacity_of(file_bytes: u64) -> Result<u32, Damaged> {
 pub struct Ring {
     slots: u64,
     totals: Totals,
-    /// Sequence numbers between `read` and `written`, never `read` itself. After a restart they are
-    /// pending again.
+    /// Sequence numbers settled out of order: between `read` and `written`, never `read` itself. A
+    /// restart makes them pending again.
     settled: BTreeSet<u64>,
 }
 
@@ -150,8 +150,8 @@ impl Ring {
         Ok(Ring::with(u64::from(capacity) + 1, totals))
     }
 
-    /// A ring whose positions come from its own file: for a lost index, and to look at a file.
-    /// Its sequence numbers start anew.
+    /// Opens a ring from its file header, to inspect the file or after the index is lost. Sequence
+    /// numbers restart.
     pub fn from_header(file_bytes: u64, header: &[u8; HEADER]) -> Result<Ring, Damaged> {
         let slots = u64::from(capacity_of(file_bytes)?) + 1;
         let slot_at = |name: &str, at: usize| {
@@ -194,8 +194,8 @@ impl Ring {
         self.totals.written - self.totals.read - self.settled.len() as u64
     }
 
-    /// References that can be appended without discarding any. One that was settled behind a
-    /// pending one still has its slot.
+    /// How many references fit without discarding any. A reference settled out of order still
+    /// occupies its slot.
     pub fn free(&self) -> u64 {
         self.capacity() - (self.totals.written - self.totals.read)
     }
@@ -207,9 +207,9 @@ impl Ring {
         (0, bytes.concat())
     }
 
-    /// References that can be appended before one takes a slot that is still pending for an index
-    /// with this read total. To append more, call [`Ring::make_room`] and commit the index durably
-    /// first. Otherwise a loss of power leaves newer references in the slots of older ones.
+    /// How many references fit without overwriting a slot that is still pending at `durable_read`.
+    /// To append more, call [`Ring::make_room`] and commit the index durably first. Otherwise a
+    /// power loss leaves newer references in the slots of older ones.
     pub fn room(&self, durable_read: u64) -> u64 {
         (durable_read + self.slots).saturating_sub(self.totals.written)
     }
@@ -279,8 +279,8 @@ impl Ring {
         Ok((slot != [0; SLOT]).then_some(reference))
     }
 
-    /// Takes out references by their sequence numbers, in any order. Returns how many of them were
-    /// still pending: the others were settled before, or fell out.
+    /// Settles references by sequence number, in any order. Returns how many were still pending.
+    /// The rest were already settled or discarded.
     pub fn settle(&mut self, sequences: &[u64]) -> u64 {
         let before = self.pending();
         let pending = self.totals.read..self.totals.written;
@@ -291,7 +291,7 @@ impl Ring {
         before - self.pending()
     }
 
-    /// Moves the read total up, and on over what is settled.
+    /// Advances the read total to `to`, then past any settled references.
     fn move_read(&mut self, to: u64) {
         let read = &mut self.totals.read;
         *read = to;

@@ -29,14 +29,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 const SECOND: u64 = 1_000_000;
-/// Rings are looked at so often if there is nothing to send.
+/// How often rings are polled while there is nothing to send.
 const LOOK: u64 = SECOND / 10;
-/// Requests grow while one takes less than the first, and shrink if one takes more than the second.
+/// Requests grow while they take less than `FAST`, and shrink if one takes more than `SLOW`.
 const FAST: u64 = 2 * SECOND;
 const SLOW: u64 = 10 * SECOND;
-/// A socket swallows megabytes at once, so a large body needs a time-out by its size.
+/// A socket buffers megabytes at once, so the timeout must grow with the body size.
 const TIME_OUT: u64 = 30 * SECOND;
-/// Bytes per second that are taken for granted until a request was faster.
+/// Assumed link rate in bytes per second, until a request measures a higher one.
 const SLOWEST_LINK: u64 = 4_000;
 
 /// A request under way.
@@ -75,7 +75,7 @@ pub struct Sender {
     rate: u64,
     /// How often records have arrived at the target.
     arrived: u64,
-    /// `max_bytes_per_s` allows nothing before.
+    /// The earliest time at which `max_bytes_per_s` allows the next request.
     free_at: u64,
     bucket: Bucket,
 }
@@ -117,8 +117,9 @@ impl Sender {
         }
     }
 
-    /// Says which references of an entry were pending before this sender: the oldest ones, as in
-    /// [`Sender::offer`], which comes next. They may have been sent, so the target is asked.
+    /// Registers an entry's oldest references that were pending before this sender started. Pass
+    /// them as for [`Sender::offer`], and call that next. They may have been sent, so the sender
+    /// queries the target.
     pub fn begin(&mut self, entry: &str, references: &[Reference]) {
         let queue = Queue::new(self.started, references);
         self.queues.insert(entry.to_owned(), queue);
@@ -286,7 +287,7 @@ impl Sender {
                 return;
             }
         };
-        // Each question settles at least the first record, so that none is asked about for ever.
+        // Each query covers at least its first record, so no record is queried forever.
         let covered = asked.partition_point(|time| *time <= through).max(1);
         let covered = &asked[..covered.min(asked.len())];
         queue.listed(covered, [&listed, &others], flight.newest, outcome);
@@ -377,7 +378,7 @@ impl Sender {
         } else if took > SLOW {
             self.size = (self.size / 2).max(1);
         }
-        // A short request measures the delay of the link, not what it carries.
+        // A short request measures the link's latency, not its bandwidth.
         let rate = report.bytes.saturating_mul(SECOND) / took.max(1);
         if rate > self.rate || took >= SECOND {
             self.rate = rate.max(SLOWEST_LINK);

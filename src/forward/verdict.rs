@@ -18,9 +18,10 @@ pub enum Fate {
     Stays,
     /// It may be stored, or half of it: ask the target before it is sent again.
     Unknown,
-    /// The target does not have the record that was updated: send it whole, with its labels of now.
+    /// The target lacks the updated record: send the whole record with its current labels.
     Whole,
-    /// One record spoils the request: send half of them. One that fails alone is lost.
+    /// One record fails the whole request: send half of the records. A record that fails alone is
+    /// lost.
     Half,
     /// The target failed on this record: try three times, then it is lost.
     ThreeTries,
@@ -105,8 +106,8 @@ pub fn judge(status: Option<u16>, error: Option<&RecordError>, attempt: Attempt)
         (Some(401 | 403), _) => (Fate::Stays, Link::Token),
         (Some(404), _) if attempt == Attempt::Update => (Fate::Whole, Link::Open),
         (Some(400 | 413 | 422 | 431), _) => (Fate::Half, Link::Open),
-        // No connection, time-out, 408, 409 (the entry is being deleted), 5xx, and what no
-        // ReductStore says.
+        // No connection, timeout, 408, 409 (the entry is being deleted), 5xx, and any status that
+        // ReductStore never sends.
         _ => (Fate::Unknown, Link::Away),
     }
 }

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 pub(super) struct Access(pub(super) Option<String>);
 
 impl Access {
-    /// An error says why a request may do nothing.
+    /// Authorizes a request. An error gives the reason for the refusal.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let Some(token) = &self.0 else {
             return refuse_pages(headers);
@@ -30,7 +30,7 @@ impl Access {
     }
 }
 
-/// Compares in a time that does not tell where the first difference is.
+/// Compares in constant time, so timing does not reveal the first difference.
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     let pairs = one.iter().zip(other);
     let differences = pairs.fold(0, |found, (one, other)| black_box(found | (one ^ other)));
@@ -46,7 +46,7 @@ fn refuse_pages(headers: &HeaderMap) -> Result<(), Refusal> {
         return Err(Refusal::new(403, text));
     }
     let named = headers.get(HOST).map(|host| host.to_str().unwrap_or("?.?"));
-    // Browsers always say what they are.
+    // Browsers always send `User-Agent`.
     let strange = named.filter(|host| headers.contains_key(USER_AGENT) && !is_local(host));
     strange.map_or(Ok(()), |host| {
         let text = format!("a web page of {host} may have sent this request; {fix}");
@@ -54,8 +54,7 @@ fn refuse_pages(headers: &HeaderMap) -> Result<(), Refusal> {
     })
 }
 
-/// Whether no stranger can have this name point here: an address, or a name of this machine's own
-/// network.
+/// Whether the host is safe from DNS rebinding: an IP address or a local network name.
 fn is_local(named: &str) -> bool {
     let host = match named.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or(rest),

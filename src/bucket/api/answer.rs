@@ -15,7 +15,7 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The version of ReductStore's API that this one is a part of.
+/// This API is a subset of this version of ReductStore's API.
 const VERSION: HeaderValue = HeaderValue::from_static("1.17");
 
 /// Why a request, or one record of it, was refused.
@@ -56,15 +56,15 @@ impl From<Malformed> for Refusal {
     }
 }
 
-/// What comes from the index or the log passes: the client may ask again.
+/// Errors of the index or the log are transient: the client may retry.
 impl From<Trouble> for Refusal {
     fn from(trouble: Trouble) -> Refusal {
         Refusal::new(503, trouble.to_string())
     }
 }
 
-/// An append that failed. Senders try again after 429 and 503, and lose nothing; of a full log they
-/// say that the target accepts nothing now.
+/// Maps a failed append to a status. Senders retry after 429 and 503 and lose nothing. They report
+/// a full log as a target that currently accepts nothing.
 impl From<ClientError> for Refusal {
     fn from(error: ClientError) -> Refusal {
         let status =

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// How long a value may take: this, and a second for each so many bytes. Senders begin with the
-/// same estimate of a link that they do not know (`forward/sender.rs`).
+/// Base timeout for receiving a value. Every `SLOWEST_BYTES_PER_S` bytes add a second. Senders
+/// start with the same estimate for an unmeasured link (`forward/sender.rs`).
 const PATIENCE: Duration = Duration::from_secs(30);
 const SLOWEST_BYTES_PER_S: u64 = 4_000;
 /// How long a request waits for memory that others use.
@@ -25,9 +25,9 @@ const UNIT: u64 = 1_024;
 /// A body that is still arriving.
 pub(super) struct Incoming {
     stream: BodyDataStream,
-    /// What has come and was not taken yet.
+    /// Bytes received but not consumed yet.
     rest: Bytes,
-    /// The client sends nothing before somebody reads.
+    /// The client sends the body only after the server starts to read it.
     waits: bool,
 }
 
@@ -41,7 +41,7 @@ impl Incoming {
         }
     }
 
-    /// Takes the next so many bytes, and gives them to `keep` in pieces.
+    /// Reads the given number of bytes and passes them to `keep` in chunks.
     pub(super) async fn take(
         &mut self,
         length: u64,
@@ -97,10 +97,10 @@ impl Incoming {
         self.stream.next().await.ok_or_else(cut)?.map_err(broken)
     }
 
-    /// Reads what nobody wants: a client that is still sending would not hear the answer.
+    /// Discards the rest of the body. A client that is still sending would miss the response.
     pub(super) async fn drain(mut self) {
         let mut left = BUCKET_BODY_BYTES;
-        // Whoever is slower than that misses the answer.
+        // A slower client misses the response.
         while !self.waits
             && left > 0
             && let Ok(Some(Ok(piece))) = timeout(PATIENCE, self.stream.next()).await
@@ -122,7 +122,7 @@ impl Room {
         Room(Arc::new(Semaphore::new(BUCKET_ROOM_BYTES / UNIT as usize)))
     }
 
-    /// Waits until there is room for so many bytes, and sets it aside.
+    /// Waits until `bytes` of memory are free, and reserves them.
     pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Refusal> {
         let taken = self.0.clone().acquire_many_owned(units(bytes));
         match timeout(WAIT, taken).await {
@@ -143,7 +143,7 @@ fn units(bytes: u64) -> u32 {
     bytes.div_ceil(UNIT).min(most) as u32
 }
 
-/// Values on their way out: their room is free again once the client has them.
+/// A response body that releases its reserved memory once the client has the values.
 pub(super) fn outgoing(values: Vec<u8>, mut room: OwnedSemaphorePermit) -> Body {
     let unused = room
         .num_permits()

@@ -65,7 +65,7 @@ impl Address {
     }
 }
 
-/// Takes percent-encoding back; none if it is broken or no text.
+/// Decodes percent-encoding. None if the encoding is invalid or the result is not text.
 fn decode(path: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.bytes();
@@ -79,7 +79,7 @@ fn decode(path: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// A number behind the `?` of an address.
+/// Parses a numeric query parameter.
 pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
     let mut pairs = query.unwrap_or("").split('&');
     let found = pairs.find_map(|pair| match pair.split_once('=') {

@@ -22,9 +22,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Rows of the index that are looked up at once.
 const ROWS: usize = 128;
-/// A page that finds little for so long is given out as it is, even empty: the client asks again.
+/// Time limit for filling a page. The page is then returned even if empty, and the client requests
+/// the next one.
 const SEARCH: Duration = Duration::from_secs(2);
-/// The longest time without use that a client may ask for.
+/// The longest idle timeout that a client may request.
 const KEPT_MOST_S: u64 = 3_600;
 
 /// What a client wants.
@@ -35,7 +36,7 @@ struct Wanted {
     when: When,
     /// It goes on with records that come later.
     continuous: bool,
-    /// How long it is kept without use.
+    /// The query's idle timeout.
     kept: Duration,
 }
 
@@ -47,7 +48,7 @@ impl Wanted {
             Ok(wanted) => wanted,
             Err(error) => return refused(format!("Invalid JSON: {error}")),
         };
-        // Clients name everything that they know.
+        // Clients send every field that they know, even if it is null.
         wanted.retain(|_, value| !value.is_null());
         match wanted.remove("query_type") {
             Some(kind) if kind == "QUERY" => {}
@@ -131,7 +132,7 @@ struct Open {
 
 impl Queries {
     pub(super) fn new() -> Queries {
-        // Those of an earlier start have other ids.
+        // Ids must differ from the ids used before a restart.
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         Queries {
             next: now.map_or(1, |now| now.as_millis() as u64),
@@ -158,7 +159,7 @@ impl Queries {
         Ok(self.next)
     }
 
-    /// A query that has no more is kept for the client's last question alone.
+    /// Keeps an exhausted query just long enough for the client's last request.
     fn finish(&mut self, id: u64) {
         if let Some(open) = self.open.get_mut(&id) {
             open.kept = Duration::from_secs(2);
@@ -237,7 +238,7 @@ pub(super) async fn read_page(
 }
 
 impl Query {
-    /// The next page. After an error the same one comes again.
+    /// The next page. After an error, the next call retries the same page.
     fn next(
         &mut self,
         source: &Source,
@@ -279,7 +280,7 @@ impl Query {
         Ok(page)
     }
 
-    /// The next rows; those of one record are never apart.
+    /// The next rows. Never splits the rows of one record.
     fn rows(&self, store: &Store, behind: Option<&Row>) -> Result<Vec<Row>, Trouble> {
         let times = self.wanted.times;
         store.index(|index| index.look()?.records(&self.entry, behind, times, ROWS))

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Where the logs begin is looked up so often: it takes a look at the whole node.
+/// How often the log starts are refreshed. Each refresh takes a snapshot of the whole node.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Where each log begins, by shard, and when that was looked up.
@@ -61,7 +61,7 @@ impl Source {
         Err(Refusal::new(404, text))
     }
 
-    /// The answer to whoever wants to create a bucket.
+    /// The response to a request to create a bucket.
     pub(super) fn refuse_bucket(&self, name: &str) -> Refusal {
         let own = &self.bucket.base.name;
         if name == own {
@@ -74,7 +74,7 @@ impl Source {
         Refusal::new(403, text)
     }
 
-    /// The index, if it is complete: what it does not know would be taken for missing.
+    /// The index, if it is complete. An incomplete index would report existing records as missing.
     pub(super) fn store(&self) -> Result<Arc<Store>, Refusal> {
         desk::open(&self.bucket).map_err(|why| Refusal::new(503, why))
     }
@@ -90,7 +90,7 @@ impl Source {
         Err(Refusal::new(503, text))
     }
 
-    /// Does something that may wait for the disk or the log, on another thread.
+    /// Runs work that may block on the disk or the log on another thread.
     pub(super) async fn apart<T: Send + 'static>(
         self: &Arc<Source>,
         work: impl FnOnce(&Source, &Store) -> Result<T, Refusal> + Send + 'static,
@@ -158,7 +158,7 @@ impl Source {
         }
     }
 
-    /// Whether a row of the index is a record that the log still has. Rows of others are deleted
+    /// Whether the log still has the record of this index row. Rows of trimmed records are deleted
     /// later (`sweep.rs`).
     pub(super) fn is_kept(&self, row: &Row) -> bool {
         let mut starts = lock(&self.starts);

@@ -30,11 +30,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
-/// How long an append may take. Clients that wait for 30 s then hear what came of it.
+/// Timeout of an append. A client with a 30 s timeout still receives the outcome.
 const APPEND: Duration = Duration::from_secs(10);
-/// How long the index may take to have a record that was appended.
+/// How long to wait for an appended record to be indexed.
 const INDEX: Duration = Duration::from_secs(10);
-/// The index is looked at so often meanwhile.
+/// How often the index is polled during that wait.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// Appends for all requests.
@@ -99,7 +99,7 @@ impl Writer {
         let shard = store.shard_of(&entry.name);
         let late = lock(&self.late).get(&shard).copied();
         if late.is_some_and(|offset| store.progress.next(shard) <= offset) {
-            // What was asked for may be in the log already.
+            // The records of this request may already be in the log.
             return Err(not_indexed());
         }
         let producer = self.producer().await?;
@@ -187,9 +187,8 @@ impl Writer {
         Ok(rows.iter().any(|row| self.source.is_kept(row)))
     }
 
-    /// Waits until the index has what was appended last. If that takes too long, nothing more is
-    /// appended to that shard until it has: a client that tries again would fill the log with
-    /// copies.
+    /// Waits until the last append is indexed. After a timeout, writes to that shard are refused
+    /// until the index catches up. Otherwise a retrying client would fill the log with duplicates.
     async fn wait(&self, store: &Store, last: Option<&Ack>) -> Result<(), Refusal> {
         let Some(last) = last else {
             return Ok(());
@@ -216,7 +215,7 @@ impl Writer {
         let heads = match part {
             Part::Batch => heads(part, head)?,
             _ => {
-                // There is no value, and what its length is called does not matter.
+                // An update has no value, so the declared length does not matter.
                 let pairs = pairs(&head.headers)?.into_iter();
                 let labels = pairs.filter(|(name, _)| *name != "content-length");
                 let time = time_of(head)?;
@@ -253,8 +252,8 @@ impl Writer {
     }
 }
 
-/// The headers of a request; a value that is no visible ASCII is refused, as clients could not read
-/// it back.
+/// The headers of a request. Refuses a value that is not visible ASCII, because clients could not
+/// read it back.
 fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
     let pairs = headers.iter().map(|(name, value)| {
         let name = name.as_str();
@@ -314,7 +313,7 @@ fn not_indexed() -> Refusal {
     Refusal::new(503, text)
 }
 
-/// A request for one record has its outcome as its own.
+/// Builds the response. A single-record request gets the status of its record.
 fn finish(part: Part, mut refusals: Refusals) -> Result<Response, Refusal> {
     match (part, refusals.pop_first()) {
         (_, None) => Ok(done()),

@@ -10,7 +10,7 @@ use thiserror::Error;
 /// Why a client could not do what it was asked.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// The cluster, or this side of the protocol, says why not.
+    /// A failure reported by the cluster or by the client session.
     #[error("{0}")]
     Failed(Failure),
     /// No node answered while connecting.
@@ -37,7 +37,7 @@ pub enum ClientError {
     Setting(&'static str, &'static str, &'static str),
 }
 
-/// An error of a socket that waits so long at most: that nothing came in time has words of its own.
+/// Gives a socket timeout its own error message. `most` is the socket's timeout.
 pub fn in_time(error: io::Error, most: Duration) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
@@ -55,7 +55,7 @@ impl From<Failure> for ClientError {
 }
 
 impl ClientError {
-    /// Whether what was asked for may have taken effect all the same.
+    /// Whether the request may have taken effect despite the error.
     pub fn is_unknown(&self) -> bool {
         matches!(self, ClientError::Failed(failure) if failure.is_unknown())
     }

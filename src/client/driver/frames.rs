@@ -46,7 +46,7 @@ impl Frames {
         Ok(begun.map(|(correlation, body, _)| (correlation, body, payload)))
     }
 
-    /// Tells of every whole frame of a connection. An error ends the connection.
+    /// Delivers every complete frame of a connection. An error ends the connection.
     pub(super) fn deliver(
         &mut self,
         connection: ConnectionId,

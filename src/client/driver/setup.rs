@@ -148,15 +148,14 @@ impl ProducerConfig {
         self
     }
 
-    /// Bytes of records without an outcome at most; `send` waits while there is no room. Default:
-    /// 32 MiB.
+    /// Maximum bytes of records without an outcome. `send` waits at this limit. Default: 32 MiB.
     pub fn max_held_bytes(mut self, bytes: usize) -> ProducerConfig {
         self.options.max_held_bytes = bytes;
         self
     }
 
-    /// After the first record that failed or is unknown, send nothing more: what comes later never
-    /// stands where something is missing. Default: each record has its own outcome.
+    /// Stop sending after the first record that fails or has an unknown outcome, so that no later
+    /// record takes the place of a missing one. Default: each record has its own outcome.
     pub fn stop_at_failure(mut self) -> ProducerConfig {
         self.options.stop_at_failure = true;
         self
@@ -202,7 +201,7 @@ pub struct ReaderConfig {
 }
 
 impl ReaderConfig {
-    /// Records of a shard from the first one that is kept on, at its leader, to its end.
+    /// Reads a shard from its leader, from the log start to the end.
     pub fn new(shard: u16) -> ReaderConfig {
         ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
@@ -259,8 +258,8 @@ impl ReaderConfig {
         self
     }
 
-    /// How long the node may give no useful answer. That a log which is followed has nothing new is
-    /// one. Default: 30 s.
+    /// How long to wait for a useful response. When following a log, "no new records" counts as
+    /// useful. Default: 30 s.
     pub fn timeout(mut self, timeout: Duration) -> ReaderConfig {
         self.options.timeout_us = us(timeout);
         self
@@ -285,7 +284,7 @@ pub(super) fn seeds<A: Into<String>>(
     Ok(seeds)
 }
 
-/// The wall clock at start carried on by the monotonic clock.
+/// The wall-clock time at start plus the monotonic time since then.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     start: Instant,

@@ -32,7 +32,7 @@ type Outgoing = (Vec<u8>, Bytes);
 /// A session that may have something for the application after each event.
 trait Machine: Session + Send + 'static {
     fn settle(&mut self);
-    /// Whether records wait for their outcome.
+    /// Whether no record waits for its outcome.
     fn is_idle(&self) -> bool;
 }
 
@@ -73,7 +73,7 @@ struct Core<S> {
     links: BTreeMap<ConnectionId, Link>,
     /// What the timer waits for.
     timer_at: Option<Time>,
-    /// The application has let go of it: it ends once nothing waits for an outcome.
+    /// The application dropped its handle. The session ends once no outcome is pending.
     dropped: bool,
     closed: bool,
 }
@@ -82,7 +82,7 @@ struct Engine<S> {
     core: Mutex<Core<S>>,
     /// An event was taken in.
     changed: Notify,
-    /// What to wake at may have come nearer, or all is over.
+    /// Signals that the next deadline may be earlier, or that the session has ended.
     timer: Notify,
     clock: Clock,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
@@ -143,7 +143,7 @@ impl<S: Machine> Engine<S> {
         cluster.expect("connect waits for it")
     }
 
-    /// Waits until `there` finds something; it is asked after every event.
+    /// Waits until `there` returns a value. Calls it after every event.
     async fn until<V>(&self, mut there: impl FnMut(&mut Core<S>) -> Option<V>) -> V {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
@@ -164,7 +164,7 @@ impl<S: Machine> Engine<S> {
         }
     }
 
-    /// Does what the session wants done. Call it after every call of the session.
+    /// Executes the session's actions. Call it after every call into the session.
     fn act(self: &Arc<Self>, core: &mut Core<S>) {
         while let Some(action) = core.session.poll_action() {
             match action {
@@ -183,7 +183,7 @@ impl<S: Machine> Engine<S> {
                     payload,
                 } => {
                     if let Some(link) = core.links.get(&connection) {
-                        // A writer that has ended tells so by itself.
+                        // A writer task reports its own exit.
                         let _ = link.out.send((head, payload));
                     }
                 }
@@ -298,7 +298,7 @@ impl<S> Core<S> {
     }
 }
 
-/// Connects to the first address of a name that answers; they share the time.
+/// Tries the addresses of a host name until one connects. All attempts share one timeout.
 async fn connect(address: &str) -> io::Result<TcpStream> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
     let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
@@ -339,8 +339,8 @@ async fn read(stream: &OwnedReadHalf, into: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// The outcome of one record, to come, at most after the producer's time-out. May be dropped; the
-/// record is appended all the same.
+/// The future outcome of one record. It resolves within the producer's timeout. Dropping it does
+/// not cancel the append.
 #[derive(Debug)]
 pub struct Pending(oneshot::Receiver<Result<Ack, Failure>>);
 
@@ -348,15 +348,15 @@ impl Future for Pending {
     type Output = Result<Ack, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // Without a sender the runtime has ended in between: nobody knows.
+        // A dropped sender means that the runtime shut down: the outcome is unknown.
         let outcome = Pin::new(&mut self.0).poll(context);
         outcome.map(|outcome| outcome.unwrap_or(Err(Failure::Unknown)).map_err(Into::into))
     }
 }
 
-/// Appends records. Those of one shard are in the log in the order of `send`, each once. A dropped
-/// producer goes on in the background until every record has its outcome, as long as the runtime
-/// lives; `close` waits for that.
+/// Appends records. The records of a shard reach the log in the order of `send`, each once. A
+/// dropped producer runs in the background until every record has its outcome or the runtime shuts
+/// down. `close` waits for the outcomes.
 pub struct Producer {
     engine: Arc<Engine<Producing<Token>>>,
 }
@@ -470,9 +470,9 @@ impl Reader {
         self.engine.cluster()
     }
 
-    /// The next records that were appended together; none if the log ends here, unless the reader
-    /// follows. Asking again goes on from there; so does a call after one that was given up. Do not
-    /// mix with `next_record`: what that one took apart is not seen here.
+    /// The next batch. None at the end of the log, unless the reader follows. A later call
+    /// continues from there, also after a cancelled call. Do not mix with `next_record`, which
+    /// buffers the rest of its batch.
     pub async fn next_batch(&mut self) -> Result<Option<RecordBatch>, ClientError> {
         let engine = &self.engine;
         {

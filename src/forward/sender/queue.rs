@@ -25,14 +25,14 @@ const UNFINISHED_AFTER: u64 = 5 * SECOND;
 const FIRST_RETRY: u64 = SECOND;
 const LONGEST_RETRY: u64 = 60 * SECOND;
 const TRIES: u32 = 3;
-/// Entries below one another that may hold resent records. Only a server that is killed during such
-/// a request needs the second.
+/// Maximum nesting of `/resent` entries. The second level is needed only if the server is killed
+/// during a resend.
 const RESENT_MOST: u32 = 3;
-/// References behind one that was sent before the start which may have been sent too. A sender has
-/// 80 at a time in view, and as many again may have gone to `/resent`.
+/// If a reference was sent before the start, this many later ones may have been sent too. A sender
+/// sees 80 at a time, and another 80 may have gone to `/resent`.
 const SENT_AHEAD: u64 = 2 * RECORDS_MOST as u64;
 
-/// The pauses between attempts, each times a random factor: many devices may miss one target.
+/// Retry backoff. It has jitter because many devices may lose the same target.
 #[derive(Debug)]
 pub(super) struct Pause {
     backoff: Backoff,
@@ -74,14 +74,14 @@ struct Record {
     whole: bool,
     /// An earlier attempt to write it had no clear answer.
     unknown: bool,
-    /// Ask the target from this time on, and write nothing before. An update needs no question.
+    /// When to query the target. The record is not written before that. Updates need no query.
     ask_at: Option<u64>,
     /// The target answered 409 after an unknown attempt.
     doubtful: bool,
     tries: u32,
-    /// How much had arrived at the target when it last failed on this record: others go first.
+    /// The arrival count when the target last failed on this record. Other records go first.
     failed_at: Option<u64>,
-    /// How often `/resent` stands behind the entry.
+    /// The number of `/resent` suffixes on the entry name.
     resent: u32,
 }
 
@@ -120,7 +120,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// A queue of which these were pending when the sender started: they may have been sent before.
+    /// `references` were pending when the sender started, so they may already have been sent.
     pub(super) fn new(started: u64, references: &[Reference]) -> Queue {
         let all = references.len() < RECORDS_MOST;
         let new_from = references.last().filter(|_| all);
@@ -160,8 +160,8 @@ impl Queue {
             .map_or(0, |(sequence, _)| *sequence)
     }
 
-    /// The next request: what it does, how often `/resent` stands behind the entry, and the times
-    /// of its records, at most `size`. Updates first.
+    /// The next request: its kind, the number of `/resent` suffixes, and up to `size` record times.
+    /// Updates go first.
     pub(super) fn next(&self, now: u64, size: usize) -> Option<(Kind, u32, Vec<u64>)> {
         if now < self.pause.until {
             return None;
@@ -178,7 +178,7 @@ impl Queue {
             .or_else(|| self.failed_first())
     }
 
-    /// Another try for the record on which the target failed first: alone, as it may spoil others.
+    /// Retries the record that failed first. It goes alone, because it may make other records fail.
     fn failed_first(&self) -> Option<(Kind, u32, Vec<u64>)> {
         let records = self.records.iter();
         let ready = records.filter(|(_, record)| !record.whole || record.ask_at.is_none());
@@ -207,7 +207,7 @@ impl Queue {
                 continue;
             }
             times.insert(time);
-            // A cut cannot spoil a request with a single record.
+            // A broken connection cannot corrupt a single-record request.
             if times.len() == most || (kind == Kind::Write && record.resent > 0) {
                 break;
             }
@@ -241,7 +241,7 @@ impl Queue {
         settled
     }
 
-    /// The target has the record, though no attempt of now wrote it. Its labels may be older.
+    /// Settles a record that the target already had. The target's labels may be stale.
     fn found(&mut self, time: u64, newest: u64) -> Vec<u64> {
         let resent = self
             .records
@@ -258,7 +258,8 @@ impl Queue {
         outcome.lost.push(lost);
     }
 
-    /// Of the records with these times the target has `same`, and others under the times `others`.
+    /// Applies the target's listing of `asked`. Its values match at the times in `same` and differ
+    /// at the times in `others`.
     pub(super) fn listed(
         &mut self,
         asked: &[u64],
@@ -270,7 +271,7 @@ impl Queue {
             let Some(record) = self.records.get_mut(time) else {
                 continue;
             };
-            // Nothing of this process was in doubt: another device was faster.
+            // No write by this process had an unknown outcome, so another device wrote first.
             let is_conflict = others.contains(time) && record.doubtful && !record.unknown;
             let is_there = is_conflict || same.contains(time);
             if !is_there {
@@ -329,8 +330,8 @@ impl Queue {
                 }
                 Fate::ThreeTries => {
                     outcome.failed = true;
-                    // If every record fails, the fault is the target's: then only a record that
-                    // fails alone has had a try.
+                    // If every record fails, the target is at fault. The attempt then counts only
+                    // for a record that was sent alone.
                     let errors = answer.map_or(0, |answer| answer.errors.len());
                     let a_try = sent.times.len() == 1 || errors < sent.times.len();
                     self.failed(time, sent, a_try)
@@ -363,8 +364,9 @@ impl Queue {
             .extend(self.settle(time, sent.newest, false));
     }
 
-    /// The target failed on the record. Whether that was the last try: one counts only if others
-    /// have arrived since the last one, or the fault may be the target's.
+    /// Notes that the target failed on the record. Returns whether that was the last try. A try
+    /// counts only if other records have arrived since the previous try; otherwise the target may
+    /// be at fault.
     fn failed(&mut self, time: u64, sent: &Sent<'_>, a_try: bool) -> bool {
         let record = self.records.entry(time).or_default();
         record.unknown |= sent.attempt == Attempt::Write;
@@ -375,8 +377,8 @@ impl Queue {
         record.tries >= TRIES
     }
 
-    /// Notes what is to be done before the record is sent again. Whether it is lost instead: the
-    /// target keeps on saying that it lacks a record and that it has it.
+    /// Notes what must happen before the record is resent. Returns true if the record is lost
+    /// instead, because the target keeps reporting it as both missing and present.
     fn keep(&mut self, now: u64, time: u64, fate: Fate, sent: &Sent<'_>) -> bool {
         let record = self.records.entry(time).or_default();
         match fate {

@@ -30,10 +30,10 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Ask which records the target has: query from the first time to the last, and compare the
-    /// values. A target that was killed may show a record whole that it got half of. A few pages
-    /// are enough, see [`Reply::Listed`]. A page that fails is no answer.
+    /// values. A killed target may list a half-written record as complete. A few pages are enough,
+    /// see [`Reply::Listed`]. A failed page counts as no response.
     Ask,
-    /// Write records whole, with their labels of now.
+    /// Write whole records with their current labels.
     Write,
     /// Update labels.
     Update,
@@ -48,7 +48,7 @@ pub struct Request {
     pub kind: Kind,
     /// Where the records are in this node's bucket.
     pub entry: String,
-    /// How often `/resent` stands behind the entry at the target.
+    /// The number of `/resent` suffixes on the entry name at the target.
     pub resent: u32,
     /// The records, in ascending order. Send as many of them, from the first, as fit.
     pub times: Vec<u64>,
@@ -91,8 +91,8 @@ pub enum Reply {
     },
     /// The request was not sent: each of its records is in [`Report::lost`].
     Unsent,
-    /// The request was not sent, because a record cannot be read here now, and why. Its entry
-    /// waits.
+    /// The request was not sent, because a record is currently unreadable on this node. Holds the
+    /// reason. The record's entry waits.
     Unread(String),
 }
 
@@ -166,7 +166,7 @@ pub enum Action {
 pub struct Status {
     /// In a word.
     pub word: LinkStatus,
-    /// Since when this word.
+    /// When `word` last changed.
     pub since: u64,
     /// What went wrong, in the target's or the network's own words.
     pub cause: String,

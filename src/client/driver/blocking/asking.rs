@@ -91,7 +91,7 @@ impl Client {
     }
 }
 
-/// Connects to the first address of a name that answers; they share the time.
+/// Tries the addresses of a host name until one connects. All attempts share one timeout.
 fn connect(address: &str) -> io::Result<TcpStream> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
     let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
