@@ -163,7 +163,7 @@ impl ConfigArguments {
     }
 }
 
-/// The environment as far as it is text.
+/// The environment variables that are valid UTF-8.
 fn environment() -> impl Iterator<Item = (String, String)> {
     let texts = std::env::vars_os();
     texts.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -195,12 +195,12 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Prints a line. An output that takes no more is a failure to be told, not a reason to panic.
+/// Prints a line. Unlike `println!`, it returns a write error instead of panicking.
 fn say(line: std::fmt::Arguments<'_>) -> std::io::Result<()> {
     writeln!(std::io::stdout(), "{line}")
 }
 
-/// Milliseconds that a flag may name at most: 49 days, which every clock can add.
+/// Largest millisecond value of a flag: 49 days, which overflows no clock.
 const MS_MOST: u64 = u32::MAX as u64;
 
 /// A node's address as a flag gives it: host and port.
@@ -212,7 +212,7 @@ fn node_address(text: &str) -> Result<String, String> {
     }
 }
 
-/// A text as part of an address: everything but letters, digits, `-`, `_` and `.` by its bytes.
+/// Percent-encodes every byte except letters, digits, `-`, `_` and `.`.
 fn encoded(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let each = text.bytes().map(|byte| match plain(byte) {
@@ -233,12 +233,12 @@ pub fn run() -> ExitCode {
         return ended(Err(error.into()));
     }
     if !matches!(arguments.command, Command::Serve(_) | Command::Append(_)) {
-        // Whoever reads the output may stop reading. (A node ignores that, and an append still
-        // has its counts to say.)
+        // Exit when the reader closes the pipe. (A node ignores SIGPIPE, and `append` must still
+        // print its counts.)
         // SAFETY: sets the default action of a signal, before any other thread exists.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
-    // A log has a file for each of its segments. If this fails, opening them says so.
+    // A log has one file per segment. If the limit stays too low, opening them reports it.
     let _ = preflight::raise_open_files();
     let done = match arguments.command {
         Command::Serve(arguments) => serve(&arguments),
@@ -285,7 +285,7 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     let signals = runtime::Signals::catch()?;
     let _flushes = log::start(config.node.log)?;
     let admin = admin::bind(&config).map_err(|error| {
-        // Whoever has the port has the directory too, if it is this node.
+        // If this node is already running, that process holds both port and directory.
         match identity::is_in_use(&config.node.data_dir) {
             true => identity::lock(&config.node.data_dir).map_or_else(|busy| busy, |_| error),
             false => error,
@@ -299,12 +299,12 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     })?)
 }
 
-/// Prints every key, of what is no whole configuration too; then what is wrong with it is told.
+/// Prints every key, even of an invalid configuration, then reports any error.
 fn print_config(arguments: &ConfigArguments) -> Result<ExitCode, Failure> {
     let config = match arguments.load() {
         Ok(config) => config,
         Err(error) => {
-            // What cannot even be listed has that same error.
+            // If listing fails, loading fails with the same error.
             let values = list(&arguments.overrides()?, environment()).unwrap_or_default();
             print_values(&values)?;
             return Err(error.into());

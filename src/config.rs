@@ -45,10 +45,10 @@ pub struct Config {
     pub bucket: Option<Bucket>,
     /// The tasks that send records of the bucket to other stores.
     pub forward: Vec<Forward>,
-    /// Every key with its value as text and where it came from, in the order of the list of keys;
-    /// behind them one value for each of the cluster's nodes, then one for each `[[forward]]`.
+    /// Every key with its value and source, in the order of the key list. One value per cluster
+    /// node follows, then one per `[[forward]]`.
     pub values: Vec<Value>,
-    /// What a node should say when it starts: values that work here and now only.
+    /// Warnings to log at start, about values that work only in the current environment.
     pub warnings: Vec<String>,
 }
 
@@ -93,8 +93,8 @@ pub struct Cluster {
     pub election_timeout_ms: u64,
     /// Its nodes, by ascending id.
     pub nodes: Vec<NodeEntry>,
-    /// The files of its secret: none, one, or two while it is changed. What they hold is no part of
-    /// a configuration: see `runtime/secret.rs`.
+    /// The secret's files: none, one, or two during rotation. Their contents are not part of the
+    /// configuration: see `runtime/secret.rs`.
     pub secret_files: Vec<PathBuf>,
 }
 
@@ -159,11 +159,11 @@ pub struct Log {
     pub retention: Retention,
     /// Pace at which logs are read again to find damage, bytes a second; 0: only when asked.
     pub scrub_bytes_per_s: u64,
-    /// Time between the beginnings of two passes of that, seconds.
+    /// Time between the starts of two scrub passes, seconds.
     pub scrub_interval_s: u64,
 }
 
-/// `log.retention` with its bounds. Whole segments go; the leader decides for all nodes.
+/// `log.retention` and its limits. Whole segments are trimmed; the leader decides for all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// Bytes of a log's segment files above which the oldest go (`fifo`).
@@ -177,14 +177,14 @@ pub struct Retention {
 /// `[link]`.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// The preset whose values lie under the others'.
+    /// The preset. Explicit settings override its values.
     pub preset: Option<String>,
     /// Credit granted per link, records.
     pub initial_credit: u64,
     /// Credit granted per link, bytes of blocks as padded.
     pub initial_credit_bytes: u64,
-    /// Pace at which this node lets itself be brought up when it is behind, bytes a second, shared
-    /// evenly by its logs; 0 for no bound.
+    /// This node's catch-up rate limit, bytes per second, shared evenly by its logs; 0 for no
+    /// limit.
     pub catch_up_bytes_per_s: u64,
     /// Silence after which a link counts as disconnected, milliseconds.
     pub rpc_timeout_ms: u64,
@@ -270,7 +270,7 @@ impl ConfigError {
         fix: impl Into<String>,
     ) -> ConfigError {
         let key = key.into();
-        // Whoever wrote no name must see where it should stand.
+        // Make an empty key name visible in the message.
         let nameless = key.trim().is_empty();
         ConfigError {
             key: if nameless { format!("{key:?}") } else { key },
@@ -301,7 +301,7 @@ impl fmt::Display for ConfigError {
             fix,
         } = self;
         let line = format!("{key} = {value}: {rule}; fix: {fix}");
-        // One line, whatever a parser or a system call had to say.
+        // Collapse multi-line parser or system errors into one line.
         f.write_str(&line.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 }
@@ -309,9 +309,8 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Cluster {
-    /// The node that configuration places as leader of a log (where leaders are elected it is only
-    /// the preferred one): in a set by ascending id, round
-    /// robin over the shards; in a mesh the node whose origin it is.
+    /// The configured leader of a log; with elections, only the preferred leader. A set assigns
+    /// shards round robin by ascending node id. In a mesh the log's origin leads.
     pub fn leader(&self, log: LogId) -> NodeId {
         match self.kind {
             Kind::Set => self.nodes[usize::from(log.shard.0) % self.nodes.len()].id,
@@ -362,9 +361,9 @@ impl Cluster {
 }
 
 impl Config {
-    /// CRC over the facts that all nodes of a cluster must share: id, kind, shards, limits, whether
-    /// leaders are elected, ids of the nodes. Addresses are left out: two nodes may reach a third
-    /// one by different ways.
+    /// CRC over the settings that all nodes must share: cluster id, kind, shards, limits, election
+    /// mode and node ids. It omits addresses, because two nodes may reach a third by different
+    /// routes.
     pub fn fingerprint(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&self.cluster.id.0.to_le_bytes());

@@ -38,13 +38,13 @@ pub const WRITE_DEPTH: usize = 8;
 /// are torn, not corrupt. A constant of the format: recovery of old files depends on it.
 pub const WRITE_WINDOW: u64 = 16 << 20;
 
-/// Highest block number, offset (exclusive ends too) and tick that foreign bytes may carry. Sums of
-/// a few of them cannot overflow, and at a thousand million a second it lasts for 146 years. A
-/// constant of the format.
+/// Highest block number, offset (exclusive ends too) and tick accepted in untrusted input. Summing
+/// a few cannot overflow. At a billion per second the range lasts 146 years. A constant of the
+/// format.
 pub const POSITION_MAX: u64 = 1 << 62;
 
-/// Highest epoch that foreign bytes may carry: a leader can always take a number above it. A
-/// constant of the format.
+/// Highest epoch accepted in untrusted input, so a leader can always pick a higher one. A constant
+/// of the format.
 pub const EPOCH_MAX: u32 = 1 << 31;
 
 /// Default for `segment_bytes`.
@@ -128,14 +128,14 @@ pub const READ_ANSWER_SHARE: usize = READ_ANSWER_BYTES / 16;
 /// How long a read may wait for a buffer before it is answered `Overloaded`.
 pub const READ_ROOM_MS: u64 = 5_000;
 
-/// Loads of one log that hold a buffer and read at once, oldest first: enough to keep a device
-/// busy; the others wait without one.
+/// Concurrent loads of one log, oldest first: enough to keep a device busy. Each holds a buffer;
+/// waiting loads hold none.
 pub const LOADS_AT_ONCE: usize = 8;
 
 /// Reads and searches that one log holds back until there is something to return.
 pub const WAITING_READS: usize = 1024;
 
-/// Reads of one connection that one log holds back: what a client of this version has in flight.
+/// Waiting reads per connection and log. Matches the client library's in-flight limit.
 pub const WAITING_READS_EACH: usize = CLIENT_IN_FLIGHT;
 
 /// Appends of one log that are accepted and not yet answered.
@@ -232,13 +232,13 @@ pub const CORE_CONNECTIONS_ENDING: usize = 64;
 /// quarter of it go straight to their buffer. Twice what a header with the largest body needs.
 pub const READ_BUFFER_BYTES: usize = 2 * (FRAME_HEADER + FRAME_BODY);
 
-/// Messages on their way from one core to another: each lane is created at this capacity. Sixteen
-/// clients of the wrong port that fill their windows; an entry without payload is about 200 bytes.
+/// Capacity of a lane between two cores, in messages. It fits the full windows of sixteen clients
+/// connected to the wrong port. An entry without payload is about 200 bytes.
 pub const HANDOFF_ENTRIES: usize = 16 * CLIENT_IN_FLIGHT;
 
-/// Bytes on their way from one core to another, per lane: four blocks of the default size, so that
-/// one is taken out while others come in. An empty lane takes one payload of any size, so a lane
-/// holds at most the larger of this and `MAX_BUFFER_BYTES`.
+/// Bytes in flight per lane between two cores: four default-size blocks, so that sending and
+/// receiving overlap. An empty lane accepts one payload of any size, so a lane holds at most the
+/// larger of this and `MAX_BUFFER_BYTES`.
 pub const HANDOFF_BYTES: usize = 4 * MAX_BLOCK_BYTES;
 
 /// Lanes between two cores: requests and answers, in both directions. Answers have their own so
@@ -251,8 +251,7 @@ pub const BUCKET_NAME_BYTES: usize = 255;
 /// Forwarding tasks of a node. Each has a thread and a queue file for every entry.
 pub const FORWARD_TASKS: usize = 64;
 
-/// Bytes of the name of a forwarding task: with an ending it is the name of a file, which has at
-/// most 255.
+/// Longest name of a forwarding task, bytes. Name plus extension must fit a 255-byte file name.
 pub const FORWARD_NAME_BYTES: usize = 200;
 
 /// Default for `capacity`, the references that a task queues for each entry: an hour at 100 records
@@ -285,8 +284,8 @@ pub const LOOK_UP_MS: u64 = 5_000;
 /// Timeout for a later look-up. When it expires, the previous answer is used.
 pub const LOOK_UP_AGAIN_MS: u64 = 250;
 
-/// How long a payload may take from its first byte to its last: its buffer is set aside meanwhile.
-/// The largest one comes in time at 1.7 MB/s, a batch of 1 MiB at 105 KB/s.
+/// Timeout from a payload's first byte to its last, during which its buffer is reserved. The
+/// largest payload needs 1.7 MB/s, a 1 MiB batch 105 KB/s.
 pub const PAYLOAD_MS: u64 = 10_000;
 
 /// How long an unused buffer is kept before it returns to the system, so a burst does not hold
@@ -308,8 +307,8 @@ pub struct BufferNeeds {
     pub credit_bytes: usize,
 }
 
-/// Bytes of buffers of one core, as a sum: a bound, allocated as needed. Buffers come in powers of
-/// two, so what is not a power of two may take twice its size.
+/// Upper bound on one core's buffer bytes; buffers are allocated on demand. Buffer sizes are powers
+/// of two, so other sizes may take twice the space.
 pub fn core_buffer_bytes(needs: &BufferNeeds) -> usize {
     let block = needs.block_bytes.next_power_of_two();
     let terms = [
@@ -317,7 +316,7 @@ pub fn core_buffer_bytes(needs: &BufferNeeds) -> usize {
         block * (needs.write_depth + 2),
         // Recent blocks, kept for links.
         2 * RECENT_BYTES,
-        // What each link queues, with one buffer beyond, and a block that is read again for it.
+        // Per link: its queue, one extra buffer, and one block re-read from the log.
         (LINK_QUEUE_BYTES + 2 * block) * needs.nodes,
         // Blocks received and not yet durable.
         2 * needs.credit_bytes,
@@ -333,14 +332,14 @@ pub fn core_buffer_bytes(needs: &BufferNeeds) -> usize {
 /// use and the next one.
 pub const SPARES_PER_LOG: usize = 1;
 
-/// Zeroed segment files that a blank node makes for each of its logs: the one in use and the next
-/// one are taken at once.
+/// Zeroed segment files that a blank node creates per log. Two are used immediately, as the current
+/// and the next segment.
 pub const FIRST_SPARES_PER_LOG: usize = 2 + SPARES_PER_LOG;
 
 /// Bytes of zeroed segment files that a node keeps ahead of need in all.
 pub const SPARE_BYTES: u64 = 1 << 30;
 
-/// Bytes of a spare zeroed at once while logs are written: a write of a log waits for no more.
+/// Bytes of a spare zeroed at once while logs are written. A log write waits for one slice at most.
 pub const ZERO_SLICE: usize = 64 << 10;
 
 /// Bytes of spares zeroed for each byte that logs write meanwhile: enough for the next file to be
@@ -372,8 +371,7 @@ pub const BUCKET_ROOM_BYTES: usize = 4 * MAX_BUFFER_BYTES;
 /// shard that it has read.
 pub const BUCKET_READERS: usize = 4;
 
-/// Queries that are open at once: about 100 bytes each, so this is against clients that open them
-/// without end.
+/// Limit on open queries. Each takes only about 100 bytes; the limit stops clients that leak them.
 pub const BUCKET_QUERIES: usize = 1_000;
 
 /// Seconds for which a query is kept without use, as in ReductStore; clients may ask for more.

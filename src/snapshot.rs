@@ -24,26 +24,26 @@ use tokio::sync::oneshot;
 /// Orders that wait for one core; more are refused.
 const ORDERS: usize = 16;
 
-/// Where the admin thread looks and leaves orders.
+/// The admin thread's interface for reading status and submitting orders.
 pub trait Board: Send + Sync {
-    /// The node as its cores last published themselves.
+    /// The node's state as last published by its cores.
     fn snapshot(&self) -> Snapshot;
 
     /// The mailbox of each core.
     fn mailboxes(&self) -> &[Mailbox];
 
-    /// Finalizes the cluster, at this node, with all that it can: what came of it, or why not with
-    /// the fix. Writes to the disk.
+    /// Finalizes the cluster on this node with all its capabilities. Returns the result, or the
+    /// error and its fix. Writes to the disk.
     fn finalize(&self) -> Result<String, String>;
 
     /// Where the bucket publishes itself and takes orders.
     fn bucket(&self) -> &BucketDesk;
 
-    /// Why no leadership can be handed to this node by its version, with the fix; none if one can.
+    /// Why the version of node `to` prevents a handover, with the fix; `None` if it does not.
     fn why_no_hand_over(&self, to: NodeId) -> Option<String>;
 }
 
-/// A node as its cores last published themselves.
+/// A node's state as last published by its cores.
 #[derive(Debug)]
 pub struct Snapshot {
     /// The status, as JSON: what `millrace status --json` prints.
@@ -76,7 +76,7 @@ pub struct Resources {
 /// What a core says of itself.
 #[derive(Clone, Debug, Default)]
 pub struct CoreReport {
-    /// When it said so; none: it never did yet.
+    /// Time of the report; `None` before the first report.
     pub at: Option<Instant>,
     /// Whether it is stopping.
     pub stopping: bool,
@@ -90,7 +90,7 @@ pub struct CoreReport {
     pub usage: BTreeMap<LogId, ShardUsage>,
 }
 
-/// What a shard took since the start.
+/// A shard's resource usage since the start.
 #[derive(Clone, Debug, Default)]
 pub struct ShardUsage {
     /// Time in the shard's own code, nanoseconds: everything but the sockets.
@@ -99,15 +99,15 @@ pub struct ShardUsage {
     pub behind: Behind,
     /// From handing a write to the disk to its completion.
     pub disk_writes: Buckets,
-    /// By the other node: links that this node leads and the one by which it follows.
+    /// Usage by peer, for the links to followers and the link to the leader.
     pub links: BTreeMap<NodeId, LinkUsage>,
 }
 
-/// What the link with one node took since the start.
+/// A link's resource usage since the start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkUsage {
-    /// Time spent on its frames: taking them in, making them and handing them to the socket,
-    /// nanoseconds. What the kernel does for arriving bytes is not in it.
+    /// Time spent receiving, encoding and sending its frames, nanoseconds. Excludes the kernel's
+    /// receive processing.
     pub cpu_ns: u64,
     /// Bytes of frames about the log that were queued for that node, headers included.
     pub sent_bytes: u64,
@@ -125,7 +125,7 @@ pub enum Wish {
         /// Whether to pause.
         pause: bool,
     },
-    /// Reads every log again from end to end, or asks at once for what is damaged.
+    /// Scrubs every log, or retries repairs immediately.
     Scrub {
         /// Whether to read.
         read: bool,
@@ -137,7 +137,7 @@ pub enum Wish {
         /// The next leader.
         to: NodeId,
     },
-    /// Sets the pace at which this node lets itself be brought up.
+    /// Sets this node's catch-up rate limit.
     CatchUp {
         /// Bytes a second, shared evenly by its logs; 0 for no bound.
         bytes_per_s: u64,
@@ -149,8 +149,8 @@ pub enum Wish {
 pub struct Order {
     /// What is wanted.
     pub wish: Wish,
-    /// Where the core says what came of it: a log of this node with whether anything changed, for
-    /// each link with that node, or for each log of the shard that this node leads.
+    /// Receives the core's result: pairs of a log and whether anything changed. There is one pair
+    /// per link with the peer, or per log of the shard that this node leads.
     pub answer: oneshot::Sender<Vec<(LogId, bool)>>,
 }
 
@@ -169,7 +169,7 @@ impl Mailbox {
         room
     }
 
-    /// The next order, if there is one and nobody is at the mailbox.
+    /// The next order; `None` if the mailbox is empty or locked.
     pub fn take(&self) -> Option<Order> {
         try_lock(&self.0)?.pop_front()
     }

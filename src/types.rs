@@ -56,7 +56,7 @@ number!(
     Tick, u64
 );
 number!(
-    /// Wall clock at start carried on by the monotonic clock, microseconds since the Unix epoch.
+    /// Wall clock at start plus elapsed monotonic time, microseconds since the Unix epoch.
     Time, u64
 );
 number!(
@@ -139,7 +139,7 @@ impl Level {
         }
     }
 
-    /// The level with this number on the wire; an unknown number is nobody's level (S-18).
+    /// The level with this wire number; `None` for an unknown number (S-18).
     pub fn from_number(number: u8) -> Option<Level> {
         Level::ALL
             .into_iter()

@@ -24,15 +24,15 @@ use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often outcomes are looked at while no line comes.
+/// Poll interval for outcomes while no input arrives.
 const LOOK: Duration = Duration::from_millis(5);
 /// How often a signal is looked for while nothing is in flight.
 const IDLE: Duration = Duration::from_millis(50);
-/// How long what is in flight gets after a signal.
+/// How long in-flight appends may take after a signal.
 const GRACE: Duration = Duration::from_secs(2);
-/// What a command that was interrupted ends with, as shells have it.
+/// Exit code of an interrupted command, by shell convention.
 const INTERRUPTED_CODE: u8 = 130;
-/// How long the rest of the input is waited for, once it can only be counted.
+/// How long to wait for the remaining input in order to count unsent lines.
 const REST: Duration = Duration::from_secs(1);
 
 /// Arguments of `append`.
@@ -84,7 +84,7 @@ enum Stored {
     Zstd,
 }
 
-/// What came of all records.
+/// Outcome counts of all records.
 #[derive(Debug, Default)]
 struct Counts {
     records: u64,
@@ -109,7 +109,7 @@ impl Counts {
                     &mut self.failed
                 };
                 *count += 1;
-                // That a record was not sent says less than why the one before it failed.
+                // The earlier record's failure is more informative than "not sent".
                 let behind = matches!(error, ClientError::Failed(Refused::Stopped));
                 if !behind {
                     self.why.get_or_insert(error.to_string());
@@ -121,7 +121,7 @@ impl Counts {
     fn print(&mut self, ack: &Ack) {
         match writeln!(io::stdout(), "{} {}", ack.shard, ack.offset) {
             Ok(()) => {}
-            // Whoever reads the offsets does not have all of them.
+            // The printed offsets are incomplete.
             Err(error) => {
                 self.why.get_or_insert(format!("standard output: {error}"));
             }
@@ -132,7 +132,7 @@ impl Counts {
         self.failed + self.unknown > 0 || self.why.is_some()
     }
 
-    /// All of it in one line; `rest` says what is to be said of lines not counted.
+    /// A one-line summary. `rest` describes the uncounted lines.
     fn told(&self, rest: &str) -> String {
         let Counts {
             records,
@@ -159,7 +159,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let lines = Lines::of_standard_input(most);
     let mut counts = Counts::default();
     let waiting = send_lines(arguments, &producer, &lines, &mut counts);
-    // Ends the wait of all that are left.
+    // Closing the producer resolves all pending appends.
     let closing = thread::spawn(move || producer.close());
     wait_for_rest(waiting, &mut counts);
     if is_interrupted() {
@@ -169,7 +169,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::from(INTERRUPTED_CODE));
     }
     let mut rest = "";
-    // Also if every batch was appended: a line was left out, or an offset could not be said.
+    // Even if all batches succeeded, a line may have been skipped or an offset not printed.
     if counts.any_bad() && !count_rest(&lines, &mut counts) {
         rest = " (plus any further input)";
     }
@@ -187,7 +187,7 @@ fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
-/// From now on the first SIGINT or SIGTERM asks for the end; a second one ends the process.
+/// Installs handlers: the first SIGINT or SIGTERM requests a stop, the second kills the process.
 fn catch_signals() {
     for signal in [SIGINT, SIGTERM] {
         // In this order: the first signal must find the flag still unset.
@@ -197,7 +197,7 @@ fn catch_signals() {
     }
 }
 
-/// Takes the outcomes that are still to come: after a signal, those of a moment only.
+/// Collects the pending outcomes. After a signal it waits only briefly.
 fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
     let mut until = None;
     while let Some(pending) = waiting.front() {
@@ -238,7 +238,7 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
     }
 }
 
-/// Sends lines until the input ends or something fails; what has no outcome yet.
+/// Sends lines until the input ends or something fails. Returns the pending appends.
 fn send_lines(
     arguments: &Arguments,
     producer: &Producer,

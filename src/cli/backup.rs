@@ -127,14 +127,13 @@ struct OneLog {
     from: BlockNo,
     /// The highest end of committed blocks that a node named.
     committed_end: BlockNo,
-    /// The highest end of committed blocks that a node named when it was first asked: as far as
-    /// the backup must reach.
+    /// The block that the backup must reach: the highest committed end in any node's first answer.
     target: Option<BlockNo>,
     /// Something is wrong that a person must see.
     is_wrong: bool,
 }
 
-/// Why a node gave no more of a log.
+/// Why copying a log from a node stopped.
 enum Stopped {
     /// The node; another one may help.
     Node(String),
@@ -190,7 +189,7 @@ impl<'a> Run<'a> {
     /// Opens the backup with the first node that answers; the others must be of the same cluster.
     fn open(&mut self, cluster: &MetadataOk) -> Result<(), Failure> {
         let shards = cluster.leaders.len() as u16;
-        // Of a cluster that was opened before this only looks whether it is the same.
+        // If the backup is already open, only check that the cluster matches.
         let backup = match self.backup.take() {
             Some(backup) => backup.of(cluster.cluster, shards)?,
             None => Backup::create(self.directory, cluster.cluster, shards)?,
@@ -218,7 +217,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Takes from a node what it has beyond the backup.
+    /// Copies from a node the blocks that the backup lacks.
     fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
         let mut patience = PATIENCE;
         for (log, one) in &mut self.logs {
@@ -263,8 +262,8 @@ impl<'a> Run<'a> {
 }
 
 impl OneLog {
-    /// Copies up to the high watermark that the node has now: a log that is written to has no end.
-    /// The last block held is asked for again: it shows whether the node has the same log.
+    /// Copies up to the node's current high watermark, because a live log keeps growing. Fetches
+    /// the backup's last block again to check that the node has the same log.
     fn take(
         &mut self,
         client: &mut Client,
@@ -306,7 +305,7 @@ impl OneLog {
         }
     }
 
-    /// The node's log begins behind the block that was asked for.
+    /// Handles a node whose log starts after the requested block.
     fn begin_behind_gap(&mut self, ok: &BlocksOk) -> Result<(), Stopped> {
         let start = LogStart {
             block: ok.log_start,
@@ -342,7 +341,7 @@ impl OneLog {
     }
 }
 
-/// Whether the node may give it soon.
+/// Whether a retry may succeed soon.
 fn is_later(error: &ClientError) -> bool {
     code_of(error).is_some_and(|code| code.retry() == Retry::Later)
 }
@@ -371,7 +370,7 @@ struct Pace {
 }
 
 impl Pace {
-    /// So many bytes came: waits until they were due.
+    /// Counts received bytes and sleeps to stay within the rate limit.
     fn wait(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if self.bytes_per_s > 0 {

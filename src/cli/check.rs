@@ -35,7 +35,7 @@ pub(super) struct Arguments {
     json: bool,
 }
 
-/// What was looked at, and what is to be said of it where nothing is wrong; may be empty.
+/// A check's name and result. The note of a passed check may be empty.
 type Check = (&'static str, Result<String, ConfigError>);
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
@@ -43,7 +43,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let config = if wants_config {
         Some(arguments.config.load()?)
     } else {
-        // The environment is held against the keys all the same.
+        // Still check the environment variables against the known keys.
         list(&arguments.config.overrides()?, environment())?;
         None
     };
@@ -57,7 +57,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(Failure::Input(text.to_owned()));
     };
     let checks = checks(config.as_ref(), &directory);
-    // What is not there yet will lie on the disk of what is.
+    // A missing directory will be created on the disk of its nearest existing ancestor.
     let disk = preflight::nearest_directory(&directory);
     let speed = if arguments.disk && checks.iter().all(|(_, result)| result.is_ok()) {
         Some(
@@ -93,7 +93,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
     let cores = config.map_or(1, |config| config.cores.count);
     let plain = |result: Result<(), ConfigError>| result.map(|()| String::new());
-    // As a start has it: what is missing is created.
+    // A starting node creates missing directories.
     let nearest = preflight::nearest_directory(directory);
     let data = preflight::existing_directory(nearest).map(|()| match nearest == directory {
         true => String::new(),

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io;
 
-/// A follower that lacks records for longer than this is behind; below it they are on their way.
+/// Lag above which a follower counts as behind. Below it, the records count as in flight.
 const BEHIND_S: f64 = 3.0;
 
 /// A node of the cluster.
@@ -34,8 +34,8 @@ pub(super) struct Log {
 /// See the module.
 pub(super) struct Cluster {
     pub(super) members: Vec<Member>,
-    /// Nodes named by the command that do not belong to this cluster, or did not answer and are no
-    /// member's address.
+    /// Nodes on the command line that belong to another cluster, or that neither answered nor match
+    /// a member's address.
     pub(super) strangers: Vec<String>,
     pub(super) is_set: bool,
 }
@@ -139,7 +139,7 @@ impl Cluster {
         rows(said, "shards").find(|row| Log::of(row) == Some(log))
     }
 
-    /// The member that leads a log: of several that say so, the one of the latest epoch.
+    /// The leader of a log. If several members claim to lead, the highest epoch wins.
     pub(super) fn leader(&self, log: Log) -> Option<&Member> {
         let replicas = self
             .members
@@ -156,7 +156,7 @@ impl Cluster {
         rows(said, "links").find(|row| Log::of(row) == Some(log) && row["peer"] == to.id)
     }
 
-    /// How a log is named to people: in a set by its shard alone.
+    /// A log's display name. In a set it is just the shard.
     pub(super) fn name(&self, log: Log) -> String {
         if self.is_set {
             log.shard.to_string()
@@ -268,7 +268,7 @@ impl Log {
     }
 }
 
-/// A node that was named and is no member: what to tell of it.
+/// The message for a node on the command line that is not a member.
 fn stranger((address, said): (&String, Result<Value, String>), first: &Value) -> Option<String> {
     match said {
         Err(why) => Some(why),

@@ -17,19 +17,19 @@ pub(super) const EMPTY: Ends = Ends {
     held: Offset(0),
 };
 
-/// What a node has to reach.
+/// The committed offset that the node must reach.
 pub(super) struct Committed {
     /// The leader is being asked.
     leader: Option<JoinHandle<Result<u64, ClientError>>>,
     /// Offset behind the last record that was committed; 0 before it is known.
     end: u64,
     patience: Duration,
-    /// Where the node was last, and since when.
+    /// The node's last seen offset, and when it reached that offset.
     reached: (u64, Instant),
 }
 
 impl Committed {
-    /// Nothing to be waited for: the node that is read at says where the log ends.
+    /// Waits for nothing: the node being read decides where the log ends.
     pub(super) fn nothing() -> Committed {
         Committed {
             leader: None,
@@ -39,8 +39,8 @@ impl Committed {
         }
     }
 
-    /// Begins to ask the leader of a shard. `patience` is how long it may take, and how long the
-    /// node may come no further.
+    /// Starts querying a shard's leader. `patience` limits both the query and how long the node may
+    /// make no progress.
     pub(super) fn ask(nodes: Vec<String>, shard: u16, patience: Duration) -> Committed {
         let leader = thread::spawn(move || committed_end(nodes, shard, patience));
         Committed {
@@ -50,8 +50,8 @@ impl Committed {
         }
     }
 
-    /// Whether the node, whose log ends there, is still to get records that were committed when the
-    /// command began. Fails if the leader cannot be asked, or the node comes no further.
+    /// Whether a node at `ends` still lacks records that were committed when the command began.
+    /// Fails if the leader is unreachable or the node makes no progress.
     pub(super) fn is_missing_at(&mut self, ends: Ends) -> Result<bool, Failure> {
         let readable = ends.readable.0;
         if let Some(leader) = self.leader.take() {
@@ -84,7 +84,7 @@ fn unsure(ends: Ends, why: &ClientError) -> Failure {
     ))
 }
 
-/// What a node says of the end of its log, where not all of it may be read.
+/// Describes the end of a node's log when part of the log is not readable.
 pub(super) fn behind(ends: Ends) -> String {
     let (readable, held) = (ends.readable, ends.held);
     format!(
@@ -106,13 +106,14 @@ fn committed_end(nodes: Vec<String>, shard: u16, patience: Duration) -> Result<u
     let mut log_end = None;
     loop {
         let next = match reader.next_batch() {
-            // Where the log ends: there the leader says what of it is committed.
+            // Read at the log end, where the leader reports its high watermark.
             Err(ClientError::Failed(client::Failure::OutOfRange { end, .. })) => {
                 log_end = Some(end);
                 end
             }
             Err(error) => return Err(error),
-            // It serves what it has committed, so its epoch is open, and all before is committed.
+            // The leader serves committed reads, so its epoch is open and all earlier records are
+            // committed.
             Ok(Some(_)) => {
                 if let Some(end) = log_end {
                     return Ok(end);
@@ -125,8 +126,8 @@ fn committed_end(nodes: Vec<String>, shard: u16, patience: Duration) -> Result<u
                 if is_open || ends.readable == ends.held {
                     return Ok(ends.readable.0);
                 }
-                // A leader that was just started knows only later what it has committed; there it
-                // answers once it does.
+                // A newly started leader does not know its high watermark yet. It answers a read at
+                // this offset once it does.
                 is_open = true;
                 log_end = None;
                 ends.readable.0

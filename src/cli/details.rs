@@ -5,7 +5,7 @@ use super::table::{cell, short, table};
 use serde_json::Value;
 use std::io;
 
-/// Who the node is, and its version with what that can.
+/// Prints the node's identity, version and capabilities.
 fn print_node(status: &Value) -> io::Result<()> {
     say(format_args!(
         "node {} of cluster {} ({}), millrace {}, up {} s",
@@ -95,7 +95,7 @@ pub(super) fn print(status: &Value) -> io::Result<()> {
     Ok(())
 }
 
-/// Causes that the tables name only, in full: what was refused, and the fix.
+/// Prints in full the causes that the tables abbreviate: what was refused, and the fix.
 fn refusals(status: &Value) -> io::Result<()> {
     let rows = |key: &str| status[key].as_array().into_iter().flatten();
     let of = |row: &Value| format!("log {}-{}", cell(&row["origin"]), cell(&row["shard"]));

@@ -68,7 +68,7 @@ struct Differing {
     shard: u64,
     leader: u64,
     peer: u64,
-    /// The block from which on they differ at the latest.
+    /// The logs diverge at or before this block.
     block: u64,
 }
 
@@ -167,8 +167,8 @@ fn side(statuses: &[Value], one: &Differing, node: u64) -> String {
     )
 }
 
-/// The first offset whose record the two nodes do not both hold as one and the same: up to there
-/// one leader made both, so a search by halves finds it.
+/// The first offset at which the two nodes differ. Binary search works because the same leader
+/// wrote both copies up to that offset.
 fn first_different(one: &Differing, leader: &str, peer: &str) -> Result<u64, Failure> {
     let (mut leader, mut peer) = (Side::open(one, leader)?, Side::open(one, peer)?);
     let (mut same, mut other) = (leader.start.max(peer.start), leader.end.min(peer.end));
@@ -208,7 +208,7 @@ impl Side {
         })
     }
 
-    /// What tells the batch with this record from every other one.
+    /// The unique identity of the batch that holds this offset.
     fn batch(&mut self, offset: u64) -> Result<Option<(Epoch, Tick, Offset)>, Failure> {
         self.reader.seek(Start::Offset(Offset(offset)));
         let batch = self.reader.next_batch()?;

@@ -73,7 +73,7 @@ fn print(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let At::There(found) = records.read(entry, rows)? else {
-        // Retention was faster.
+        // Retention has already trimmed the record.
         return Ok(());
     };
     let labels = found.labels.iter();

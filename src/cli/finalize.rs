@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives the order to all, once all can be given it.
+/// Sends the finalize order to all nodes, provided that all can receive it.
 fn give(members: &[Member]) -> Result<(), Failure> {
     let mut ports = Vec::new();
     for member in members {

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-/// Between two looks at a backfill.
+/// Poll interval for a backfill's progress.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// Arguments of `forward`.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// Lines that wait to be taken.
 const LINES: usize = 4096;
-/// Bytes of lines that wait to be taken; one line may always wait.
+/// Limit on queued bytes. One line of any size always fits.
 const LINES_BYTES: usize = 8 << 20;
 
 /// One line, without its end.
@@ -28,7 +28,7 @@ pub(super) enum Line {
     Failed(io::Error),
 }
 
-/// What there is.
+/// The result of waiting for a line.
 #[derive(Debug)]
 pub(super) enum Next {
     /// A line.
@@ -104,7 +104,7 @@ impl Shared {
         self.queue.lock().expect("nobody panics under the lock")
     }
 
-    /// Reads to the end of the input, as far as there is room and somebody takes the lines.
+    /// Reads until the input ends or the consumer is gone. Blocks while the queue is full.
     fn read_all(&self, input: &mut impl BufRead, most: usize) {
         loop {
             let line = match read_line(input, most) {
@@ -157,8 +157,7 @@ impl Line {
     }
 }
 
-/// The next line; none at the end of the input. Of one above the bound the rest is still to be
-/// read.
+/// The next line, or `None` at the end of the input. Leaves the rest of an overlong line unread.
 fn read_line(input: &mut impl BufRead, most: usize) -> io::Result<Option<Line>> {
     let mut line = Vec::new();
     // The bound and the line's end.
@@ -228,7 +227,7 @@ mod tests {
         assert_eq!(all(b"12345", 4), [long]);
     }
 
-    /// Whoever reads ahead waits for whoever takes.
+    /// The reader thread waits for the consumer.
     #[test]
     fn no_more_than_the_bound_waits() {
         let shared = Arc::new(Shared::default());

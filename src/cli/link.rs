@@ -14,7 +14,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long the node's HTTP port may take: longer than it gives its cores.
+/// Timeout for an HTTP request. It exceeds the node's own timeout for its cores.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Arguments of `link`.
@@ -62,7 +62,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     nodes.each(|node| {
         let said = status(node).map_err(Failure::Failed)?;
-        // A node has no link to itself: of several named ones the peer is passed over.
+        // A node has no link to itself, so skip the peer if several nodes are given.
         if nodes.addresses.len() > 1 && said["node"] == peer {
             return Ok(());
         }
@@ -71,7 +71,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives an order to a node's HTTP port and says what came of it.
+/// Sends an order to a node's HTTP port and prints the result.
 pub(super) fn order(address: &str, path: &str) -> Result<(), Failure> {
     let answer = json("POST", address, path)?;
     let text = answer["text"].as_str().map(str::to_owned);
@@ -100,8 +100,8 @@ pub(super) fn admin_port(node: &str) -> Result<String, Failure> {
     admin_port_of(node, &status(node).map_err(Failure::Failed)?)
 }
 
-/// The node's HTTP port, as its status names it. One that listens everywhere is asked at the node's
-/// host. One on loopback is another node's if this is another machine.
+/// The node's HTTP address, from its status. A wildcard address is replaced by the node's host.
+/// From another machine, a loopback address would reach the wrong node.
 fn admin_port_of(node: &str, status: &Value) -> Result<String, Failure> {
     let Some(address) = status["admin"]["address"].as_str() else {
         let text = "the node has no HTTP port; fix: set node.admin, for example to \

@@ -18,8 +18,8 @@ const WAITING_LINES: usize = 4096;
 /// How often dropped lines are looked for.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Starts the log of a node. The guard writes what still waits, for a second at most, when it is
-/// dropped. Starts two threads.
+/// Starts a node's logging, with two threads. Dropping the guard flushes queued lines for up to a
+/// second.
 pub(super) fn start(format: LogFormat) -> Result<WorkerGuard, ConfigError> {
     let filter = filter()?;
     let (writer, guard) = NonBlockingBuilder::default()
@@ -36,14 +36,14 @@ pub(super) fn start(format: LogFormat) -> Result<WorkerGuard, ConfigError> {
     Ok(guard)
 }
 
-/// Starts the log of a command that ends by itself: it waits for standard error.
+/// Starts logging for a short-lived command. Writes to standard error block.
 pub(super) fn start_of_command() -> Result<(), ConfigError> {
     write_to(std::io::stderr, LogFormat::Text, filter()?);
     Ok(())
 }
 
-/// Which lines there are, as `MILLRACE_LOG` says. The library would take any word for the name of a
-/// module of which everything is to be shown: here every part must name a level.
+/// The log filter from `MILLRACE_LOG`. Every directive must name a level, because the library would
+/// treat any other word as a module to log in full.
 fn filter() -> Result<EnvFilter, ConfigError> {
     let text = std::env::var_os("MILLRACE_LOG").unwrap_or_default();
     let text = text.to_string_lossy();
@@ -78,7 +78,7 @@ where
     }
 }
 
-/// Says how many lines were dropped since it last said so; never returns.
+/// Reports how many lines were dropped since the last report. Never returns.
 fn tell_of_dropped(counter: &ErrorCounter) {
     let mut told = 0;
     loop {

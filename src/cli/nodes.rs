@@ -57,8 +57,8 @@ impl Nodes {
         Err(Failure::Failed(errors.join("; ")))
     }
 
-    /// Does something at each node. A node that fails is named on standard error; it is a failure
-    /// only if all do.
+    /// Runs an action on each node and reports failures on standard error. Fails only if all nodes
+    /// fail.
     pub(super) fn each(
         &self,
         mut act: impl FnMut(&str) -> Result<(), Failure>,

@@ -73,7 +73,7 @@ impl<'a> Shown<'a> {
         if !all_text {
             object["labels_base64"] = json!(pairs(&base64));
         }
-        // Text cannot hold every byte: what is no UTF-8 stands beside it as it is.
+        // JSON strings cannot hold arbitrary bytes, so non-UTF-8 data is also printed as base64.
         for (name, bytes) in [("key_base64", self.key), ("value_base64", self.value)] {
             if !is_text(bytes) {
                 object[name] = base64(bytes).into();

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, Log, Member, is_behind, rows};
 use super::table::cell;
 use serde_json::Value;
 
-/// Logs that a line names before it only counts them.
+/// Most logs listed by name in one line. Beyond that they are only counted.
 const NAMED: usize = 8;
 
 /// Problems in the order in which they were found.
@@ -46,7 +46,7 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
     let found_any = !found.0.is_empty();
     for (member, said) in cluster.answering() {
         let reasons = rows(said, "reasons").filter_map(Value::as_str);
-        // What a node says of its logs is judged above, from all sides.
+        // Log problems were already checked above, using the status of all nodes.
         for reason in reasons.filter(|reason| !found_any || !reason.starts_with("log ")) {
             found.add(format!("node {}: {reason}", member.id));
         }
@@ -94,7 +94,7 @@ fn node(found: &mut Problems, member: &Member, said: &Value) {
     }
 }
 
-/// What keeps a node's copy of a log from being whole and open.
+/// Finds why a node's copy of a log is incomplete or closed.
 fn disk(found: &mut Problems, cluster: &Cluster, (log, member): (Log, &Member), replica: &Value) {
     let (id, address) = (member.id, &member.address);
     let mut add = |text: String| found.add_log(cluster.name(log), text);
@@ -174,7 +174,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
                  resume {to} --node {}` resumes it",
                 leader.address
             ),
-            // That a node does not answer is told once, above.
+            // An unreachable node is reported once, above.
             Some("disconnected") if follower.said.is_err() && !follower.is_connected => continue,
             Some("disconnected") => {
                 format!("node {from} has no connection to node {to}: {cause}")
@@ -188,7 +188,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
     }
 }
 
-/// Why nobody leads a log; none if a node leads it that cannot be asked.
+/// Why a log has no leader. `None` if it has a leader that cannot be queried.
 fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
     let replicas = cluster
         .answering()
@@ -205,7 +205,7 @@ fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
         .members
         .iter()
         .any(|one| is_silent(one) && one.is_connected);
-    // In a mesh each node leads its own logs: that it does not answer is told already.
+    // In a mesh each node leads its own logs, and an unreachable node is already reported.
     if leads_unasked || !cluster.is_set || told("opening") || told("failed") && replicas.len() == 1
     {
         return None;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// How long the other node may take: longer than any hand-over that succeeds.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two looks.
+/// Poll interval.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Arguments of `promote`.
@@ -51,8 +51,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Err(Failure::Failed(text))
 }
 
-/// The HTTP port of the node that leads the shard now. The node that answered is asked itself if it
-/// leads, or if it does not know who does: then it says why nothing comes of it.
+/// The HTTP address of the shard's leader. If the answering node knows no leader, returns that
+/// node's own address, so that it can explain the refusal.
 fn leaders_port(nodes: &Nodes, shard: u16) -> Result<String, Failure> {
     let answer = nodes.first()?;
     let leader = leader(&answer.status, shard);

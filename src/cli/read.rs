@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-/// Between two looks at a node that is behind.
+/// Poll interval for a lagging node.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Arguments of `read`.
@@ -123,7 +123,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     done
 }
 
-/// Whether the node that is read at may have to get records first that are committed already.
+/// Whether the node being read may still lack committed records.
 fn asks_leader(arguments: &Arguments, cluster: &MetadataOk) -> bool {
     let is_committed = match arguments.level {
         Some(At::Committed) => true,
@@ -197,8 +197,8 @@ fn next_batch(
     }
 }
 
-/// The log ended before `--to`, or where it was to be read to; `next` is the first offset that was
-/// not read.
+/// Handles a log that ended before `--to`, or a read to the log end. `next` is the first unread
+/// offset.
 fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCode, Failure> {
     let (readable, held) = ends.map_or((next, next), |ends| (ends.readable.0, ends.held.0));
     let behind = ends.map(behind).unwrap_or_default();
@@ -219,7 +219,7 @@ fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCo
     }
 }
 
-/// Says that the log begins above 0: what was before is not there to be printed.
+/// Reports that the log starts above 0, so earlier records cannot be printed.
 fn tell_start(arguments: &Arguments, start: u64) -> Result<(), Failure> {
     if start == 0 {
         return Ok(());
@@ -251,7 +251,7 @@ fn refuse_unknown_origin(arguments: &Arguments, known: &[OriginId]) -> Result<()
     )))
 }
 
-/// Holds the shard and the range against the cluster and each other.
+/// Validates the shard against the cluster, and the range's bounds against each other.
 fn refuse_bad_range(arguments: &Arguments, shards: usize) -> Result<(), Failure> {
     let (shard, from) = (arguments.shard, arguments.from.unwrap_or(0));
     if usize::from(shard) >= shards {

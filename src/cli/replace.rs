@@ -49,8 +49,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     wait_for_records(&config, Duration::from_secs(arguments.wait))
 }
 
-/// Gives the order to all other nodes. Enough of them must take it, so that the old disk finds no
-/// majority; the rest hears it from them.
+/// Sends the order to all other nodes. Enough must accept it to deny the old disk a majority. The
+/// remaining nodes learn it from them.
 fn tell_all(config: &Config) -> Result<(), Failure> {
     let secrets = secret::read(config)?;
     let standing = replace::standing(config)?;

@@ -38,7 +38,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     say(format_args!(
         "{directory} is ready: start node {node} with it"
     ))?;
-    // With it they are a majority, and no majority is without it.
+    // The new nodes form a majority with the restored node, but not without it.
     let new = nodes / 2;
     if nodes > 1 && config.cluster.kind == Kind::Mesh {
         say(format_args!("then start the other nodes, blank"))?;

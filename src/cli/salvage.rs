@@ -67,13 +67,13 @@ impl Stopped {
         salvage::survey(&self.directory, self.log, members).map_err(|error| self.failed(&error))
     }
 
-    /// The first block that goes with the records from `offset` on.
+    /// The first block to drop when truncating at `offset`.
     pub(super) fn block_at(&self, offset: Offset) -> Result<BlockNo, Failure> {
         let found = salvage::block_at(&self.directory, self.log, offset);
         found.map_err(|error| self.failed(&error))
     }
 
-    /// Ends the log at `from`.
+    /// Truncates the log at `from`.
     pub(super) fn give_up(&self, from: BlockNo, lost: bool) -> Result<GivenUp, Failure> {
         let done = salvage::give_up(&self.directory, self.log, from, lost);
         done.map_err(|error| self.failed(&error))

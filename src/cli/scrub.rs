@@ -11,11 +11,11 @@ use serde_json::Value;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Between two looks.
+/// Poll interval.
 const LOOK: Duration = Duration::from_millis(200);
 /// Between two lines about progress.
 const TELL: Duration = Duration::from_secs(2);
-/// How long repairs may take once everything was read, or asked for again.
+/// How long to wait for repairs after a finished pass or a repair request.
 const REPAIR: Duration = Duration::from_secs(30);
 
 /// Show what is damaged on a node's disk: for each log the last pass of the scrub, the one under
@@ -50,8 +50,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::from(u8::from(is_damaged)))
 }
 
-/// Shows the damage of one node, after it was given the orders. Whether damage stays that was to be
-/// repaired.
+/// Sends the orders to one node and shows its damage. Returns whether damage remains that should
+/// have been repaired.
 fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
     let Arguments { now, repair, .. } = arguments;
     if !now && !repair {

@@ -14,7 +14,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Between two looks of `--watch` and `--wait`.
+/// Poll interval of `--watch` and `--wait`.
 const LOOK: Duration = Duration::from_secs(1);
 /// Clears a terminal and goes to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -77,7 +77,7 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Prints the cluster and what is wrong with it; whether nothing is.
+/// Prints the cluster and its problems. Returns true if there are none.
 fn show(cluster: &Cluster) -> Result<bool, Failure> {
     cluster.print()?;
     say(format_args!(""))?;

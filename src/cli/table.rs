@@ -4,7 +4,7 @@ use super::say;
 use serde_json::Value;
 use std::io;
 
-/// A cause that begins with a code, by that alone.
+/// Shortens a cause to its leading code, if it has one.
 pub(super) fn short(cause: &str) -> &str {
     let refused = cause.strip_prefix("refused: ");
     let code = refused.unwrap_or(cause);

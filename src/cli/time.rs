@@ -4,8 +4,8 @@
 const SECOND: u64 = 1_000_000;
 const DAY: i64 = 86_400;
 
-/// Seconds since the Unix epoch that a clock shows from 2001 to 2100. A plain number that is a time
-/// of these years in another unit was meant as one.
+/// Unix times from 2001 to 2100, in seconds. If a bare number falls into these years in another
+/// unit, the user meant that unit.
 const SECONDS_OF_CLOCKS: std::ops::RangeInclusive<u64> = 1_000_000_000..=4_102_444_800;
 
 /// Microseconds since the Unix epoch of `2026-12-24T18:00:00Z`, `2026-12-24`, `1798135200s`,
@@ -66,7 +66,7 @@ fn date(text: &str) -> Option<u64> {
     let rest = rest.strip_prefix(['T', 't', ' '])?;
     let (clock, rest) = rest.split_at_checked(8)?;
     let [hour, minute, second] = numbers(clock, ':', [2, 2, 2])?;
-    // A leap second is the first one of the next minute to everybody who counts from 1970.
+    // Unix time counts a leap second as the first second of the next minute.
     if hour > 23 || minute > 59 || second > 60 {
         return None;
     }

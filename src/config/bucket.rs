@@ -24,8 +24,8 @@ pub struct Bucket {
 /// Where the API listens by default: only programs on this machine reach it.
 const LISTEN: &str = "127.0.0.1:8383";
 
-/// Names that a node uses in its data directory. The directories of logs and of disk checks come on
-/// top; names with a dot, such as `node.toml`, can be no bucket's.
+/// Reserved names in the data directory, besides the directories of logs and disk checks. Names
+/// with a dot, such as `node.toml`, are never valid bucket names.
 const TAKEN: [&str; 3] = ["lock", "salvaged", "spare"];
 
 pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<Option<Bucket>> {
@@ -61,7 +61,7 @@ pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<O
     }))
 }
 
-/// Refuses a key that says nothing without a bucket.
+/// The error for a key that requires a bucket.
 pub(super) fn no_bucket(key: &str, value: &str) -> ConfigError {
     let keys = format!("{key} and bucket.name");
     let value = format!("{value} and (not set)");
@@ -132,7 +132,7 @@ fn port_is_free(listen: &str, node: &Node, cores: usize) -> Checked<()> {
     Ok(())
 }
 
-/// Whether two hosts share their ports, as far as their names say.
+/// Whether ports on two hosts can collide, judging by the host names.
 fn meet(one: &str, other: &str) -> bool {
     let ips = [ip(one), ip(other)];
     let any = ips.iter().flatten().any(IpAddr::is_unspecified);

@@ -41,7 +41,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     })
 }
 
-/// A whole number within bounds; both ends belong to it.
+/// An integer within inclusive bounds.
 fn number(key: &str, value: &Whole, least: u64, most: u64) -> Checked<u64> {
     let fits = match value {
         Whole::Held(value) => u64::try_from(*value).ok(),
@@ -106,7 +106,7 @@ fn cluster(file: &file::Cluster) -> Checked<Cluster> {
     })
 }
 
-/// Two nodes have no majority but both, and the leader of a mesh's log is its origin for ever.
+/// Two nodes cannot fail over, since a majority needs both. In a mesh a log's origin always leads.
 fn election(set: Option<bool>, kind: Kind, nodes: usize) -> Checked<bool> {
     let possible = kind == Kind::Set && nodes >= 3;
     if set == Some(true) && !possible {
@@ -127,7 +127,7 @@ pub(super) fn no_home(key: &str, path: &str) -> Checked<()> {
     Err(ConfigError::new(key, format!("{path:?}"), rule, fix))
 }
 
-/// One file, or while the secret is changed two.
+/// One file, or two during secret rotation.
 fn secret_files(paths: Option<&Paths>) -> Checked<Vec<PathBuf>> {
     let Some(Paths(paths)) = paths else {
         return Ok(Vec::new());
@@ -434,7 +434,7 @@ fn scrub(file: &file::Log) -> Checked<(u64, u64)> {
     ))
 }
 
-/// One number with two names: refused if they say different things.
+/// Reads a setting that has two keys. Refuses conflicting values.
 fn records(file: &file::Log, link: &file::Link) -> Checked<u32> {
     let most = u64::from(u32::MAX);
     let default = u64::from(limits::MAX_BLOCK_RECORDS);
@@ -502,8 +502,8 @@ fn link(file: &file::Link) -> Checked<Link> {
     })
 }
 
-/// Core `k` listens on `port + k`: the ranges of two nodes on one host must not meet. How many
-/// cores another node has is its own affair; as many as here is assumed.
+/// Core `k` listens on `port + k`, so the port ranges of two nodes on one host must not overlap.
+/// Other nodes' core counts are unknown and assumed to equal this node's.
 fn ports(cluster: &Cluster, cores: usize) -> Checked<()> {
     let address = |index: usize| {
         let key = format!("cluster.nodes[{index}].address");

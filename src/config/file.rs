@@ -8,8 +8,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, SeqAccess, Unexpected, Visitor};
 use std::fmt;
 
-/// A whole number as it was written, however large: whether it is in range is for `check.rs` to
-/// say, by the name of its key.
+/// An integer of any size, as written. `check.rs` checks the range, so the error can name the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Whole {
     /// One that TOML can hold.

@@ -31,8 +31,7 @@ pub struct Forward {
     pub entries: Vec<String>,
     /// The condition on labels, as written; empty: none.
     pub when: String,
-    /// What stands before an entry's name at the target, without the slash between them; may be
-    /// empty.
+    /// Prefix of entry names at the target, without the separating slash; may be empty.
     pub prefix: String,
     /// References that are queued for each entry.
     pub capacity: u32,
@@ -40,7 +39,7 @@ pub struct Forward {
     pub mode: Mode,
     /// Pace at which it sends at most, bytes a second; 0: no bound.
     pub max_bytes_per_s: u64,
-    /// The file with certificates of a private authority that the target's may come from.
+    /// Certificate file of a private CA that may have signed the target's certificate.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -323,12 +322,12 @@ fn is_host(text: &str) -> bool {
     is_port && is_host
 }
 
-/// Whether a byte may stand in the path of an address, as RFC 3986 has it, `@` aside.
+/// Whether RFC 3986 allows a byte in a URL path. `@` is excluded.
 fn is_of_path(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte)
 }
 
-/// An address as others may read it: a user's password or a query with a token is left out.
+/// A URL that is safe to show: without a password or a query with a token.
 fn shown_url(url: &str) -> &str {
     if url.contains(['@', '?', '#']) {
         "(not shown)"
@@ -374,7 +373,7 @@ fn one_line(value: &Value) -> String {
     }
 }
 
-/// A string of JSON is one of TOML too, but for the character 7F.
+/// A JSON string is also a valid TOML string, except for the character 7F.
 fn quoted(text: &str) -> String {
     let text = serde_json::Value::from(text).to_string();
     text.replace('\u{7f}', "\\u007f")

@@ -83,9 +83,9 @@ pub const NODES: &str = "cluster.nodes";
 /// The forwarding tasks, a list of tables.
 pub const FORWARD: &str = "forward";
 
-/// Variables of the environment that are no keys, and what reads them: the log's level, the tests'
-/// faults, the program that `scripts/cluster` starts, and the nodes that commands ask. Any other
-/// name behind `MILLRACE_` is taken for a key that is mistyped.
+/// Environment variables that are not keys. They set the log level, test faults, the program that
+/// `scripts/cluster` starts, and the nodes that commands query. Any other `MILLRACE_` variable
+/// counts as a mistyped key.
 pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_LOG",
     "MILLRACE_BIN",
@@ -96,8 +96,8 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_CLOCK_OFFSET_MS",
 ];
 
-/// The name among all keys, or variables, that differs from this one in the fewest letters. For a
-/// token it is one that has to do with tokens.
+/// The known key or variable with the smallest edit distance to `name`. A name about tokens gets a
+/// suggestion about tokens.
 pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let of_token = |name: &str| name.to_lowercase().contains("token");
     known.min_by_key(|known| {
@@ -106,8 +106,8 @@ pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
     })
 }
 
-/// What a refusal shows of the value of an unknown key. A secret that stands where the path of its
-/// file belongs must not reach a log.
+/// The value of an unknown key as shown in an error. A secret given in place of its file's path
+/// must not be logged.
 pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     let name = name.to_lowercase();
     if name.contains("token") || name.contains("password") {
@@ -117,7 +117,7 @@ pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// How many letters must be put in, taken out or changed to make one word of the other.
+/// The edit (Levenshtein) distance between two words.
 fn distance(one: &[u8], other: &[u8]) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (line, letter) in one.iter().enumerate() {

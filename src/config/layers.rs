@@ -23,7 +23,7 @@ pub struct Overrides {
     pub nodes: Vec<String>,
 }
 
-/// The two names of one number.
+/// Two keys for the same setting.
 const NAMES_OF_ONE: [&str; 2] = ["log.max_block_records", "link.max_batch_size"];
 
 /// Loads the configuration: flags over `environment` over the file over the preset over defaults.
@@ -89,7 +89,7 @@ struct Layers {
     sources: BTreeMap<&'static str, Source>,
     /// The tasks of the file; no other layer has any.
     tasks: Vec<Task>,
-    /// What a node should say of them when it starts.
+    /// Warnings to log at start.
     warnings: Vec<String>,
 }
 
@@ -102,7 +102,7 @@ impl Layers {
         let ids = ["node.id", "cluster.id"].map(|name| lookup(&self.table, name).cloned());
         let [node, cluster] = ids;
         let holds_data = |path: &Path| holds_data(path, node.as_ref(), cluster.as_ref());
-        // No version counted the paths of these keys from the working directory.
+        // No version resolved these keys' paths against the working directory.
         let never = |_: &Path| false;
         let is_used: [(&str, IsUsed<'_>); 3] = [
             ("node.data_dir", &holds_data),
@@ -128,7 +128,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Lays a value over what lower layers say.
+    /// Sets a value, overriding lower layers.
     fn lay(
         &mut self,
         key: &'static str,
@@ -146,7 +146,7 @@ impl Layers {
         insert(&mut self.table, key, value)
     }
 
-    /// Lays the preset, if one is named, under everything that is there.
+    /// Applies the preset, if any, to keys that no other layer sets.
     fn lay_preset(&mut self) -> Result<(), ConfigError> {
         let Some(named) = lookup(&self.table, "link.preset") else {
             return Ok(());
@@ -197,7 +197,7 @@ impl Layers {
         })
     }
 
-    /// Every key as it is in force; what follows from others only in a finished configuration.
+    /// The effective value of every key. Derived values require a finished configuration.
     fn values(&self, config: Option<&Config>) -> Vec<Value> {
         let shown = |name: &str| match (name, config?) {
             ("node.address", config) => Some(format!("{:?}", config.node.address)),
@@ -281,14 +281,14 @@ fn insert(table: &mut Table, name: &str, value: toml::Value) -> Result<(), Confi
     Ok(())
 }
 
-/// A value as TOML would read it; what TOML does not read, or not hold, is a string.
+/// Parses a TOML value. Text that TOML cannot parse or represent becomes a string.
 fn scalar(text: &str) -> toml::Value {
     let parsed: Result<Table, _> = format!("value = {text}").parse();
     let parsed = parsed.ok().and_then(|mut table| table.remove("value"));
     parsed.unwrap_or_else(|| text.into())
 }
 
-/// The key that a variable sets; none if it belongs to nobody here.
+/// The key that a variable sets; `None` for an unrelated variable.
 fn key_of_variable(name: &str, text: &str) -> Result<Option<&'static str>, ConfigError> {
     if let Some(key) = KEYS.iter().find(|key| variable(key.name) == name) {
         return Ok(Some(key.name));
@@ -333,7 +333,7 @@ fn unknown(name: &str, text: &str, nearest: Option<&str>) -> ConfigError {
     ConfigError::new(name, shown(name, text), rule, fix)
 }
 
-/// The list of nodes is no single value.
+/// The error for setting the node list as a scalar.
 fn no_scalar(name: &str, text: &str) -> ConfigError {
     let rule = "the list of nodes is set in the file or by --nodes only";
     let fix = "write [[cluster.nodes]] with id and address for each node, or pass \
@@ -341,7 +341,7 @@ fn no_scalar(name: &str, text: &str) -> ConfigError {
     ConfigError::new(name, text, rule, fix)
 }
 
-/// Nor are the tasks. What was written may hold a token.
+/// The error for setting the tasks as a scalar. It omits the value, which may hold a token.
 fn no_task(name: &str) -> ConfigError {
     let rule = "forwarding tasks are set in the file only";
     let fix = "write [[forward]] with name, url and bucket for each task";

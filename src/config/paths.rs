@@ -14,8 +14,8 @@ type Checked<T> = Result<T, ConfigError>;
 /// Whether a path holds what its key is about.
 pub(super) type IsUsed<'a> = &'a dyn Fn(&Path) -> bool;
 
-/// Turns each relative path of a key's value, one path or a list, into an absolute one. Adds a line
-/// for each path that is found below the working directory only.
+/// Makes the relative paths in a key's value (one path or a list) absolute. Adds a warning for each
+/// path that exists only under the working directory.
 pub(super) fn place(
     key: &str,
     value: &mut Value,
@@ -30,7 +30,7 @@ pub(super) fn place(
                 place(key, path, folder, is_used, warnings)?;
             }
         }
-        // The value's type is refused by its key later.
+        // A later check refuses the wrong type and names the key.
         _ => {}
     }
     Ok(())

@@ -30,8 +30,8 @@ pub const PRESETS: &[Preset] = &[
             ("link.retry_backoff_ms", 1_000),
         ],
     },
-    // S-169. The text leaves the credit at 100, which could never carry such a block (D-S11): here
-    // the credit stays at its default, 262,144 records.
+    // S-169. The specification leaves the credit at 100, too little for such a block (D-S11). This
+    // preset keeps the default of 262,144 records.
     Preset {
         name: "throughput",
         meaning: "fuller blocks: 1,000 records, up to 100 ms",
@@ -46,10 +46,9 @@ pub const PRESETS: &[Preset] = &[
         meaning: "small blocks at once: 10 records, up to 1 ms",
         values: &[("link.max_batch_size", 10), ("log.batch_timeout_ms", 1)],
     },
-    // S-186: the window is rate times round trip. 250 MB/s over 300 ms are 75 MB in flight; twice
-    // that, because credit comes back with acks and not with arrivals, rounded up to 160 MiB. As
-    // many records as that holds at 100 bytes each. A peer so far away is silent for longer
-    // before it counts as lost.
+    // S-186: the window is rate times round trip, so 250 MB/s over 300 ms needs 75 MB. Credit
+    // returns on ack, not on arrival, so this is doubled and rounded up to 160 MiB. The record
+    // credit assumes 100 bytes per record. A distant peer also gets a longer timeout.
     Preset {
         name: "wan",
         meaning: "a window for 250 MB/s over a round trip of 300 ms",
@@ -61,8 +60,9 @@ pub const PRESETS: &[Preset] = &[
             ("link.retry_backoff_ms", 2_000),
         ],
     },
-    // A core's buffers follow from block and credit: about 64 MiB a log less than by default.
-    // Segments and spares are a quarter. Its uplink comes and goes, so it asks again less often.
+    // Block size and credit determine a core's buffers: about 64 MiB less per log than by default.
+    // Segments and spares are a quarter of the default size. The uplink is intermittent, so the
+    // node retries less often.
     Preset {
         name: "edge",
         meaning: "a small machine: little memory and disk, an uplink that comes and goes",

@@ -14,7 +14,7 @@ use std::path::Path;
 use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
-/// Bytes of a file at most: more is no configuration.
+/// Size limit of a configuration file, bytes.
 const MOST_BYTES: u64 = 1 << 20;
 
 /// What a file says.
@@ -198,7 +198,7 @@ impl Text {
     }
 }
 
-/// Keeps the digits of each number that TOML cannot hold, so that it is refused by its key.
+/// Keeps the digits of each number too large for TOML, so that the error can name its key.
 fn keep_digits(value: &mut DeValue<'_>) {
     match value {
         DeValue::Integer(number) if is_beyond(number.as_str()) => {

@@ -8,21 +8,21 @@ use crate::types::BlockNo;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The older the lag, the farther apart the notes: it is right to this part of itself.
+/// Samples are spaced further apart as the lag grows. The lag is accurate to 1/`PART` of its value.
 const PART: u32 = 16;
-/// Notes kept: enough for a day. When they are used up every other one goes.
+/// Samples kept: enough for a day. At this limit every second sample is dropped.
 const NOTES: usize = 192;
 
 /// A follower's lag. Empty where the node leads.
 #[derive(Clone, Debug, Default)]
 pub struct Behind {
-    /// When the leader was first seen to have committed so much; all of it is more than is here.
+    /// When each of the leader's committed ends was first seen. All are above the local one.
     notes: VecDeque<(Instant, BlockNo)>,
     blocks: Option<u64>,
 }
 
 impl Behind {
-    /// Takes in what is committed at the leader and here.
+    /// Records the leader's and the local committed end.
     pub fn look(&mut self, now: Instant, committed: Option<(BlockNo, BlockNo)>) {
         let Some((there, here)) = committed else {
             *self = Behind::default();
@@ -32,7 +32,7 @@ impl Behind {
         while self.notes.front().is_some_and(|(_, end)| *end <= here) {
             self.notes.pop_front();
         }
-        // A new leader may have committed less than the old one was heard to have.
+        // A new leader may report a lower committed end than the old leader did.
         while self.notes.back().is_some_and(|(_, end)| *end > there) {
             self.notes.pop_back();
         }

@@ -11,8 +11,8 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
-/// Names of the bucket's threads begin so. A panic there does not end the node: they parse what
-/// other programs wrote, are started again, and no core needs them.
+/// Name prefix of the bucket's threads. A panic in one does not stop the node: these threads parse
+/// external input, they are restarted, and no core depends on them.
 pub const BUCKET_THREADS: &str = "bucket-";
 
 /// The bucket of a node.
@@ -79,7 +79,7 @@ impl TaskReport {
         self.pending.values().sum()
     }
 
-    /// Seconds until nothing is pending, at the rates of now; none if the task does not gain.
+    /// Seconds to drain the queue at the current rates; `None` if it is not shrinking.
     pub fn caught_up_in_s(&self) -> Option<f64> {
         let (sent, new) = self.rates;
         match self.pending() {
@@ -167,12 +167,12 @@ pub enum BucketWish {
         entry: String,
         /// First and last time, microseconds.
         times: (u64, u64),
-        /// What is committed by now must be among them.
+        /// The rows must include every record committed so far.
         is_first: bool,
     },
 }
 
-/// What came of a wish; an error says why not, with the fix.
+/// The result of an order. An error gives the reason and the fix.
 pub type BucketAnswer = Result<Value, String>;
 
 /// An order, and where to say what came of it.

@@ -13,13 +13,13 @@ use crate::types::{LogId, NodeId};
 use crate::wire::message::Message;
 use std::time::{Duration, Instant};
 
-/// A core reports ten times a second; after so long without it hangs.
+/// A core reports ten times a second. After this long without a report it counts as hung.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// After so long it will not come back: a restart is the only help.
+/// A core that is silent for this long will not recover without a restart.
 const STUCK: Duration = Duration::from_secs(60);
 
-/// How long a link or a leader may be gone before it is an illness: restarts are shorter.
+/// How long a link or leader may be down before the node is unhealthy. Restarts take less.
 const GONE_US: u64 = 3_000_000;
 
 /// How long an operation of the disk may take before the disk is taken to hang.
@@ -75,9 +75,8 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     reasons
 }
 
-/// Why the node does not do its part yet: it starts or stops, a log of it is closed, or clients
-/// that read here would get old records. What a restart of another node would not make worse, such
-/// as a full disk, is left out.
+/// Why the node is not ready: it is starting or stopping, a log is closed, or reads would be stale.
+/// Omits problems that restarting another node would not worsen, such as a full disk.
 pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let mut reasons = Vec::new();
     for (core, report) in snapshot.cores.iter().enumerate() {
@@ -112,8 +111,8 @@ pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     reasons
 }
 
-/// Cores that have not reported for so long that only a restart helps. One that has never
-/// reported starts: its logs may take long to recover.
+/// Cores that have been silent for so long that only a restart helps. A core that has never
+/// reported is still starting, and its recovery may take long.
 pub fn hung(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let cores = snapshot.cores.iter().enumerate();
     let stuck = cores.filter_map(|(core, report)| {
@@ -154,7 +153,7 @@ fn damaged(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     ))
 }
 
-/// The leader has committed what this follower lacks, and not just now.
+/// Checks whether this follower has lacked committed records for too long.
 fn is_behind(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<String> {
     let behind = behind_of(snapshot, shard.log)?;
     let (blocks, age) = (behind.blocks()?, behind.age(now));
@@ -198,7 +197,7 @@ fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let needed = nodes / 2 + 1;
     let mut links = shard.links.iter();
     let fix = match links.find(|link| link.cause.ends_with("manual")) {
-        // It ends where it was asked for.
+        // A pause must be resumed on the node that requested it.
         Some(link) if link.cause == "manual" => {
             format!("`millrace link resume {}{}`", link.peer, at(snapshot, None))
         }

@@ -3,9 +3,9 @@
 //! Bounds are powers of two of a microsecond, from 64 us to 67 s, so that a bucket is found with
 //! one instruction and counts below a bound are exact. Constant memory, no allocation.
 
-/// Bounded buckets; behind them one without a bound.
+/// Number of bounded buckets. One unbounded bucket follows them.
 const BOUNDED: usize = 21;
-/// The lowest bound is two to this, microseconds.
+/// Base-2 logarithm of the lowest bound in microseconds.
 const LOWEST: u32 = 6;
 
 /// Durations counted by size.
@@ -34,8 +34,8 @@ impl Buckets {
         self.sum_us
     }
 
-    /// Each bucket's upper bound in microseconds, none for the last one, with its own count:
-    /// durations below the bound and not below the one before.
+    /// Each bucket's exclusive upper bound in microseconds (`None` for the last) and its
+    /// non-cumulative count.
     pub fn each(&self) -> impl Iterator<Item = (Option<u64>, u64)> + '_ {
         let bound = |index: usize| (index < BOUNDED).then(|| 1 << (LOWEST as usize + index));
         let counts = self.counts.iter().enumerate();

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-/// What one connection was lent, in the order in which the payloads leave it.
+/// Buffers lent to one connection, in send order.
 #[derive(Clone, Debug, Default)]
 pub struct Lent {
     loans: VecDeque<Loan>,
@@ -31,8 +31,8 @@ impl Lent {
         self.loans.is_empty()
     }
 
-    /// So many bytes of payload, in a buffer of `buffer` bytes, are on their way. Without payload
-    /// nothing is held.
+    /// Records `payload` queued bytes in a buffer of `buffer` bytes. An empty payload holds no
+    /// buffer.
     pub fn lend(&mut self, payload: usize, buffer: usize) {
         if payload > 0 {
             self.bytes += buffer;
@@ -43,7 +43,7 @@ impl Lent {
         }
     }
 
-    /// So many bytes of payload have left; those beyond what was lent are nobody's.
+    /// Records that `payload` bytes were sent. Ignores bytes beyond those lent.
     pub fn left(&mut self, mut payload: usize) {
         while let Some(first) = self.loans.front_mut().filter(|_| payload > 0) {
             let step = payload.min(first.left);

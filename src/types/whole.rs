@@ -3,8 +3,8 @@
 use core::fmt::Display;
 use core::str::FromStr;
 
-/// A reader of whole numbers from `least` to `most`, for flags: a text that is none of them,
-/// however large, is refused with both bounds.
+/// A flag parser for integers from `least` to `most`. Any other input, even a number that
+/// overflows, gets an error that names both bounds.
 pub fn whole<T>(least: T, most: T) -> impl Fn(&str) -> Result<T, String> + Clone
 where
     T: Copy + Display + FromStr + PartialOrd,

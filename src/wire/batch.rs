@@ -43,7 +43,7 @@ use crate::limits::BATCH_HEADER;
 use crate::types::{Epoch, LogId, Offset, OriginId, ShardId, Tick};
 
 const MAGIC: [u8; 4] = *b"MRB1";
-/// Version of the batches made here; others are carried by their prefix.
+/// Batch version that this code writes. Other versions are passed through using their prefix.
 pub const VERSION: u8 = 1;
 const HEADER_CRC: usize = 8;
 const CLIENT_CRC: usize = 12;
@@ -175,11 +175,11 @@ impl BatchPrefix {
 pub enum BatchError {
     /// Fewer bytes than the header, or than the header says.
     Short,
-    /// Not a batch header: magic or header length is another, or a client's reserved bytes are set.
+    /// Wrong magic or header length, or a client set reserved bytes.
     NotABatch,
-    /// `header_crc` does not fit.
+    /// `header_crc` does not match.
     HeaderCrc,
-    /// `client_crc` does not fit.
+    /// `client_crc` does not match.
     ClientCrc,
     /// A data batch without records, a node's own batch with some (D-S5), or an offset or tick
     /// above `POSITION_MAX`.
@@ -226,10 +226,9 @@ pub fn client_crc(bytes: &[u8]) -> u32 {
     u32_at(bytes, CLIENT_CRC)
 }
 
-/// What a leader checks before it accepts a client's batch: the length, and the client's CRC over
-/// its half and the body. Zero records are refused (D-S5). What stands in the leader's half does
-/// not matter: the leader writes all of it. Flags may be unknown ones: they are the readers'
-/// matter.
+/// Validates a client's batch on the leader: the length, and the client's CRC over its half and the
+/// body. Refuses zero records (D-S5). Ignores the leader's half, which the leader overwrites.
+/// Allows unknown flags, which concern only readers.
 pub fn check_from_client(bytes: &[u8]) -> Result<ClientHalf, BatchError> {
     if bytes.len() < BATCH_HEADER {
         return Err(BatchError::Short);
@@ -250,9 +249,9 @@ pub fn check_from_client(bytes: &[u8]) -> Result<ClientHalf, BatchError> {
     Ok(half)
 }
 
-/// Writes the leader's half and `header_crc` over a header whose client's half is there; returns
-/// the CRC. Panics if what it wrote is a batch that every reader refuses: a record count that its
-/// kind forbids, an offset or a tick that is too high.
+/// Writes the leader's half and `header_crc` into a header that already has the client's half.
+/// Returns the CRC. Panics if readers would refuse the batch: its kind forbids the record count, or
+/// the offset or tick is too high.
 pub fn write_leader_half(header: &mut [u8], half: &LeaderHalf) -> u32 {
     put(header, 0, &MAGIC);
     header[4] = VERSION;

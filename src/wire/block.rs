@@ -86,7 +86,7 @@ impl BlockHeader {
         padded(self.used_len as usize)
     }
 
-    /// Whether the numbers can be those of a block at all, whatever its batches are.
+    /// Whether the header's numbers are plausible, without looking at the batches.
     fn is_plausible(&self) -> bool {
         let least = BLOCK_HEADER as u64 + BATCH_HEADER as u64 * u64::from(self.batch_count);
         let records = self.end_offset.0.checked_sub(self.base_offset.0);
@@ -108,9 +108,9 @@ impl BlockHeader {
 pub enum BlockError {
     /// Fewer bytes than the header, or than the header says.
     Short,
-    /// Not a block header: magic, version or header length is another.
+    /// Wrong magic, version or header length.
     NotABlock,
-    /// `header_crc` does not fit, or a number in the header cannot be.
+    /// `header_crc` does not match, or a header field is invalid.
     Header,
     /// A batch does not fit its CRC or the fixed prefix.
     Batch(BatchError),
@@ -195,12 +195,12 @@ pub fn read_header(bytes: &[u8]) -> Result<BlockHeader, BlockError> {
     }
 }
 
-/// Checks every batch behind `header`: CRCs, contiguous offsets, sums equal to the header (H-26).
-/// `bytes` begins with the block header and holds at least `used_len` bytes. One pass: each body is
-/// under one CRC and is read once.
+/// Checks every batch after `header`: CRCs, contiguous offsets, sums equal to the header (H-26).
+/// `bytes` begins with the block header and holds at least `used_len` bytes. One CRC covers each
+/// body, so each is read once.
 ///
-/// The prefix of a batch does not hold its `max_timestamp`. So in a block with batches of a version
-/// unknown here the header's is checked from below only: by the known ones.
+/// A batch's prefix lacks `max_timestamp`. If the block has batches of an unknown version, the
+/// known batches give only a lower bound for the header's value.
 pub fn check_batches(bytes: &[u8], header: &BlockHeader) -> Result<(), BlockError> {
     let used = header.used_len as usize;
     if bytes.len() < used {
@@ -244,8 +244,8 @@ pub fn batches(bytes: &[u8], header: &BlockHeader) -> Vec<(usize, BatchPrefix)> 
     found
 }
 
-/// The batches of a block whose checks have passed before, in order: the bytes of each, and its
-/// prefix. No CRC is looked at; it ends early at bytes that cannot be a whole batch.
+/// Iterates over the bytes and prefix of each batch in an already validated block. Checks no CRC.
+/// Stops early at bytes that cannot be a complete batch.
 pub fn walk<'a>(
     bytes: &'a [u8],
     header: &BlockHeader,

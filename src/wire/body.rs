@@ -87,7 +87,7 @@ pub enum PauseReason {
 pub enum ReplicaHistory {
     /// Everything it promised or acknowledged.
     Whole,
-    /// It had more once, or may have had.
+    /// The replica has or may have lost data or promises.
     Lost,
     /// There is no valid checkpoint and no segment: a new or a replaced disk.
     Blank,
@@ -197,7 +197,7 @@ frames! {
         cluster: OriginId,
         /// The sender.
         node: NodeId,
-        /// The node it takes the receiver for.
+        /// The intended receiver.
         target: NodeId,
         /// What the connection will carry.
         channel: Channel,
@@ -208,7 +208,7 @@ frames! {
         core: u16,
         /// CRC over the cluster facts: shards, limits, node list.
         fingerprint: u32,
-        /// What the sender can (`capability.rs`); bit 0: it has a secret (`trust.rs`).
+        /// The sender's capabilities (`capability.rs`); bit 0: it has a secret (`trust.rs`).
         capabilities: u64,
     }
     /// Accepts a Hello.
@@ -219,10 +219,10 @@ frames! {
         node: NodeId,
         /// Cores the receiver listens with.
         cores: u16,
-        /// What the receiver can (`capability.rs`).
+        /// The receiver's capabilities (`capability.rs`).
         capabilities: u64,
     }
-    /// "Where are you?", and the request to promise `epoch` if it is higher than any promised.
+    /// Asks for a replica's position, and for a promise of `epoch` if it exceeds all promised ones.
     Where 0x03 {
         /// Epoch of the asking leader; 0 asks without asking for a promise.
         epoch: Epoch,
@@ -230,10 +230,10 @@ frames! {
         log_end: BlockNo,
         /// Every configured node said that it is blank: the log is new.
         founding: u8,
-        /// Epoch of the leader's last block; 0 if it holds none. A vote in an election is given to
-        /// a log at least as up to date only.
+        /// Epoch of the leader's last block; 0 if it holds none. A replica votes only for a log at
+        /// least as up to date as its own.
         last_epoch: Epoch,
-        /// A majority has promised the epoch to this leader: this is no vote any more.
+        /// A majority has already promised the epoch to this leader, so this is not a vote request.
         won: u8,
     }
     /// What a replica holds.
@@ -259,7 +259,7 @@ frames! {
         /// Credit it grants on this connection.
         limits: CreditLimits,
     }
-    /// Blocks to be written verbatim. One of no blocks asks whether `first` continues the log.
+    /// Blocks to be written verbatim. An empty frame probes whether `first` continues the log.
     Replicate 0x05 {
         /// Epoch of the sending leader.
         epoch: Epoch,
@@ -315,7 +315,7 @@ frames! {
         /// The new limits.
         limits: CreditLimits,
     }
-    /// A grant of nothing more, with a reason.
+    /// Stops granting credit and gives the reason.
     Pause 0x09 {
         /// Why.
         reason: PauseReason,
@@ -325,8 +325,8 @@ frames! {
         /// First block wanted.
         next: BlockNo,
     }
-    /// An opening leader asks for blocks that it lacks; a leader, or a follower of its leader, for
-    /// blocks that are damaged in its own log.
+    /// Requests blocks. An opening leader fetches blocks that it lacks. To repair its own damaged
+    /// blocks, a leader fetches from a peer and a follower from its leader.
     Fetch 0x0B {
         /// Epoch that the leader is opening.
         epoch: Epoch,
@@ -374,8 +374,8 @@ frames! {
         /// From the Ping.
         sent_at_us: u64,
     }
-    /// What the leader has sealed, told with its heartbeats (capability `sealed_bytes`): how fast
-    /// its log grows is the least pace at which a follower that is behind comes nearer.
+    /// Bytes that the leader has sealed, sent with heartbeats (capability `sealed_bytes`). The
+    /// log's growth rate is the minimum rate for a lagging follower to catch up.
     Sealed 0x0F {
         /// Epoch of the leader.
         epoch: Epoch,
@@ -403,10 +403,10 @@ frames! {
         max_batch_records: u32,
         /// The cluster's nodes.
         nodes: Vec<NodeAddress>,
-        /// Leader of each shard's log as this node knows it, 0 if it knows none: in a set of the
-        /// log of the set, in a mesh of that of this node's own origin.
+        /// Each shard's leader as known to this node; 0 if unknown. In a set this refers to the
+        /// set's log, in a mesh to the log of this node's own origin.
         leaders: Vec<NodeId>,
-        /// Epoch that this leader has open as this node knows; 0: it takes no appends yet.
+        /// Each leader's open epoch as known to this node; 0 if it accepts no appends yet.
         epochs: Vec<Epoch>,
         /// Origin of the logs to which this node's clients append.
         origin: OriginId,
@@ -515,13 +515,13 @@ frames! {
     }
     /// The accepting node's own proof.
     ProofOk 0x22 {
-        /// Made with the secret over the same, by another label.
+        /// Computed with the secret over the same input, with a different label.
         proof: [u8; 32],
     }
-    /// The dialing node takes that proof and the HelloOk: from here on frames count.
+    /// The dialing node accepts the ProofOk and the HelloOk. Later frames are trusted.
     Trusted 0x23 {}
-    /// Which disk the sender has, and which disks it accepts of the others (capability
-    /// `disk_numbers`). Both sides say it until they agree: see `disks.rs`.
+    /// The sender's disk and the disks that it accepts for other nodes (capability `disk_numbers`).
+    /// Both sides resend it until they agree: see `disks.rs`.
     Disks 0x24 {
         /// Number of the sender's disk.
         disk: u64,
@@ -529,25 +529,25 @@ frames! {
         is_new: u8,
         /// 1: an operator says that this disk replaces the one that is known.
         replaces: u8,
-        /// Where its node is then to be reached.
+        /// The node's address after the replacement.
         address: String,
         /// Number of the sender's cluster; 0 if it has no list of members yet.
         cluster: u64,
         /// The members of the cluster.
         members: Vec<Member>,
     }
-    /// The leader holds its appends back and the receiver has all its blocks: it is to open the
-    /// next epoch at once.
+    /// Tells the receiver to open the next epoch immediately. The leader has paused appends, and
+    /// the receiver has all its blocks.
     TakeOver 0x30 {
         /// Epoch of the leader.
         epoch: Epoch,
     }
-    /// Whether the leader sends this replica blocks, told with its heartbeats (capability
-    /// `stopped_links`) for as long as it does not, and a few times when it does again.
+    /// Whether the leader has stopped replicating to this replica (capability `stopped_links`).
+    /// Sent with heartbeats while stopped, and a few times after resuming.
     Stopped 0x31 {
         /// Epoch of the leader.
         epoch: Epoch,
-        /// 0: it does. 1: an operator paused the link. 2: the logs differ.
+        /// 0: replicating. 1: an operator paused the link. 2: the logs differ.
         why: u8,
         /// The block at which they differ.
         block: BlockNo,

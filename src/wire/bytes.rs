@@ -31,12 +31,12 @@ pub(super) fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
     bytes[at..at + value.len()].copy_from_slice(value);
 }
 
-/// Whether `number`, a foreign block number, offset or tick, leaves room for sums.
+/// Whether an untrusted block number, offset or tick is small enough to add without overflow.
 pub(super) fn position_fits(number: u64) -> bool {
     number <= POSITION_MAX
 }
 
-/// Whether `epoch`, a foreign one, leaves room for a higher one.
+/// Whether an untrusted epoch leaves room for a higher one.
 pub(super) fn epoch_fits(epoch: Epoch) -> bool {
     epoch.0 <= EPOCH_MAX
 }

@@ -62,7 +62,7 @@ const RESERVED: u64 = 1;
 pub struct Capabilities(u64);
 
 impl Capabilities {
-    /// None at all: what a node of before there were any says.
+    /// The empty set, sent by versions that predate capabilities.
     pub const NONE: Capabilities = Capabilities(0);
 
     /// Those that this version has.
@@ -110,7 +110,7 @@ impl Capabilities {
         .collect()
     }
 
-    /// The set with these names; the first one that this version does not know otherwise.
+    /// The set with these names. Fails with the first unknown name.
     pub fn from_names<'a>(
         names: impl IntoIterator<Item = &'a str>,
     ) -> Result<Capabilities, &'a str> {

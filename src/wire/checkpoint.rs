@@ -64,13 +64,13 @@ pub struct LogStart {
     pub prev_crc: u32,
 }
 
-/// Whether a node may speak for what it once promised.
+/// Whether a node still has all that it promised or acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum History {
     /// Everything it ever promised or acknowledged is here.
     #[default]
     Whole,
-    /// It may have promised or held more: it neither votes, leads nor acknowledges yet.
+    /// The node may have lost promises or data. It does not vote, lead or acknowledge yet.
     Lost,
 }
 
@@ -81,7 +81,7 @@ pub struct Checkpoint {
     pub log: LogId,
     /// Number of this copy; rises by one with every write.
     pub sequence: u64,
-    /// Highest epoch promised: lower ones are powerless here.
+    /// Highest epoch promised; lower epochs are fenced.
     pub promised: Epoch,
     /// Node voted for in `promised`; no node has the id 0.
     pub vote: Option<NodeId>,
@@ -95,14 +95,13 @@ pub struct Checkpoint {
     pub scan_from: BlockNo,
     /// A block that existed and was committed, exclusive.
     pub high_watermark: BlockNo,
-    /// Whether the node may speak for this log.
+    /// Whether the node still has all that it promised or acknowledged for this log.
     pub history: History,
     /// Whether the node stopped cleanly after it was written.
     pub clean: bool,
     /// Boot id of the kernel that ran when it was written.
     pub boot_id: [u8; 16],
-    /// Whether what was written then may be gone after a loss of power, unless the node stopped
-    /// cleanly.
+    /// Whether a power loss may have dropped that run's writes, unless the node stopped cleanly.
     pub volatile: bool,
     /// Ranges of damaged blocks: first, end (exclusive), none empty.
     pub faulty: Vec<(BlockNo, BlockNo)>,
@@ -128,8 +127,8 @@ impl Checkpoint {
     }
 }
 
-/// Writes one copy to the first 4096 bytes of `bytes`. Panics on facts that every reader refuses,
-/// and on a vote for node 0: it would read as no vote, and a second one could be given.
+/// Writes one copy to the first 4096 bytes of `bytes`. Panics on values that readers refuse. Also
+/// panics on a vote for node 0, which would read back as no vote and allow a second vote.
 pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
     assert!(
         checkpoint.members.len() <= MAX_NODES,

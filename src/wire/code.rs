@@ -219,7 +219,7 @@ impl Code {
         self as u16
     }
 
-    /// What the numbers beside it are; empty where there is none, or where it depends.
+    /// Labels of the code's detail numbers; empty if a number is unused or its meaning varies.
     fn details(self) -> [&'static str; 2] {
         match self {
             Code::WrongVersion | Code::WrongCluster | Code::WrongFingerprint => {
@@ -245,7 +245,7 @@ impl Code {
         }
     }
 
-    /// What it means with its name, the numbers beside it, and the fix: all of it on one line.
+    /// One line with the code's meaning, name, detail numbers and fix.
     pub fn explain(self, details: [u64; 2]) -> String {
         let names = self.details();
         let named = names.into_iter().zip(details);

@@ -14,7 +14,7 @@ use crate::types::NodeId;
 /// Longest address of a node, in bytes: a host name has 253 at most.
 const ADDRESS_MAX: usize = 300;
 
-/// Whether a text can be a host with a port, or is empty. Operators copy commands with it.
+/// Whether a text is empty or a plausible `host:port`. It appears in commands that operators copy.
 fn is_address(text: &str) -> bool {
     let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
     text.len() <= ADDRESS_MAX && text.bytes().all(of_host)
@@ -29,7 +29,7 @@ pub struct Member {
     pub generation: u32,
     /// Number of its disk.
     pub disk: u64,
-    /// Where `millrace replace` said that it is; empty: where the configuration says.
+    /// The address set by `millrace replace`; empty to use the configured address.
     pub address: String,
 }
 
@@ -62,14 +62,14 @@ pub enum Outcome {
     Agree,
     /// Write this list to the disk, then compare again.
     Learn(Membership),
-    /// The other node has something to learn: compare again.
+    /// The peer must update its list: compare again.
     Again,
     /// The two do not belong together.
     Refuse(Code, [u64; 2]),
 }
 
 impl Membership {
-    /// The list of a cluster that has none. `cluster`: a random number, not 0.
+    /// Creates a cluster's first member list. `cluster` is a random number, not 0.
     pub fn found(cluster: u64, disks: impl IntoIterator<Item = Member>) -> Membership {
         let mut members: Vec<Member> = disks.into_iter().collect();
         members.sort();
@@ -132,8 +132,8 @@ impl Standing {
         }
     }
 
-    /// What follows from what `peer` said in answer to [`Standing::says`]. `nodes`: all ids of the
-    /// configuration, ascending. `at_home`: the peer is at the address that is known for it.
+    /// Decides how to act on `peer`'s answer to [`Standing::says`]. `nodes`: all configured ids,
+    /// ascending. `at_home`: the peer is at its known address.
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
         let mine = &self.membership;
         let theirs = Membership {
@@ -163,7 +163,7 @@ impl Standing {
             let disks = [accepted, said.disk];
             if said.is_new == 0 || !theirs.is_none() {
                 if merged != *mine && !mine.is_none() {
-                    // Known from now on, whoever tells of it.
+                    // Persist the newer list, whichever peer sent it.
                     return Outcome::Learn(merged);
                 }
                 return Outcome::Refuse(Code::WrongDisk, disks);

@@ -58,8 +58,8 @@ macro_rules! bounded_fields {
         }
     )*};
 }
-// Nodes count with these numbers of their peers. An offset that a client asks for may be any: it
-// is compared, and answered `OutOfRange`.
+// Nodes do arithmetic on these numbers from peers, so they are bounded. A client may request any
+// offset: it is only compared, and answered with `OutOfRange`.
 bounded_fields! {
     BlockNo POSITION_MAX;
     Epoch EPOCH_MAX;
@@ -159,7 +159,7 @@ impl<T: Field> Field for Vec<T> {
     }
     fn take(from: &mut &[u8]) -> Result<Vec<T>, BodyError> {
         let len = usize::from(u16::take(from)?);
-        // Grows as items are found, so a length that lies sets nothing aside.
+        // The list grows as items parse, so a false length allocates nothing.
         (0..len).map(|_| T::take(from)).collect()
     }
 }

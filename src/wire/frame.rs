@@ -29,16 +29,16 @@ pub const VERSION: u8 = 1;
 pub const UNKNOWN_KIND: u8 = 0;
 const HEADER_CRC: usize = 8;
 
-/// What is wrong with an answer that begins with `HTTP/`, which no frame does: it would be longer
-/// than any.
+/// The error for an answer that begins with `HTTP/`. No frame begins so: those bytes would encode a
+/// length above the limit.
 pub const IS_HTTP: &str = "this is an HTTP port, such as node.admin; clients connect to \
                            node.address";
 
 /// The facts of a frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// Number of the frame's type; [`UNKNOWN_KIND`] if version, flags or reserved bytes are not
-    /// those of this version, so that nothing reads its body as what it may not be.
+    /// Number of the frame's type. It is [`UNKNOWN_KIND`] if the version, flags or reserved bytes
+    /// are unexpected, so that the body is never misparsed.
     pub kind: u8,
     /// Version of the frame, as found in it.
     pub version: u8,
@@ -86,8 +86,8 @@ pub fn write_header(bytes: &mut [u8], kind: u8, correlation: u64, log: LogId, pa
     put(bytes, HEADER_CRC, &crc.to_le_bytes());
 }
 
-/// Reads a header and checks its lengths. Its CRC needs the body: see [`check`]; until then only
-/// the body, which is small, may be read, and nothing set aside for the payload.
+/// Reads a header and checks its lengths. The CRC also covers the body: see [`check`]. Until that
+/// check passes, read only the small body and allocate nothing for the payload.
 pub fn read_header(bytes: &[u8; FRAME_HEADER]) -> Result<FrameHeader, FrameError> {
     let len = u32_at(bytes, 0) as usize;
     let body_len = usize::from(u16_at(bytes, 26));

@@ -48,7 +48,7 @@ pub struct KnownBatch {
     pub base_sequence: u32,
     /// Its records.
     pub record_count: u32,
-    /// CRC that the client made: tells another batch of the same number.
+    /// The client's CRC. It distinguishes different batches with the same sequence number.
     pub client_crc: u32,
     /// Leadership that accepted it.
     pub epoch: Epoch,
@@ -79,8 +79,8 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// One batch more of this producer. One that does not follow begins anew, so that what is known
-    /// is defined for every log.
+    /// Records a batch of this producer. An out-of-sequence batch resets the history, so the state
+    /// is defined for any log.
     pub fn note(&mut self, half: &ClientHalf, batch: KnownBatch, tick: Tick) {
         let follows = self.batches.back().map(KnownBatch::end) == Some(batch.base_sequence);
         if half.producer_epoch != self.epoch || !follows {

@@ -22,7 +22,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 /// Bytes of a record before its key.
 pub const HEADER: usize = 20;
 
-/// Bytes that a key, a label's name or a label's value may have, and labels that a record may have.
+/// Maximum bytes of a key, label name or label value, and maximum labels per record.
 pub const FIELD_MAX: usize = u16::MAX as usize;
 
 /// Bytes that a batch may have, header included: a block has to hold it. A cluster's
@@ -183,7 +183,7 @@ impl BatchBuilder {
         }
     }
 
-    /// An empty batch with room for `bytes` bytes, header included: it is never moved up to there.
+    /// An empty batch that holds `bytes` bytes, header included, without reallocating.
     pub fn with_capacity(bytes: usize) -> BatchBuilder {
         let mut builder = BatchBuilder::new();
         builder

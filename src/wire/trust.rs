@@ -36,16 +36,16 @@ use std::fmt;
 /// Bit of `capabilities` in a Hello: the sender has a secret and wants proofs.
 pub const HAS_SECRET: u64 = 1;
 
-/// A number of one side that it uses once, or a proof.
+/// A nonce or a proof.
 type Bytes = [u8; 32];
 
-/// A secret, ready to prove by. It cannot be shown.
+/// A secret, prepared as an HMAC key. It cannot be printed.
 #[derive(Clone)]
 pub struct Secret(Hmac<Sha256>);
 
 impl Secret {
-    /// A secret of these bytes, all of which count; none unless there are `SECRET_BYTES_MIN` to
-    /// `SECRET_BYTES_MAX` of them.
+    /// Makes a secret from all of `bytes`. `None` unless the length is between `SECRET_BYTES_MIN`
+    /// and `SECRET_BYTES_MAX`.
     pub fn new(bytes: &[u8]) -> Option<Secret> {
         let fits = (SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&bytes.len());
         let mac = fits.then(|| Hmac::new_from_slice(bytes));
@@ -76,7 +76,7 @@ enum Side {
 }
 
 impl Side {
-    /// As long for either, so that nothing behind it can stand in for a part of it.
+    /// Both labels have the same length, so the following bytes cannot pass for part of a label.
     fn label(self) -> &'static [u8; 16] {
         match self {
             Side::Dialing => b"millrace dialing",
@@ -85,7 +85,7 @@ impl Side {
     }
 }
 
-/// What a proof is about besides the dialing node's nonce: this connection, and no other one.
+/// The inputs of a proof besides the dialing node's nonce. They bind it to this connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meeting {
     /// The dialing node's Hello.
@@ -105,13 +105,12 @@ impl Meeting {
     }
 }
 
-/// What a node knows: the secret by which it proves, and while a secret is changed another one that
-/// it takes too.
+/// A node's secrets: one for its own proofs, and during rotation a second that it also accepts.
 #[derive(Clone, Debug)]
 pub struct Secrets {
-    /// It proves by this one.
+    /// The secret for this node's proofs.
     pub first: Secret,
-    /// It takes a proof by this one as well.
+    /// Another secret accepted in peers' proofs.
     pub second: Option<Secret>,
 }
 
@@ -124,7 +123,7 @@ impl Secrets {
         }
     }
 
-    /// Checks that answer at the accepting node; the proof that this node owes in turn, or
+    /// Verifies the dialing node's answer. Returns the accepting node's own proof, or
     /// `WrongSecret`.
     pub fn check_answer(&self, meeting: &Meeting, answer: &Proof) -> Result<ProofOk, Code> {
         self.check(Side::Dialing, meeting, &answer.nonce, &answer.proof)?;
@@ -132,8 +131,8 @@ impl Secrets {
         Ok(ProofOk { proof })
     }
 
-    /// Checks the accepting node's proof at the dialing node, which gave `answer`; if it is none,
-    /// `WrongSecret`.
+    /// Verifies the accepting node's proof on the dialing node, which sent `answer`. Returns
+    /// `WrongSecret` if the proof is invalid.
     pub fn check_ok(&self, meeting: &Meeting, answer: &Proof, ok: &ProofOk) -> Result<(), Code> {
         self.check(Side::Accepting, meeting, &answer.nonce, &ok.proof)
     }
@@ -143,7 +142,7 @@ impl Secrets {
         proof.into_bytes().into()
     }
 
-    /// Compares in a time that does not tell how much of a proof is right.
+    /// Verifies a proof in constant time.
     fn check(
         &self,
         side: Side,
