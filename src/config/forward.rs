@@ -327,7 +327,7 @@ fn is_of_path(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte)
 }
 
-/// A URL that is safe to show: without a password or a query with a token.
+/// The URL for display, or a placeholder if it may hold a password or a query with a token.
 fn shown_url(url: &str) -> &str {
     if url.contains(['@', '?', '#']) {
         "(not shown)"
