@@ -1,8 +1,7 @@
-//! The command line: what can be asked of `millrace`, and how its answers look.
+//! The command line of `millrace`.
 //!
-//! Each subcommand has its file. They share the exit codes (0 done, 1 failed, 2 bad input; 130 for
-//! an append that was interrupted) and that results go to standard output and everything else to
-//! standard error.
+//! Each subcommand has its own file. Exit codes: 0 done, 1 failed, 2 bad input, 130 for an
+//! interrupted append. Results go to standard output, everything else to standard error.
 
 mod append;
 mod backup;
@@ -56,33 +55,33 @@ enum Command {
     Append(append::Arguments),
     /// Print records.
     Read(read::Arguments),
-    /// Show the whole cluster, and what is wrong with it. Ends with 1 if anything is.
+    /// Show the cluster and its problems. Exits with 1 if there are any.
     Status(status::Arguments),
     /// Pause or resume replication between two nodes.
     Link(link::Arguments),
-    /// Show the tasks that forward records to a central store, and steer them.
+    /// Show the tasks that forward records to a central store, and control them.
     Forward(forward::Arguments),
-    /// Hand the leadership of a shard to another node, without an append that fails.
+    /// Move a shard's leadership to another node without failing any append.
     Promote(promote::Arguments),
-    /// Show what all nodes of a cluster can, and make that a fact of the cluster after an upgrade.
+    /// After an upgrade, show the capabilities of all nodes and make them mandatory.
     Finalize(finalize::Arguments),
-    /// Let a blank disk take the place of a node's lost one. Run it on the new machine.
+    /// Replace a node's lost disk with a blank one. Run it on the new machine.
     Replace(replace::Arguments),
-    /// Show where logs of two nodes differ, and settle whose blocks stay.
+    /// Show where the logs of two nodes differ, and choose which blocks to keep.
     Diverge(diverge::Arguments),
-    /// Show what is damaged on a node's disk, have its logs read again, and see them repaired.
+    /// Show the damage on a node's disk, or start a scrub or a repair.
     Scrub(scrub::Arguments),
-    /// Show what a damaged log of a stopped node still holds, and end it there.
+    /// Inspect a damaged log of a stopped node, and truncate it at the damage.
     Salvage(salvage::Arguments),
-    /// Copy the committed blocks of all logs from a running cluster, and go on where it stopped.
+    /// Back up the committed blocks of a running cluster. Later runs copy only new blocks.
     Backup(backup::Arguments),
-    /// Make the data directory of a new cluster's first node out of a backup.
+    /// Restore a backup into the data directory of a new cluster's first node.
     Restore(restore::Arguments),
-    /// Look whether a node could start here, and what its disk can do. Changes nothing.
+    /// Check whether a node could start here, and measure its disk. Changes nothing.
     Check(check::Arguments),
-    /// Print every key in force, and where its value came from.
+    /// Print every configuration key with its value and source.
     Config(ConfigArguments),
-    /// Print the script by which a shell completes these commands.
+    /// Print the completion script for a shell.
     Completion(texts::Completion),
     /// Write the manual pages into a folder.
     #[command(hide = true)]
@@ -98,7 +97,7 @@ struct ConfigArguments {
     /// This node's id (node.id).
     #[arg(long, value_name = "ID")]
     node_id: Option<String>,
-    /// Where its data lies (node.data_dir).
+    /// The data directory (node.data_dir).
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<String>,
     /// Where it listens (node.address).
@@ -126,7 +125,8 @@ const SIGNALS: &str = "Signals: TERM, INT, HUP and QUIT stop the node cleanly; a
 struct Serve {
     #[command(flatten)]
     config: ConfigArguments,
-    /// This node's disk is blank because the node is new, not because a disk was lost.
+    /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
+    /// without a checkpoint, accept the records on disk as the complete log.
     #[arg(long)]
     new_member: bool,
 }
@@ -137,8 +137,8 @@ impl ConfigArguments {
         for text in &self.set {
             let Some((key, value)) = text.split_once('=') else {
                 let rule = "must be KEY=VALUE";
-                let mend = "write for example --set log.sync=none";
-                return Err(ConfigError::new("--set", text, rule, mend));
+                let fix = "write for example --set log.sync=none";
+                return Err(ConfigError::new("--set", text, rule, fix));
             };
             set.push((key.to_owned(), value.to_owned()));
         }
@@ -163,7 +163,7 @@ impl ConfigArguments {
     }
 }
 
-/// The environment as far as it is text.
+/// The environment variables that are valid UTF-8.
 fn environment() -> impl Iterator<Item = (String, String)> {
     let texts = std::env::vars_os();
     texts.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -195,12 +195,12 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Prints a line. An output that takes no more is a failure to be told, not a reason to panic.
+/// Prints a line. Unlike `println!`, it returns a write error instead of panicking.
 fn say(line: std::fmt::Arguments<'_>) -> std::io::Result<()> {
     writeln!(std::io::stdout(), "{line}")
 }
 
-/// Milliseconds that a flag may name at most: 49 days, which every clock can add.
+/// Largest millisecond value of a flag: 49 days, which overflows no clock.
 const MS_MOST: u64 = u32::MAX as u64;
 
 /// A node's address as a flag gives it: host and port.
@@ -212,7 +212,7 @@ fn node_address(text: &str) -> Result<String, String> {
     }
 }
 
-/// A text as part of an address: everything but letters, digits, `-`, `_` and `.` by its bytes.
+/// Percent-encodes every byte except letters, digits, `-`, `_` and `.`.
 fn encoded(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let each = text.bytes().map(|byte| match plain(byte) {
@@ -233,12 +233,12 @@ pub fn run() -> ExitCode {
         return ended(Err(error.into()));
     }
     if !matches!(arguments.command, Command::Serve(_) | Command::Append(_)) {
-        // Whoever reads the output may stop reading. (A node ignores that, and an append still
-        // has its counts to say.)
+        // Exit when the reader closes the pipe. (A node ignores SIGPIPE, and `append` must still
+        // print its counts.)
         // SAFETY: sets the default action of a signal, before any other thread exists.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
-    // A log has a file for each of its segments. If this fails, opening them says so.
+    // A log has one file per segment. If the limit stays too low, opening them reports it.
     let _ = preflight::raise_open_files();
     let done = match arguments.command {
         Command::Serve(arguments) => serve(&arguments),
@@ -282,11 +282,10 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
         new_member: arguments.new_member,
     };
     let config = arguments.config.load()?;
-    // Before the first thread: all of them inherit it.
-    runtime::block_signals();
+    let signals = runtime::Signals::catch()?;
     let _flushes = log::start(config.node.log)?;
     let admin = admin::bind(&config).map_err(|error| {
-        // Whoever has the port has the directory too, if it is this node.
+        // If this node is already running, that process holds both port and directory.
         match identity::is_in_use(&config.node.data_dir) {
             true => identity::lock(&config.node.data_dir).map_or_else(|busy| busy, |_| error),
             false => error,
@@ -294,18 +293,18 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     })?;
     bucket::check_filters(&config)?;
     let of_bucket = config.clone();
-    Ok(runtime::serve(config, options, |board| {
+    Ok(runtime::serve(config, options, signals, |board| {
         bucket::start(&of_bucket, board.clone())?;
         admin.map_or(Ok(()), |admin| admin.start(board))
     })?)
 }
 
-/// Prints every key, of what is no whole configuration too; then what is wrong with it is told.
+/// Prints every key, even of an invalid configuration, then reports any error.
 fn print_config(arguments: &ConfigArguments) -> Result<ExitCode, Failure> {
     let config = match arguments.load() {
         Ok(config) => config,
         Err(error) => {
-            // What cannot even be listed has that same error.
+            // If listing fails, loading fails with the same error.
             let values = list(&arguments.overrides()?, environment()).unwrap_or_default();
             print_values(&values)?;
             return Err(error.into());

@@ -1,10 +1,10 @@
-//! The shell of a node: threads, executors, sockets and files around the pure core.
+//! The I/O of a node: threads, executors, sockets and files around the pure core.
 //!
-//! Owns everything that waits or blocks; decides nothing about records. One executor per configured
-//! core, pinned, each with its own shards, buffers, ring, port and connections; beside them a
-//! metronome, a thread that zeroes spare segments, and the main thread, which waits for signals. It
-//! sees the core as events and actions only. Start with `runtime/executor.rs`; an append passes
-//! `reader.rs`, `client.rs`, `driver.rs` and `disk.rs`.
+//! Each configured core runs one pinned executor with its own logs, buffers, ring, port and
+//! connections. Other threads wake the executors, zero spare segments and handle signals. The
+//! runtime passes events to the logs and carries out their actions; it decides nothing about
+//! records. Start with `runtime/executor.rs`. An append passes `reader.rs`, `client.rs`,
+//! `driver.rs` and `disk.rs`.
 
 pub mod backup;
 mod buffers;
@@ -30,12 +30,12 @@ mod metronome;
 pub mod names;
 mod node;
 mod notify;
+mod offline;
 mod peer;
 pub mod preflight;
 mod reader;
 mod refusals;
 pub mod replace;
-mod report;
 mod resources;
 pub mod restore;
 mod ring;
@@ -48,6 +48,7 @@ mod status;
 mod trust;
 mod twins;
 mod unreadable;
+mod usage;
 
 use crate::config::{Config, ConfigError};
 use crate::snapshot::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
@@ -61,7 +62,7 @@ use metronome::Metronome;
 use node::{Counters, Node};
 use notify::Manager;
 use preflight::Connections;
-pub use signals::block_signals;
+pub use signals::Signals;
 use socket2::Socket;
 use spares::Spares;
 use std::fs::File;
@@ -71,8 +72,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// Reactor's own memory, registered with three rings: small, so that an ordinary user's limit of
-/// locked memory carries several executors. Buffers come from the heap.
+/// The reactor's own memory, registered with three rings. It is small so that several executors fit
+/// an ordinary user's locked-memory limit. Buffers come from the heap.
 const IO_MEMORY: usize = 64 << 10;
 /// How long a busy executor goes on before it looks at its sockets.
 const PREEMPT_TIMER: Duration = Duration::from_millis(2);
@@ -81,10 +82,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a start may zero spare segments before the port opens.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time between two looks at whether the node is ready, or cannot start.
+/// Interval between checks for readiness or a failed start.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What only the command line says.
+/// Options that only the command line sets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServeOptions {
     /// This node's disk is blank because it is new, not because it was lost.
@@ -103,15 +104,14 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// Runs a node until a signal stops it. Call from the main thread, before any thread exists that
-/// has not inherited `block_signals`.
-/// `start_admin` is called once, when the node's cores have something to show.
+/// Runs a node until a signal stops it. Calls `start_admin` once, when the cores have a status to
+/// report.
 pub fn serve(
     config: Config,
     options: ServeOptions,
+    signals: Signals,
     start_admin: impl FnOnce(Arc<dyn Board>) -> Result<(), ConfigError>,
 ) -> Result<ExitCode, ConfigError> {
-    let signals = block_signals();
     preflight::io_uring()?;
     preflight::memlock(config.cores.count)?;
     kernel::warn_of_stalls();
@@ -215,7 +215,7 @@ fn prepare_node(
     }))
 }
 
-/// The logs of every core, their directories and checkpoints made.
+/// Creates the directories and checkpoints of all logs. Returns the logs of each core.
 fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
     let config = &node.config;
     let cores = config.cores.count;
@@ -252,12 +252,12 @@ fn start_executors(
             let result = make_executor(&node, cpu).and_then(|executor| {
                 node.metronomes[index].starts_here();
                 let result = executor.run(executor::run(index, node, logs, ends, socket));
-                // The process is about to end. What is left in the executor need not be taken apart
-                // for that, and nothing may go wrong on the way.
+                // The process is about to exit. Dropping the executor's tasks is unnecessary and
+                // could fail.
                 std::mem::forget(executor);
                 result
             });
-            // Nobody listens any more only if the process is ending anyway.
+            // The receiver is gone only if the process is exiting anyway.
             let _ = sender.send(result);
         };
         std::thread::Builder::new()
@@ -281,19 +281,19 @@ fn make_executor(node: &Node, cpu: usize) -> Result<LocalExecutor, ConfigError> 
     builder.make().map_err(|error| {
         let rule = "an executor must start on its CPU";
         let value = format!("{cpu} ({error})");
-        let mend = preflight::ring_mend(&error.into());
-        ConfigError::new("cores.cpus", value, rule, mend)
+        let fix = preflight::ring_fix(&error.into());
+        ConfigError::new("cores.cpus", value, rule, fix)
     })
 }
 
 /// Waits for a signal or for an executor that cannot go on; then for a clean stop.
 fn wait(
     node: &Arc<Node>,
-    signals: libc::sigset_t,
+    signals: Signals,
     ended: &Receiver<Ended>,
 ) -> Result<ExitCode, ConfigError> {
     let manager = Manager::from_environment();
-    let stops = signals::listen(signals).map_err(thread_refused)?;
+    let stops = signals.listen().map_err(thread_refused)?;
     let mut is_ready = false;
     let signal = loop {
         if let Ok(signal) = stops.recv_timeout(LOOK) {
@@ -329,8 +329,8 @@ fn wait(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether every log was recovered from the disk. One that is closed by an error counts: it stays
-/// closed, and the others are served. Leaders are not waited for: they may need other nodes.
+/// Whether every log has finished recovery. A log closed by an error counts: it stays closed while
+/// the other logs are served. Leaders are not required, because elections may need other nodes.
 fn logs_are_recovered(node: &Node) -> bool {
     let shards: Vec<_> = node.published.iter().map(Slot::read).collect();
     let mut shards = shards.iter().flat_map(|shards| shards.iter());

@@ -1,7 +1,6 @@
-//! What operators see of real nodes and may order: health, status, metrics, pausing links.
+//! Health, status, metrics and orders of three real nodes, over HTTP and the command line.
 //!
-//! Three processes over HTTP and the command line. Every number that is looked at is one that the
-//! test has moved.
+//! The tests check only numbers that they have changed themselves.
 
 mod node;
 #[path = "admin/set.rs"]
@@ -317,13 +316,13 @@ fn a_web_page_gives_no_orders() {
     let order = |headers: &str| ask_as(&address, "POST", "/links/2/pause", headers);
     for (host, who) in [
         (&address[..], "page.example"),
-        ("page.example", "page.example is no name"),
+        ("page.example", "page.example is not a host name"),
     ] {
         let own = page.replace("page.example", host);
         let headers = if host == address { page } else { &own };
         let (code, body) = order(&format!("host: {host}\r\n{headers}"));
         assert!(
-            code == 403 && body.contains(who) && body.contains("mend: "),
+            code == 403 && body.contains(who) && body.contains("fix: "),
             "{code} {body}"
         );
     }
@@ -342,7 +341,7 @@ fn without_an_http_port_a_link_cannot_be_paused_and_says_why() {
     let output = finish(command);
     assert_eq!(output.status.code(), Some(1));
     let said = text(&output.stderr);
-    assert!(said.contains("mend: set node.admin"), "{said}");
+    assert!(said.contains("fix: set node.admin"), "{said}");
 }
 
 #[test]

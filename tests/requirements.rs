@@ -5,10 +5,11 @@
 //! one status and each test it names exists, runs and names the id in its doc comment; and each
 //! test whose doc comment names an id is listed under that id.
 //!
-//! It never judges whether a test proves what it claims: that is for the reader of the test.
-//! The checkers take plain text, so that the last tests can feed them one mistake of each kind.
-//! `scripts/requirements` prints the score; `tests/tidy.rs` keeps the rules of the source itself.
+//! It never judges whether a test proves what it claims: that is for the reader of the test. The
+//! checkers take plain text, so that the last tests can feed them one mistake of each kind.
+//! `scripts/requirements` prints the score; `tests/tidy` keeps the rules of the source itself.
 
+#[allow(dead_code, reason = "tests/tidy uses the rest")]
 #[path = "tidy/lex.rs"]
 mod lex;
 
@@ -124,7 +125,7 @@ fn check_register(text: &str, ids: &[String]) -> (Register, Vec<String>) {
         Ok(table) => table,
         Err(error) => {
             let error = error.to_string().replace('\n', " ");
-            problems.push(format!("the register is no TOML: {error}; mend it"));
+            problems.push(format!("the register is no TOML: {error}; fix it"));
             return (register, problems);
         }
     };
@@ -305,7 +306,7 @@ fn check_tests(register: &Register, ids: &[String], functions: &[Function]) -> V
         }
         for id in &function.ids {
             if !known.contains(id.as_str()) {
-                problems.push(format!("{proof}: names {id}, in no list; mend it"));
+                problems.push(format!("{proof}: names {id}, in no list; fix it"));
             } else if register
                 .get(id)
                 .is_none_or(|proofs| !proofs.contains(&proof))

@@ -168,7 +168,7 @@ fn same_epoch_other_bytes_is_diverged() {
 }
 
 #[test]
-fn a_run_that_comes_while_a_damaged_end_is_cut_waits() {
+fn a_run_that_comes_during_a_truncation_is_sent_again() {
     let name = "a_run_comes_while_a_damaged_end_is_cut";
     runs(
         scenarios_damage::a_run_comes_while_a_damaged_end_is_cut,
@@ -184,7 +184,7 @@ fn sound_blocks_behind_damage_are_not_given_up() {
 }
 
 #[test]
-fn a_member_that_gives_way_among_damage_has_lost_its_memory() {
+fn a_follower_that_drops_damaged_blocks_loses_its_history() {
     let name = "an_epoch_begins_within_damage";
     runs(scenarios_damage::an_epoch_begins_within_damage, name, 6);
 }

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What a request asks for behind `?`.
+/// The query parameters of a request.
 #[derive(Debug, Deserialize)]
 pub(super) struct Range {
     #[serde(default)]
@@ -32,7 +32,7 @@ pub(super) struct Range {
     /// An entry.
     #[serde(default)]
     name: String,
-    /// The answer before had more.
+    /// The request continues from the previous page.
     #[serde(default)]
     goes_on: bool,
     /// Patterns of entries, with commas between them.
@@ -96,7 +96,7 @@ fn patterns(text: &str) -> Vec<String> {
 async fn give(desk: &Desk, wish: BucketWish) -> Response {
     let (answer, told) = oneshot::channel();
     if !desk.board.bucket().leave(BucketOrder { wish, answer }) {
-        let text = "this node has no bucket; mend: set bucket.name and restart it";
+        let text = "this node has no bucket; fix: set bucket.name and restart it";
         return refuse(StatusCode::NOT_FOUND, text.to_owned());
     }
     match timeout(PATIENCE, told).await {

@@ -1,7 +1,7 @@
-//! What operators see of a bucket, and what they want of it.
+//! Reports the state of the bucket and carries out operators' orders.
 //!
-//! A thread of its own: it publishes a report once a second and answers orders at once, also while
-//! the index is busy or closed. `snapshot/bucket.rs` has the words for both.
+//! It has its own thread, so it answers even while the index is busy or closed. It publishes a
+//! report once a second. `snapshot/bucket.rs` defines reports and orders.
 
 use super::Bucket;
 use super::index::{Place, Row};
@@ -26,12 +26,12 @@ const EVERY: Duration = Duration::from_secs(1);
 const RATE_S: f64 = 5.0;
 /// How long the index may take to forget a ring.
 const FORGOTTEN: Duration = Duration::from_secs(3);
-/// The cores say ten times a second what they have.
+/// The cores publish their state ten times a second.
 const PUBLISHED: Duration = Duration::from_millis(150);
 /// Rows in one answer.
 const ROWS: usize = 1_000;
 
-/// What a task had done when it was last looked at, and how fast it is.
+/// A task's counters at the last sample, and its rates.
 #[derive(Clone, Copy, Default)]
 struct Pace {
     sent: u64,
@@ -43,24 +43,26 @@ struct Pace {
 pub(super) fn run(bucket: &Bucket) {
     let (orders, inbox) = mpsc::channel();
     bucket.base.board.bucket().open(orders);
-    let mut paces = BTreeMap::new();
+    let mut paces = vec![Pace::default(); bucket.base.tasks.len()];
+    let mut publish = |passed: Duration| {
+        let report = AssertUnwindSafe(|| report(bucket, &mut paces, passed.as_secs_f64()));
+        if let Ok(report) = catch_unwind(report) {
+            bucket.base.board.bucket().report.put(Some(report));
+        }
+    };
     let mut looked = Instant::now();
+    publish(EVERY);
     loop {
         let passed = looked.elapsed();
-        if passed >= EVERY || paces.is_empty() {
+        if passed >= EVERY {
             looked = Instant::now();
-            let passed_s = passed.as_secs_f64().max(0.001);
-            let report = AssertUnwindSafe(|| report(bucket, &mut paces, passed_s));
-            if let Ok(report) = catch_unwind(report) {
-                bucket.base.board.bucket().report.put(Some(report));
-            }
-            paces.entry(String::new()).or_default();
+            publish(passed);
         }
         match inbox.recv_timeout(EVERY.saturating_sub(looked.elapsed())) {
             Ok(BucketOrder { wish, answer }) => {
                 let done = catch_unwind(AssertUnwindSafe(|| carry_out(bucket, wish)));
                 let done = done.unwrap_or_else(|_| Err("it failed; see the node's log".to_owned()));
-                // Who asked may not wait any more.
+                // The requester may have stopped waiting.
                 let _ = answer.send(done);
             }
             Err(RecvTimeoutError::Timeout) => {}
@@ -69,7 +71,7 @@ pub(super) fn run(bucket: &Bucket) {
     }
 }
 
-fn report(bucket: &Bucket, paces: &mut BTreeMap<String, Pace>, passed_s: f64) -> BucketReport {
+fn report(bucket: &Bucket, paces: &mut [Pace], passed_s: f64) -> BucketReport {
     let base = &bucket.base;
     let store = bucket.store();
     let logs = base.logs();
@@ -81,12 +83,10 @@ fn report(bucket: &Bucket, paces: &mut BTreeMap<String, Pace>, passed_s: f64) ->
     };
     let starts = logs.iter().map(|(shard, (start, _))| (*shard, *start));
     let starts: BTreeMap<u16, u64> = starts.collect();
-    let tasks = (0..base.tasks.len()).map(|place| {
-        let pace = paces
-            .entry(base.tasks[place].config.name.clone())
-            .or_default();
-        task_report(bucket, store.as_deref(), place, &starts, (pace, passed_s))
-    });
+    let tasks = paces
+        .iter_mut()
+        .enumerate()
+        .map(|(place, pace)| task_report(bucket, store.as_deref(), place, &starts, pace, passed_s));
     BucketReport {
         name: base.name.clone(),
         listen: base.listen.clone(),
@@ -107,7 +107,8 @@ fn task_report(
     store: Option<&Store>,
     place: usize,
     starts: &BTreeMap<u16, u64>,
-    (pace, passed_s): (&mut Pace, f64),
+    pace: &mut Pace,
+    passed_s: f64,
 ) -> TaskReport {
     let task = &bucket.base.tasks[place];
     let told = lock(&task.told).clone();
@@ -159,8 +160,7 @@ fn task_report(
     }
 }
 
-/// How long retention will still keep the record at an offset, seconds; none if it keeps
-/// everything.
+/// Seconds until retention trims the record at an offset. None if retention is unlimited.
 fn trimmed_in(store: &Store, shard: u16, [start, offset]: [u64; 2]) -> Option<f64> {
     let base = &store.base;
     let tick = |offset| store.index(|index| index.tick(Place { shard, offset }));
@@ -228,7 +228,7 @@ pub(super) fn open(bucket: &Bucket) -> Result<std::sync::Arc<Store>, String> {
     let store = store.filter(|store| !store.rebuilds.load(Ordering::Acquire));
     store.ok_or_else(|| match &*lock(&bucket.problem) {
         Some(problem) => format!("the index is closed: {problem}"),
-        None => "the index is being made from the logs; mend: try again in a moment".to_owned(),
+        None => "the index is being rebuilt from the logs; fix: try again in a moment".to_owned(),
     })
 }
 
@@ -251,7 +251,7 @@ fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
     task.hurry.store(!pause, Ordering::Release);
     let text = match (pause, before) {
         (true, true) => format!("{name} was paused already"),
-        (true, false) => format!("{name} is paused; what it wants is still queued"),
+        (true, false) => format!("{name} is paused; new records are still queued"),
         (false, true) => format!("{name} goes on"),
         (false, false) => format!("{name} was not paused; it tries again at once"),
     };
@@ -262,7 +262,7 @@ fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
 fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
     if place_of(bucket, name).is_ok() {
         return Err(format!(
-            "{name} is configured; mend: remove its [[forward]] and restart the node first"
+            "{name} is configured; fix: remove its [[forward]] and restart the node first"
         ));
     }
     let store = open(bucket)?;
@@ -308,14 +308,14 @@ fn backfill(
     let task = place_of(bucket, name)?;
     let store = open(bucket)?;
     if from > to {
-        return Err("the first time is after the last one; mend: exchange them".to_owned());
+        return Err("the first time is after the last one; fix: exchange them".to_owned());
     }
     let parsed = Entries::parse(entries).map_err(|error| error.to_string())?;
     let mut copies = lock(&bucket.base.copies);
     let before = copies.iter().find(|copying| copying.task == task);
     if before.is_some_and(|copying| !copying.is_queued) {
         return Err(format!(
-            "{name} is still queueing an earlier backfill; mend: wait for it"
+            "{name} is still queueing an earlier backfill; fix: wait for it"
         ));
     }
     copies.retain(|copying| copying.task != task);
@@ -357,7 +357,7 @@ fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
     }))
 }
 
-/// Waits until the index has what was committed when it was asked, as far as the cores have said.
+/// Waits until the index has all records committed before this call, as reported by the cores.
 fn catch_up(store: &Store, shard: u16) {
     thread::sleep(PUBLISHED);
     let (_, committed) = store.base.logs().get(&shard).copied().unwrap_or_default();
@@ -369,16 +369,7 @@ fn catch_up(store: &Store, shard: u16) {
 }
 
 fn rows(store: &Store, entry: &str, (from, to): (u64, u64)) -> Result<Value, Trouble> {
-    let rows = store.index(|index| {
-        let look = index.look()?;
-        let mut rows = look.rows(entry, from, to, ROWS)?;
-        if let Some(last) = rows.last().copied().filter(|_| rows.len() == ROWS) {
-            // A record comes with all its updates.
-            let time = (last.time, last.time);
-            rows.extend(look.page(entry, Some(&last), time, usize::MAX)?);
-        }
-        Ok(rows)
-    })?;
+    let rows = store.index(|index| index.look()?.records(entry, None, (from, to), ROWS))?;
     let row = |row: &Row| {
         let is_update = row.operation == Operation::Update;
         json!([row.time, row.place.shard, row.place.offset, is_update])

@@ -1,9 +1,8 @@
-//! The index of a bucket: where the record of an entry and a time is in the log.
+//! The index of a bucket: it maps an entry and a time to a position in the log.
 //!
-//! A cache on disk. All of it but the totals of the rings can be made again from the log, and
-//! `bucket.rs` does that where the file is missing or damaged. One thread writes; others read what
-//! it committed. Nobody keeps a transaction open while it waits for a network or a log, or the file
-//! would grow. Read `indexer.rs` for who writes, `rings.rs` for what a ring's row means.
+//! It is a cache on disk. If it is missing or damaged, `bucket.rs` rebuilds everything except the
+//! ring totals from the log. One thread writes (`indexer.rs`). Never keep a transaction open while
+//! waiting for the network or a log: the file would grow.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -32,7 +31,7 @@ const TASKS: TableDefinition<&str, u64> = TableDefinition::new("tasks");
 /// Memory for pages of the file.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// What the library of the index says; boxed, because it is large.
+/// A result with redb's error, which is boxed because it is large.
 pub(super) type Result<T> = std::result::Result<T, Box<redb::Error>>;
 
 fn boxed<E: Into<redb::Error>>(error: E) -> Box<redb::Error> {
@@ -59,7 +58,7 @@ pub struct Row {
     pub operation: Operation,
 }
 
-/// Part of a log whose records one ring lost: they are queued again once there is room.
+/// A log range whose references a ring lost. They are requeued once the ring has room.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Gap {
     pub(super) task: Arc<str>,
@@ -100,8 +99,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Opens the index, or makes an empty one. Reads all of it, so damage is an error here and not
-    /// a wrong answer later.
+    /// Opens the index, or creates an empty one. Reads the whole file, so corruption causes an
+    /// error now instead of a wrong result later.
     pub(super) fn open(path: &Path) -> Result<Index> {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
@@ -113,8 +112,8 @@ impl Index {
         Ok(index)
     }
 
-    /// Stores changes; all of them or none. Without `durable` a crash takes them back, together
-    /// with all others since the last durable commit.
+    /// Commits changes atomically. Without `durable`, a crash rolls back to the last durable
+    /// commit.
     pub(super) fn commit(&self, changes: &Changes, durable: bool) -> Result<()> {
         let mut transaction = self.database.begin_write().map_err(boxed)?;
         let durability = if durable {
@@ -127,7 +126,7 @@ impl Index {
         transaction.commit().map_err(boxed)
     }
 
-    /// What is committed now. Drop it before waiting for anything.
+    /// A snapshot of the committed state. Drop it before blocking.
     pub(super) fn look(&self) -> Result<Look> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let records = transaction.open_table(RECORDS).map_err(boxed)?;
@@ -193,7 +192,7 @@ impl Index {
         .collect()
     }
 
-    /// An offset of a log that is not behind this tick, and less than a second before it.
+    /// An offset appended at or before `tick`, and less than a second before it.
     pub(super) fn offset_at(&self, shard: u16, tick: u64) -> Result<u64> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let table = transaction.open_table(TICKS).map_err(boxed)?;
@@ -273,13 +272,12 @@ pub(super) struct Look {
 }
 
 impl Look {
-    /// The rows of an entry from one time to another, both included, in ascending order of time,
-    /// then place; at most so many.
+    /// Up to `most` rows of an entry with times in `from..=to`, sorted by time, then place.
     pub(super) fn rows(&self, entry: &str, from: u64, to: u64, most: usize) -> Result<Vec<Row>> {
         self.page(entry, None, (from, to), most)
     }
 
-    /// As `rows`, going on behind a row that was read before.
+    /// As `rows`, but continues after a previously read row.
     pub(super) fn page(
         &self,
         entry: &str,
@@ -303,6 +301,23 @@ impl Look {
             .collect()
     }
 
+    /// As `page`, but the last record comes with all its updates, even past `most` rows.
+    pub(super) fn records(
+        &self,
+        entry: &str,
+        behind: Option<&Row>,
+        times: (u64, u64),
+        most: usize,
+    ) -> Result<Vec<Row>> {
+        let mut rows = self.page(entry, behind, times, most)?;
+        if rows.len() == most
+            && let Some(last) = rows.last().copied()
+        {
+            rows.extend(self.page(entry, Some(&last), (last.time, last.time), usize::MAX)?);
+        }
+        Ok(rows)
+    }
+
     /// The first and the last row of an entry.
     pub(super) fn ends(&self, entry: &str) -> Result<Option<(Row, Row)>> {
         let range = (entry, 0, 0, 0)..=(entry, u64::MAX, u16::MAX, u64::MAX);
@@ -318,8 +333,8 @@ impl Look {
         Ok(Some((first, last)))
     }
 
-    /// Every row behind this one, over all entries, at most so many; from the first one on if none
-    /// is named.
+    /// A limited number of rows after the given row, across all entries. Starts at the first row if
+    /// none is given.
     pub(super) fn after(
         &self,
         behind: Option<&(Arc<str>, Row)>,
@@ -346,7 +361,7 @@ impl Look {
         Ok(found)
     }
 
-    /// The entry that follows this one in the order of names; the first one behind "".
+    /// The next entry in name order. Pass "" for the first entry.
     pub(super) fn next_entry(&self, behind: &str) -> Result<Option<Arc<str>>> {
         use std::ops::Bound::{Excluded, Unbounded};
         let key = (behind, u64::MAX, u16::MAX, u64::MAX);

@@ -1,8 +1,8 @@
-//! What retention leaves behind: rows of records that the logs have no more.
+//! Deletes the index rows of records that retention has removed.
 //!
-//! Rows go in small steps, and only after a good part of a log has gone, so the work stays in
-//! proportion to what was written. A row stays while a ring may still name its record: a sender
-//! that finds the row and not the record knows that retention was faster.
+//! It works in small steps, and only after a good part of a log was trimmed, so its cost is
+//! proportional to the writes. A row stays while a ring may refer to it: a sender that finds the
+//! row but not the record knows that retention removed the record.
 
 use super::files::RingError;
 use super::index::{Place, Row};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Rows looked at in one step.
 const STEP: usize = 20_000;
 
-/// A sweep begins when one in so many of the records kept has gone.
+/// A sweep starts once 1/`SHARE` of the retained records has been trimmed.
 const SHARE: u64 = 4;
 
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl Sweep {
         Ok(old)
     }
 
-    /// From which offsets on ticks are still of use.
+    /// The offset in each log from which ticks are still needed.
     pub(super) fn ticks_from(&self, store: &Store) -> Result<BTreeMap<u16, u64>, Trouble> {
         let mut from = BTreeMap::new();
         for (shard, start) in &self.starts {
@@ -117,7 +117,7 @@ impl Sweep {
                 shard: *shard,
                 offset: *start,
             };
-            // The one at or before the start tells how old the start is.
+            // The tick at or before the log start gives the age of the log start.
             if let Some((offset, _)) = store.index(|index| index.tick(place))? {
                 from.insert(*shard, offset);
             }

@@ -1,4 +1,6 @@
-//! What is counted of one ring, and how the index stores it.
+//! The counters of one ring, and their encoding in the index.
+//!
+//! `desk.rs` adds them up for each task.
 
 use crate::forward::ring::Totals;
 use crate::forward::verdict::Loss;
@@ -34,7 +36,7 @@ impl Tally {
         self.lost[place.expect("every cause is in the list")] += count;
     }
 
-    /// What was counted but losses, by name.
+    /// All counters except losses, by name.
     pub fn names(&self) -> BTreeMap<&'static str, u64> {
         BTreeMap::from([
             ("queued", self.queued),

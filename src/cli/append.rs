@@ -1,11 +1,10 @@
 //! `millrace append`: lines of standard input to records, in order, each once.
 //!
-//! A batch closes when it is full or when no further line has come for the linger time. The order
-//! of lines is the order of offsets, and a later line never stands where an earlier one is missing:
-//! after the first that failed or is unknown nothing more is sent. What is left of the input is
-//! counted as failed. A signal ends the reading, not what is in flight: that gets a moment, then
-//! all is counted. Batches, retries and connections are the client's, see `client/producing.rs`;
-//! lines are read by `lines.rs`.
+//! A batch closes when it is full or no line arrives within the linger time. Offsets follow the
+//! order of the lines, without gaps: after the first failed or unknown line nothing more is sent,
+//! and the remaining input counts as failed. A signal stops the reading and gives batches in flight
+//! a moment to finish. The client library does the batching and retries; `lines.rs` reads the
+//! input.
 
 use super::lines::{Line, Lines, Next};
 use super::nodes::Nodes;
@@ -15,22 +14,25 @@ use millrace::client::driver::blocking::{Pending, Producer};
 use millrace::client::driver::{Ack, ClientError, ProducerConfig};
 use millrace::client::{Codec, Failure as Refused, NewRecord};
 use millrace::types::{Level, whole};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often outcomes are looked at while no line comes.
+/// Poll interval for outcomes while no input arrives.
 const LOOK: Duration = Duration::from_millis(5);
 /// How often a signal is looked for while nothing is in flight.
 const IDLE: Duration = Duration::from_millis(50);
-/// How long what is in flight gets after a signal.
+/// How long in-flight appends may take after a signal.
 const GRACE: Duration = Duration::from_secs(2);
-/// What a command that was interrupted ends with, as shells have it.
+/// Exit code of an interrupted command, by shell convention.
 const INTERRUPTED_CODE: u8 = 130;
-/// How long the rest of the input is waited for, once it can only be counted.
+/// How long to wait for the remaining input in order to count unsent lines.
 const REST: Duration = Duration::from_secs(1);
 
 /// Arguments of `append`.
@@ -47,7 +49,7 @@ pub(super) struct Arguments {
     /// A label of all records; once for each.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// When a batch counts as done: local, leader or quorum; default: as the node says.
+    /// When a batch is acknowledged: local, leader or quorum; default: the cluster's default.
     #[arg(long)]
     level: Option<String>,
     /// How long one batch may take, milliseconds.
@@ -56,13 +58,13 @@ pub(super) struct Arguments {
     /// How batches are stored.
     #[arg(long, value_enum, default_value_t = Stored::None)]
     codec: Stored,
-    /// Records of a batch at most.
+    /// Maximum records in a batch.
     #[arg(long, default_value_t = 1000, value_parser = whole(1_u32, u32::MAX))]
     batch_records: u32,
     /// How long a batch waits for further lines, milliseconds.
     #[arg(long, default_value_t = 1, value_parser = whole(0, MS_MOST))]
     linger_ms: u64,
-    /// Batches in flight at most; never more than 5 of one shard.
+    /// Maximum batches in flight; never more than 5 for one shard.
     #[arg(long, default_value_t = 8, value_parser = whole(1_u32, 64))]
     in_flight: u32,
 }
@@ -76,13 +78,13 @@ fn label(text: &str) -> Result<(String, String), String> {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Stored {
-    /// As they are.
+    /// Uncompressed.
     None,
     /// Compressed.
     Zstd,
 }
 
-/// What came of all records.
+/// Outcome counts of all records.
 #[derive(Debug, Default)]
 struct Counts {
     records: u64,
@@ -107,7 +109,7 @@ impl Counts {
                     &mut self.failed
                 };
                 *count += 1;
-                // That a record was not sent says less than why the one before it failed.
+                // The earlier record's failure is more informative than "not sent".
                 let behind = matches!(error, ClientError::Failed(Refused::Stopped));
                 if !behind {
                     self.why.get_or_insert(error.to_string());
@@ -119,7 +121,7 @@ impl Counts {
     fn print(&mut self, ack: &Ack) {
         match writeln!(io::stdout(), "{} {}", ack.shard, ack.offset) {
             Ok(()) => {}
-            // Whoever reads the offsets does not have all of them.
+            // The printed offsets are incomplete.
             Err(error) => {
                 self.why.get_or_insert(format!("standard output: {error}"));
             }
@@ -130,7 +132,7 @@ impl Counts {
         self.failed + self.unknown > 0 || self.why.is_some()
     }
 
-    /// All of it in one line; `rest` says what is to be said of lines not counted.
+    /// A one-line summary. `rest` describes the uncounted lines.
     fn told(&self, rest: &str) -> String {
         let Counts {
             records,
@@ -148,7 +150,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let shards = producer.cluster().leaders.len();
     if usize::from(arguments.shard) >= shards {
         let shard = arguments.shard;
-        let text = format!("--shard {shard}: must be below {shards}; mend: choose another one");
+        let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));
     }
     // A batch holds its records and more.
@@ -157,19 +159,19 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let lines = Lines::of_standard_input(most);
     let mut counts = Counts::default();
     let waiting = send_lines(arguments, &producer, &lines, &mut counts);
-    // Ends the wait of all that are left.
+    // Closing the producer resolves all pending appends.
     let closing = thread::spawn(move || producer.close());
     wait_for_rest(waiting, &mut counts);
     if is_interrupted() {
         counts.why.get_or_insert("interrupted".to_owned());
-        let rest = " (what the input still had was not sent)";
+        let rest = " (the remaining input was not sent)";
         eprintln!("millrace: {}", counts.told(rest));
         return Ok(ExitCode::from(INTERRUPTED_CODE));
     }
     let mut rest = "";
-    // Also if every batch was appended: a line was left out, or an offset could not be said.
+    // Even if all batches succeeded, a line may have been skipped or an offset not printed.
     if counts.any_bad() && !count_rest(&lines, &mut counts) {
-        rest = " (and what the input still brings)";
+        rest = " (plus any further input)";
     }
     if counts.any_bad() {
         return Err(Failure::Failed(counts.told(rest)));
@@ -179,30 +181,23 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
-/// From now on the first SIGINT or SIGTERM asks for the end; a second one ends the process.
+/// Installs handlers: the first SIGINT or SIGTERM requests a stop, the second kills the process.
 fn catch_signals() {
-    extern "C" fn interrupt(_: libc::c_int) {
-        INTERRUPTED.store(true, Ordering::Relaxed);
-    }
-    for signal in [libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: the struct is integers and a set of bits; the handler does nothing but store to
-        // an atomic.
-        unsafe {
-            let mut action: libc::sigaction = std::mem::zeroed();
-            action.sa_sigaction = interrupt as extern "C" fn(libc::c_int) as libc::sighandler_t;
-            action.sa_flags = libc::SA_RESETHAND | libc::SA_RESTART;
-            libc::sigaction(signal, &action, std::ptr::null_mut());
-        }
+    for signal in [SIGINT, SIGTERM] {
+        // In this order: the first signal must find the flag still unset.
+        flag::register_conditional_default(signal, INTERRUPTED.clone())
+            .and_then(|_| flag::register(signal, INTERRUPTED.clone()))
+            .expect("these signals can be caught");
     }
 }
 
-/// Takes the outcomes that are still to come: after a signal, those of a moment only.
+/// Collects the pending outcomes. After a signal it waits only briefly.
 fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
     let mut until = None;
     while let Some(pending) = waiting.front() {
@@ -238,12 +233,12 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
     match Level::from_name(name) {
         Some(level) => Ok(config.level(level)),
         None => Err(Failure::Input(format!(
-            "--level {name}: must be local, leader or quorum; mend: name one"
+            "--level {name}: must be local, leader or quorum; fix: name one"
         ))),
     }
 }
 
-/// Sends lines until the input ends or something fails; what has no outcome yet.
+/// Sends lines until the input ends or something fails. Returns the pending appends.
 fn send_lines(
     arguments: &Arguments,
     producer: &Producer,
@@ -266,8 +261,8 @@ fn send_lines(
             Next::Line(Line::TooLong { most }) => {
                 counts.failed += 1;
                 counts.why.get_or_insert(format!(
-                    "line {} has more than {most} bytes, which no batch here holds; \
-                     mend: make it smaller or raise link.max_batch_bytes on all nodes",
+                    "line {} has more than {most} bytes and does not fit into a batch; fix: make \
+                     it smaller or raise link.max_batch_bytes on all nodes",
                     number + 1
                 ));
                 return waiting;

@@ -1,8 +1,8 @@
 //! `millrace backup`: committed blocks of all logs, copied from a running cluster and checked.
 //!
-//! It asks the nodes named first and then every other member that it can reach, so that one that
-//! is down or behind costs nothing. What a node has beyond the backup is added; who leads does not
-//! matter. Read `runtime/backup.rs` for the files.
+//! It asks the given nodes first, then every other reachable member, so a node that is down or
+//! behind does no harm. Any node with newer committed blocks extends the backup, leader or not.
+//! Read `runtime/backup.rs` for the files.
 
 use super::{Failure, node_address, say};
 use clap::Args;
@@ -38,7 +38,7 @@ pub(super) struct Arguments {
         required_unless_present = "verify"
     )]
     node: Vec<String>,
-    /// The directory of the backup: a new one, or one to go on with.
+    /// The backup directory: a new one, or an existing backup to extend.
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     to: Option<PathBuf>,
     /// Bytes a second to copy at most; 0 for no bound.
@@ -77,7 +77,7 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
 /// Where a backup is damaged, and what to do.
 pub(super) fn damaged(damage: &Damage) -> String {
     format!(
-        "{} is damaged at {}, block {}: {}; mend: take another copy of this backup, or begin a \
+        "{} is damaged at {}, block {}: {}; fix: take another copy of this backup, or begin a \
          new one in an empty directory",
         damage.file.display(),
         damage.position,
@@ -97,7 +97,7 @@ pub(super) fn print(held: &Held, what: &str) -> std::io::Result<()> {
     ))?;
     for (from, to) in &held.before {
         say(format_args!(
-            "log {log}: offsets {from} to {to} are apart, in {log}.offsets-{from}-{to}"
+            "log {log}: offsets {from} to {to} are kept separately in {log}.offsets-{from}-{to}"
         ))?;
     }
     for (from, to) in held.missing() {
@@ -127,14 +127,13 @@ struct OneLog {
     from: BlockNo,
     /// The highest end of committed blocks that a node named.
     committed_end: BlockNo,
-    /// The highest end of committed blocks that a node named when it was first asked: as far as
-    /// the backup must reach.
+    /// The block that the backup must reach: the highest committed end in any node's first answer.
     target: Option<BlockNo>,
     /// Something is wrong that a person must see.
     is_wrong: bool,
 }
 
-/// Why a node gave no more of a log.
+/// Why copying a log from a node stopped.
 enum Stopped {
     /// The node; another one may help.
     Node(String),
@@ -181,7 +180,7 @@ impl<'a> Run<'a> {
             self.ask(&mut client, &address)?;
         }
         if self.backup.is_none() {
-            let text = "no node answered: nothing was copied; mend: name a node that runs";
+            let text = "no node answered: nothing was copied; fix: name a node that runs";
             return Err(Failure::Failed(text.to_owned()));
         }
         self.end()
@@ -190,7 +189,7 @@ impl<'a> Run<'a> {
     /// Opens the backup with the first node that answers; the others must be of the same cluster.
     fn open(&mut self, cluster: &MetadataOk) -> Result<(), Failure> {
         let shards = cluster.leaders.len() as u16;
-        // Of a cluster that was opened before this only looks whether it is the same.
+        // If the backup is already open, only check that the cluster matches.
         let backup = match self.backup.take() {
             Some(backup) => backup.of(cluster.cluster, shards)?,
             None => Backup::create(self.directory, cluster.cluster, shards)?,
@@ -218,7 +217,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Takes from a node what it has beyond the backup.
+    /// Copies from a node the blocks that the backup lacks.
     fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
         let mut patience = PATIENCE;
         for (log, one) in &mut self.logs {
@@ -244,14 +243,14 @@ impl<'a> Run<'a> {
             let reaches = one.target.is_some_and(|target| held.end.block >= target);
             if !reaches {
                 eprintln!(
-                    "millrace: log {log}: no node gave all of it; mend: see above, and run the \
-                     command again"
+                    "millrace: log {log}: no node returned the whole log; fix: see above, and run \
+                     the command again"
                 );
             } else if one.committed_end < held.end.block {
                 let end = one.committed_end;
                 eprintln!(
                     "millrace: log {log}: the cluster has blocks up to {end} only, fewer than the \
-                     backup; mend: if the cluster was restored or lost records, keep this backup \
+                     backup; fix: if the cluster was restored or lost records, keep this backup \
                      and begin a new one in an empty directory; else run the command again"
                 );
                 one.is_wrong = true;
@@ -263,8 +262,8 @@ impl<'a> Run<'a> {
 }
 
 impl OneLog {
-    /// Copies up to the high watermark that the node has now: a log that is written to has no end.
-    /// The last block held is asked for again: it shows whether the node has the same log.
+    /// Copies up to the node's current high watermark, because a live log keeps growing. Fetches
+    /// the backup's last block again to check that the node has the same log.
     fn take(
         &mut self,
         client: &mut Client,
@@ -306,7 +305,7 @@ impl OneLog {
         }
     }
 
-    /// The node's log begins behind the block that was asked for.
+    /// Handles a node whose log starts after the requested block.
     fn begin_behind_gap(&mut self, ok: &BlocksOk) -> Result<(), Stopped> {
         let start = LogStart {
             block: ok.log_start,
@@ -328,22 +327,21 @@ impl OneLog {
         self.copy.add(run).map_err(|refused| match refused {
             Refused::Files(error) => Stopped::Backup(error.to_string()),
             Refused::Unsound(block) => Stopped::Node(format!(
-                "block {block} came damaged; mend: run the command again, and `millrace scrub` \
+                "block {block} arrived damaged; fix: run the command again, and `millrace scrub` \
                  on that node if it repeats"
             )),
             Refused::Parted(block) => {
                 self.is_wrong = true;
                 Stopped::Node(format!(
-                    "block {block} is another one than in the backup, which holds the history of \
-                     another cluster or of one that lost records; mend: begin a new backup in an \
-                     empty directory, and keep this one"
+                    "block {block} differs from the backup: this is another cluster, or it lost \
+                     records; fix: begin a new backup in an empty directory, and keep this one"
                 ))
             }
         })
     }
 }
 
-/// Whether the node may give it soon.
+/// Whether a retry may succeed soon.
 fn is_later(error: &ClientError) -> bool {
     code_of(error).is_some_and(|code| code.retry() == Retry::Later)
 }
@@ -357,8 +355,8 @@ fn code_of(error: &ClientError) -> Option<Code> {
 
 fn explain(error: &ClientError) -> String {
     match code_of(error) {
-        Some(Code::Unsupported) => "this node runs an older version of millrace, which gives no \
-                                    blocks; mend: upgrade it, or name a newer node"
+        Some(Code::Unsupported) => "this node runs an older version of millrace, which cannot \
+                                    serve backups; fix: upgrade it, or name a newer node"
             .to_owned(),
         _ => error.to_string(),
     }
@@ -372,7 +370,7 @@ struct Pace {
 }
 
 impl Pace {
-    /// So many bytes came: waits until they were due.
+    /// Counts received bytes and sleeps to stay within the rate limit.
     fn wait(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if self.bytes_per_s > 0 {

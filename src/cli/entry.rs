@@ -1,6 +1,6 @@
-//! `millrace read --entry NAME`: the records of one entry by time, with their labels of now.
+//! `millrace read --entry NAME`: the records of one entry by time, with their current labels.
 //!
-//! The node's HTTP port says where they are, and its port for clients gives them.
+//! It looks up their positions at the node's HTTP port and reads them at the client port.
 
 use super::link::{admin_port, json};
 use super::nodes::Nodes;
@@ -19,7 +19,7 @@ pub(super) fn read(
     format: Format,
 ) -> Result<ExitCode, Failure> {
     if from > to {
-        let text = "--to-time: must not be before --from-time; mend: exchange them";
+        let text = "--to-time: must not be before --from-time; fix: exchange them";
         return Err(Failure::Input(text.to_owned()));
     }
     let node = nodes.first()?.address;
@@ -73,7 +73,7 @@ fn print(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let At::There(found) = records.read(entry, rows)? else {
-        // Retention was faster.
+        // Retention has already trimmed the record.
         return Ok(());
     };
     let labels = found.labels.iter();

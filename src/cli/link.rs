@@ -1,8 +1,7 @@
 //! `millrace link pause|resume PEER`: stops and restarts replication between two nodes.
 //!
-//! Asks the node for its status, which names its HTTP port, and gives the order there. Of several
-//! nodes each is given it. A pause lasts until it is resumed or the node restarts, and holds for
-//! every link between the two nodes, in both directions.
+//! It finds the HTTP port in each given node's status and sends the order there. A pause covers all
+//! links between the two nodes, in both directions, until `resume` or a restart.
 
 use super::nodes::{Nodes, status};
 use super::{Failure, say};
@@ -15,7 +14,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long the node's HTTP port may take: longer than it gives its cores.
+/// Timeout for an HTTP request. It exceeds the node's own timeout for its cores.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Arguments of `link`.
@@ -27,12 +26,11 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Stop sending between PEER and the node asked, or each of several. Needs node.admin and
-    /// node.admin_control.
+    /// Pause replication between PEER and each given node. Needs node.admin and node.admin_control.
     Pause(Target),
-    /// Go on.
+    /// Resume replication.
     Resume(Target),
-    /// Set the pace at which the node asked catches up when it is behind, until it restarts.
+    /// Set the given node's catch-up rate until it restarts.
     CatchUp(Pace),
 }
 
@@ -64,7 +62,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     nodes.each(|node| {
         let said = status(node).map_err(Failure::Failed)?;
-        // A node has no link to itself: of several named ones the peer is passed over.
+        // A node has no link to itself, so skip the peer if several nodes are given.
         if nodes.addresses.len() > 1 && said["node"] == peer {
             return Ok(());
         }
@@ -73,7 +71,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives an order to a node's HTTP port and says what came of it.
+/// Sends an order to a node's HTTP port and prints the result.
 pub(super) fn order(address: &str, path: &str) -> Result<(), Failure> {
     let answer = json("POST", address, path)?;
     let text = answer["text"].as_str().map(str::to_owned);
@@ -89,7 +87,7 @@ pub(super) fn json(method: &str, address: &str, path: &str) -> Result<Value, Fai
     let failed = |error| Failure::Failed(format!("{address}: {}", in_time(error, PATIENCE)));
     let (code, body) = ask(method, address, path).map_err(failed)?;
     let answer: Value = serde_json::from_str(&body)
-        .map_err(|_| Failure::Failed(format!("{address}: no answer of a node: {body}")))?;
+        .map_err(|_| Failure::Failed(format!("{address}: unexpected answer: {body}")))?;
     if code != 200 {
         let text = answer["error"].as_str().unwrap_or(&body);
         return Err(Failure::Failed(text.to_owned()));
@@ -102,11 +100,11 @@ pub(super) fn admin_port(node: &str) -> Result<String, Failure> {
     admin_port_of(node, &status(node).map_err(Failure::Failed)?)
 }
 
-/// The node's HTTP port, as its status names it. One that listens everywhere is asked at the node's
-/// host. One on loopback is another node's if this is another machine.
+/// The node's HTTP address, from its status. A wildcard address is replaced by the node's host.
+/// From another machine, a loopback address would reach the wrong node.
 fn admin_port_of(node: &str, status: &Value) -> Result<String, Failure> {
     let Some(address) = status["admin"]["address"].as_str() else {
-        let text = "the node has no HTTP port; mend: set node.admin, for example to \
+        let text = "the node has no HTTP port; fix: set node.admin, for example to \
                     127.0.0.1:7900, and node.admin_control = true, and restart it";
         return Err(Failure::Failed(text.to_owned()));
     };
@@ -129,7 +127,7 @@ fn admin_port_of(node: &str, status: &Value) -> Result<String, Failure> {
         {
             return Err(Failure::Failed(format!(
                 "the HTTP port of the node at {node} is {address}, open on its own machine only; \
-                 mend: run the command there, or set node.admin to an address that this machine \
+                 fix: run the command there, or set node.admin to an address that this machine \
                  reaches"
             )));
         }
@@ -156,6 +154,6 @@ fn ask(method: &str, address: &str, path: &str) -> io::Result<(u16, String)> {
     stream.read_to_string(&mut answer)?;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let code = code.ok_or_else(|| io::Error::other("no answer in HTTP"))?;
+    let code = code.ok_or_else(|| io::Error::other("the answer is not HTTP"))?;
     Ok((code, body.to_owned()))
 }

@@ -1,9 +1,8 @@
 //! The log of a running node: lines on standard error, written by a thread of their own.
 //!
-//! A core that writes a line only hands it over. Standard error may be a pipe that nobody reads, or
-//! a file on the disk that the logs keep busy: whoever waits for it must not be a core. Lines that
-//! find too many before them are dropped and counted, and the count is a line as soon as there is
-//! room.
+//! A core must never wait for standard error, which may be an unread pipe or a file on a busy disk.
+//! So cores only queue their lines. When the queue is full, lines are dropped and counted, and the
+//! count is logged once there is room.
 
 use millrace::config::{ConfigError, LogFormat};
 use std::io::IsTerminal;
@@ -19,8 +18,8 @@ const WAITING_LINES: usize = 4096;
 /// How often dropped lines are looked for.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Starts the log of a node. The guard writes what still waits, for a second at most, when it is
-/// dropped. Starts two threads.
+/// Starts a node's logging, with two threads. Dropping the guard flushes queued lines for up to a
+/// second.
 pub(super) fn start(format: LogFormat) -> Result<WorkerGuard, ConfigError> {
     let filter = filter()?;
     let (writer, guard) = NonBlockingBuilder::default()
@@ -32,19 +31,19 @@ pub(super) fn start(format: LogFormat) -> Result<WorkerGuard, ConfigError> {
     write_to(writer, format, filter);
     let watch = std::thread::Builder::new().name("log-watch".to_owned());
     if let Err(error) = watch.spawn(move || tell_of_dropped(&dropped)) {
-        tracing::warn!(%error, "dropped lines of the log will not be told of");
+        tracing::warn!(%error, "dropped log lines will not be reported");
     }
     Ok(guard)
 }
 
-/// Starts the log of a command that ends by itself: it waits for standard error.
+/// Starts logging for a short-lived command. Writes to standard error block.
 pub(super) fn start_of_command() -> Result<(), ConfigError> {
     write_to(std::io::stderr, LogFormat::Text, filter()?);
     Ok(())
 }
 
-/// Which lines there are, as `MILLRACE_LOG` says. The library would take any word for the name of a
-/// module of which everything is to be shown: here every part must name a level.
+/// The log filter from `MILLRACE_LOG`. Every directive must name a level, because the library would
+/// treat any other word as a module to log in full.
 fn filter() -> Result<EnvFilter, ConfigError> {
     let text = std::env::var_os("MILLRACE_LOG").unwrap_or_default();
     let text = text.to_string_lossy();
@@ -60,8 +59,8 @@ fn filter() -> Result<EnvFilter, ConfigError> {
     filter.ok_or_else(|| {
         let levels = LEVELS.join(", ");
         let rule = format!("must be one of {levels}, or MODULE=LEVEL, separated by commas");
-        let mend = "write for example info or info,glommio=error, or unset it";
-        ConfigError::new("MILLRACE_LOG", &text, rule, mend)
+        let fix = "write for example info or info,glommio=error, or unset it";
+        ConfigError::new("MILLRACE_LOG", &text, rule, fix)
     })
 }
 
@@ -79,7 +78,7 @@ where
     }
 }
 
-/// Says how many lines were dropped since it last said so; never returns.
+/// Reports how many lines were dropped since the last report. Never returns.
 fn tell_of_dropped(counter: &ErrorCounter) {
     let mut told = 0;
     loop {

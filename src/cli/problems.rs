@@ -1,12 +1,13 @@
 //! What is wrong with a cluster, in plain words, each with the command that helps.
 //!
-//! Judges what the nodes say (`cluster.rs`). The same trouble of several logs is one line.
+//! The input is the status of all nodes (`cluster.rs`). A problem that several logs share takes one
+//! line.
 
 use super::cluster::{Cluster, Log, Member, is_behind, rows};
 use super::table::cell;
 use serde_json::Value;
 
-/// Logs that a line names before it only counts them.
+/// Most logs listed by name in one line. Beyond that they are only counted.
 const NAMED: usize = 8;
 
 /// Problems in the order in which they were found.
@@ -23,7 +24,8 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
         match &member.said {
             Ok(said) => node(&mut found, member, said),
             Err(why) if member.is_connected => found.add(format!(
-                "node {} runs: others are connected to it; but it does not answer here: {why}",
+                "node {} runs and other nodes are connected to it, but it does not answer here: \
+                 {why}",
                 member.id
             )),
             Err(why) => found.add(format!(
@@ -44,7 +46,7 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
     let found_any = !found.0.is_empty();
     for (member, said) in cluster.answering() {
         let reasons = rows(said, "reasons").filter_map(Value::as_str);
-        // What a node says of its logs is judged above, from all sides.
+        // Log problems were already checked above, using the status of all nodes.
         for reason in reasons.filter(|reason| !found_any || !reason.starts_with("log ")) {
             found.add(format!("node {}: {reason}", member.id));
         }
@@ -92,7 +94,7 @@ fn node(found: &mut Problems, member: &Member, said: &Value) {
     }
 }
 
-/// What keeps a node's copy of a log from being whole and open.
+/// Finds why a node's copy of a log is incomplete or closed.
 fn disk(found: &mut Problems, cluster: &Cluster, (log, member): (Log, &Member), replica: &Value) {
     let (id, address) = (member.id, &member.address);
     let mut add = |text: String| found.add_log(cluster.name(log), text);
@@ -151,7 +153,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
             name.clone(),
             format!(
                 "nothing can be committed, so appends wait: {there} of {nodes} nodes take its \
-                 records, {needed} must"
+                 records, {needed} are needed"
             ),
         );
     }
@@ -164,15 +166,15 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
         let text = match link["status"].as_str() {
             _ if !link["diverged_at"].is_null() => format!(
                 "nodes {from} and {to} hold different records: `millrace diverge show --node {} \
-                 --node {}` shows from which one on",
+                 --node {}` shows the first difference",
                 leader.address, follower.address
             ),
             Some("paused") => format!(
                 "replication from node {from} to node {to} is paused ({cause}): `millrace link \
-                 resume {to} --node {}` lets it go on",
+                 resume {to} --node {}` resumes it",
                 leader.address
             ),
-            // That a node does not answer is told once, above.
+            // An unreachable node is reported once, above.
             Some("disconnected") if follower.said.is_err() && !follower.is_connected => continue,
             Some("disconnected") => {
                 format!("node {from} has no connection to node {to}: {cause}")
@@ -186,7 +188,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
     }
 }
 
-/// Why nobody leads a log; none if a node leads it that cannot be asked.
+/// Why a log has no leader. `None` if it has a leader that cannot be queried.
 fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
     let replicas = cluster
         .answering()
@@ -203,7 +205,7 @@ fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
         .members
         .iter()
         .any(|one| is_silent(one) && one.is_connected);
-    // In a mesh each node leads its own logs: that it does not answer is told already.
+    // In a mesh each node leads its own logs, and an unreachable node is already reported.
     if leads_unasked || !cluster.is_set || told("opening") || told("failed") && replicas.len() == 1
     {
         return None;
@@ -216,9 +218,8 @@ fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
              reach each other; start the others"
         )
     } else {
-        "no leader, so appends fail; an election takes a few seconds: if this stays, the logs of \
-         the nodes say what they wait for (after a restore, one new node must be started with \
-         --new-member)"
+        "no leader, so appends fail; an election takes a few seconds: if this persists, read the \
+         nodes' log lines (after a restore, one new node must be started with --new-member)"
             .to_owned()
     })
 }

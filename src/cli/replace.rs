@@ -1,8 +1,8 @@
-//! `millrace replace NODE`: a blank disk takes the place of a node's lost one.
+//! `millrace replace NODE`: replaces a node's lost disk with a blank one.
 //!
 //! Runs on the new machine, with the configuration of the node that is replaced. Tells every other
-//! node the number of the new disk and its address; each writes that down and refuses the old disk
-//! from then on. Then waits until the new node has all records. The order may be repeated.
+//! node the number of the new disk and its address; each stores them and refuses the old disk from
+//! then on. Then waits until the new node has all records. The order may be repeated.
 
 use super::table::cell;
 use super::{ConfigArguments, Failure, say};
@@ -39,7 +39,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let node = config.node.id;
     if node.0 != arguments.node {
         let text = format!(
-            "replace: the configuration is that of node {node}, not of node {}; mend: run it on \
+            "replace: the configuration is that of node {node}, not of node {}; fix: run it on \
              the new machine, with the configuration that its node starts with",
             arguments.node
         );
@@ -49,8 +49,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     wait_for_records(&config, Duration::from_secs(arguments.wait))
 }
 
-/// Gives the order to all other nodes. Enough of them must take it, so that the old disk finds no
-/// majority; the rest hears it from them.
+/// Sends the order to all other nodes. Enough must accept it to deny the old disk a majority. The
+/// remaining nodes learn it from them.
 fn tell_all(config: &Config) -> Result<(), Failure> {
     let secrets = secret::read(config)?;
     let standing = replace::standing(config)?;
@@ -72,12 +72,14 @@ fn tell_all(config: &Config) -> Result<(), Failure> {
         std::thread::sleep(LOOK);
     }
     for (other, (address, why)) in &refused {
-        say(format_args!("node {other} ({address}) was not told: {why}"))?;
+        say(format_args!(
+            "node {other} ({address}) was not updated: {why}"
+        ))?;
     }
     let (told, needed) = (all - 1 - refused.len(), (all / 2 + 1).min(all - 1));
     if told < needed {
         let text = format!(
-            "{told} nodes accept the new disk, {needed} are needed; mend: see above, then repeat \
+            "{told} nodes accept the new disk, {needed} are needed; fix: see above, then repeat \
              the command"
         );
         return Err(Failure::Failed(text));
@@ -135,7 +137,7 @@ fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failur
         std::thread::sleep(LOOK);
     }
     let text = format!(
-        "node {node} does not have all records after {} s; it goes on by itself; see `millrace \
+        "node {node} does not have all records after {} s; it keeps catching up; see `millrace \
          status --node {own}`",
         limit.as_secs()
     );

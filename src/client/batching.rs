@@ -1,8 +1,8 @@
-//! Records on their way into batches: which shard, which batch, and when the batch is full.
+//! Chooses the shard of a record and encodes the record into a batch.
 //!
-//! The shard is the one that the record names, else `crc32(key) % shards`, else each batch goes to
-//! the next shard in turn. What a batch is called (producer, epoch, sequence) is given when it is
-//! sealed, see `lane.rs`; records are encoded here, once.
+//! A record may name its shard. Otherwise the shard is `crc32(key) % shards`; without a key,
+//! batches go to the shards in turn. `lane.rs` gives a sealed batch its producer, epoch and
+//! sequence.
 
 use super::event::Failure;
 use crate::limits::BATCH_HEADER;
@@ -12,10 +12,10 @@ use crate::wire::record::{BatchBuilder, FIELD_MAX, HEADER, Record};
 /// A record to be appended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord {
-    /// Where it goes; none: by its key, and without one to each shard in turn.
+    /// The target shard. If none, the key decides; records without a key go round-robin.
     pub shard: Option<ShardId>,
-    /// Record time, microseconds since the Unix epoch; none: when it is given to the producer, or
-    /// just after the record before, as no two records of a key have one time.
+    /// Record time, microseconds since the Unix epoch. Defaults to the time when the producer gets
+    /// the record, or just after the previous record, because times are unique within a key.
     pub timestamp_us: Option<u64>,
     /// The entry that it belongs to; at most 65,535 bytes. Records of one key stay in order.
     pub key: Vec<u8>,
@@ -94,12 +94,12 @@ impl NewRecord {
     }
 }
 
-/// What a batch may take.
+/// The size limit of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Most {
     /// Bytes of a batch, header included.
     pub(super) bytes: usize,
-    /// Whether the producer's own setting says so, and not the cluster.
+    /// Whether the limit comes from the producer's setting instead of the cluster.
     pub(super) is_own: bool,
 }
 

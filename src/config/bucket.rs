@@ -24,8 +24,8 @@ pub struct Bucket {
 /// Where the API listens by default: only programs on this machine reach it.
 const LISTEN: &str = "127.0.0.1:8383";
 
-/// Names that a node uses in its data directory. The directories of logs and of disk checks come on
-/// top; names with a dot, such as `node.toml`, can be no bucket's.
+/// Reserved names in the data directory, besides the directories of logs and disk checks. Names
+/// with a dot, such as `node.toml`, are never valid bucket names.
 const TAKEN: [&str; 3] = ["lock", "salvaged", "spare"];
 
 pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<Option<Bucket>> {
@@ -48,9 +48,9 @@ pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<O
             let keys = "bucket.listen and bucket.token_file";
             let value = format!("{listen} and (not set)");
             let rule = "other machines can reach this address, and no token protects it";
-            let mend = "write a token into a file and set bucket.token_file to its path, or listen \
+            let fix = "write a token into a file and set bucket.token_file to its path, or listen \
                         on 127.0.0.1";
-            return Err(ConfigError::new(keys, value, rule, mend));
+            return Err(ConfigError::new(keys, value, rule, fix));
         }
         port_is_free(listen, node, cores)?;
     }
@@ -61,13 +61,13 @@ pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<O
     }))
 }
 
-/// Refuses a key that says nothing without a bucket.
+/// The error for a key that requires a bucket.
 pub(super) fn no_bucket(key: &str, value: &str) -> ConfigError {
     let keys = format!("{key} and bucket.name");
     let value = format!("{value} and (not set)");
     let rule = "this node has no bucket, because bucket.name is not set";
-    let mend = "set bucket.name, for example to \"edge\"";
-    ConfigError::new(keys, value, rule, mend)
+    let fix = "set bucket.name, for example to \"edge\"";
+    ConfigError::new(keys, value, rule, fix)
 }
 
 /// The path of a file; an empty one means that there is none.
@@ -87,12 +87,12 @@ pub(super) fn is_name(text: &str) -> bool {
 
 fn check_name(name: &str) -> Checked<()> {
     let refused = |rule: String| {
-        let mend = "choose another name, for example \"edge\"";
+        let fix = "choose another name, for example \"edge\"";
         Err(ConfigError::new(
             "bucket.name",
             format!("{name:?}"),
             rule,
-            mend,
+            fix,
         ))
     };
     let most = limits::BUCKET_NAME_BYTES;
@@ -125,14 +125,14 @@ fn port_is_free(listen: &str, node: &Node, cores: usize) -> Checked<()> {
                 "node.admin" => "two HTTP ports need two addresses".to_owned(),
                 _ => format!("the node listens on port..port+{cores} (cores.count) itself"),
             };
-            let mend = "choose another port for bucket.listen, or \"off\"";
-            return Err(ConfigError::new(keys, value, rule, mend));
+            let fix = "choose another port for bucket.listen, or \"off\"";
+            return Err(ConfigError::new(keys, value, rule, fix));
         }
     }
     Ok(())
 }
 
-/// Whether two hosts share their ports, as far as their names say.
+/// Whether ports on two hosts can collide, judging by the host names.
 fn meet(one: &str, other: &str) -> bool {
     let ips = [ip(one), ip(other)];
     let any = ips.iter().flatten().any(IpAddr::is_unspecified);

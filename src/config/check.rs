@@ -1,7 +1,7 @@
 //! The rules for values, alone and against each other.
 //!
 //! Turns a document into a [`Config`] or into the first refusal, which names the key (both keys of
-//! a contradiction), the value, the rule and the mend. Nothing is rounded or clamped (S-171). The
+//! a contradiction), the value, the rule and the fix. Nothing is rounded or clamped (S-171). The
 //! rules of `[bucket]` and `[[forward]]` are in `bucket.rs` and `forward.rs`.
 
 use super::file::{self, Document, Paths, Whole};
@@ -41,7 +41,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     })
 }
 
-/// A whole number within bounds; both ends belong to it.
+/// An integer within inclusive bounds.
 fn number(key: &str, value: &Whole, least: u64, most: u64) -> Checked<u64> {
     let fits = match value {
         Whole::Held(value) => u64::try_from(*value).ok(),
@@ -67,8 +67,8 @@ pub(super) fn or(
         .map_or(Ok(default), |value| number(key, value, least, most))
 }
 
-pub(super) fn missing(key: &str, mend: &str) -> ConfigError {
-    ConfigError::new(key, "(not set)", "is needed and has no default", mend)
+pub(super) fn missing(key: &str, fix: &str) -> ConfigError {
+    ConfigError::new(key, "(not set)", "is needed and has no default", fix)
 }
 
 fn cluster(file: &file::Cluster) -> Checked<Cluster> {
@@ -106,13 +106,13 @@ fn cluster(file: &file::Cluster) -> Checked<Cluster> {
     })
 }
 
-/// Two nodes have no majority but both, and the leader of a mesh's log is its origin for ever.
+/// Two nodes cannot fail over, since a majority needs both. In a mesh a log's origin always leads.
 fn election(set: Option<bool>, kind: Kind, nodes: usize) -> Checked<bool> {
     let possible = kind == Kind::Set && nodes >= 3;
     if set == Some(true) && !possible {
         let rule = "needs a set of at least three nodes";
-        let mend = "remove it, or list three nodes in [[cluster.nodes]] of a set";
-        return Err(ConfigError::new("cluster.election", true, rule, mend));
+        let fix = "remove it, or list three nodes in [[cluster.nodes]] of a set";
+        return Err(ConfigError::new("cluster.election", true, rule, fix));
     }
     Ok(set.unwrap_or(possible))
 }
@@ -123,11 +123,11 @@ pub(super) fn no_home(key: &str, path: &str) -> Checked<()> {
         return Ok(());
     }
     let rule = "~ is not replaced by a home directory here";
-    let mend = "write the whole path; a directory whose name begins with ~ is written ./~";
-    Err(ConfigError::new(key, format!("{path:?}"), rule, mend))
+    let fix = "write the whole path; a directory whose name begins with ~ is written ./~";
+    Err(ConfigError::new(key, format!("{path:?}"), rule, fix))
 }
 
-/// One file, or while the secret is changed two.
+/// One file, or two during secret rotation.
 fn secret_files(paths: Option<&Paths>) -> Checked<Vec<PathBuf>> {
     let Some(Paths(paths)) = paths else {
         return Ok(Vec::new());
@@ -139,9 +139,10 @@ fn secret_files(paths: Option<&Paths>) -> Checked<Vec<PathBuf>> {
     }
     if !(1..=2).contains(&paths.len()) || !apart || !named {
         let rule = "must be the path of a file, or two different ones while the secret is changed";
-        let mend = "name the file whose secret this node proves by, and behind it the other one";
+        let fix = "list the secret that this node uses first, and the other accepted secret \
+                    second";
         let value = format!("{paths:?}");
-        return Err(ConfigError::new("cluster.secret_file", value, rule, mend));
+        return Err(ConfigError::new("cluster.secret_file", value, rule, fix));
     }
     Ok(paths.iter().map(PathBuf::from).collect())
 }
@@ -154,7 +155,7 @@ fn kind(text: Option<&str>) -> Checked<Kind> {
             .clone()
             .find(|kind| kind.name() == text)
             .ok_or_else(|| {
-                let rule = "is no kind of cluster of this version";
+                let rule = "is not a known kind of cluster";
                 ConfigError::new("cluster.kind", text, rule, "write \"set\" or \"mesh\"")
             }),
     }
@@ -164,8 +165,8 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
     let count = list.len();
     if count == 0 || count > limits::MAX_NODES {
         let rule = format!("must be 1 to {} tables", limits::MAX_NODES);
-        let mend = "list every node with id and address, the same list on every node";
-        return Err(ConfigError::new("cluster.nodes", count, rule, mend));
+        let fix = "list every node with id and address, the same list on every node";
+        return Err(ConfigError::new("cluster.nodes", count, rule, fix));
     }
     let mut found = BTreeMap::new();
     for (index, entry) in list.iter().enumerate() {
@@ -175,8 +176,13 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
         split_address(&key_address, &entry.address)?;
         if let Some((other, _)) = found.insert(id, (index, entry.address.clone())) {
             let keys = format!("cluster.nodes[{other}].id and {key}");
-            let rule = "two nodes have one number";
-            return Err(ConfigError::new(keys, id, rule, "number each node once"));
+            let rule = "two nodes have the same id";
+            return Err(ConfigError::new(
+                keys,
+                id,
+                rule,
+                "give each node its own id",
+            ));
         }
     }
     let entries = found.into_iter();
@@ -228,9 +234,9 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
     let admin_control = file.admin_control.unwrap_or(false);
     if admin_control && admin.is_none() {
         let keys = "node.admin_control and node.admin";
-        let rule = "there is no port to control the node by";
-        let mend = "set node.admin, for example to 127.0.0.1:7900, or remove node.admin_control";
-        return Err(ConfigError::new(keys, "true and off", rule, mend));
+        let rule = "control needs the HTTP port, which is off";
+        let fix = "set node.admin, for example to 127.0.0.1:7900, or remove node.admin_control";
+        return Err(ConfigError::new(keys, "true and off", rule, fix));
     }
     let log = match file.log.as_deref() {
         None | Some("text") => LogFormat::Text,
@@ -261,9 +267,9 @@ fn admin_port_is_free(node: &Node, cores: usize) -> Checked<()> {
     if host == admin_host && taken.contains(&usize::from(admin_port)) {
         let value = format!("{admin} and {}", node.address);
         let rule = format!("the node listens on port..port+{cores} (cores.count) itself");
-        let mend = "choose another port for node.admin";
+        let fix = "choose another port for node.admin";
         let keys = "node.admin and node.address";
-        return Err(ConfigError::new(keys, value, rule, mend));
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     Ok(())
 }
@@ -273,7 +279,7 @@ fn cores(file: &file::Cores) -> Checked<Cores> {
     for cpu in file.cpus.iter().flatten() {
         let cpu = number("cores.cpus", cpu, 0, 4095)? as usize;
         if cpus.contains(&cpu) {
-            let rule = "one CPU carries one executor";
+            let rule = "a CPU can run only one executor";
             return Err(ConfigError::new(
                 "cores.cpus",
                 cpu,
@@ -318,7 +324,7 @@ fn retention(file: &file::Log, segment_bytes: u64) -> Checked<Retention> {
         .map(|age_s| number("log.retention_age_s", age_s, 1, 100 * 366 * 86_400));
     let age_s = age_s.transpose()?;
     let keys = "log.retention, log.retention_bytes and log.retention_age_s";
-    let refuse = |rule: &str, mend: &str| Err(ConfigError::new(keys, kind, rule, mend));
+    let refuse = |rule: &str, fix: &str| Err(ConfigError::new(keys, kind, rule, fix));
     let age = Retention {
         age_s,
         ..Retention::default()
@@ -326,7 +332,7 @@ fn retention(file: &file::Log, segment_bytes: u64) -> Checked<Retention> {
     match (kind, bytes, age_s) {
         ("none", None, None) => Ok(age),
         ("none", ..) => refuse(
-            "keeps everything, and a bound is set",
+            "keeps everything, but a limit is set",
             "set log.retention to fifo or hard, or leave the bounds out",
         ),
         ("fifo", None, None) => refuse(
@@ -385,8 +391,8 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         Some("none") => false,
         Some(other) => {
             let rule = "must be \"dsync\" or \"none\"";
-            let mend = "use none only on drives with power-loss protection";
-            return Err(ConfigError::new("log.sync", other, rule, mend));
+            let fix = "use none only on drives with power-loss protection";
+            return Err(ConfigError::new("log.sync", other, rule, fix));
         }
     };
     let retention = retention(file, segment_bytes)?;
@@ -428,7 +434,7 @@ fn scrub(file: &file::Log) -> Checked<(u64, u64)> {
     ))
 }
 
-/// One number with two names: refused if they say different things.
+/// Reads a setting that has two keys. Refuses conflicting values.
 fn records(file: &file::Log, link: &file::Link) -> Checked<u32> {
     let most = u64::from(u32::MAX);
     let default = u64::from(limits::MAX_BLOCK_RECORDS);
@@ -443,7 +449,7 @@ fn records(file: &file::Log, link: &file::Link) -> Checked<u32> {
     if file.max_block_records.is_some() && one != other {
         let keys = "log.max_block_records and link.max_batch_size";
         let value = format!("{one} and {other}");
-        let rule = "are two names of one number";
+        let rule = "are aliases with different values";
         return Err(ConfigError::new(
             keys,
             value,
@@ -496,8 +502,8 @@ fn link(file: &file::Link) -> Checked<Link> {
     })
 }
 
-/// Core `k` listens on `port + k`: the ranges of two nodes on one host must not meet. How many
-/// cores another node has is its own affair; as many as here is assumed.
+/// Core `k` listens on `port + k`, so the port ranges of two nodes on one host must not overlap.
+/// Other nodes' core counts are unknown and assumed to equal this node's.
 fn ports(cluster: &Cluster, cores: usize) -> Checked<()> {
     let address = |index: usize| {
         let key = format!("cluster.nodes[{index}].address");
@@ -518,8 +524,8 @@ fn ports(cluster: &Cluster, cores: usize) -> Checked<()> {
                     format!("cluster.nodes[{first}].address and cluster.nodes[{second}].address");
                 let value = format!("{host}:{port} and {other_host}:{other}");
                 let rule = format!("the ranges port..port+{cores} (cores.count) overlap");
-                let mend = "leave as many ports between two nodes of a host as they have cores";
-                return Err(ConfigError::new(keys, value, rule, mend));
+                let fix = "keep the base ports of nodes on one host at least cores.count apart";
+                return Err(ConfigError::new(keys, value, rule, fix));
             }
         }
     }
@@ -556,21 +562,21 @@ fn credit_carries_blocks(log: &Log, link: &Link) -> Checked<()> {
         let keys = "link.initial_credit_bytes and log.max_block_bytes";
         let value = format!("{} and {}", link.initial_credit_bytes, log.max_block_bytes);
         let rule = "the credit must carry one whole block";
-        let mend = format!(
+        let fix = format!(
             "raise link.initial_credit_bytes to {} or lower the block size",
             padded(log.max_block_bytes)
         );
-        return Err(ConfigError::new(keys, value, rule, mend));
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     if link.initial_credit < u64::from(log.max_block_records) {
         let keys = "link.initial_credit and log.max_block_records (link.max_batch_size)";
         let value = format!("{} and {}", link.initial_credit, log.max_block_records);
         let rule = "the credit must carry the records of one whole block";
-        let mend = format!(
+        let fix = format!(
             "raise link.initial_credit to {}, better to twice that, or lower link.max_batch_size",
             log.max_block_records
         );
-        return Err(ConfigError::new(keys, value, rule, mend));
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     Ok(())
 }

@@ -1,15 +1,14 @@
 //! The shape of the file, and of what flags and environment add to it.
 //!
 //! Every field is optional here: whether one is missing, or out of range, is decided in `check.rs`,
-//! which can name the key and the mend. Unknown keys of a file are refused in `source.rs`.
+//! which can name the key and the fix. Unknown keys of a file are refused in `source.rs`.
 //! `[[forward]]` is read key by key in `forward.rs`.
 
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, SeqAccess, Unexpected, Visitor};
 use std::fmt;
 
-/// A whole number as it was written, however large: whether it is in range is for `check.rs` to
-/// say, by the name of its key.
+/// An integer of any size, as written. `check.rs` checks the range, so the error can name the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Whole {
     /// One that TOML can hold.

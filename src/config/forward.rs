@@ -31,8 +31,7 @@ pub struct Forward {
     pub entries: Vec<String>,
     /// The condition on labels, as written; empty: none.
     pub when: String,
-    /// What stands before an entry's name at the target, without the slash between them; may be
-    /// empty.
+    /// Prefix of entry names at the target, without the separating slash; may be empty.
     pub prefix: String,
     /// References that are queued for each entry.
     pub capacity: u32,
@@ -40,7 +39,7 @@ pub struct Forward {
     pub mode: Mode,
     /// Pace at which it sends at most, bytes a second; 0: no bound.
     pub max_bytes_per_s: u64,
-    /// The file with certificates of a private authority that the target's may come from.
+    /// Certificate file of a private CA that may have signed the target's certificate.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -105,8 +104,8 @@ pub(super) fn check(tasks: &[Task], has_bucket: bool) -> Checked<Vec<Forward>> {
     }
     if count > most {
         let rule = format!("a node has at most {most} tasks");
-        let mend = "remove some, or let one task send what several did";
-        return Err(ConfigError::new(FORWARD, count, rule, mend));
+        let fix = "remove or merge tasks";
+        return Err(ConfigError::new(FORWARD, count, rule, fix));
     }
     let mut finished: Vec<Forward> = Vec::new();
     for (index, task) in tasks.iter().enumerate() {
@@ -118,7 +117,7 @@ pub(super) fn check(tasks: &[Task], has_bucket: bool) -> Checked<Vec<Forward>> {
                 full_name(other, "name"),
                 full_name(index, "name")
             );
-            let rule = "two tasks have one name, and their queue files would too";
+            let rule = "two tasks have the same name and would share queue files";
             return Err(ConfigError::new(
                 keys,
                 task.name,
@@ -166,18 +165,12 @@ impl Reader<'_> {
         })
     }
 
-    fn refused<T>(
-        &self,
-        key: &str,
-        value: impl fmt::Display,
-        rule: &str,
-        mend: &str,
-    ) -> Checked<T> {
+    fn refused<T>(&self, key: &str, value: impl fmt::Display, rule: &str, fix: &str) -> Checked<T> {
         Err(ConfigError::new(
             full_name(self.index, key),
             value,
             rule,
-            mend,
+            fix,
         ))
     }
 
@@ -187,17 +180,17 @@ impl Reader<'_> {
             return Ok(None);
         };
         value.clone().try_into().map(Some).or_else(|error| {
-            let mend = match key {
+            let fix = match key {
                 "entries" => "write a list, for example [\"camera-*\"]",
                 _ => "correct or remove it",
             };
-            self.refused(key, shown(key, value), error.message(), mend)
+            self.refused(key, shown(key, value), error.message(), fix)
         })
     }
 
-    fn needed(&self, key: &str, mend: &str) -> Checked<String> {
+    fn needed(&self, key: &str, fix: &str) -> Checked<String> {
         let value = self.get(key)?;
-        value.ok_or_else(|| missing(&full_name(self.index, key), mend))
+        value.ok_or_else(|| missing(&full_name(self.index, key), fix))
     }
 
     fn number(&self, key: &str, default: u64, least: u64, most: u64) -> Checked<u64> {
@@ -217,24 +210,24 @@ impl Reader<'_> {
             return Ok(name);
         }
         let rule = format!("must be 1 to {most} letters, digits, _ and -");
-        let mend = "write for example \"copy-to-cloud\"";
-        self.refused("name", format!("{name:?}"), &rule, mend)
+        let fix = "write for example \"copy-to-cloud\"";
+        self.refused("name", format!("{name:?}"), &rule, fix)
     }
 
     fn url(&self) -> Checked<String> {
         const EXAMPLE: &str = "write for example \"https://central.example:8383\"";
         let url = self.needed("url", EXAMPLE)?;
         let shown = format!("{url:?}");
-        let refused = |rule, mend| self.refused("url", shown_url(&shown), rule, mend);
+        let refused = |rule, fix| self.refused("url", shown_url(&shown), rule, fix);
         if url.contains('@') {
             let rule = "must hold no user name and no password";
-            let mend = "write the target's token into a file, and set token_file to its path";
-            return refused(rule, mend);
+            let fix = "write the target's token into a file, and set token_file to its path";
+            return refused(rule, fix);
         }
         if url.contains(['?', '#']) {
             let rule = "must hold no query and no fragment";
-            let mend = "remove what begins with ? or #; for a token there is token_file";
-            return refused(rule, mend);
+            let fix = "remove what begins with ? or #; for a token there is token_file";
+            return refused(rule, fix);
         }
         let mut schemes = ["https://", "http://"].into_iter();
         let Some(rest) = schemes.find_map(|scheme| url.strip_prefix(scheme)) else {
@@ -260,8 +253,8 @@ impl Reader<'_> {
             return Ok(bucket);
         }
         let rule = "must be letters, digits, _ and -";
-        let mend = "write the bucket's name at the target";
-        self.refused("bucket", format!("{bucket:?}"), rule, mend)
+        let fix = "write the bucket's name at the target";
+        self.refused("bucket", format!("{bucket:?}"), rule, fix)
     }
 
     fn when(&self) -> Checked<String> {
@@ -281,8 +274,8 @@ impl Reader<'_> {
             return Ok(prefix);
         }
         let rule = "must be letters, digits, _ and -, in parts divided by single slashes";
-        let mend = "write for example \"robot-7\", without a slash at either end";
-        self.refused("prefix", format!("{prefix:?}"), rule, mend)
+        let fix = "write for example \"robot-7\", without a slash at either end";
+        self.refused("prefix", format!("{prefix:?}"), rule, fix)
     }
 
     fn mode(&self) -> Checked<Mode> {
@@ -329,12 +322,12 @@ fn is_host(text: &str) -> bool {
     is_port && is_host
 }
 
-/// Whether a byte may stand in the path of an address, as RFC 3986 has it, `@` aside.
+/// Whether RFC 3986 allows a byte in a URL path. `@` is excluded.
 fn is_of_path(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte)
 }
 
-/// An address as others may read it: a user's password or a query with a token is left out.
+/// The URL for display, or a placeholder if it may hold a password or a query with a token.
 fn shown_url(url: &str) -> &str {
     if url.contains(['@', '?', '#']) {
         "(not shown)"
@@ -380,7 +373,7 @@ fn one_line(value: &Value) -> String {
     }
 }
 
-/// A string of JSON is one of TOML too, but for the character 7F.
+/// A JSON string is also a valid TOML string, except for the character 7F.
 fn quoted(text: &str) -> String {
     let text = serde_json::Value::from(text).to_string();
     text.replace('\u{7f}', "\\u007f")

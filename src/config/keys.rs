@@ -1,9 +1,9 @@
 //! The list of keys: name, default, meaning.
 //!
 //! One row per scalar key, in the order in which `millrace config` prints them. The environment
-//! variable of a key is its name in capitals with `_` for `.` behind `MILLRACE_`.
-//! Two keys are lists of tables: `[[cluster.nodes]]`, from the file or from `--nodes`, and
-//! `[[forward]]`, from the file only. Read `layers.rs` next.
+//! variable of a key is its name in capitals with `_` for `.` after `MILLRACE_`. Two keys are lists
+//! of tables: `[[cluster.nodes]]`, from the file or from `--nodes`, and `[[forward]]`, from the
+//! file only. Read `layers.rs` next.
 
 use crate::limits;
 
@@ -31,10 +31,10 @@ macro_rules! keys {
 
 keys! {
     "node.id", "none", "this node, one of [[cluster.nodes]]";
-    "node.data_dir", "none", "where the node's data lies";
+    "node.data_dir", "none", "the data directory";
     "node.address", "its address in [[cluster.nodes]]", "host and base port to listen on";
     "node.admin", "\"off\"", "host and port of status and metrics over HTTP, or off";
-    "node.admin_control", false, "whether that port may pause and resume links";
+    "node.admin_control", false, "whether that port accepts orders, such as pausing a link";
     "node.log", "\"text\"", "how log lines look: text or json";
     "cluster.id", "none", "number of the cluster";
     "cluster.kind", "\"set\"", "set: one leader a log; mesh: every node leads logs of its own";
@@ -43,7 +43,7 @@ keys! {
     "cluster.election_timeout_ms", limits::ELECTION_TIMEOUT_MS,
         "shortest silence of a leader before an election; the longest is twice that";
     "cluster.secret_file", "none",
-        "the secret that nodes prove to each other; two: a change; added while all are stopped";
+        "file with the cluster's secret, or two files while it is rotated";
     "cores.count", 1, "executors, one per CPU";
     "cores.cpus", "the first ones allowed", "the CPU of each executor";
     "cores.spin_us", 0, "spinning before sleep, microseconds";
@@ -59,9 +59,9 @@ keys! {
     "log.retention_bytes", "no bound", "bytes of a log's segments that are kept";
     "log.retention_age_s", "no bound", "age at which segments go, by append time, seconds";
     "log.scrub_bytes_per_s", limits::SCRUB_BYTES_PER_S,
-        "pace at which a log that other nodes hold too is read again, bytes a second; 0: never";
+        "scrub rate of a replicated log, bytes a second; 0: only on request";
     "log.scrub_interval_s", limits::SCRUB_INTERVAL_S,
-        "time between the beginnings of two such passes, seconds";
+        "time between the starts of two scrubs, seconds";
     "link.preset", "none", "values for a way of use: shanghai, throughput, latency, wan or edge";
     "link.initial_credit", limits::INITIAL_CREDIT, "credit of a link, records";
     "link.initial_credit_bytes", limits::INITIAL_CREDIT_BYTES, "credit of a link, bytes";
@@ -69,7 +69,7 @@ keys! {
     "link.max_batch_bytes", limits::MAX_BATCH_BYTES,
         "largest batch, header included, bytes; changed while all nodes are stopped";
     "link.catch_up_bytes_per_s", limits::CATCH_UP_BYTES_PER_S,
-        "pace at which this node is brought up, bytes a second of all logs; 0: no bound";
+        "catch-up rate of this node over all logs, bytes a second; 0: no limit";
     "link.rpc_timeout_ms", limits::RPC_TIMEOUT_MS, "silence that disconnects a link";
     "link.retry_backoff_ms", limits::RETRY_BACKOFF_MS, "longest pause between two attempts";
     "bucket.name", "none", "the store of this node's records by entry; [[forward]] needs one";
@@ -83,9 +83,9 @@ pub const NODES: &str = "cluster.nodes";
 /// The forwarding tasks, a list of tables.
 pub const FORWARD: &str = "forward";
 
-/// Variables of the environment that are no keys, and what reads them: the log's level, the tests'
-/// faults, the program that `scripts/cluster` starts, and the nodes that commands ask. Any other
-/// name behind `MILLRACE_` is taken for a key that is mistyped.
+/// Environment variables that are not keys. They set the log level, test faults, the program that
+/// `scripts/cluster` starts, and the nodes that commands query. Any other `MILLRACE_` variable
+/// counts as a mistyped key.
 pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_LOG",
     "MILLRACE_BIN",
@@ -96,8 +96,8 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_CLOCK_OFFSET_MS",
 ];
 
-/// The name among all keys, or variables, that differs from this one in the fewest letters. For a
-/// token it is one that has to do with tokens.
+/// The known key or variable with the smallest edit distance to `name`. A name about tokens gets a
+/// suggestion about tokens.
 pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let of_token = |name: &str| name.to_lowercase().contains("token");
     known.min_by_key(|known| {
@@ -106,8 +106,8 @@ pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
     })
 }
 
-/// What a refusal shows of the value of an unknown key. A secret that stands where the path of its
-/// file belongs must not reach a log.
+/// The value of an unknown key as shown in an error. A secret given in place of its file's path
+/// must not be logged.
 pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     let name = name.to_lowercase();
     if name.contains("token") || name.contains("password") {
@@ -117,7 +117,7 @@ pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// How many letters must be put in, taken out or changed to make one word of the other.
+/// The edit (Levenshtein) distance between two words.
 fn distance(one: &[u8], other: &[u8]) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (line, letter) in one.iter().enumerate() {

@@ -1,8 +1,7 @@
-//! Lays flags over environment over file over preset, and remembers where each value came from.
+//! Merges flags, environment, file and preset, and records the source of each value.
 //!
-//! The layers meet as one TOML table, so that a value is parsed and refused in the same words
-//! wherever it came from. A number with two names is one number here too: the name given in a
-//! higher layer takes the place of the other one. What the values mean is `check.rs`'s.
+//! The layers merge into one TOML table, so parsing and errors are the same for every source. If a
+//! key has an alias, the name set in the higher layer wins. `check.rs` validates the result.
 
 use super::file::{Document, is_beyond};
 use super::forward::{self, Task};
@@ -24,7 +23,7 @@ pub struct Overrides {
     pub nodes: Vec<String>,
 }
 
-/// The two names of one number.
+/// Two keys for the same setting.
 const NAMES_OF_ONE: [&str; 2] = ["log.max_block_records", "link.max_batch_size"];
 
 /// Loads the configuration: flags over `environment` over the file over the preset over defaults.
@@ -90,7 +89,7 @@ struct Layers {
     sources: BTreeMap<&'static str, Source>,
     /// The tasks of the file; no other layer has any.
     tasks: Vec<Task>,
-    /// What a node should say of them when it starts.
+    /// Warnings to log at start.
     warnings: Vec<String>,
 }
 
@@ -103,7 +102,7 @@ impl Layers {
         let ids = ["node.id", "cluster.id"].map(|name| lookup(&self.table, name).cloned());
         let [node, cluster] = ids;
         let holds_data = |path: &Path| holds_data(path, node.as_ref(), cluster.as_ref());
-        // No version counted the paths of these keys from the working directory.
+        // No version resolved these keys' paths against the working directory.
         let never = |_: &Path| false;
         let is_used: [(&str, IsUsed<'_>); 3] = [
             ("node.data_dir", &holds_data),
@@ -129,7 +128,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Lays a value over what lower layers say.
+    /// Sets a value, overriding lower layers.
     fn lay(
         &mut self,
         key: &'static str,
@@ -147,7 +146,7 @@ impl Layers {
         insert(&mut self.table, key, value)
     }
 
-    /// Lays the preset, if one is named, under everything that is there.
+    /// Applies the preset, if any, to keys that no other layer sets.
     fn lay_preset(&mut self) -> Result<(), ConfigError> {
         let Some(named) = lookup(&self.table, "link.preset") else {
             return Ok(());
@@ -159,8 +158,8 @@ impl Layers {
         let found = named.as_str().and_then(presets::find);
         let Some(preset) = found else {
             let rule = format!("must be one of {}", presets::names());
-            let mend = "name one of them or remove the key";
-            return Err(ConfigError::new("link.preset", named, rule, mend));
+            let fix = "name one of them or remove the key";
+            return Err(ConfigError::new("link.preset", named, rule, fix));
         };
         for (key, value) in preset.values {
             let names = [Some(*key), other_name(key)];
@@ -184,21 +183,21 @@ impl Layers {
                 let refused = alone.try_into::<Document>().err()?;
                 Some((*key, value.to_string(), source, refused))
             });
-            let mend = match bad {
+            let fix = match bad {
                 Some(("cores.cpus", ..)) => "write a list, for example [0, 1]",
                 _ => "correct or remove it",
             };
             match bad {
                 Some((key, value, source, refused)) => {
                     let rule = format!("{} ({source})", refused.message());
-                    ConfigError::new(key, value, rule, mend)
+                    ConfigError::new(key, value, rule, fix)
                 }
-                None => ConfigError::new("configuration", "(all)", error.message(), mend),
+                None => ConfigError::new("configuration", "(all)", error.message(), fix),
             }
         })
     }
 
-    /// Every key as it is in force; what follows from others only in a finished configuration.
+    /// The effective value of every key. Derived values require a finished configuration.
     fn values(&self, config: Option<&Config>) -> Vec<Value> {
         let shown = |name: &str| match (name, config?) {
             ("node.address", config) => Some(format!("{:?}", config.node.address)),
@@ -275,21 +274,21 @@ fn insert(table: &mut Table, name: &str, value: toml::Value) -> Result<(), Confi
     match entry.as_table_mut() {
         Some(section) => section.insert(key.to_owned(), value),
         None => {
-            let mend = format!("write it as a table: [{section}]");
-            return Err(ConfigError::new(section, entry, "must be a table", mend));
+            let fix = format!("write it as a table: [{section}]");
+            return Err(ConfigError::new(section, entry, "must be a table", fix));
         }
     };
     Ok(())
 }
 
-/// A value as TOML would read it; what TOML does not read, or not hold, is a string.
+/// Parses a TOML value. Text that TOML cannot parse or represent becomes a string.
 fn scalar(text: &str) -> toml::Value {
     let parsed: Result<Table, _> = format!("value = {text}").parse();
     let parsed = parsed.ok().and_then(|mut table| table.remove("value"));
     parsed.unwrap_or_else(|| text.into())
 }
 
-/// The key that a variable sets; none if it belongs to nobody here.
+/// The key that a variable sets; `None` for an unrelated variable.
 fn key_of_variable(name: &str, text: &str) -> Result<Option<&'static str>, ConfigError> {
     if let Some(key) = KEYS.iter().find(|key| variable(key.name) == name) {
         return Ok(Some(key.name));
@@ -330,23 +329,23 @@ fn is_of_service(name: &str, text: &str) -> bool {
 fn unknown(name: &str, text: &str, nearest: Option<&str>) -> ConfigError {
     let rule = "there is no such key";
     let nearest = nearest.unwrap_or("another one");
-    let mend = format!("did you mean {nearest}? `millrace config` lists every key");
-    ConfigError::new(name, shown(name, text), rule, mend)
+    let fix = format!("did you mean {nearest}? `millrace config` lists every key");
+    ConfigError::new(name, shown(name, text), rule, fix)
 }
 
-/// The list of nodes is no single value.
+/// The error for setting the node list as a scalar.
 fn no_scalar(name: &str, text: &str) -> ConfigError {
     let rule = "the list of nodes is set in the file or by --nodes only";
-    let mend = "write [[cluster.nodes]] with id and address for each node, or pass \
+    let fix = "write [[cluster.nodes]] with id and address for each node, or pass \
                 --nodes ID=HOST:PORT once for each";
-    ConfigError::new(name, text, rule, mend)
+    ConfigError::new(name, text, rule, fix)
 }
 
-/// Nor are the tasks. What was written may hold a token.
+/// The error for setting the tasks as a scalar. It omits the value, which may hold a token.
 fn no_task(name: &str) -> ConfigError {
     let rule = "forwarding tasks are set in the file only";
-    let mend = "write [[forward]] with name, url and bucket for each task";
-    ConfigError::new(name, "(not shown)", rule, mend)
+    let fix = "write [[forward]] with name, url and bucket for each task";
+    ConfigError::new(name, "(not shown)", rule, fix)
 }
 
 fn nodes(list: &[String]) -> Result<toml::Value, ConfigError> {
@@ -356,8 +355,8 @@ fn nodes(list: &[String]) -> Result<toml::Value, ConfigError> {
         let parts = parts.filter(|(id, _)| whole(id));
         let Some((id, address)) = parts else {
             let rule = "must be ID=HOST:PORT";
-            let mend = "write for example --nodes 1=127.0.0.1:7000";
-            return Err(ConfigError::new("--nodes", text, rule, mend));
+            let fix = "write for example --nodes 1=127.0.0.1:7000";
+            return Err(ConfigError::new("--nodes", text, rule, fix));
         };
         let mut table = Table::new();
         table.insert("id".to_owned(), scalar(id));

@@ -5,13 +5,15 @@ use super::{Config, LogView, Output, Promise, Replica, SaveToken, Verdict, with_
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
-    Body, Channel, CreditLimits, Fetch, Nack, Ping, Position, ReplicaMemory, Replicate,
+    Body, Channel, CreditLimits, Fetch, Nack, Ping, Position, ReplicaHistory, Replicate,
     ReplicateOk, Where,
 };
 use crate::wire::code::Code;
 
 #[path = "table_tests.rs"]
 mod table;
+#[path = "truncation_tests.rs"]
+mod truncation;
 
 const DATA: ConnectionId = ConnectionId(1);
 const CONTROL: ConnectionId = ConnectionId(2);
@@ -28,12 +30,12 @@ struct Lone {
 }
 
 impl Lone {
-    /// A follower that holds blocks of these epochs, the last one promised, a whole memory.
+    /// A follower that holds blocks of these epochs, the last one promised, a whole history.
     fn holding(epochs: &[u32]) -> Lone {
         let promise = Promise {
             epoch: Epoch(epochs.last().copied().unwrap_or_default()),
             leader: Some(NodeId(1)),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
         };
         Lone::with(config(2, 3), TestLog::of(epochs), promise)
     }
@@ -63,6 +65,7 @@ impl Lone {
                 Output::Save { token, promise } => self.saves.push((token, promise)),
                 Output::Close { code, .. } => self.closed.push(code),
                 Output::Notice { text, .. } => self.notices.push(text),
+                Output::Truncate { from } => self.log.truncate(from),
                 Output::Committed { .. } | Output::ServeFetch(_) => {}
                 other => panic!("a follower never says {other:?}"),
             }
@@ -119,15 +122,10 @@ impl Lone {
         let verdict = self
             .replica
             .on_run(NOW, connection, &body, headers.as_deref(), &self.log);
-        if let Verdict::Write { cut } = verdict {
-            if let Some(from) = cut {
-                self.log.cut(from);
-            }
-            headers
-                .iter()
-                .flatten()
-                .for_each(|header| self.log.push(header));
-            self.replica.run_written(NOW, &self.log);
+        match verdict {
+            Verdict::Write => headers.iter().flatten().for_each(|h| self.log.push(h)),
+            Verdict::Truncate { from } => self.log.truncate(from),
+            _ => {}
         }
         self.act();
         (verdict, core::mem::take(&mut self.sent))
@@ -226,7 +224,7 @@ fn an_epoch_is_promised_to_one_leader() {
         let promise = Promise {
             epoch: Epoch(5),
             leader: Some(NodeId(1)),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
         };
         replica.started(NOW, promise, BlockNo(0), &lone.log);
         replica.peer_up(NOW, NodeId(3), DATA, Channel::Data, false);
@@ -284,12 +282,10 @@ fn ack_never_passes_verified_end() {
     assert_eq!(lone.replica.verified_end(), BlockNo(3));
     assert!(acks(&lone.durable(5)).is_empty());
     let (verdict, said) = lone.push(&leader, 3, 3, 4);
-    assert_eq!(
-        verdict,
-        Verdict::Write {
-            cut: Some(BlockNo(3))
-        }
-    );
+    assert_eq!(verdict, Verdict::Truncate { from: BlockNo(3) });
+    assert_eq!(nack(&said).0, Code::Overloaded);
+    let (verdict, said) = lone.push(&leader, 3, 3, 4);
+    assert_eq!(verdict, Verdict::Write);
     assert!(acks(&said).is_empty(), "nothing new is durable");
     assert_eq!(acks(&lone.durable(4)), [4]);
 }
@@ -315,6 +311,8 @@ fn commit_never_passes_verified_end() {
     assert_eq!(lone.replica.high_watermark(), BlockNo(3));
     lone.tell(CONTROL, ping);
     assert_eq!(lone.replica.high_watermark(), BlockNo(3));
+    lone.push(&leader, 3, 3, 6);
+    // That run caused a truncation, and the leader resends it.
     lone.push(&leader, 3, 3, 6);
     assert_eq!(lone.replica.high_watermark(), BlockNo(3), "not durable yet");
     lone.durable(5);
@@ -391,11 +389,11 @@ fn checks_come_in_a_fixed_order() {
     assert_eq!(damaged(&mut lone, 2, 2, ConnectionId(77)), Verdict::Ignore);
     assert_eq!(lone.log.list(), [1, 1], "nothing was written");
     let (verdict, _) = lone.push(&leader, 2, 2, 5);
-    assert_eq!(verdict, Verdict::Write { cut: None });
+    assert_eq!(verdict, Verdict::Write);
 }
 
-/// A batch that fails its CRC behind an admitted header: nothing is cut or written, the refusal is
-/// explicit, and the same blocks may come again.
+/// A run with a wrong CRC is refused explicitly. Nothing is truncated or written, and the same
+/// blocks may come again.
 ///
 /// H-54 H-68 S-90 S-89 D-S3 H-28
 #[test]
@@ -405,16 +403,8 @@ fn a_bad_batch_leaves_no_trace() {
     let leader = TestLog::of(&[1, 2, 2]);
     let headers = leader.range(1, 3).to_vec();
     let body = Body::Replicate(frame(&leader, 2, 1, &headers));
-    let verdict = lone
-        .replica
-        .on_run(NOW, DATA, &body, Some(&headers), &lone.log);
-    assert_eq!(
-        verdict,
-        Verdict::Write {
-            cut: Some(BlockNo(1))
-        }
-    );
-    lone.replica.run_refused(NOW, Code::BadCrc, &lone.log);
+    let verdict = lone.replica.on_run(NOW, DATA, &body, None, &lone.log);
+    assert_eq!(verdict, Verdict::Refuse(Code::BadCrc));
     lone.act();
     let said = core::mem::take(&mut lone.sent);
     assert_eq!(nack(&said).0, Code::BadCrc);
@@ -424,12 +414,8 @@ fn a_bad_batch_leaves_no_trace() {
     );
     assert!(lone.notices.is_empty());
     let (verdict, _) = lone.push(&leader, 2, 1, 3);
-    assert_eq!(
-        verdict,
-        Verdict::Write {
-            cut: Some(BlockNo(1))
-        }
-    );
+    assert_eq!(verdict, Verdict::Truncate { from: BlockNo(1) });
+    assert_eq!(lone.push(&leader, 2, 1, 3).0, Verdict::Write);
     assert_eq!(lone.log.list(), [1, 2, 2]);
 }
 
@@ -443,7 +429,7 @@ fn refused_frames_do_not_leak_credit() {
     let promise = Promise {
         epoch: Epoch(1),
         leader: Some(NodeId(1)),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
     };
     let mut lone = Lone::with(small, TestLog::of(&[1]), promise);
     lone.adopt(2);
@@ -474,12 +460,12 @@ fn more_than_granted_closes_the_connection() {
     let promise = Promise {
         epoch: Epoch(1),
         leader: Some(NodeId(1)),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
     };
     let mut lone = Lone::with(small, TestLog::of(&[1]), promise);
     lone.adopt(1);
     let leader = TestLog::of(&[1, 1, 1, 1, 1]);
-    assert_eq!(lone.push(&leader, 1, 1, 3).0, Verdict::Write { cut: None });
+    assert_eq!(lone.push(&leader, 1, 1, 3).0, Verdict::Write);
     let (verdict, said) = lone.push(&leader, 1, 3, 4);
     assert_eq!(verdict, Verdict::Refuse(Code::OverCredit));
     assert_eq!(nack(&said).0, Code::OverCredit);
@@ -518,7 +504,7 @@ fn a_newer_connection_replaces_the_older() {
     let headers = leader.range(1, 2).to_vec();
     let body = frame(&leader, 1, 1, &headers);
     let (verdict, _) = lone.push_frame(ConnectionId(5), body, Some(headers));
-    assert_eq!(verdict, Verdict::Write { cut: None });
+    assert_eq!(verdict, Verdict::Write);
 }
 
 /// Only the placed leader may ask for anything.
@@ -546,7 +532,7 @@ fn other_nodes_are_refused() {
     assert!(lone.saves.is_empty());
 }
 
-/// A follower whose log lost its memory promises, but says so, until its leader brought it up.
+/// A follower whose log lost its history promises, but says so, until its leader brought it up.
 ///
 ///
 #[test]
@@ -554,10 +540,10 @@ fn a_lost_memory_comes_back_at_the_leaders_end() {
     let promise = Promise {
         epoch: Epoch(0),
         leader: None,
-        memory: ReplicaMemory::Blank,
+        history: ReplicaHistory::Blank,
     };
     let mut lone = Lone::with(config(2, 3), TestLog::default(), promise);
-    assert_eq!(position(&lone.ask(DATA, 0)).memory, ReplicaMemory::Blank);
+    assert_eq!(position(&lone.ask(DATA, 0)).history, ReplicaHistory::Blank);
     let body = Where {
         epoch: Epoch(4),
         log_end: BlockNo(3),
@@ -566,20 +552,18 @@ fn a_lost_memory_comes_back_at_the_leaders_end() {
         won: 0,
     };
     lone.tell(DATA, body);
-    assert_eq!(position(&lone.save()).memory, ReplicaMemory::Lost);
+    assert_eq!(position(&lone.save()).history, ReplicaHistory::Lost);
     let mut leader = TestLog::of(&[1, 1]);
     leader.seal(Epoch(4), 1, 0, Tick(0));
     lone.push(&leader, 4, 0, 2);
-    assert!(
-        lone.durable(2).iter().all(|body| {
-            matches!(body, Body::ReplicateOk(ok) if ok.memory == ReplicaMemory::Lost)
-        })
-    );
+    assert!(lone.durable(2).iter().all(|body| {
+        matches!(body, Body::ReplicateOk(ok) if ok.history == ReplicaHistory::Lost)
+    }));
     assert!(lone.saves.is_empty());
     lone.push(&leader, 4, 2, 3);
     lone.durable(3);
-    assert_eq!(lone.saves[0].1.memory, ReplicaMemory::Whole);
+    assert_eq!(lone.saves[0].1.history, ReplicaHistory::Whole);
     let said = lone.save();
-    assert!(matches!(&said[..], [Body::ReplicateOk(ok)] if ok.memory == ReplicaMemory::Whole));
+    assert!(matches!(&said[..], [Body::ReplicateOk(ok)] if ok.history == ReplicaHistory::Whole));
     assert_eq!(LOG, leader.blocks[0].log);
 }

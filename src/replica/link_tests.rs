@@ -5,7 +5,7 @@ use super::test_kit::{Net, credit};
 use crate::limits::{HEARTBEAT_MS, RETRY_BACKOFF_MS, RPC_TIMEOUT_MS};
 use crate::link::LinkStatus;
 use crate::types::{BlockNo, Epoch, NodeId};
-use crate::wire::body::{Body, Channel, PauseReason, ReplicaMemory, ReplicateOk, Resume};
+use crate::wire::body::{Body, Channel, PauseReason, ReplicaHistory, ReplicateOk, Resume};
 use crate::wire::code::Code;
 
 const TIMEOUT_US: u64 = RPC_TIMEOUT_MS * 1000;
@@ -185,8 +185,8 @@ fn pause_and_resume() {
         net.node(2).hold_durable = true;
         net.append(1, &[1, 1]);
         net.run();
-        let now = net.now;
-        net.node(2).replica.ask_pause(now, reason);
+        let it = net.node(2);
+        it.replica.set_pause(Some(reason), &it.log);
         net.run();
         let sent = net.runs_to(2).len();
         net.append(1, &[1, 1]);
@@ -203,7 +203,7 @@ fn pause_and_resume() {
         assert_eq!(net.node(1).replica.high_watermark(), BlockNo(3));
         for _ in 0..2 {
             let it = net.node(2);
-            it.replica.ask_resume(now, &it.log);
+            it.replica.set_pause(None, &it.log);
             net.run();
             assert_eq!(net.link(2).status, LinkStatus::Replicating);
         }
@@ -216,8 +216,8 @@ fn pause_and_resume() {
 #[test]
 fn a_pause_outlives_its_connection() {
     let mut net = granting(2, 1000, 1 << 20);
-    let now = net.now;
-    net.node(2).replica.ask_pause(now, PauseReason::SlowDisk);
+    let it = net.node(2);
+    it.replica.set_pause(Some(PauseReason::SlowDisk), &it.log);
     net.run();
     net.disconnect(2, Some(Channel::Data));
     net.append(1, &[1]);
@@ -225,7 +225,7 @@ fn a_pause_outlives_its_connection() {
     let link = net.link(2);
     assert_eq!((link.status, link.credit_records), (LinkStatus::Paused, 0));
     let it = net.node(2);
-    it.replica.ask_resume(now, &it.log);
+    it.replica.set_pause(None, &it.log);
     net.run();
     net.assert_converged();
 }
@@ -323,7 +323,7 @@ fn a_follower_notices_silence() {
         net.node(2)
             .notices
             .iter()
-            .any(|text| text.contains("nothing heard of leader 1"))
+            .any(|text| text.contains("no heartbeat from leader 1"))
     );
     assert_eq!(net.node(2).replica.role(), Role::Follower);
     net.restart(1);
@@ -389,7 +389,7 @@ fn old_acks_change_nothing() {
             epoch: Epoch(epoch),
             durable_end: BlockNo(end),
             durable_offset: Default::default(),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
             limits: credit(1, 1),
         });
         let it = net.node(1);
@@ -411,7 +411,7 @@ fn an_ack_past_the_log_closes_the_link() {
         epoch: Epoch(1),
         durable_end: BlockNo(50),
         durable_offset: Default::default(),
-        memory: ReplicaMemory::Whole,
+        history: ReplicaHistory::Whole,
         limits: credit(100, 1 << 20),
     });
     it.replica.on_body(now, data, &ack, &it.log);
@@ -510,14 +510,14 @@ fn lost_state_is_reported() {
     let mut net = Net::founded(3);
     net.append(1, &[1, 1, 1]);
     net.run();
-    net.node(2).log.cut(BlockNo(2));
+    net.node(2).log.truncate(BlockNo(2));
     net.restart(2);
     net.advance(2 * BACKOFF_US);
     assert_eq!(told(&mut net, "lost state"), 1);
     net.assert_converged();
 }
 
-/// A refusal that the link cannot mend closes it; it is tried again after the backoff.
+/// A refusal that the link cannot fix closes it; it is tried again after the backoff.
 #[test]
 fn a_failed_follower_is_tried_again_later() {
     let mut net = Net::founded(3);

@@ -12,7 +12,7 @@ use crate::limits::MAX_BLOCK_BYTES;
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId};
 use crate::types::{Tick, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, Channel, CreditLimits, ReplicaMemory};
+use crate::wire::body::{Body, Channel, CreditLimits, ReplicaHistory};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,6 +25,7 @@ pub struct Node {
     pub promise: Promise,
     pub hold_saves: bool,
     pub hold_durable: bool,
+    pub hold_truncation: bool,
     pub saves: VecDeque<(super::SaveToken, Promise)>,
     pub notices: Vec<String>,
     pub fenced: Vec<Epoch>,
@@ -46,10 +47,11 @@ impl Node {
             promise: Promise {
                 epoch: Epoch(0),
                 leader: None,
-                memory: ReplicaMemory::Blank,
+                history: ReplicaHistory::Blank,
             },
             hold_saves: false,
             hold_durable: false,
+            hold_truncation: false,
             saves: VecDeque::new(),
             notices: Vec::new(),
             fenced: Vec::new(),
@@ -137,14 +139,14 @@ impl Net {
         self.nodes.get_mut(&NodeId(node)).expect("a node")
     }
 
-    /// Gives a node a history: blocks of these epochs, all durable, `promised`, memory whole.
+    /// Gives a node a history: blocks of these epochs, all durable, `promised`, history whole.
     pub fn holds(&mut self, node: u32, epochs: &[u32], promised: u32) {
         let node = self.node(node);
         node.log = TestLog::of(epochs);
         node.promise = Promise {
             epoch: Epoch(promised),
             leader: Some(NodeId(1)),
-            memory: ReplicaMemory::Whole,
+            history: ReplicaHistory::Whole,
         };
     }
 
@@ -192,7 +194,7 @@ impl Net {
         let it = self.node(node);
         it.alive = false;
         let end = it.log.durable_end;
-        it.log.cut(end);
+        it.log.truncate(end);
         self.disconnect(node, None);
     }
 
@@ -335,7 +337,7 @@ impl Net {
     pub fn sound(&mut self, node: u32) {
         let now = self.now;
         let it = self.node(node);
-        it.replica.sound(now, &it.log);
+        it.replica.durable(now, &it.log);
     }
 
     pub fn release_saves(&mut self, node: u32) {
@@ -413,10 +415,10 @@ impl Net {
                 it.replica.sealed(now, &header, &it.log);
                 self.settle(id.0);
             }
-            Output::CutTail { from } => {
+            Output::Truncate { from } => {
                 if from < it.log.log_end() {
-                    it.log.cut(from);
-                    it.replica.tail_cut(now, &it.log);
+                    it.log.truncate(from);
+                    it.replica.truncated();
                 }
             }
             Output::Committed { end } => assert!(end <= it.replica.high_watermark()),
@@ -462,24 +464,34 @@ impl Net {
                 .on_body(now, frame.connection, &frame.body, &it.log);
             return None;
         }
-        let headers = Some(&frame.headers[..]).filter(|_| !frame.damaged);
+        let has_blocks = !frame.headers.is_empty();
+        let damaged = frame.damaged || has_blocks && core::mem::take(&mut it.damage_next);
+        // A full disk refuses only a run that needs a new segment.
+        let mut headers = frame.headers.clone();
+        for header in &mut headers {
+            header.first_in_segment |= it.full;
+        }
+        let was_full = it.log.full;
+        it.log.full |= it.full;
+        let headers = (!damaged).then_some(&headers[..]);
         let (body, connection) = (&frame.body, frame.connection);
         let verdict = it.replica.on_run(now, connection, body, headers, &it.log);
-        if let Verdict::Write { cut } = verdict {
-            let damaged = core::mem::take(&mut it.damage_next);
-            if damaged || it.full {
-                let code = if damaged { Code::BadCrc } else { Code::NoSpace };
-                it.replica.run_refused(now, code, &it.log);
-                return Some(verdict);
+        it.log.full = was_full;
+        match verdict {
+            Verdict::Write => {
+                for header in &frame.headers {
+                    it.log.push(header);
+                }
+                self.settle(frame.to.0);
             }
-            if let Some(from) = cut {
-                it.log.cut(from);
+            Verdict::Truncate { from } => {
+                it.log.truncate(from);
+                it.log.truncating = it.hold_truncation;
+                if !it.hold_truncation {
+                    it.replica.truncated();
+                }
             }
-            for header in &frame.headers {
-                it.log.push(header);
-            }
-            it.replica.run_written(now, &it.log);
-            self.settle(frame.to.0);
+            _ => {}
         }
         Some(verdict)
     }

@@ -20,8 +20,8 @@ pub struct TestLog {
     pub damaged_from: Option<BlockNo>,
     /// Blocks of which nothing is known, because of damage: first, end.
     pub hidden: Option<(u64, u64)>,
-    /// It ends where a cut waits for the repair of blocks before it.
-    pub awaits_repair: bool,
+    /// A truncation is under way.
+    pub truncating: bool,
 }
 
 impl TestLog {
@@ -72,7 +72,7 @@ impl TestLog {
         self.blocks.push(*header);
     }
 
-    pub fn cut(&mut self, from: BlockNo) {
+    pub fn truncate(&mut self, from: BlockNo) {
         self.blocks.truncate(from.0 as usize);
         self.durable_end = self.durable_end.min(from);
         self.damaged_from = self.damaged_from.filter(|damaged| *damaged < from);
@@ -101,8 +101,12 @@ impl LogView for TestLog {
     fn damaged_from(&self) -> Option<BlockNo> {
         self.damaged_from
     }
-    fn awaits_repair(&self) -> bool {
-        self.awaits_repair
+    fn can_truncate(&self, from: BlockNo) -> bool {
+        self.hidden.is_none_or(|(first, _)| from.0 <= first)
+    }
+
+    fn is_truncating(&self) -> bool {
+        self.truncating
     }
     fn is_full(&self) -> bool {
         self.full

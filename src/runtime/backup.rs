@@ -1,4 +1,4 @@
-//! The files of a backup: committed blocks of every log, as a node writes them.
+//! The files of a backup: the committed blocks of every log, in the node's format.
 //!
 //! ```text
 //! DIR/backup.toml                 which cluster, how many shards
@@ -7,17 +7,14 @@
 //! DIR/7-0.offsets-0-4711/         what was copied before a gap
 //! ```
 //!
-//! A segment file equals the node's byte for byte, without the space that a node prepares behind
-//! the last block, so every reader of a node's files reads a backup. Each block is checked before
-//! it is written: CRCs, padding, and that it continues the chain. A killed backup leaves blocks
-//! behind the high watermark, whole or half-written: the next run keeps the whole ones and cuts off
-//! the rest. If the node trimmed blocks before they were copied, the log begins anew behind the
-//! gap, and what was copied before stays beside it. Read `cli/backup.rs` for where blocks come
-//! from, `restore.rs` for the way back.
+//! A segment equals the node's byte for byte, without the unused space at its end. Each block is
+//! checked before it is written. After a kill, the next run keeps the whole blocks and truncates
+//! the rest. If the node trimmed blocks before they were copied, the log restarts after the gap and
+//! the older part is moved aside. Read `cli/backup.rs` and `restore.rs` next.
 
 use super::files::{create_directory, sync_directory};
 use super::links::open_alone;
-use super::salvage::{Damage, Segment, Stop, begins, damage_at, segments, walk};
+use super::offline::{Damage, Headers, Segment, Stop, after, segments, walk};
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, OriginId, ShardId};
 use crate::wire::block;
@@ -33,10 +30,10 @@ use std::path::{Path, PathBuf};
 const FORMAT: u32 = 1;
 const FACTS: &str = "backup.toml";
 
-/// Bytes after which what was written is made durable: what a killed backup copies again at most.
+/// Bytes written between syncs. A killed backup copies at most this much again.
 const SAVE_BYTES: u64 = 64 << 20;
 
-/// Whose backup it is.
+/// Identifies the cluster that the backup belongs to.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Facts {
@@ -45,11 +42,11 @@ struct Facts {
     shards: u16,
 }
 
-/// A backup that this process writes or reads; nobody else does meanwhile.
+/// A backup that this process has opened for exclusive use.
 #[derive(Debug)]
 pub struct Backup {
     directory: PathBuf,
-    /// None if nobody can write there.
+    /// None if the directory is read-only.
     _lock: Option<File>,
 }
 
@@ -73,7 +70,7 @@ pub enum Refused {
     Files(io::Error),
     /// A CRC or a number does not fit.
     Unsound(BlockNo),
-    /// The node has another block here than the backup: their histories parted.
+    /// The node and the backup have different blocks here: their histories diverged.
     Parted(BlockNo),
 }
 
@@ -94,7 +91,7 @@ pub struct Copy {
     sequence: u64,
 }
 
-/// What a look at a log's files found.
+/// The result of scanning a log's files.
 pub(super) struct Look {
     pub(super) held: Held,
     pub(super) segments: Vec<Segment>,
@@ -112,7 +109,7 @@ impl Backup {
                 .filter(|parent| !parent.as_os_str().is_empty());
             if let Some(parent) = parent.filter(|parent| !parent.is_dir()) {
                 let text = format!(
-                    "{} does not exist; mend: mount the disk of the backups, or create the \
+                    "{} does not exist; fix: mount the disk of the backups, or create the \
                      directory",
                     parent.display()
                 );
@@ -126,7 +123,7 @@ impl Backup {
                     .any(|own| name == *own)
                 {
                     let text = format!(
-                        "{} holds {} and is no backup; mend: name an empty directory",
+                        "{} holds {} and is not a backup; fix: name an empty directory",
                         directory.display(),
                         name.display()
                     );
@@ -136,8 +133,7 @@ impl Backup {
         }
         let Some(lock) = lock(directory)? else {
             let text = format!(
-                "{} cannot be written; mend: run this as the user to whom it belongs, or name \
-                 another directory",
+                "{} cannot be written; fix: run this as its owner, or name another directory",
                 directory.display()
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
@@ -166,7 +162,7 @@ impl Backup {
         }
         let text = format!(
             "{} is the backup of cluster {} with {} shards, and this is cluster {cluster} with \
-             {shards}; mend: name another directory",
+             {shards}; fix: name another directory",
             self.directory.display(),
             found.cluster,
             found.shards
@@ -177,7 +173,7 @@ impl Backup {
     /// Opens a backup that is there.
     pub fn open(directory: &Path) -> io::Result<Backup> {
         if !directory.join(FACTS).is_file() {
-            let text = format!("{} is no backup: it has no {FACTS}", directory.display());
+            let text = format!("{} is not a backup: it has no {FACTS}", directory.display());
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let backup = Backup {
@@ -199,7 +195,7 @@ impl Backup {
         match facts.format {
             FORMAT => Ok(facts),
             other => Err(bad(&format!(
-                "its format is {other}, known here is {FORMAT}; mend: use the version of millrace \
+                "its format is {other}, known here is {FORMAT}; fix: use the version of millrace \
                  that wrote it, or a newer one"
             ))),
         }
@@ -220,7 +216,7 @@ impl Backup {
         Ok(self.look(log, true)?.map(|look| look.held))
     }
 
-    /// Opens a log to add blocks, after a look at its newest file; damage there is returned.
+    /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
     pub fn copy(&self, log: LogId) -> io::Result<Result<Copy, Damage>> {
         let directory = self.directory.join(log.to_string());
         if !directory.join("checkpoint").exists() {
@@ -240,7 +236,7 @@ impl Backup {
         let mut file = None;
         for (at, one) in look.segments.iter().enumerate().skip(look.stop.at) {
             let position = look.stop.position;
-            // Without a block it is made anew: a kill may have left it.
+            // A kill may have left a segment without blocks. It will be recreated.
             if at > look.stop.at || position <= SEGMENT_HEADER as u64 {
                 fs::remove_file(&one.path)?;
                 continue;
@@ -258,7 +254,7 @@ impl Backup {
         }))
     }
 
-    /// Looks at all files of a log, or at the newest durable one and what follows it.
+    /// Scans all files of a log, or only the newest durable file and later ones.
     pub(super) fn look(&self, log: LogId, whole: bool) -> io::Result<Result<Look, Damage>> {
         let directory = self.directory.join(log.to_string());
         let known = match read_checkpoint(&directory, log)? {
@@ -269,24 +265,16 @@ impl Backup {
         let newest = segments
             .iter()
             .rfind(|one| one.named < known.high_watermark);
-        let newest = newest.filter(|_| !whole).map(begins).transpose()?.flatten();
+        let newest = newest.filter(|_| !whole).and_then(|one| one.start);
         let start = newest.unwrap_or(known.log_start);
-        let mut epoch = start.prev_epoch;
-        let (walk, stop) = walk(&segments, &start, log, None, &mut |header| {
-            epoch = header.epoch;
-        })?;
-        if walk.next < known.high_watermark {
-            return Ok(Err(damage_at(&directory, &segments, walk.next, &stop)));
+        let stop = walk(&segments, start, log, Headers::Required, |_| true)?;
+        if stop.end.block < known.high_watermark {
+            return Ok(Err(stop.damage(&directory, &segments)));
         }
         let held = Held {
             log,
             start: known.log_start,
-            end: LogStart {
-                block: walk.next,
-                offset: walk.offset,
-                prev_epoch: epoch,
-                prev_crc: walk.crc,
-            },
+            end: stop.end,
             before: self.before(log)?,
         };
         Ok(Ok(Look {
@@ -334,8 +322,8 @@ impl Copy {
         self.held.start.block == self.held.end.block
     }
 
-    /// Adds blocks as a node sends them. The first one may be the last one held: it must be the
-    /// same.
+    /// Appends blocks received from a node. The first block may overlap the last stored block, and
+    /// must then match it.
     pub fn add(&mut self, mut run: &[u8]) -> Result<(), Refused> {
         while !run.is_empty() {
             let end = self.held.end;
@@ -371,12 +359,7 @@ impl Copy {
             file.write_all_at(bytes, *position)?;
             *position += len as u64;
             self.unsaved += len as u64;
-            self.held.end = LogStart {
-                block: header.block.next(),
-                offset: header.end_offset,
-                prev_epoch: header.epoch,
-                prev_crc: header.header_crc,
-            };
+            self.held.end = after(&header);
         }
         if self.unsaved >= SAVE_BYTES {
             self.save()?;
@@ -406,8 +389,8 @@ impl Copy {
         Ok(())
     }
 
-    /// The node's log begins at `start`, behind the end of this one: so does this one from now on.
-    /// What it holds is kept beside it.
+    /// Restarts the copy at `start`, the node's log start, which is past the copy's end. The blocks
+    /// copied so far move to a sibling directory.
     pub fn begin_anew(&mut self, start: LogStart) -> io::Result<()> {
         self.save()?;
         self.file = None;
@@ -438,7 +421,7 @@ impl Copy {
     }
 }
 
-/// Says durably that a log holds the blocks from `start` to `end`.
+/// Durably records that a log holds the blocks from `start` to `end`.
 fn save(
     directory: &Path,
     log: LogId,
@@ -466,7 +449,7 @@ pub(super) fn two_copies(known: &Checkpoint) -> Vec<u8> {
     bytes.repeat(2)
 }
 
-/// The checkpoint of a log in a backup, of which no byte may be another one.
+/// Reads a log's checkpoint from a backup. Both copies must be valid and identical.
 fn read_checkpoint(directory: &Path, log: LogId) -> io::Result<Result<Checkpoint, Damage>> {
     let file = directory.join("checkpoint");
     let bytes = match fs::read(&file) {
@@ -483,11 +466,11 @@ fn read_checkpoint(directory: &Path, log: LogId) -> io::Result<Result<Checkpoint
             file,
             position: (damaged.unwrap_or(0) * CHECKPOINT_COPY) as u64,
             block: BlockNo(0),
-            rule: "the checkpoint is damaged, or another log's",
+            rule: "the checkpoint is damaged, or another log's".to_owned(),
         }))
 }
 
-/// Writes a file under another name and then gives it its own, durably.
+/// Writes a temporary file and durably renames it to `path`.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
@@ -499,7 +482,8 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Keeps others from writing meanwhile. Who may only read a backup changes nothing in it.
+/// Locks out other writers. A process with read-only access cannot change the backup and takes no
+/// lock.
 fn lock(directory: &Path) -> io::Result<Option<File>> {
     let file = match File::create(directory.join("lock")) {
         Err(error)
@@ -514,7 +498,7 @@ fn lock(directory: &Path) -> io::Result<Option<File>> {
     };
     file.try_lock().map_err(|error| {
         let text = format!(
-            "{} is in use by another millrace ({error}); mend: wait until that has ended",
+            "{} is in use by another millrace ({error}); fix: wait until that has ended",
             directory.display()
         );
         io::Error::new(io::ErrorKind::ResourceBusy, text)

@@ -1,16 +1,15 @@
-//! The buffers of one core: aligned memory in powers of two, counted against one budget.
+//! The buffer pool of one core: aligned memory in powers of two, within one budget.
 //!
-//! Owns every byte that a payload ever lies in. A buffer is *owned* by whoever took it until its
-//! release, and *held* by each operation (a write, a read, a send) that uses its memory; its memory
-//! goes back to the free list when neither is left. While it is held its bytes do not change:
-//! `bytes_mut` panics. Clients' appends are counted apart, so that they can never take what the
-//! logs need to get rid of them. Free memory that nobody wanted for a while goes back to the
-//! system. Read `driver.rs` next.
+//! A buffer is *owned* from `take` until its release, and *held* by each write, read or send that
+//! uses it. It is free when it is neither. `bytes_mut` panics on a held buffer. Appends have their
+//! own share, so they cannot take the memory that the logs need to write them. Memory that stays
+//! free returns to the system. Read `driver.rs` next.
 
 use crate::buffers::Buffers;
 use crate::limits;
 use crate::types::BufferId;
 use glommio::io::DmaBuffer;
+use rustix::mm::{Advice, madvise};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::task::Waker;
@@ -30,16 +29,15 @@ pub(super) struct Pool {
     waiters: VecDeque<Waker>,
     core_waits: bool,
     freed: bool,
-    /// Bytes of the largest buffer refused since that was asked last.
+    /// Size in bytes of the largest buffer refused since the last `take_shortage`.
     short: usize,
 }
 
-/// Free buffers of one size. The one that was used last is used next, so the first ones are those
-/// that nobody wants.
+/// Free buffers of one size. Reuse is LIFO, so idle buffers collect at the front.
 #[derive(Debug, Default)]
 struct Free {
     buffers: Vec<DmaBuffer>,
-    /// How many there were at least since the last trim.
+    /// The lowest number of free buffers since the last trim.
     least: usize,
 }
 
@@ -130,12 +128,12 @@ impl Pool {
         }
         self.allocated += size;
         let mut buffer = glommio::allocate_dma_buffer_global(size);
-        // Once, so that no byte of it is ever undefined; also brings its pages in.
+        // Zero the buffer once, so that no byte is uninitialized. This also faults its pages in.
         buffer.as_bytes_mut().fill(0);
         Some(buffer)
     }
 
-    /// Gives back to the system what was free ever since the last call.
+    /// Frees the buffers that have been unused since the last call.
     pub(super) fn trim(&mut self) {
         for (class, free) in self.free.iter_mut().enumerate() {
             self.allocated -= free.least * (LEAST << class);
@@ -190,7 +188,7 @@ impl Pool {
         }
     }
 
-    /// Whether the core once found no room and memory has come back since.
+    /// Whether the core was refused a buffer and memory has been released since.
     pub(super) fn core_may_go_on(&mut self) -> bool {
         let may = self.core_waits && self.freed;
         if may {
@@ -259,12 +257,11 @@ impl Buffers for Pool {
     }
 }
 
-/// Frees a buffer's memory. The allocator may keep the addresses for itself; it does not keep the
-/// pages that belong to this buffer alone.
+/// Frees a buffer's memory. The allocator may keep the address range, but pages used only by this
+/// buffer return to the kernel.
 fn give_back(mut buffer: DmaBuffer) {
     let bytes = buffer.as_bytes_mut();
-    // SAFETY: takes an integer. Every Linux knows its page size.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let page = rustix::param::page_size();
     let whole = whole_pages(bytes.as_ptr() as usize, bytes.len(), page);
     if whole.is_empty() {
         return;
@@ -272,13 +269,18 @@ fn give_back(mut buffer: DmaBuffer) {
     let bytes = &mut bytes[whole];
     // SAFETY: the range is whole pages of memory that belongs to this buffer alone, and nobody
     // reads it again before it is dropped. Zeros in their place are as good as what was there.
-    let result =
-        unsafe { libc::madvise(bytes.as_mut_ptr().cast(), bytes.len(), libc::MADV_DONTNEED) };
-    debug_assert_eq!(result, 0, "pages of our own can be given back");
+    let result = unsafe {
+        madvise(
+            bytes.as_mut_ptr().cast(),
+            bytes.len(),
+            Advice::LinuxDontNeed,
+        )
+    };
+    debug_assert_eq!(result, Ok(()), "pages of our own can be given back");
 }
 
-/// The whole pages within `len` bytes at an address: a page may be larger than a buffer, and then
-/// others have a part of it.
+/// The whole pages within `len` bytes at `address`. A page may be larger than a buffer and shared
+/// with other allocations.
 fn whole_pages(address: usize, len: usize, page: usize) -> Range<usize> {
     let start = address.next_multiple_of(page) - address;
     let end = ((address + len) / page * page).saturating_sub(address);

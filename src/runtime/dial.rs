@@ -1,10 +1,9 @@
-//! Dialing other nodes: data connections when a shard asks, control connections always.
+//! Connects to other nodes: control connections always, data connections when a log asks.
 //!
-//! A peer's base port tells how many cores it listens with, and a core that does not own the log
-//! names the one that does; neither outlives the connection. Backoff of control connections starts
-//! short, so that a set that starts together is together soon. Every address of a node's name is
-//! tried, each with its share of the time. Read `names.rs` for the look-ups and `peer.rs` for what
-//! happens on an open connection.
+//! A peer's base port reports its number of cores, and a core that does not own the log redirects
+//! to the owner. Both facts are forgotten when the connection ends. The backoff starts short, so
+//! nodes that start together connect quickly. The addresses of a name share the timeout. Read
+//! `names.rs` and `peer.rs` next.
 
 use super::connection::{Connection, second_stream, write_all};
 use super::driver::Core;
@@ -43,7 +42,7 @@ struct Dialed {
     cores: usize,
 }
 
-/// Why there is none.
+/// Why a dial failed.
 enum Refusal {
     Io(io::Error),
     /// The log lives on another port.
@@ -99,7 +98,7 @@ async fn data(core: Rc<Core>, local: usize, node: NodeId) {
                 tracing::debug!(%node, %log, %error, "no connection");
                 break;
             }
-            // The shard says it, with its link.
+            // The shard reports the refusal with its link.
             Err(Refusal::There(refused) | Refusal::Here(refused)) => {
                 why = Some(refused);
                 break;
@@ -126,8 +125,8 @@ pub(super) async fn control(
                 backoff = FIRST_BACKOFF.min(longest);
                 core.refusals.over(Met::Dialing, node, None);
                 let cores = dialed.cores.max(1);
-                // One task more for each further core that may own logs of this core. A core past
-                // the number of shards owns none, whatever number the peer says.
+                // Start a task for each further peer core that may own logs of this core. The shard
+                // count caps the number of such cores, whatever the peer reports.
                 let shards = usize::from(core.node.config.cluster.shards);
                 for more in others.get()..cores.min(shards) {
                     let next = control(core.clone(), node, more, others.clone());
@@ -141,7 +140,7 @@ pub(super) async fn control(
             Err(refusal) => {
                 control_refused(&core, node, &refusal);
                 if matches!(refusal, Refusal::There(_) | Refusal::Here(_)) {
-                    // Only an operator mends this.
+                    // Only an operator fixes this.
                     backoff = longest;
                 }
             }
@@ -162,8 +161,8 @@ async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, lo
     super::server::end(core, &connection, &mut reader, ended).await;
 }
 
-/// Opens a connection to one of the addresses of a node. What a node said in refusal tells more
-/// than an address where nobody answers.
+/// Connects to one of a node's addresses. On failure, prefers an explicit refusal to an unreachable
+/// address, because it is more informative.
 async fn dial(
     core: &Rc<Core>,
     node: NodeId,
@@ -201,7 +200,7 @@ async fn dial(
     Err(refusal)
 }
 
-/// Why operators should look at a port where nobody answers; nothing if the node may just be down.
+/// The problem to report to operators for an unreachable port. None if the node may just be down.
 fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
     let name = core.node.address(node)?;
     let may_be_down = match base_port(core, node) == Some(port) {
@@ -239,8 +238,8 @@ async fn dial_address(
 }
 
 /// Registers a connection and starts its writing task. Every connection, dialed or accepted, passes
-/// here before its first byte: what is to wrap the stream (TLS) belongs here, under the frames and
-/// so under the exchange of proofs.
+/// here before its first byte. A stream wrapper such as TLS belongs here, below framing and
+/// authentication.
 pub(super) fn open(
     core: &Rc<Core>,
     stream: TcpStream,
@@ -261,7 +260,7 @@ pub(super) fn open(
     Ok((connection, reader))
 }
 
-/// Says Hello and proves what is asked for; the cores of the node that let this one in.
+/// Sends Hello and authenticates if challenged. Returns the peer's core count.
 async fn greet(
     core: &Core,
     connection: &Connection,
@@ -300,7 +299,7 @@ fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
             tracing::debug!(%node, %error, "no control connection");
         }
         Refusal::Port(port) if core.may_complain() => {
-            tracing::warn!(%node, port, "sent from core to core");
+            tracing::warn!(%node, port, "too many redirects between cores");
         }
         Refusal::Port(_) => {}
         Refusal::There(why) | Refusal::Here(why) => {

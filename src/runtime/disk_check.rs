@@ -1,17 +1,14 @@
-//! What the disk can do: three writers at once, as three nodes of a set on one machine would write.
+//! Measures the write throughput of a disk with three writers, like three nodes on one machine.
 //!
-//! Each writer keeps eight direct writes of 1 MiB in flight, each durable when it completes, over a
-//! file of its own that was allocated and written before. A record of a set of three is written
-//! three times, so a third of the total is the most that such a set can take on this disk. Leaves
-//! nothing behind.
+//! Each writer keeps eight direct, durable writes of 1 MiB in flight to its own prewritten file. A
+//! set of three writes each record three times, so it can reach a third of the total. The files are
+//! removed afterwards.
 
 use super::files::{AlignedBytes, allocate, open_direct};
 use io_uring::{IoUring, opcode, types};
-use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
@@ -70,14 +67,7 @@ pub fn measure(directory: &Path, seconds: u64) -> io::Result<DiskSpeed> {
 
 /// The name of a file system that is memory and no disk, if `directory` lies on one.
 pub fn memory_file_system(directory: &Path) -> io::Result<Option<&'static str>> {
-    let path = CString::new(directory.as_os_str().as_bytes())?;
-    // SAFETY: a statfs is integers; all zeros is a value of it.
-    let mut found: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the path ends with a zero byte, and the call fills in the struct that it is given.
-    if unsafe { libc::statfs(path.as_ptr(), &mut found) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(match found.f_type {
+    Ok(match rustix::fs::statfs(directory)?.f_type {
         libc::TMPFS_MAGIC => Some("tmpfs"),
         RAMFS_MAGIC => Some("ramfs"),
         _ => None,

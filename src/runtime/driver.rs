@@ -1,12 +1,9 @@
-//! The core of one executor: hands events to its shards and carries out what they decide.
+//! The state of one core: it passes events to its logs and carries out their actions.
 //!
-//! Every task of the executor reaches the shards through [`Core::deliver`]; what they decide is
-//! collected and carried out by one task, once per turn of ready events, so that disk operations
-//! and frames go out together. Owns the shards, the buffers, the disk and the table of connections;
-//! decides nothing. Nothing is borrowed across an await. Follow an append: `client.rs`, here,
-//! `shard.rs`.
-
-mod behind;
+//! It owns the logs, the buffers, the disk and the table of connections. Every task sends events
+//! through [`Core::deliver`]. One task collects the actions once per turn, so that disk operations
+//! and frames go out together. It also publishes the core's status and takes operators' orders.
+//! Nothing is borrowed across an await. An append goes on to `shard.rs`.
 
 use super::buffers::Pool;
 use super::connection::{Connection, Kind, Teller};
@@ -14,30 +11,35 @@ use super::disk::{Disk, Outcome};
 use super::handoff::{self, Handoffs};
 use super::local::{Clock, Signal};
 use super::node::Node;
-use super::refusals::Refusals;
+use super::refusals::{Met, Refusals};
+use super::resources;
 use super::twins::Twins;
+use super::usage::{Usage, thread_cpu_ns};
 use crate::limits;
-use crate::shard::{Action, Event, Notice, Part, Request, Shard, ShardStatus};
-use crate::snapshot::ShardUsage;
+use crate::shard::status::Refused;
+use crate::shard::{Action, Event, LogStatus, Notice, Part, ReplicatedLog, Request};
+use crate::snapshot::{CoreReport, Order, ShardUsage, Wish};
 use crate::types::{ConnectionId, Epoch, LogId, NodeId, Time};
-use crate::wire::body::Body;
-use crate::wire::message::Severity;
+use crate::wire::body::{Body, Channel};
+use crate::wire::code::Code;
+use crate::wire::message::{Message, Severity};
 use glommio::timer::Timer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-/// A shard whose time has come again at once still lets others run.
+/// Minimum timer wait, so that a shard that is due again at once lets other tasks run.
 const SHORTEST_WAIT: Duration = Duration::from_micros(50);
 
-/// Lines a second about what others did wrong.
+/// Maximum log lines per second about errors of clients and peers.
 const COMPLAINTS: u32 = 5;
-/// A connection's id begins with the core that it belongs to: no two of a node are equal.
+/// The high bits of a connection id hold its core's index, so ids are unique within a node.
 const HOME_SHIFT: u32 = 48;
 
 /// What the tasks of one executor share.
@@ -60,20 +62,20 @@ pub(super) struct Core {
     pub(super) stopped: Signal,
     /// Data connections that shards asked for.
     pub(super) dials: Dials,
-    /// The second of the last line about somebody else's mistake, and lines in it.
+    /// The second of the last log line about a remote error, and the line count in that second.
     complaints: Cell<(u64, u32)>,
-    /// Refusals between nodes that were told already.
+    /// Refusals between nodes that have already been logged.
     pub(super) refusals: Refusals,
-    /// Nodes that seem to be two.
-    pub(super) twins: Twins,
-    /// When a line last told that clients are turned away, and how many were since.
+    /// Detects two processes running with the same node id.
+    twins: Twins,
+    /// When refused clients were last logged, and how many have been refused since.
     pub(super) full_told: Cell<(Time, u64)>,
-    /// The same of connections that the system did not let it take.
+    /// The same for failed `accept` calls.
     pub(super) not_accepted_told: Cell<(Time, u64)>,
-    /// Bytes outside buffers that wait for sockets, of all connections.
+    /// Bytes queued outside pool buffers, summed over all connections.
     pub(super) queued_bytes: Rc<Cell<usize>>,
-    /// What each shard took so far, in the order of `logs`.
-    pub(super) usage: RefCell<Vec<ShardUsage>>,
+    /// Resource usage of each shard, in the order of `logs`.
+    pub(super) usage: Usage,
     /// Lanes to other cores.
     pub(super) handoffs: Handoffs,
 }
@@ -86,7 +88,7 @@ pub(super) struct Dials {
 }
 
 struct Local {
-    shard: Shard,
+    shard: ReplicatedLog,
     ready: bool,
     stopped: bool,
 }
@@ -96,7 +98,7 @@ impl Core {
         index: usize,
         node: Arc<Node>,
         (pool, disk, handoffs): (Pool, Disk, Handoffs),
-        shards: Vec<(LogId, Shard)>,
+        shards: Vec<(LogId, ReplicatedLog)>,
         clock: Clock,
     ) -> Core {
         let logs: Vec<LogId> = shards.iter().map(|(log, _)| *log).collect();
@@ -126,7 +128,7 @@ impl Core {
             full_told: Cell::new((Time(0), 0)),
             not_accepted_told: Cell::new((Time(0), 0)),
             queued_bytes: Rc::default(),
-            usage: RefCell::new(vec![ShardUsage::default(); logs.len()]),
+            usage: Usage::new(logs.len()),
             logs,
             handoffs,
         };
@@ -164,34 +166,34 @@ impl Core {
         let local = &mut self.shards.borrow_mut()[log];
         local.shard.handle(now, event, &mut *self.pool.borrow_mut());
         local.ready = true;
-        self.note_shard(log, began);
+        self.usage.note_shard(log, began);
         self.work.notify();
     }
 
     /// Whether a log could be handed over to `to` now; none if it is not led here.
-    pub(super) fn can_hand_over(&self, log: usize, to: NodeId) -> Option<bool> {
+    fn can_hand_over(&self, log: usize, to: NodeId) -> Option<bool> {
         self.shards.borrow()[log].shard.can_promote(to)
     }
 
-    /// Whether a log is read again to find damage.
-    pub(super) fn can_scrub(&self, log: usize) -> bool {
+    /// Whether a log can be scrubbed.
+    fn can_scrub(&self, log: usize) -> bool {
         self.shards.borrow()[log].shard.can_scrub()
     }
 
     /// Whether an operator has paused the link of a log with `peer`; none if there is none.
-    pub(super) fn is_link_paused(&self, log: usize, peer: NodeId) -> Option<bool> {
+    fn is_link_paused(&self, log: usize, peer: NodeId) -> Option<bool> {
         self.shards.borrow()[log].shard.is_link_paused(peer)
     }
 
-    /// What the shards of this core say of themselves.
-    pub(super) fn statuses(&self) -> Vec<ShardStatus> {
+    /// The status of each shard of this core.
+    pub(super) fn statuses(&self) -> Vec<LogStatus> {
         let now = self.clock.now();
         let shards = self.shards.borrow();
         shards.iter().map(|local| local.shard.status(now)).collect()
     }
 
-    /// Logs whose leader has an open epoch as far as this node knows: those of this core as they
-    /// are, those of other cores as they last published themselves.
+    /// Logs whose leader has an open epoch, as far as this node knows. Uses live state for this
+    /// core and the last published status for other cores.
     pub(super) fn open_epochs(&self) -> BTreeMap<LogId, Epoch> {
         let now = self.clock.now();
         let mut open = BTreeMap::new();
@@ -208,7 +210,7 @@ impl Core {
         open
     }
 
-    /// Who leads each log, as far as this node knows: from the same sources.
+    /// The known leader of each log, from the same sources as `open_epochs`.
     pub(super) fn leaders(&self) -> BTreeMap<LogId, NodeId> {
         let mut leaders = BTreeMap::new();
         for (log, local) in self.logs.iter().zip(self.shards.borrow().iter()) {
@@ -224,7 +226,7 @@ impl Core {
         leaders
     }
 
-    /// A buffer may have been let go of by somebody other than a shard.
+    /// Call this when code outside the shards may have released a buffer.
     pub(super) fn memory_may_have_come_back(&self) {
         if self.pool.borrow_mut().core_may_go_on() {
             for log in 0..self.logs.len() {
@@ -233,7 +235,7 @@ impl Core {
         }
     }
 
-    /// Somebody found no buffer: the logs give back what they only keep.
+    /// Asks the logs to release cached buffers if an allocation has failed.
     fn relieve(&self) {
         let bytes = self.pool.borrow_mut().take_shortage();
         if bytes > 0 {
@@ -268,7 +270,7 @@ impl Core {
         }
     }
 
-    /// Takes in what the disk has done, then carries out all that the shards want.
+    /// Processes disk completions, then executes the shards' actions.
     fn collect(&self) {
         self.take_completions();
         self.relieve();
@@ -309,7 +311,7 @@ impl Core {
                 None => break,
             }
         }
-        self.note_shard(log, began);
+        self.usage.note_shard(log, began);
         true
     }
 
@@ -335,7 +337,7 @@ impl Core {
             }
             Action::Close { connection, code } => {
                 if let Some(connection) = self.connection(connection) {
-                    // The shard has forgotten it: no event of it may reach the shard any more.
+                    // The shard has dropped the connection and must get no more events from it.
                     connection.known_to.borrow_mut().remove(&log);
                     connection.refuse(code, [0, 0], 0, self.logs[log]);
                     connection.close_after_queue(self.close_by());
@@ -359,7 +361,7 @@ impl Core {
             let bytes = head.len() + payload;
             let pool = &mut self.pool.borrow_mut();
             connection.send_parts(head, parts, Some(Teller::Log(log)), pool);
-            self.note_sent(log, &connection, bytes, began);
+            self.usage.note_sent(log, &connection, bytes, began);
         }
     }
 
@@ -377,7 +379,7 @@ impl Core {
         }
     }
 
-    /// A request has its answer: the connection that it goes to, if that is still there.
+    /// Marks a request as answered. Returns its connection if that still exists.
     pub(super) fn answered(&self, request: Request) -> Option<Rc<Connection>> {
         let connection = self.connection(request.connection)?;
         let waiting = connection
@@ -424,8 +426,8 @@ impl Core {
         self.deliver(done.log, Event::Disk { ticket, result });
     }
 
-    /// Whether there may be a line about what somebody else did wrong. A few a second: strangers
-    /// can make as many mistakes as they like, and the counters tell of all.
+    /// Rate-limits log lines about remote errors to a few a second. Remote hosts can cause any
+    /// number of errors, and the counters record them all.
     pub(super) fn may_complain(&self) -> bool {
         let second = self.clock.now().0 / 1_000_000;
         let (last, lines) = self.complaints.get();
@@ -434,7 +436,137 @@ impl Core {
         lines <= COMPLAINTS
     }
 
-    /// When a payload whose buffer was just taken must be here.
+    /// Publishes the status of this core and its shards.
+    pub(super) fn publish(&self) {
+        resources::watch(&self.node.config.node.data_dir);
+        let statuses = self.statuses();
+        self.node.published[self.index].put(statuses);
+        let now = Instant::now();
+        for (log, local) in self.shards.borrow().iter().enumerate() {
+            self.usage.note_lag(log, now, &local.shard);
+        }
+        let disk = self.disk.borrow();
+        let of = |log: usize| ShardUsage {
+            disk_writes: disk.writes(log),
+            ..self.usage.of(log)
+        };
+        let logs = self.logs().iter().enumerate();
+        let report = CoreReport {
+            at: Some(now),
+            stopping: self.stopping.get(),
+            cpu_ns: thread_cpu_ns(),
+            connections_open: self.connections.borrow().len(),
+            buffer_bytes: self.pool.borrow().allocated(),
+            usage: logs.map(|(index, log)| (*log, of(index))).collect(),
+        };
+        self.node.reports[self.index].put(report);
+    }
+
+    /// Carries out what operators have ordered.
+    pub(super) fn take_orders(&self) {
+        while let Some(order) = self.node.mailboxes[self.index].take() {
+            let Order { wish, answer } = order;
+            let mut done = Vec::new();
+            for (index, log) in self.logs().iter().enumerate() {
+                let (changes, event) = match wish {
+                    Wish::Pause { peer, pause } => {
+                        let paused = self.is_link_paused(index, peer);
+                        let changes = paused.map(|paused| paused != pause);
+                        (changes, Event::PauseLink { peer, pause })
+                    }
+                    Wish::Promote { shard, .. } if log.shard != shard => continue,
+                    Wish::Promote { to, .. } => {
+                        (self.can_hand_over(index, to), Event::Promote { to })
+                    }
+                    Wish::CatchUp { bytes_per_s } => {
+                        let bytes_per_s = self.node.share_of_pace(bytes_per_s);
+                        (Some(true), Event::CatchUp { bytes_per_s })
+                    }
+                    Wish::Scrub { read } => {
+                        let can = self.can_scrub(index).then_some(true);
+                        (can, Event::Scrub { read })
+                    }
+                };
+                let Some(changes) = changes else {
+                    continue;
+                };
+                done.push((*log, changes));
+                if changes {
+                    tracing::info!(%log, ?wish, "an operator's order");
+                    self.deliver(index, event);
+                }
+            }
+            // Whoever asked may have gone.
+            let _ = answer.send(done);
+        }
+    }
+
+    /// Whether a refusal is worth a line. `log` is the one that a data connection is for.
+    pub(super) fn is_refusal_news(
+        &self,
+        met: Met,
+        node: NodeId,
+        log: Option<LogId>,
+        code: Code,
+    ) -> bool {
+        let known = self.node.config.cluster.address(node).is_some();
+        let here = log.is_none_or(|log| self.local(log).is_some());
+        let news = !known || !here || self.refusals.is_news(met, node, log, code);
+        news && self.may_complain()
+    }
+
+    /// Whether this core has an open connection with a node.
+    pub(super) fn is_connected_to(&self, peer: NodeId) -> bool {
+        let connections = self.connections.borrow();
+        let mut alive = connections.values().filter(|one| !one.is_dead());
+        alive.any(|one| matches!(one.kind.get(), Kind::Peer { node, .. } if node == peer))
+    }
+
+    /// Tells the shards that this node and a peer refuse to talk.
+    pub(super) fn tell_refused(&self, peer: NodeId, why: Refused) {
+        for log in 0..self.logs().len() {
+            self.deliver(log, Event::PeerRefused { peer, why });
+        }
+    }
+
+    /// A data connection of a node for a log was accepted.
+    pub(super) fn watch_for_twins(&self, node: NodeId, log: LogId, newer: SocketAddr) {
+        let Some(local) = self.local(log) else {
+            return;
+        };
+        let is_same = |kind| match kind {
+            Kind::Peer {
+                node: other,
+                channel: Channel::Data,
+                dialed: false,
+            } => other == node,
+            _ => false,
+        };
+        let older = {
+            let connections = self.connections.borrow();
+            let mut open = connections.values().filter(|one| !one.is_ending());
+            let older =
+                open.find(|one| is_same(one.kind.get()) && one.known_to.borrow().contains(&local));
+            older.map(|one| one.address)
+        };
+        let Some(older) = older else {
+            return;
+        };
+        if self.twins.note(node, log, self.clock.now()) && self.may_complain() {
+            let message = Message::TwoOfOneId;
+            let (id, fix) = (message.name(), message.fix());
+            tracing::error!(
+                id,
+                %log,
+                %older,
+                %newer,
+                "two processes seem to be node {node}: {}; fix: {fix}",
+                message.meaning()
+            );
+        }
+    }
+
+    /// The deadline for receiving a payload whose buffer was just taken.
     pub(super) fn payload_by(&self) -> Time {
         self.clock.now().plus_us(limits::PAYLOAD_MS * 1000)
     }
@@ -465,7 +597,7 @@ impl Core {
         let dropped = connection.drop_queue(&mut self.pool.borrow_mut());
         self.memory_may_have_come_back();
         for (teller, bytes) in dropped {
-            // The owner of a log elsewhere was told that all is gone.
+            // Logs on other cores were already notified that the connection is gone.
             if let Teller::Log(log) = teller
                 && connection.known_to.borrow().contains(&log)
             {
@@ -475,19 +607,19 @@ impl Core {
         self.connection_ends(connection);
     }
 
-    /// Looks up when a shard wants to see the clock again.
+    /// Updates the earliest timer deadline of the shards.
     fn note_deadline(&self) {
         let shards = self.shards.borrow();
         let next = shards.iter().filter_map(|local| local.shard.poll_timeout());
         let next = next.min();
         let before = self.deadline.replace(next);
-        // A later one than before is looked up when the earlier one has passed.
+        // The timer task picks up a later deadline when the earlier one expires.
         if next.is_some_and(|next| before.is_none_or(|before| next < before)) {
             self.deadline_moved.notify();
         }
     }
 
-    /// The task that tells shards that their time has come: never ends.
+    /// The task that fires the shards' timers. It never ends.
     pub(super) async fn keep_time(self: Rc<Core>) {
         let mut timer = Timer::new(Duration::ZERO);
         let mut armed = None;

@@ -1,10 +1,8 @@
-//! Blocking work on files and names: what the ring cannot do, or not without a thread of the
-//! kernel.
+//! Blocking file operations: open, allocate, rename and free.
 //!
-//! Everything here blocks and belongs on a blocking thread or before the first executor. "Durable"
-//! is done with a full fsync of the file and of the directory that names it. Nothing is ever
-//! replaced but by a copy of itself (`links.rs`): a rename onto an existing name is an error. Read
-//! `disk.rs` next.
+//! Call them on a blocking thread, or before the first executor starts. "Durable" means an fsync of
+//! the file and of its directory. A rename onto an existing name is an error; only `links.rs`
+//! replaces a file, with a copy of itself. Read `disk.rs` next.
 
 use super::filesystem::{check_with_neighbours, settled_bytes, write_in_place};
 use super::links::{is_linked, replace_by_copy};
@@ -14,12 +12,11 @@ use crate::config::ConfigError;
 use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use crate::shard::{DiskError, FileEntry, FileName};
 use crate::types::BlockNo;
+use crate::wire::segment;
+use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::ffi::CString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -31,7 +28,7 @@ pub(super) enum Job {
     Provide,
     Name(BlockNo),
     Free(FileName),
-    /// Opens a file again, after a copy has taken its place if it has a hard link.
+    /// Reopens a file. A hard-linked file is first replaced with a copy.
     Separate(FileName),
     SyncDirectory,
 }
@@ -44,7 +41,7 @@ pub(super) struct Place {
 }
 
 impl Job {
-    /// The file that it is about, by its name in the log's directory; empty for the directory.
+    /// The name of the job's file in the log's directory. Empty for the directory itself.
     fn file(self) -> String {
         match self {
             Job::Open(name) | Job::Free(name) | Job::Separate(name) => file_name(name),
@@ -59,10 +56,10 @@ impl Place {
         self.directory.join(file_name(name))
     }
 
-    /// Bytes from the start of a file in which a write need not ask to be durable.
+    /// Length of the file prefix in which writes need no sync flag.
     pub(super) fn settled(&self, file: &File) -> u64 {
         if self.dsync {
-            // Each write waits for the medium as the file was opened.
+            // The file's open flags already make every write durable.
             return u64::MAX;
         }
         settled_bytes(file)
@@ -77,7 +74,7 @@ impl Place {
                 spares.provide(&target).and_then(|()| {
                     let opened = open_direct(&target, false, self.dsync);
                     if opened.is_err() {
-                        // It was not provided: the next attempt must find the name free.
+                        // Provisioning failed. Free the name for the next attempt.
                         let _ = fs::remove_file(&target);
                     }
                     opened.map(Some)
@@ -96,16 +93,16 @@ impl Place {
             if can_wait && is_out_of_descriptors(&error) {
                 if !spares.out_of_descriptors.swap(true, Ordering::Relaxed) {
                     tracing::error!(%error, "no descriptor is left for the next segment: the logs \
-                        of this node refuse appends until there is one, and can be read; mend: \
+                        of this node refuse appends until there is one, and can be read; fix: \
                         raise the limit of open files (LimitNOFILE in the service, or prlimit for \
                         the running node)");
                 }
                 return DiskError::NoSpace;
             }
             let failed = disk_error(&error);
-            // A full disk is told of once, by the log that needs the space.
+            // The log that needs the space reports a full disk, once.
             if let Some(denied) = denied(&self.directory.join(job.file()), &error) {
-                tracing::error!("{denied}; mend: {}", OWNER_MEND);
+                tracing::error!("{denied}; fix: {}", OWNER_FIX);
             } else if failed != DiskError::NoSpace {
                 let directory = self.directory.display();
                 tracing::error!(%error, ?job, %directory, "a file operation failed");
@@ -114,8 +111,7 @@ impl Place {
         })
     }
 
-    /// Gives a file back. One that has the name of a segment and never was one stays, under another
-    /// name.
+    /// Reclaims a file. A foreign file that is only named like a segment is renamed and kept.
     fn free(&self, name: FileName, spares: &Spares) -> io::Result<()> {
         let path = self.path(name);
         if begins_as_segment(&path)? {
@@ -129,11 +125,12 @@ impl Place {
         let aside = unused.expect("numbers do not end");
         rename_new(&path, &aside)?;
         let (path, aside) = (path.display(), aside.display());
-        tracing::warn!(%path, %aside, "not a segment of a log in spite of its name: set aside");
+        tracing::warn!(%path, %aside, "named like a segment but is not one: set aside");
         sync_directory(&self.directory)
     }
 
-    /// The file, after which no write of the node reaches what a hard link names.
+    /// Opens a file, first replacing it with a copy if it is hard-linked. The node's writes then
+    /// never reach the link.
     fn separate(&self, name: FileName, spares: &Spares) -> io::Result<File> {
         let path = self.path(name);
         if is_linked(&File::open(&path)?) {
@@ -143,21 +140,20 @@ impl Place {
             tracing::info!(%path, "this file has a hard link (cp -al?): the node goes on in a \
                 copy, and the link keeps the old file");
         }
-        // Also after a copy whose name may not have become durable.
+        // Always sync: the rename of an earlier copy may not be durable yet.
         sync_directory(&self.directory)?;
         open_direct(&path, false, true)
     }
 
     fn name(&self, base: BlockNo) -> io::Result<()> {
-        // First, so that nothing is renamed without a descriptor for the rest.
+        // Open the directory first, so that the sync after the rename cannot lack a descriptor.
         let directory = File::open(&self.directory)?;
         let (from, to) = (FileName::Next, FileName::Segment(base));
         rename_new(&self.path(from), &self.path(to))?;
         directory.sync_all()
     }
 
-    /// Creates the directory and its zeroed checkpoint if they are not there, durably; lists the
-    /// log's files.
+    /// Durably creates the directory and a zeroed checkpoint if missing. Returns the log's files.
     pub(super) fn prepare(&self) -> io::Result<Vec<FileEntry>> {
         create_directory(&self.directory)?;
         check_with_neighbours(&self.directory)?;
@@ -171,7 +167,7 @@ impl Place {
             }
             let file = open_direct(&checkpoint, true, false)?;
             allocate(&file, whole)?;
-            // Whatever a shorter file holds stays: it is for recovery to judge.
+            // Keep the contents of a short file: recovery validates them.
             let from = len.next_multiple_of(CHECKPOINT_COPY as u64);
             let zeros = AlignedBytes::zeroed(2 * CHECKPOINT_COPY);
             file.write_all_at(&zeros.bytes()[from as usize..], from)?;
@@ -197,7 +193,7 @@ impl Place {
     }
 }
 
-/// Whether a file begins with what this program writes there: the mark of a segment, or zeros.
+/// Whether a file begins with the segment magic or zeros, as this program's files do.
 fn begins_as_segment(path: &Path) -> io::Result<bool> {
     let mut bytes = Vec::new();
     let first = DISK_ALIGNMENT as u64;
@@ -215,7 +211,7 @@ pub(super) fn file_name(name: FileName) -> String {
     match name {
         FileName::Checkpoint => "checkpoint".to_owned(),
         FileName::Next => "next.seg".to_owned(),
-        FileName::Segment(base) => format!("{:020}.seg", base.0),
+        FileName::Segment(base) => segment::file_name(base),
     }
 }
 
@@ -223,22 +219,18 @@ pub(super) fn parse_name(name: &str) -> Option<FileName> {
     match name {
         "checkpoint" => Some(FileName::Checkpoint),
         "next.seg" => Some(FileName::Next),
-        _ => {
-            let base = name.strip_suffix(".seg").filter(|base| base.len() == 20)?;
-            Some(FileName::Segment(BlockNo(base.parse().ok()?)))
-        }
+        _ => segment::base_of(name).map(FileName::Segment),
     }
 }
 
-/// What mends a file that the node may not use.
-pub(super) const OWNER_MEND: &str =
+/// What fixes a file that the node may not use.
+pub(super) const OWNER_FIX: &str =
     "give the file to that user (chown), or let it read and write (chmod u+rw)";
 
-/// That a file may not be used, with its name and the user, if that is what the error says.
+/// For a permission error, a message that names the file and the user.
 pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
     let is_denied = matches!(error.raw_os_error(), Some(libc::EACCES | libc::EPERM));
-    // SAFETY: the call takes nothing and cannot fail.
-    let user = unsafe { libc::geteuid() };
+    let user = rustix::process::geteuid().as_raw();
     let path = path.display();
     is_denied.then(|| format!("user {user}, as which the node runs, may not use {path} ({error})"))
 }
@@ -246,28 +238,28 @@ pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
 /// Why the node cannot start: a file or directory of its data cannot be used.
 pub(super) fn refused_file(path: &Path, error: &io::Error, rule: &str) -> ConfigError {
     if let Some(denied) = denied(path, error) {
-        let rule = "the node's user must own what lies there";
-        return ConfigError::new("node.data_dir", denied, rule, OWNER_MEND);
+        let rule = "the node's user must own these files";
+        return ConfigError::new("node.data_dir", denied, rule, OWNER_FIX);
     }
     if error.raw_os_error() == Some(libc::EXDEV) {
         let value = format!("{}, which lies on another file system", path.display());
         let rule = "the node moves segment files between the directories of its data";
-        let mend = "put all of node.data_dir on one file system, without symlinks or mounts in it";
-        return ConfigError::new("node.data_dir", value, rule, mend);
+        let fix = "put all of node.data_dir on one file system, without symlinks or mounts in it";
+        return ConfigError::new("node.data_dir", value, rule, fix);
     }
-    let mend = match error.raw_os_error() {
+    let fix = match error.raw_os_error() {
         Some(libc::EINVAL | libc::EOPNOTSUPP) => "use a file system with O_DIRECT: ext4 or xfs",
         _ => "see the error and the kernel's log: correct the path or the disk",
     };
     let value = format!("{} ({error})", path.display());
-    ConfigError::new("node.data_dir", value, rule, mend)
+    ConfigError::new("node.data_dir", value, rule, fix)
 }
 
 fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// What the log is told of a failure.
+/// Converts an I/O error to the error that the log receives.
 pub(super) fn disk_error(error: &io::Error) -> DiskError {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => DiskError::NoSpace,
@@ -286,7 +278,7 @@ pub(super) fn open_direct(path: &Path, create: bool, dsync: bool) -> io::Result<
         .open(path)
 }
 
-/// Files can do without it: the disk is then full earlier.
+/// Tries to disable copy-on-write. Failure only means that the disk fills up earlier.
 pub(super) fn prefer_in_place(directory: &Path) {
     if let Err(error) = write_in_place(directory) {
         let path = directory.display();
@@ -295,7 +287,7 @@ pub(super) fn prefer_in_place(directory: &Path) {
     }
 }
 
-/// Creates a directory that may exist, with its name durable in the one above it.
+/// Creates a directory if missing and syncs its parent.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         fs::create_dir_all(path)?;
@@ -309,15 +301,9 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     sync_directory(path)
 }
 
-/// Bytes that may still be taken of the file system that holds `path`, by those who are not root.
+/// Bytes available to non-root users on the file system that holds `path`.
 pub(super) fn available(path: &Path) -> io::Result<u64> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: the struct is integers, and the call fills it in.
-    let mut found: libc::statvfs64 = unsafe { std::mem::zeroed() };
-    // SAFETY: the string ends with a zero, and both live through the call.
-    if unsafe { libc::statvfs64(path.as_ptr(), &mut found) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let found = rustix::fs::statvfs(path)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
@@ -328,53 +314,28 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 
 /// Renames a file to a name that does not exist.
 pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
-    let from = CString::new(from.as_os_str().as_bytes())?;
-    let to = CString::new(to.as_os_str().as_bytes())?;
-    // SAFETY: both are strings that end with a zero and live through the call.
-    let result = unsafe {
-        libc::renameat2(
-            libc::AT_FDCWD,
-            from.as_ptr(),
-            libc::AT_FDCWD,
-            to.as_ptr(),
-            libc::RENAME_NOREPLACE,
-        )
-    };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }
 
 /// Gives a file its length and its space.
 pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
-    fallocate(file, 0, bytes)
+    fallocate(file, FallocateFlags::empty(), bytes)
 }
 
-/// The same, and all of it reads as zeros without being written.
+/// Like `allocate`, but the whole file then reads as zeros without being written.
 pub(super) fn allocate_zero_range(file: &File, bytes: u64) -> io::Result<()> {
-    match fallocate(file, libc::FALLOC_FL_ZERO_RANGE, bytes) {
+    match fallocate(file, FallocateFlags::ZERO_RANGE, bytes) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
             file.set_len(0)?;
-            fallocate(file, 0, bytes)
+            fallocate(file, FallocateFlags::empty(), bytes)
         }
         done => done,
     }
 }
 
-fn fallocate(file: &File, mode: i32, bytes: u64) -> io::Result<()> {
-    loop {
-        // SAFETY: takes integers only.
-        let result = unsafe { libc::fallocate64(file.as_raw_fd(), mode, 0, bytes as i64) };
-        if result == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
-        }
-    }
+fn fallocate(file: &File, mode: FallocateFlags, bytes: u64) -> io::Result<()> {
+    let call = || rustix::fs::fallocate(file, mode, 0, bytes);
+    Ok(rustix::io::retry_on_intr(call)?)
 }
 
 /// Memory at a 4096-aligned address, outside every pool: for zeros and probes.

@@ -1,31 +1,30 @@
-//! Whose data directory it is: `node.toml`, and the lock of the running process.
+//! The identity of a data directory: `node.toml`, `members.toml` and the lock.
 //!
-//! A data directory belongs to one node of one cluster with one number of shards, for ever; that is
-//! written once. What the cluster is finalized with (`wire/capability.rs`) is written beside it and
-//! only grows: it is of the node, not of one log, it must be read before anything else of the
-//! directory, and a version that does not know the file's words refuses to start, so a downgrade
-//! ends before it touches a log. The number of the disk and the members of the cluster
-//! (`wire/disks.rs`) are in `members.toml`, a file of its own: an older version, which knows
-//! neither, still starts with the directory until the cluster is finalized. One process at a time
-//! uses the directory. The lock is the kernel's
-//! (`flock`), so it ends with the process, however that ends.
+//! `node.toml` fixes the node, the cluster and the number of shards. It also lists the finalized
+//! capabilities (`wire/capability.rs`), which only grow. It is read first, so a version that is too
+//! old refuses to start before it touches a log.
+//!
+//! `members.toml` holds the disk's id and the members (`wire/disks.rs`). It is separate so that
+//! older versions still start until the cluster is finalized. The lock (`flock`) admits one process
+//! at a time and ends with the process.
 
 use super::files::{create_directory, rename_new, sync_directory};
 use crate::config::{Config, ConfigError, Kind};
 use crate::types::NodeId;
 use crate::wire::capability::Capabilities;
 use crate::wire::disks::{Member, Membership, Standing};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a dead process's last writes may take before its lock counts as that of a live one.
+/// How long a dead process's in-flight writes may hold the lock. After that the holder counts as
+/// alive.
 const LAST_WRITES: Duration = Duration::from_secs(2);
 
-/// Which disk it is, and which ones belong to the cluster.
+/// The file that identifies this disk and the cluster's member disks.
 const MEMBERS: &str = "members.toml";
 
 /// Version of everything in the directory.
@@ -38,7 +37,7 @@ struct Identity {
     cluster: u32,
     node: u32,
     shards: u16,
-    /// Directories of before there was a choice are a set's.
+    /// Directories that predate this field belong to a set.
     #[serde(default = "set")]
     kind: String,
     /// Names of the capabilities that the cluster is finalized with.
@@ -81,8 +80,8 @@ pub fn is_in_use(directory: &Path) -> bool {
 
 /// Takes the directory for this process, as long as the file is open.
 pub fn lock(directory: &Path) -> Result<File, ConfigError> {
-    let fail = |value: String, rule: &str, mend: &str| {
-        Err(ConfigError::new("node.data_dir", value, rule, mend))
+    let fail = |value: String, rule: &str, fix: &str| {
+        Err(ConfigError::new("node.data_dir", value, rule, fix))
     };
     let path = directory.join("lock");
     let file = OpenOptions::new()
@@ -99,8 +98,7 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
     };
     let until = Instant::now() + LAST_WRITES;
     loop {
-        // SAFETY: takes integers only; the descriptor is open.
-        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(file);
         }
         if Instant::now() >= until {
@@ -109,30 +107,27 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
         std::thread::sleep(Duration::from_millis(5));
     }
     let value = directory.display().to_string();
-    let rule = "one process at a time may use a data directory, and another one does, or its last \
-                writes have not ended";
+    let rule = "one process at a time may use a data directory; another process holds the lock \
+                or still has writes in flight";
     fail(value, rule, "stop that process, or name another directory")
 }
 
-/// Whether the directory belongs to the configured node; writes that down if nobody did before and
-/// `write` is set. What its cluster is finalized with; refused if this version does not know that.
+/// Checks that the directory belongs to the configured node. Records the identity if there is none
+/// and `write` is set. Returns the cluster's finalized capabilities, or an error if this version
+/// does not know them.
 pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> {
     let directory = &config.node.data_dir;
     let ours = of(config, Capabilities::NONE);
     let path = directory.join("node.toml");
-    let fail = |error: &dyn std::fmt::Display, rule: &str, mend: &str| {
+    let fail = |error: &dyn std::fmt::Display, rule: &str, fix: &str| {
         let value = format!("{} ({error})", path.display());
-        ConfigError::new("node.data_dir", value, rule, mend)
+        ConfigError::new("node.data_dir", value, rule, fix)
     };
     match fs::read_to_string(&path) {
         Ok(text) => {
             let found: Identity = toml::from_str(&text).map_err(|error| {
-                let mend = "restore it from what `millrace status` last said";
-                fail(
-                    &error.message(),
-                    "node.toml must be as it was written",
-                    mend,
-                )
+                let fix = "restore it from what `millrace status` last said";
+                fail(&error.message(), "node.toml must be as it was written", fix)
             })?;
             compare(directory, &found, &ours)?;
             let finalized = finalized(&path, &found)?;
@@ -143,7 +138,7 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
             if !write {
                 return Ok(Capabilities::NONE);
             }
-            // Before node.toml: a directory that has that one alone is of an older version.
+            // Write members.toml first: node.toml alone marks a directory of an older version.
             check_members(config, true)?;
             let written = write_down(directory, &ours);
             written.map(|()| Capabilities::NONE).map_err(|error| {
@@ -184,9 +179,9 @@ fn check_members(config: &Config, write: bool) -> Result<(), ConfigError> {
     made().map_err(|error| {
         let value = format!("{} ({error})", path.display());
         let rule = "members.toml must be readable and as it was written";
-        let mend = "correct its owner or its disk; if it is damaged, start this node with an empty \
+        let fix = "correct its owner or its disk; if it is damaged, start this node with an empty \
                     data directory while all others run";
-        ConfigError::new("node.data_dir", value, rule, mend)
+        ConfigError::new("node.data_dir", value, rule, fix)
     })
 }
 
@@ -212,7 +207,7 @@ pub(super) fn standing(config: &Config) -> io::Result<Standing> {
         toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()))?;
     let number = |text: &str| u64::from_str_radix(text, 16).map_err(io::Error::other);
     if found.format != FORMAT {
-        return Err(io::Error::other("it is of a later version"));
+        return Err(io::Error::other("a newer version wrote it"));
     }
     let mut members = Vec::new();
     for row in &found.members {
@@ -268,7 +263,7 @@ pub(super) fn write_standing(config: &Config, standing: &Standing) -> io::Result
     sync_directory(directory)
 }
 
-/// What a node of this configuration writes down.
+/// The identity that a node with this configuration records.
 fn of(config: &Config, finalized: Capabilities) -> Identity {
     Identity {
         format: FORMAT,
@@ -280,22 +275,23 @@ fn of(config: &Config, finalized: Capabilities) -> Identity {
     }
 }
 
-/// What a directory says that its cluster is finalized with.
+/// The finalized capabilities recorded in a directory.
 fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError> {
     let names = found.finalized.iter().map(String::as_str);
     Capabilities::from_names(names).map_err(|name| {
         let value = format!("{} (finalized with {name})", path.display());
         let rule = format!(
-            "a node has all that its cluster is finalized with, and millrace {} does not know this",
+            "a node must support every finalized capability, and millrace {} does not know this \
+             one",
             env!("CARGO_PKG_VERSION")
         );
-        let mend = "start the version that finalized the cluster, or a newer one; nothing was \
+        let fix = "start the version that finalized the cluster, or a newer one; nothing was \
                     changed";
-        ConfigError::new("node.data_dir", value, &rule, mend)
+        ConfigError::new("node.data_dir", value, &rule, fix)
     })
 }
 
-/// Writes down, durably, that the cluster is finalized with these. The directory is this process's.
+/// Durably records the finalized capabilities. This process must hold the directory lock.
 pub(super) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
     let directory = &config.node.data_dir;
     let text = toml::to_string(&of(config, capabilities)).map_err(io::Error::other)?;
@@ -327,8 +323,8 @@ fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), Co
             let directory = directory.display();
             let value = format!("{directory} (its {what} is {theirs}, {key} is {ours})");
             let rule = "a data directory belongs to one node of one cluster";
-            let mend = format!("name another directory or correct {key}");
-            return Err(ConfigError::new("node.data_dir", value, rule, mend));
+            let fix = format!("name another directory or correct {key}");
+            return Err(ConfigError::new("node.data_dir", value, rule, fix));
         }
     }
     Ok(())

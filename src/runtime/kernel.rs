@@ -1,14 +1,13 @@
-//! What the running kernel says of itself: whether the machine was restarted, and whether this
-//! version is known to stall writes.
+//! Reads the boot id and the version of the kernel.
+//!
+//! The boot id shows whether the machine has restarted. Some versions are known to stall writes.
 
-use std::ffi::CStr;
 use std::fs;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The kernel's boot id: another one means that the machine was restarted in between. If it cannot
-/// be read, nobody knows whether it was, so each start gets one of its own. `dsync`: whether writes
-/// survive a restart anyway.
+/// The kernel's boot id, which changes with each reboot. If it is unreadable, a reboot cannot be
+/// ruled out, so each start gets a new id. `dsync`: whether writes survive a reboot anyway.
 pub(super) fn boot_id(dsync: bool) -> [u8; 16] {
     let text = fs::read_to_string(BOOT_ID).unwrap_or_default();
     read_boot_id(&text).unwrap_or_else(|| {
@@ -16,7 +15,7 @@ pub(super) fn boot_id(dsync: bool) -> [u8; 16] {
             tracing::warn!(
                 "{BOOT_ID} cannot be read: with log.sync = \"none\" each start after a crash \
                  counts as one after a loss of power, and this node may have to catch up before \
-                 it leads; mend: let the service read it (systemd: ProcSubset=all)"
+                 it leads; fix: let the service read it (systemd: ProcSubset=all)"
             );
         }
         new_boot_id()
@@ -44,14 +43,9 @@ type Version = (u32, u32, u32);
 
 /// Warns if writes through io_uring may stall on this kernel.
 pub(super) fn warn_of_stalls() {
-    // SAFETY: a utsname is arrays of characters; the call fills them in and ends each with a zero.
-    let (release, build) = unsafe {
-        let mut names: libc::utsname = std::mem::zeroed();
-        libc::uname(&mut names);
-        let text =
-            |name: &[libc::c_char]| CStr::from_ptr(name.as_ptr()).to_string_lossy().into_owned();
-        (text(&names.release), text(&names.version))
-    };
+    let names = rustix::system::uname();
+    let release = names.release().to_string_lossy().into_owned();
+    let build = names.version().to_string_lossy();
     let signature = fs::read_to_string("/proc/version_signature").unwrap_or_default();
     if let Some(version) = upstream(&release, &build, &signature)
         && stalls_writes(version)
@@ -59,19 +53,19 @@ pub(super) fn warn_of_stalls() {
         let (major, minor, patch) = version;
         tracing::warn!(
             "Linux {major}.{minor}.{patch} can stall writes through io_uring: a log may stop until \
-             the node is restarted; mend: update to Linux 5.14.19, 5.15.3 or later"
+             the node is restarted; fix: update to Linux 5.14.19, 5.15.3 or later"
         );
     }
 }
 
-/// Kernels without "io-wq: serialize hash clear with wakeup", of which workers may miss that a file
-/// is free for the next write. 5.11 to 5.13 never got it.
+/// Whether the kernel lacks the fix "io-wq: serialize hash clear with wakeup". Without it, workers
+/// may miss that a file is free for the next write. 5.11 to 5.13 never got the fix.
 fn stalls_writes(version: Version) -> bool {
     matches!(version, (5, 11..=13, _) | (5, 14, 0..=18) | (5, 15, 0..=2))
 }
 
-/// The version of the kernel's authors. Distributions stay at patch 0 and bring in later ones:
-/// Ubuntu and Debian say up to which; of the others' nothing is known.
+/// The upstream kernel version. Distributions report patch level 0 and backport later patches.
+/// Ubuntu and Debian expose the real level; for other distributions it is unknown.
 fn upstream(release: &str, build: &str, signature: &str) -> Option<Version> {
     if let Some(version) = signature.split_whitespace().last() {
         return numbers(version);

@@ -1,9 +1,8 @@
-//! Two nodes compare their disks and their lists of members, on each connection between them.
+//! Compares the disk ids and member lists of two nodes, on each new connection.
 //!
-//! `wire/disks.rs` has the rule and decides; here are the frames and the writes. Both sides say
-//! what they know and hear the other, again and again until they agree: a node that learns
-//! something has it on its disk before it speaks again. A node without the capability is served
-//! without this. Read `peer.rs` for what happens before and after.
+//! `wire/disks.rs` has the rules. Both sides exchange their lists until they agree. A node saves
+//! what it learns before it sends again. Peers without the capability skip this step. Read
+//! `peer.rs` for the whole handshake.
 
 use super::connection::Connection;
 use super::driver::Core;
@@ -24,14 +23,14 @@ use std::time::Duration;
 
 /// Two nodes agree after three rounds; others may change the lists meanwhile.
 const ROUNDS: usize = 16;
-/// Time between two looks whether the list of members has changed.
+/// Interval between checks for a changed member list.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The list of members that a connection was made with, as a count of its changes. None: the other
-/// node knows of no such list.
+/// The member list's change count when a connection was made. None if the peer does not support
+/// member lists.
 pub(super) type Agreed = Option<u64>;
 
-/// Compares disks with a node that has said what it can.
+/// Compares disks with a node that has announced its capabilities.
 pub(super) async fn agree(
     core: &Rc<Core>,
     connection: &Connection,
@@ -87,8 +86,8 @@ async fn is_at_home(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> b
     found.iter().any(|address| address.ip() == from)
 }
 
-/// Makes the first list of members if it is this node's to make and all others are connected.
-/// `order`: a node that was replaced, and what its new disk says.
+/// Creates the first member list if this node is responsible for it and all other nodes are
+/// connected. `order`: a replaced node and the report of its new disk.
 pub(super) async fn found(
     core: &Rc<Core>,
     order: Option<(NodeId, &Disks)>,
@@ -126,7 +125,7 @@ async fn write(
     written.inspect_err(|error| {
         let path = core.node.config.node.data_dir.join("members.toml");
         let path = path.display();
-        tracing::error!("{path}: {error}; mend: correct its owner or its disk");
+        tracing::error!("{path}: {error}; fix: correct its owner or its disk");
     })
 }
 

@@ -1,12 +1,9 @@
-//! What the other nodes of the cluster can, as they said, and what the cluster is finalized with.
+//! Tracks the capabilities of the other nodes, and the capabilities that are finalized.
 //!
-//! Each Hello and HelloOk of a configured node is noted here, and refused if it lacks what is
-//! finalized. To finalize is an order of an operator to each node by itself: the node looks whether
-//! all others are connected and have everything that it has, and writes that into its `node.toml`.
-//! A node that was down meanwhile stops the order at the others, and one that goes down between
-//! two of them is given it again: the order may be repeated, and a node that was not given it yet
-//! is able nevertheless, so nothing is lost by the time between. Never waits, but for the disk in
-//! [`Members::finalize`], which the admin thread calls.
+//! A peer whose Hello lacks a finalized capability is refused. An operator finalizes each node
+//! separately: the node checks that all peers are connected and have all its capabilities, then
+//! updates `node.toml`. The order can be repeated. A partly finalized cluster is safe, because
+//! every node has the capabilities. [`Members::finalize`] waits for the disk, on the admin thread.
 
 use super::identity;
 use crate::config::Config;
@@ -22,7 +19,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Beside what a node said, in the bit that is no capability's: it said something.
+/// Marks that a node has announced its capabilities. No capability uses this bit.
 const HEARD: u64 = 1;
 
 /// The other nodes.
@@ -31,7 +28,8 @@ pub(super) struct Members {
     others: BTreeMap<NodeId, Member>,
     /// In `node.toml`.
     finalized: AtomicU64,
-    /// What a node must have: the same, and ahead of it while it is being written.
+    /// Capabilities required of peers. Equals `finalized`, but is raised before the file is
+    /// written.
     demanded: AtomicU64,
     /// What `members.toml` says. Held for a moment only.
     standing: Mutex<Arc<Standing>>,
@@ -44,7 +42,7 @@ pub(super) struct Members {
 #[derive(Debug, Default)]
 struct Member {
     said: AtomicU64,
-    /// Number of its disk, as it said; 0: it has not said one.
+    /// The disk number that the node reported, or 0 if it has reported none.
     disk: AtomicU64,
     connections: AtomicUsize,
 }
@@ -60,7 +58,7 @@ fn tell(here: NodeId, before: &Membership, after: &Membership) {
         tracing::info!(cluster, "all nodes know one another's disks from now on");
         if after.of(here).is_some_and(|own| own.generation > 0) {
             let id = Message::NewDisk;
-            tracing::warn!(id = id.name(), "{}; mend: {}", id.meaning(), id.mend());
+            tracing::warn!(id = id.name(), "{}; fix: {}", id.meaning(), id.fix());
         }
     }
     for member in &after.members {
@@ -70,18 +68,18 @@ fn tell(here: NodeId, before: &Membership, after: &Membership) {
         let (node, disk, former) = (member.node, member.disk, former.disk);
         if disk == former {
             let address = &member.address;
-            tracing::info!(%node, address, "this node's address is another one from now on");
+            tracing::info!(%node, address, "this node's address has changed");
         } else if node == here {
             tracing::error!(
-                "disk {disk:016x} has taken the place of this node's disk {former:016x}: the \
-                 others refuse this node; mend: stop it, the node runs with the new disk"
+                "disk {disk:016x} has replaced this node's disk {former:016x}: the others refuse \
+                 this node; fix: stop it, the node runs with the new disk"
             );
         } else {
             let address = &member.address;
             tracing::warn!(
                 %node,
                 address,
-                "disk {disk:016x} has taken the place of disk {former:016x}, which is refused"
+                "disk {disk:016x} has replaced disk {former:016x}, which is refused"
             );
         }
     }
@@ -125,7 +123,7 @@ impl Members {
         lock(&self.standing).clone()
     }
 
-    /// Where a node is: what `millrace replace` said last, else what the configuration says.
+    /// A node's address: from the latest `millrace replace`, else from the configuration.
     pub(super) fn address(&self, config: &Config, node: NodeId) -> String {
         let standing = self.standing();
         let told = standing
@@ -149,7 +147,7 @@ impl Members {
         }
     }
 
-    /// Changes what `members.toml` says: writes to the disk. Nothing happens if `change` says so.
+    /// Updates `members.toml` on disk. Does nothing if `change` returns `None`.
     fn change(
         &self,
         config: &Config,
@@ -198,8 +196,8 @@ impl Members {
         })
     }
 
-    /// The first list of the cluster's members, if it is this node's to make and all are there, but
-    /// for one that is replaced.
+    /// The first member list, if this node is responsible for creating it and all nodes are
+    /// connected. A replaced node need not be connected.
     pub(super) fn can_found(&self, config: &Config, replaced: Option<Entry>) -> Option<Vec<Entry>> {
         let standing = self.standing();
         let is_first = self.others.keys().all(|other| *other > config.node.id);
@@ -227,9 +225,9 @@ impl Members {
         Some(entries)
     }
 
-    /// A configured node says what it can; refused if it lacks what is finalized.
+    /// Records a configured node's capabilities. Refuses the node if it lacks a finalized one.
     pub(super) fn check(&self, node: NodeId, said: Capabilities) -> Result<(), Refused> {
-        // Noted before the look, as `finalize` demands before it looks: one of the two sees it.
+        // Store before checking, as `finalize` does, so at least one side sees the other's update.
         if let Some(member) = self.others.get(&node) {
             member.said.store(said.bits() | HEARD, Ordering::SeqCst);
         }
@@ -240,7 +238,7 @@ impl Members {
         }
     }
 
-    /// What a node said last; nothing if it said nothing yet.
+    /// The capabilities that a node last announced. Empty if it has announced none.
     pub(super) fn said(&self, node: NodeId) -> Capabilities {
         let member = self.others.get(&node);
         member.and_then(Member::capabilities).unwrap_or_default()
@@ -267,13 +265,14 @@ impl Members {
         (!said.has(needed)).then(|| {
             let (name, since) = (needed.name(), needed.since());
             format!(
-                "node {to} does not know the capability {name}, which millrace {since} has; mend: \
+                "node {to} does not know the capability {name}, which millrace {since} has; fix: \
                  upgrade it, or stop this node: then the others elect a leader"
             )
         })
     }
 
-    /// Finalizes the cluster, at this node, with all that it has. What came of it, or why not.
+    /// Finalizes all of this node's capabilities, on this node. Returns the outcome or the reason
+    /// for refusing.
     pub(super) fn finalize(&self, config: &Config) -> Result<String, String> {
         let (node, all) = (config.node.id, Capabilities::HERE);
         let names = all.names().join(" ");
@@ -287,7 +286,7 @@ impl Members {
             written.map_err(|error| {
                 let file = config.node.data_dir.join("node.toml");
                 format!(
-                    "{}: {error}; mend: correct its owner or its disk",
+                    "{}: {error}; fix: correct its owner or its disk",
                     file.display()
                 )
             })
@@ -308,19 +307,19 @@ impl Members {
         }
     }
 
-    /// Whether all others are connected and have these.
+    /// Checks that all other nodes are connected and have these capabilities.
     fn all_have(&self, all: Capabilities) -> Result<(), String> {
         for (node, member) in &self.others {
             let lacks = all.without(member.capabilities().unwrap_or_default());
             if member.connections.load(Ordering::SeqCst) == 0 {
                 return Err(format!(
-                    "it is not connected to node {node}; mend: start that node, or the network \
+                    "it is not connected to node {node}; fix: start that node, or the network \
                      between the two, and try again"
                 ));
             }
             if !lacks.is_empty() {
                 return Err(format!(
-                    "node {node} lacks {}; mend: upgrade that node and try again",
+                    "node {node} lacks {}; fix: upgrade that node and try again",
                     lacks.names().join(" ")
                 ));
             }
@@ -328,7 +327,7 @@ impl Members {
         Ok(())
     }
 
-    /// Each configured node: address, whether it is connected, what it said that it can.
+    /// The address, connection state and announced capabilities of each configured node.
     pub(super) fn json(&self, config: &Config) -> Value {
         let standing = self.standing();
         let row = |node: NodeId| {

@@ -1,16 +1,12 @@
-//! A thread that wakes a parked task of every executor, and so every executor.
+//! A thread that wakes every executor: each millisecond under load, less often when idle.
 //!
-//! An executor can park while tasks of it are ready to run: when its preemption timer fires between
-//! its look at the I/O and its look at the queues, it takes "ran nothing" for "nothing to run".
-//! Only an event from outside gets it going again. So one plain thread pokes each executor once a
-//! millisecond while it has work, less often when it is idle. A poke that was not taken yet is not
-//! repeated at once: wakers are counted in 16 bits. But it is repeated, after longer and longer
-//! times, because the executor may park with the very task that takes it among those left lying.
-//! So the task is an executor's first one: before it has run, any other may be left lying for ever.
-//! That first task may be left lying too, and there is no waker to poke yet: until it has run, the
-//! thread interrupts the executor's wait with a signal (see `interrupt.rs`).
-//! The same task hears of a stop, and of other cores that have put something into a lane (see
-//! `handoff.rs`): they poke too, and the beat makes up for whatever poke might go astray.
+//! glommio can park with runnable tasks, if its preemption timer fires between polling I/O and
+//! running the queues. Only an outside event wakes it then. So this thread pokes each executor's
+//! first task, or sends a signal until that task has run (`interrupt.rs`).
+//!
+//! An unanswered poke is repeated, because the poked task may be stuck too, but with backoff,
+//! because glommio counts wakers in 16 bits. The same task receives stop requests and the pokes of
+//! other cores (`handoff.rs`).
 
 use super::interrupt::Sleeper;
 use std::future::poll_fn;
@@ -25,9 +21,9 @@ const BEAT: Duration = Duration::from_millis(1);
 const BUSY_BEATS: u32 = 20;
 /// Time between two looks while every executor is idle.
 const IDLE_BEAT: Duration = Duration::from_millis(5);
-/// Beats after which a poke that was not taken is repeated the first time; each time doubles it.
+/// Beats before an unhandled poke is first repeated. The interval doubles with each repeat.
 const FIRST_REPEAT: u32 = 8;
-/// And no more than this: a core that hangs for hours still gets fewer than 32,767.
+/// Caps the repeat interval. A core that hangs for hours still gets fewer than 32,767 pokes.
 const LAST_REPEAT: u32 = 1024;
 
 /// What the thread and one executor share.
@@ -73,7 +69,7 @@ impl Metronome {
         }
     }
 
-    /// One look of the thread: pokes, and pokes again if the last one was not taken for too long.
+    /// Pokes the executor. Repeats a poke that has been unhandled for too long.
     fn beat(&self, patience: &mut Patience) {
         if patience.is_over(self.poked.load(Ordering::Acquire)) {
             self.poked.store(false, Ordering::Release);
@@ -81,13 +77,13 @@ impl Metronome {
         self.poke();
     }
 
-    /// The task that is woken: calls `hear` each time and, once a stop was asked for, `stop` until
-    /// that says that it was heard. It never ends.
+    /// The task that pokes wake. It calls `hear` on every wake-up. After a stop request it also
+    /// calls `stop`, until that returns true. It never ends.
     pub(super) async fn listen(&self, stop: impl Fn() -> bool, hear: impl Fn()) {
         let mut told = false;
         poll_fn(|context| {
             self.waker.get_or_init(|| context.waker().clone());
-            // Before anything is looked at: a poke from now on comes again.
+            // Clear the flag before any check, so that a later poke wakes this task again.
             self.poked.swap(false, Ordering::AcqRel);
             if self.stop.load(Ordering::Acquire) && !told {
                 told = stop();
@@ -114,7 +110,7 @@ impl Patience {
         }
     }
 
-    /// Whether the poke is to be repeated, at a beat that finds it untaken or not.
+    /// Counts a beat and returns whether to repeat the poke. `untaken`: the poke is still pending.
     fn is_over(&mut self, untaken: bool) -> bool {
         if !untaken {
             *self = Patience::new();

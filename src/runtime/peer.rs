@@ -1,13 +1,11 @@
-//! Connections between nodes: the Hello in both directions, then frames to the shards.
+//! Connections between nodes: the handshake, then frames for the logs.
 //!
-//! A data connection belongs to one log and is dialed when its shard asks. A control connection
-//! belongs to one core here and one core there and carries every log that both own; of two nodes
-//! the one with the lower id dials it, and dials again with backoff. A Hello that names another
-//! protocol, cluster, node or other cluster facts is refused with both values; where the cluster
-//! has a secret, both sides prove that they know it before anything else is taken (`trust.rs`).
-//! Then a node that lacks what the cluster is finalized with is refused by whichever side sees it
-//! first (`members.rs`), and so is a disk that is not the one accepted for its node id
-//! (`meeting.rs`). Read `dial.rs` for the dialing side.
+//! A data connection carries one log. A control connection joins two cores and carries all logs
+//! that both own; the node with the lower id dials it (`dial.rs`).
+//!
+//! The handshake checks, in order: protocol, cluster, node and cluster settings; the secret, if
+//! there is one (`trust.rs`); the finalized capabilities (`members.rs`); and the disk id
+//! (`meeting.rs`).
 
 use super::client::port_of;
 use super::connection::{Connection, Kind};
@@ -92,7 +90,7 @@ async fn greet(
     trust::trusted(core, reader).await
 }
 
-/// A node that dialed stays outside: it, the shards and the operator hear why.
+/// Refuses a dialing node. Reports the reason to that node, the shards and the operator.
 fn turn_away(
     core: &Core,
     connection: &Connection,
@@ -182,8 +180,8 @@ pub(super) async fn serve(
     }
 }
 
-/// The disks of this node and of one that it dialed do not belong together: both nodes, the shards
-/// and the operator hear why.
+/// Handles a disk mismatch with a dialed node. Reports the reason to both nodes, the shards and the
+/// operator.
 async fn keep_away(
     core: &Core,
     connection: &Connection,
@@ -211,16 +209,16 @@ async fn keep_away(
             core.deliver(*local, Event::DialFailed { peer, why });
         }
     } else if refused.is_some() {
-        // Only an operator changes this, so the next attempt has time.
+        // Only an operator can fix this, so delay the retry.
         let ms = core.node.config.link.retry_backoff_ms;
         glommio::timer::sleep(Duration::from_millis(ms)).await;
     }
     ended
 }
 
-/// Tells the shards of an open connection and hands them its frames until it ends. A node that
-/// asks and does not take the answers is read no further; the side that dialed always reads, so
-/// the two never wait for each other.
+/// Announces an open connection to the shards and delivers its frames until it ends. The accepting
+/// side stops reading if the peer does not read its responses. The dialing side always reads, so
+/// the two cannot deadlock.
 async fn take_frames(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
@@ -366,11 +364,11 @@ fn deliver(
     };
     core.deliver(local, event);
     if let Kind::Peer { node, .. } = connection.kind.get() {
-        core.note_received(local, node, header, began);
+        core.usage.note_received(local, node, header, began);
     }
 }
 
-/// A peer says that something of the log is wrong: a line, if it did not say so before.
+/// Logs an error that a peer reports for a log, unless it is a repeat.
 fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
     let Kind::Peer { node, .. } = connection.kind.get() else {
         return;

@@ -1,8 +1,7 @@
-//! Everything that can be known to be wrong before the first executor runs, in words of our own.
+//! Checks the machine before the first executor starts.
 //!
-//! The executor answers a missing io_uring with a panic about old kernels, and a full memlock limit
-//! with a number pair; an operator gets one line instead that names the rule and the mend. Each
-//! check reads, tries and leaves nothing behind. Read `identity.rs` for the data directory's owner.
+//! glommio panics if io_uring is missing, and prints two bare numbers if the memlock limit is low.
+//! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
 use super::files::{AlignedBytes, create_directory};
 use super::names;
@@ -11,6 +10,7 @@ use crate::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
 use crate::types::LogId;
 use crate::wire::message::Message;
 use io_uring::opcode;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -19,21 +19,22 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Limit of locked memory that the executors ask for, whatever they need.
+/// The locked-memory limit that the executors require, regardless of actual use.
 const MEMLOCK_LEAST: u64 = 512 << 10;
 
-/// The rings of an executor, the disk's last: bytes of the queues and of the entries to submit.
+/// Sizes in bytes of the queues and submission entries of an executor's rings. The disk ring is
+/// last.
 const RINGS: [(u64, u64); 4] = [(4672, 8192), (4672, 8192), (4672, 8192), (9280, 16_384)];
 
 /// How long a port may stay in use before it counts as another process's.
 const PORT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Whether io_uring may be used here, and knows what is asked of it.
+/// Checks that io_uring is permitted and supports the required operations.
 pub fn io_uring() -> Result<(), ConfigError> {
     let error = match io_uring::IoUring::new(8) {
         Ok(ring) => {
             let mut probe = io_uring::Probe::new();
-            // A kernel that cannot be asked knows none of the later operations.
+            // A kernel without probe support has none of the newer operations.
             let asked = ring.submitter().register_probe(&mut probe).is_ok();
             return operations(|code| asked && probe.is_supported(code));
         }
@@ -42,7 +43,7 @@ pub fn io_uring() -> Result<(), ConfigError> {
     let rule = "io_uring must be allowed (Linux 5.8 or newer)";
     let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
     let disabled = disabled.unwrap_or_default().trim().to_owned();
-    let mend = match error.raw_os_error() {
+    let fix = match error.raw_os_error() {
         Some(libc::ENOSYS) => "use a newer kernel, or a seccomp profile that allows io_uring",
         Some(libc::EPERM | libc::EACCES) if !matches!(disabled.as_str(), "" | "0") => {
             "set sysctl kernel.io_uring_disabled=0"
@@ -50,9 +51,9 @@ pub fn io_uring() -> Result<(), ConfigError> {
         Some(libc::EPERM | libc::EACCES) => {
             "allow io_uring in the seccomp profile of the container or service"
         }
-        _ => ring_mend(&error),
+        _ => ring_fix(&error),
     };
-    Err(ConfigError::new("io_uring", error, rule, mend))
+    Err(ConfigError::new("io_uring", error, rule, fix))
 }
 
 /// What the executor and the rings of the disk ask of the kernel.
@@ -83,7 +84,7 @@ const OPERATIONS: [(u8, &str); 23] = [
     (opcode::Recv::CODE, "RECV"),
 ];
 
-/// Whether the kernel knows every operation; if not, all that it does not know are named.
+/// Checks that the kernel supports every operation. The error lists all missing ones.
 fn operations(knows: impl Fn(u8) -> bool) -> Result<(), ConfigError> {
     let unknown = OPERATIONS.iter().filter(|(code, _)| !knows(*code));
     let names: Vec<&str> = unknown.map(|(_, name)| *name).collect();
@@ -98,14 +99,14 @@ fn operations(knows: impl Fn(u8) -> bool) -> Result<(), ConfigError> {
     ))
 }
 
-/// What mends a ring that the kernel refused for want of locked memory.
-const MEMLOCK_MEND: &str = "raise the limit of locked memory (ulimit -l, or LimitMEMLOCK in the \
-    service): it is for all processes of the user together";
+/// What fixes a ring that the kernel refused for want of locked memory.
+const MEMLOCK_FIX: &str = "raise the limit of locked memory (ulimit -l, or LimitMEMLOCK in the \
+                            service): all processes of the user share this limit";
 
-/// What mends an error of io_uring.
-pub fn ring_mend(error: &io::Error) -> &'static str {
+/// What fixes an error of io_uring.
+pub fn ring_fix(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
-        Some(libc::ENOMEM) => MEMLOCK_MEND,
+        Some(libc::ENOMEM) => MEMLOCK_FIX,
         Some(libc::EMFILE | libc::ENFILE) => "raise the limit of open files (ulimit -n)",
         _ => "see the error",
     }
@@ -113,35 +114,28 @@ pub fn ring_mend(error: &io::Error) -> &'static str {
 
 /// Whether the process may lock as much memory as its executors need.
 pub fn memlock(cores: usize) -> Result<(), ConfigError> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
+    let limit = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
+    let needed = if may_lock_all() {
+        // glommio checks the limit even then.
+        MEMLOCK_LEAST
+    } else {
+        memlock_needed(cores, rustix::param::page_size() as u64)
     };
-    // SAFETY: the call fills in the struct that it is given.
-    let result = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
-    // SAFETY: the call takes an integer and answers with one.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    let needed = match may_lock_all() {
-        // The executors look at the limit all the same.
-        true => MEMLOCK_LEAST,
-        false => memlock_needed(cores, u64::try_from(page).unwrap_or(4096)),
-    };
-    if result == 0 && limit.rlim_cur < needed {
-        let value = format!("{} bytes", limit.rlim_cur);
+    if limit < needed {
+        let value = format!("{limit} bytes");
         let rule = format!("io_uring needs {needed} bytes of locked memory for {cores} cores here");
         let kib = needed.div_ceil(1024);
-        let mend = format!(
+        let fix = format!(
             "raise it to that at least (ulimit -l {kib}, or LimitMEMLOCK={kib}K in the service): \
-             it is for all processes of the user together"
+             all processes of the user share this limit"
         );
-        return Err(ConfigError::new("memlock limit", value, rule, mend));
+        return Err(ConfigError::new("memlock limit", value, rule, fix));
     }
     Ok(())
 }
 
-/// Bytes that the kernel counts for so many executors. It counts the I/O memory once for each ring
-/// of the executor that it is registered with. Linux before 5.12 counts the rings too, and so does
-/// 6.18.
+/// Locked bytes that the kernel charges for `cores` executors. It charges the I/O memory once for
+/// each ring that registers it. Linux before 5.12 also charges the rings, and so does 6.18.
 fn memlock_needed(cores: usize, page: u64) -> u64 {
     let pages = |bytes: u64| bytes.div_ceil(page).next_power_of_two() * page;
     let rings = RINGS
@@ -150,7 +144,7 @@ fn memlock_needed(cores: usize, page: u64) -> u64 {
     // On large pages the memory may begin and end within one.
     let within = if page > 4096 { page } else { 0 };
     let io_memory = 3 * (pages(super::IO_MEMORY as u64) + within);
-    // What the start looks at io_uring with may not be gone yet.
+    // The rings of the startup probes may not be freed yet.
     let probes = 4 * page;
     MEMLOCK_LEAST.max(cores as u64 * (rings.sum::<u64>() + io_memory) + probes)
 }
@@ -167,7 +161,7 @@ fn may_lock_all() -> bool {
 /// Connections that a core lets in.
 #[derive(Clone, Copy, Debug)]
 pub struct Connections {
-    /// Of clients; those above it are told so.
+    /// Limit for clients. Further clients get an error.
     pub clients: usize,
     /// Of clients and members of the cluster.
     pub all: usize,
@@ -178,24 +172,18 @@ pub struct Connections {
 const CORE_DESCRIPTORS: usize = 24;
 const PROCESS_DESCRIPTORS: usize = 16;
 
-/// Lets this process open as many files as it may: that many. None if that cannot be done.
+/// Raises the open-file limit to the maximum and returns it. None on failure.
 pub fn raise_open_files() -> Option<usize> {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the call fills in the struct that it is given.
-    let known = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } == 0;
-    limit.rlim_cur = limit.rlim_max;
-    // SAFETY: the call reads the struct that it is given.
-    let raised = known && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } == 0;
-    raised.then(|| usize::try_from(limit.rlim_max).unwrap_or(usize::MAX))
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).ok()?;
+    Some(limit.maximum.map_or(usize::MAX, |most| most as usize))
 }
 
-/// Raises the soft limit of open files to the hard one, and shares it out: each log has a
-/// descriptor for each of its files and three more, a connection takes two, and a quarter of what
-/// is left is kept for segments to come, so that clients never take what a log needs. A limit that
-/// does not carry the logs is refused; one that carries fewer connections than usual is told.
+/// Raises the soft open-file limit to the hard limit and divides it up. Each log gets one
+/// descriptor per file plus three. A connection takes two. A quarter of the remainder is reserved
+/// for future segments, so that clients never starve a log. Fails if the limit is too low for the
+/// logs. Warns if it allows fewer connections than usual.
 pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
     let usual = CORE_CONNECTIONS + CORE_CONNECTIONS_MORE;
     let cores = config.cores.count;
@@ -216,8 +204,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
         let rule = format!(
             "the logs and ports of this node take {own} descriptors, and each connection two more"
         );
-        let mend = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
-        return Err(ConfigError::new("limit of open files", value, rule, mend));
+        let fix = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
+        return Err(ConfigError::new("limit of open files", value, rule, fix));
     }
     let clients = all - CORE_CONNECTIONS_MORE.min(all / 2);
     if all < usual {
@@ -225,8 +213,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
             most,
             own,
             clients,
-            "the limit of open files is below what connections may take, so fewer clients are let \
-             in; mend: raise it (ulimit -Hn, or LimitNOFILE in the service)"
+            "the limit of open files is low, so the node accepts fewer clients; fix: raise it \
+             (ulimit -Hn, or LimitNOFILE in the service)"
         );
     }
     Ok(Connections { clients, all })
@@ -250,13 +238,13 @@ pub fn cpus(config: &Config) -> Result<(Vec<usize>, Vec<usize>), ConfigError> {
         let value = format!("{} and CPUs {}", cores.count, list(&allowed));
         let keys = "cores.count and the process's CPU mask";
         let rule = "each executor has a CPU of its own";
-        let mend = "lower cores.count or widen the mask (taskset, cpuset)";
-        return Err(ConfigError::new(keys, value, rule, mend));
+        let fix = "lower cores.count or widen the mask (taskset, cpuset)";
+        return Err(ConfigError::new(keys, value, rule, fix));
     }
     if let Some(cpu) = cores.cpus.iter().find(|cpu| !allowed.contains(cpu)) {
         let rule = format!("the process may only use CPUs {}", list(&allowed));
-        let mend = "name one of them or widen the mask";
-        return Err(ConfigError::new("cores.cpus", cpu, rule, mend));
+        let fix = "name one of them or widen the mask";
+        return Err(ConfigError::new("cores.cpus", cpu, rule, fix));
     }
     let chosen = if cores.cpus.is_empty() {
         // Several nodes on one machine start at different CPUs, so that they share evenly.
@@ -272,19 +260,19 @@ pub fn cpus(config: &Config) -> Result<(Vec<usize>, Vec<usize>), ConfigError> {
 /// Whether the data directory can be made, written and read with direct I/O.
 pub fn data_directory(path: &Path) -> Result<(), ConfigError> {
     create_directory(path).map_err(|error| {
-        let mend = "create it, or correct its owner";
+        let fix = "create it, or correct its owner";
         refused_directory(
             path,
             &error,
             "must be a directory that this user can write",
-            mend,
+            fix,
         )
     })?;
     existing_directory(path)
 }
 
-/// The directory itself if something is there, else the nearest one above it that exists: where a
-/// start creates what is missing.
+/// The path itself if it exists, else its nearest existing ancestor. Startup creates the missing
+/// directories there.
 pub fn nearest_directory(path: &Path) -> &Path {
     let above = |path: &&Path| !path.as_os_str().is_empty();
     let missing = |path: &Path| fs::symlink_metadata(path).is_err_and(|error| gone(&error));
@@ -300,7 +288,7 @@ fn gone(error: &io::Error) -> bool {
 /// Whether a directory can be written and read with direct I/O. Leaves nothing in it.
 pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
     direct_io(path).map_err(|error| {
-        let (rule, mend) = match error.raw_os_error() {
+        let (rule, fix) = match error.raw_os_error() {
             Some(libc::EINVAL | libc::EOPNOTSUPP) => (
                 "its file system must support O_DIRECT",
                 "use a directory on ext4 or xfs",
@@ -312,13 +300,13 @@ pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
                 "correct its owner or its mount options",
             ),
         };
-        refused_directory(path, &error, rule, mend)
+        refused_directory(path, &error, rule, fix)
     })
 }
 
-fn refused_directory(path: &Path, error: &io::Error, rule: &str, mend: &str) -> ConfigError {
+fn refused_directory(path: &Path, error: &io::Error, rule: &str, fix: &str) -> ConfigError {
     let value = format!("{} ({error})", path.display());
-    ConfigError::new("node.data_dir", value, rule, mend)
+    ConfigError::new("node.data_dir", value, rule, fix)
 }
 
 /// Writes and reads one aligned block of a file without a name.
@@ -341,20 +329,20 @@ fn direct_io(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The addresses on which the cores listen: base port, base port + 1 and so on. Of a name with
-/// several addresses the first one that other machines can reach.
+/// The cores' listen addresses: base port, base port + 1 and so on. If the name has several
+/// addresses, uses the first that other machines can reach.
 pub fn addresses(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
     let address = &config.node.address;
     let found = names::resolve(address).map_err(|error| {
         let value = format!("{address} ({error})");
         let rule = "the host must have an address";
-        let mend = "use an IP address or a name that resolves";
-        ConfigError::new("node.address", value, rule, mend)
+        let fix = "use an IP address or a name that resolves";
+        ConfigError::new("node.address", value, rule, fix)
     })?;
     let outside = found.iter().find(|address| !address.ip().is_loopback());
     let base = *outside.unwrap_or(&found[0]);
     let at = |index: usize| {
-        // With all that an address has, such as the scope of a link-local one.
+        // Copy the whole address to keep fields such as a link-local scope id.
         let mut address = base;
         address.set_port(base.port() + index as u16);
         address
@@ -372,8 +360,8 @@ pub fn members(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
         all.extend(found.map_err(|error| {
             let value = format!("{address} of node {} ({error})", node.id);
             let rule = "each node must have an address that this machine can look up";
-            let mend = "correct the name, or see whether the name server answers";
-            ConfigError::new("cluster.nodes", value, rule, mend)
+            let fix = "correct the name, or see whether the name server answers";
+            ConfigError::new("cluster.nodes", value, rule, fix)
         })?);
     }
     Ok(all)
@@ -394,9 +382,9 @@ pub(super) fn warn(config: &Config, listens: &[SocketAddr]) {
     let has_log = |log: LogId| directory.join(log.to_string()).exists();
     if config.cluster.nodes.len() == 1 && !config.cluster.logs().any(has_log) {
         let message = Message::EmptyLog;
-        let (id, mend) = (message.name(), message.mend());
+        let (id, fix) = (message.name(), message.fix());
         let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
-        tracing::warn!(id, ?directory, "{}; mend: {mend}", message.meaning());
+        tracing::warn!(id, ?directory, "{}; fix: {fix}", message.meaning());
     }
     if listens.iter().all(|address| address.ip().is_loopback()) {
         warn_if_cut_off(config, listens.to_vec());
@@ -413,18 +401,18 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
         let members = found.into_iter().filter_map(|(_, found)| found.ok());
         if is_cut_off(&listens, &members.flatten().collect::<Vec<_>>()) {
             let message = Message::OnlyLoopback;
-            let (id, mend, address) = (message.name(), message.mend(), listens[0]);
-            tracing::warn!(id, %address, "{}; mend: {mend}", message.meaning());
+            let (id, fix, address) = (message.name(), message.fix(), listens[0]);
+            tracing::warn!(id, %address, "{}; fix: {fix}", message.meaning());
         }
     };
     let thread = std::thread::Builder::new().name("names".to_owned());
     if let Err(error) = thread.spawn(look) {
-        tracing::debug!(%error, "the members' addresses are not looked at");
+        tracing::debug!(%error, "the members' addresses are not checked");
     }
 }
 
-/// A socket bound to the address; nobody else may be listening there. The port of a process that
-/// was just killed is free only when the kernel has taken its rings apart, a little later.
+/// Binds a socket to an address that no other process listens on. A killed process frees its port
+/// after a short delay, once the kernel has torn down its rings.
 pub fn bind(address: SocketAddr) -> Result<Socket, ConfigError> {
     let until = Instant::now() + PORT_PATIENCE;
     loop {
@@ -442,7 +430,7 @@ pub fn bind(address: SocketAddr) -> Result<Socket, ConfigError> {
 fn try_bind(address: SocketAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(address);
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
-    // A port whose last connections still fade away can be used again at once.
+    // Allows binding while old connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
     Ok(socket)
@@ -450,7 +438,7 @@ fn try_bind(address: SocketAddr) -> io::Result<Socket> {
 
 /// Why a socket could not be bound, or not listen.
 pub fn refused_address(address: SocketAddr, error: &io::Error) -> ConfigError {
-    let (rule, mend) = match error.raw_os_error() {
+    let (rule, fix) = match error.raw_os_error() {
         Some(libc::EADDRINUSE) => (
             "the port must be free",
             "stop what listens there (ss -ltnp), or choose another port",
@@ -465,7 +453,7 @@ pub fn refused_address(address: SocketAddr, error: &io::Error) -> ConfigError {
         ),
         _ => ("must be an address to listen on", "see the error"),
     };
-    ConfigError::new("node.address", format!("{address} ({error})"), rule, mend)
+    ConfigError::new("node.address", format!("{address} ({error})"), rule, fix)
 }
 
 #[cfg(test)]

@@ -1,14 +1,9 @@
-//! What nodes refuse one another, told once per change: a refusal that comes again is no news.
+//! Logs a repeated refusal between two nodes only once.
 //!
-//! A peer whose configuration differs, or whose log is closed, refuses each attempt anew, up to
-//! once a second and for as long as nobody acts. One line tells of it, and one more if it becomes
-//! another refusal or comes back. Only peers that are configured and logs of this core are
-//! remembered: what strangers claim is bounded by `Core::may_complain`.
+//! A misconfigured peer, or a peer with a closed log, refuses every attempt until an operator acts.
+//! The refusal is logged again only if it changes, or ends and returns. Only configured peers and
+//! this core's logs are tracked; `Core::may_complain` limits all other lines.
 
-use super::connection::Kind;
-use super::driver::Core;
-use crate::shard::Event;
-use crate::shard::status::Refused;
 use crate::types::{LogId, NodeId};
 use crate::wire::code::Code;
 use std::cell::RefCell;
@@ -28,51 +23,22 @@ pub(super) enum Met {
 /// Where, with whom and about which log.
 type Whose = (Met, NodeId, Option<LogId>);
 
-/// What was told and is not over.
+/// Refusals that have been logged and still apply.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     told: RefCell<BTreeMap<Whose, Code>>,
 }
 
 impl Refusals {
-    /// That is over: the next refusal is news.
+    /// Clears a refusal, so that the next one is logged.
     pub(super) fn over(&self, met: Met, node: NodeId, log: Option<LogId>) {
         self.told.borrow_mut().remove(&(met, node, log));
     }
 
-    fn is_news(&self, met: Met, node: NodeId, log: Option<LogId>, code: Code) -> bool {
+    /// Records a refusal. True if it differs from the last one.
+    pub(super) fn is_news(&self, met: Met, node: NodeId, log: Option<LogId>, code: Code) -> bool {
         let before = self.told.borrow_mut().insert((met, node, log), code);
         before != Some(code)
-    }
-}
-
-impl Core {
-    /// Whether a refusal is worth a line. `log` is the one that a data connection is for.
-    pub(super) fn is_refusal_news(
-        &self,
-        met: Met,
-        node: NodeId,
-        log: Option<LogId>,
-        code: Code,
-    ) -> bool {
-        let known = self.node.config.cluster.address(node).is_some();
-        let here = log.is_none_or(|log| self.local(log).is_some());
-        let news = !known || !here || self.refusals.is_news(met, node, log, code);
-        news && self.may_complain()
-    }
-
-    /// Whether this core has an open connection with a node.
-    pub(super) fn is_connected_to(&self, peer: NodeId) -> bool {
-        let connections = self.connections.borrow();
-        let mut alive = connections.values().filter(|one| !one.is_dead());
-        alive.any(|one| matches!(one.kind.get(), Kind::Peer { node, .. } if node == peer))
-    }
-
-    /// Tells the shards that this node and a peer refuse to talk.
-    pub(super) fn tell_refused(&self, peer: NodeId, why: Refused) {
-        for log in 0..self.logs().len() {
-            self.deliver(log, Event::PeerRefused { peer, why });
-        }
     }
 }
 

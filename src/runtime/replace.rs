@@ -1,8 +1,7 @@
-//! Tells the other nodes that a new disk takes a node's place: the work of `millrace replace`.
+//! `millrace replace`: tells the other nodes that a node has a new disk.
 //!
-//! Speaks with each of them as the node that is replaced, with its configuration and secret: Hello,
-//! proofs, then the frame `Disks` with the order in it (`wire/disks.rs`). The node itself may run
-//! meanwhile. Uses plain sockets, as no executor runs in a command.
+//! It connects to each peer with the replaced node's configuration and secret, and sends a `Disks`
+//! frame (`wire/disks.rs`). The node itself may be running. It uses blocking sockets.
 
 use super::identity;
 use crate::config::{Config, ConfigError};
@@ -28,24 +27,24 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
         super::preflight::data_directory(directory)?;
         match identity::lock(directory) {
             Ok(_lock) => identity::check(config, true).map(|_| ())?,
-            // A node that was just started holds it, and has written the file meanwhile.
+            // A node that just started holds the lock and has written the file meanwhile.
             Err(error) => identity::standing(config).map(|_| ()).map_err(|_| error)?,
         }
     }
     identity::standing(config).map_err(|error| {
         let rule = "members.toml must be readable";
-        let mend = "correct its owner or its disk";
+        let fix = "correct its owner or its disk";
         ConfigError::new(
             "node.data_dir",
             format!("{} ({error})", directory.display()),
             rule,
-            mend,
+            fix,
         )
     })
 }
 
-/// Tells one node that this disk takes the place of the one that it knows. Returns once the node
-/// has written that down; why not otherwise.
+/// Tells one node that this disk replaces the disk it has on record. Returns once the node has
+/// persisted the change, or with the reason for failure.
 pub fn order(
     config: &Config,
     secrets: Option<&Secrets>,
@@ -72,7 +71,7 @@ pub fn order(
             ..standing.says()
         })?;
     }
-    Err("it does not take the order; mend: try again".to_owned())
+    Err("it refused the order; fix: try again".to_owned())
 }
 
 /// A connection as a member.
@@ -174,7 +173,7 @@ impl Wire {
         match Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
             true => Ok(()),
             false => {
-                Err("it runs an older version, which knows of no disks; mend: upgrade it".into())
+                Err("it runs an older version, which does not track disks; fix: upgrade it".into())
             }
         }
     }

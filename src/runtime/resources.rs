@@ -1,14 +1,13 @@
-//! What a node can run out of: space of its disk, and open files.
+//! Watches free disk space and open files, and warns before they run out.
 //!
-//! A thread of its own measures both every few seconds, since a file system that hangs may not
-//! answer, and warns while there is time to act. A log refuses appends on a full disk, and cannot
-//! begin its next segment without a descriptor. Read `status.rs` for who shows the numbers.
+//! It measures every few seconds on its own thread, because a file system may hang. A log refuses
+//! appends if the disk is full or no descriptor is left for its next segment. `status.rs` shows the
+//! numbers.
 
 use crate::snapshot::Resources;
 use crate::wire::message::Message;
-use std::ffi::CString;
+use rustix::process::{Resource, getrlimit};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,12 +16,12 @@ use std::time::{Duration, Instant};
 const EVERY: Duration = Duration::from_secs(5);
 /// Numbers older than this are no longer shown: the thread waits for the file system.
 const STALE: Duration = Duration::from_secs(30);
-/// A warning comes when less than this part is left, and once more at half of it, percent. It may
-/// come again when twice as much is left.
+/// Warn when free space drops below this percentage, and again below half of it. The warning rearms
+/// at twice this percentage.
 const DISK_LOW: u64 = 10;
 const FILES_LOW: u64 = 20;
 
-/// What was measured last: both belong to the process.
+/// The latest measurement. It is process-wide.
 static LAST: Mutex<Option<(Instant, Resources)>> = Mutex::new(None);
 
 /// Begins to measure; once is enough.
@@ -51,7 +50,7 @@ fn measure_for_ever(directory: &Path) {
         let is_gone = is_gone(directory);
         if is_gone && !is_told {
             let (id, directory) = (Message::DataGone, directory.display());
-            tracing::error!(id = id.name(), %directory, "{}; mend: {}", id.meaning(), id.mend());
+            tracing::error!(id = id.name(), %directory, "{}; fix: {}", id.meaning(), id.fix());
         }
         is_told = is_gone;
         let found = match is_gone {
@@ -75,7 +74,7 @@ fn measure_for_ever(directory: &Path) {
     }
 }
 
-/// Whether the file that each data directory has is not there any more.
+/// Whether `node.toml`, which every data directory has, is missing.
 fn is_gone(directory: &Path) -> bool {
     let found = std::fs::metadata(directory.join("node.toml"));
     found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -87,10 +86,10 @@ fn warn_of_disk(directory: &Path, found: &Resources) {
     tracing::warn!(
         id = id.name(),
         "{} MB ({percent} percent) are free on the disk of {}: when it is full, appends are \
-         refused; mend: {}",
+         refused; fix: {}",
         found.disk_free_bytes / 1_000_000,
         directory.display(),
-        id.mend()
+        id.fix()
     );
 }
 
@@ -98,40 +97,26 @@ fn warn_of_files(found: &Resources) {
     let id = Message::OpenFilesLow;
     tracing::warn!(
         id = id.name(),
-        "{} of {} files are open: without a free one, no log can begin its next segment; mend: {}",
+        "{} of {} files are open: without a free one, no log can begin its next segment; fix: {}",
         found.open_files,
         found.open_files_limit,
-        id.mend()
+        id.fix()
     );
 }
 
 fn measure(directory: &Path) -> io::Result<Resources> {
-    let path = CString::new(directory.as_os_str().as_bytes())?;
-    // SAFETY: the struct is integers, and the call fills it in.
-    let mut disk: libc::statvfs64 = unsafe { std::mem::zeroed() };
-    // SAFETY: the string ends with a zero, and both live through the call.
-    if unsafe { libc::statvfs64(path.as_ptr(), &mut disk) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the call fills in the struct that it is given.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let disk = rustix::fs::statvfs(directory)?;
     Ok(Resources {
         disk_free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
         disk_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
         open_files: open_files()?,
-        open_files_limit: limit.rlim_cur,
+        open_files_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         data_gone: false,
     })
 }
 
-/// Files that this process has open. Since Linux 6.2 the kernel says their number as the size of
-/// the directory that lists them; before, the size is 0 and they are counted.
+/// The number of open files in this process. Linux 6.2 and later report it as the size of the
+/// descriptor directory. Older kernels report 0, so the entries are counted.
 fn open_files() -> io::Result<u64> {
     let list = PathBuf::from("/proc/self/fd");
     match std::fs::metadata(&list)?.len() {
@@ -140,7 +125,7 @@ fn open_files() -> io::Result<u64> {
     }
 }
 
-/// Says once that little is left, once more at half of that, and again after it was better.
+/// Warns once below a threshold and once below half of it. Rearms at twice the threshold.
 #[derive(Debug)]
 struct Warning {
     percent: u64,

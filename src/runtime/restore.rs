@@ -1,17 +1,16 @@
-//! A data directory for a new cluster out of a backup.
+//! Creates the data directory of a new cluster from a backup.
 //!
-//! The node that starts with it holds every log up to where the backup ends, all of it committed,
-//! and remembers nothing else: it may lead. Until all is copied, `node.toml` holds words that no
-//! node takes, so a directory that a kill left half-made does not start, and the next restore
-//! begins anew there. An error removes what was made.
+//! All restored blocks count as committed, and the node may lead. `node.toml` is deliberately
+//! invalid until everything is copied. So no node starts on an interrupted restore, and the next
+//! restore starts over. An error removes the files that were created.
 
 use super::backup::{Backup, Held, Look, replace, two_copies};
 use super::files::{create_directory, sync_directory};
 use super::identity;
-use super::salvage::Damage;
+use super::offline::Damage;
 use crate::config::{Config, ConfigError};
 use crate::types::LogId;
-use crate::wire::checkpoint::{Checkpoint, Memory};
+use crate::wire::checkpoint::{Checkpoint, History};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -27,7 +26,7 @@ const HARMLESS: [&str; 3] = ["lock", "lost+found", "node.toml.new"];
 pub enum RestoreError {
     /// The configuration does not fit the backup or the place.
     Config(ConfigError),
-    /// A byte of the backup is another one.
+    /// The backup is corrupt.
     Damaged(Damage),
     /// A file could not be read or written.
     Files(io::Error),
@@ -45,7 +44,7 @@ impl From<ConfigError> for RestoreError {
     }
 }
 
-/// Makes the data directory that the configuration names; what each log holds.
+/// Restores a backup into the configured data directory. Returns what each log holds.
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
     let logs = backup.logs()?;
     refuse_other_logs(&logs, config)?;
@@ -58,7 +57,7 @@ pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreErr
     refuse_taken(directory)?;
     let done = fill(backup, &logs, config);
     if done.is_err() {
-        // What cannot be removed does not start: `node.toml` goes last. The error stands.
+        // Remove `node.toml` last, so that no node starts on leftovers. Keep the original error.
         let cleared = clear(directory).and_then(|()| fs::remove_file(directory.join("node.toml")));
         if cleared.is_ok() && !was_there {
             let _ = fs::remove_dir_all(directory);
@@ -114,7 +113,7 @@ fn copy(look: &Look, directory: &Path, config: &Config) -> io::Result<()> {
         log_start: start,
         scan_from: end.block,
         high_watermark: end.block,
-        memory: Memory::Whole,
+        history: History::Whole,
         clean: true,
         ..Checkpoint::default()
     };
@@ -137,9 +136,9 @@ fn refuse_other_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError>
         "the new cluster must have the logs of the backup, which are {}",
         names(logs)
     );
-    let mend = "take cluster.id, cluster.kind and cluster.shards, and in a mesh the ids of the \
+    let fix = "take cluster.id, cluster.kind and cluster.shards, and in a mesh the ids of the \
                 nodes, from the configuration of the old cluster";
-    Err(ConfigError::new("cluster.id", value, &rule, mend))
+    Err(ConfigError::new("cluster.id", value, &rule, fix))
 }
 
 /// Refuses a directory that holds anything but what an interrupted restore left.
@@ -151,8 +150,8 @@ fn refuse_taken(directory: &Path) -> Result<(), RestoreError> {
         Some(first) if !is_ours => {
             let value = format!("{} (it holds {})", directory.display(), first.display());
             let rule = "a backup is restored into an empty directory only";
-            let mend = "name another directory, or move away what lies there";
-            Err(ConfigError::new("node.data_dir", value, rule, mend).into())
+            let fix = "name another directory, or move away its contents";
+            Err(ConfigError::new("node.data_dir", value, rule, fix).into())
         }
         _ => Ok(()),
     }

@@ -1,15 +1,14 @@
-//! An io_uring of our own beside the executor's: writes and reads of byte ranges of the core's
-//! buffers.
+//! A second io_uring per core, for reading and writing parts of buffers.
 //!
-//! The executor's file type writes whole buffers only and reads into memory of its own, which would
-//! cost a copy of every block that does not fill its buffer. This ring takes addresses. Its
-//! completions wake the executor through an eventfd. It owns no buffer and no file: whoever pushes
-//! an operation keeps both alive until its completion was taken (see `disk.rs`, the only user).
+//! glommio writes only whole buffers and reads into its own memory, which would cost a copy of most
+//! blocks. This ring takes addresses, and wakes the executor through an eventfd. The caller,
+//! `disk.rs`, keeps buffer and file alive until the operation completes.
 
 use io_uring::{IoUring, opcode, squeue, types};
+use rustix::event::{EventfdFlags, eventfd};
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 /// The ring of one core.
 pub(super) struct Ring {
@@ -33,8 +32,8 @@ pub(super) enum Transfer {
         len: u32,
         /// Where in the file.
         position: u64,
-        /// Whether it ends only when the medium has it, with all that is needed to read it again;
-        /// else that is as the file was opened.
+        /// Whether the write completes only once its data and the metadata needed to read it are
+        /// durable. If false, the file's open flags decide.
         durable: bool,
     },
     /// Reads a file to memory.
@@ -56,21 +55,13 @@ pub(super) enum Transfer {
 }
 
 impl Ring {
-    /// A ring with room for `depth` operations, and the eventfd that its completions count up.
-    /// Worker threads of the kernel may run on any of `cpus`: without that they share the
-    /// executor's.
-    /// `lock` stays open until the last operation has ended, even if the process is killed.
+    /// Creates a ring for `depth` operations and the eventfd that signals its completions. Kernel
+    /// workers may run on any of `cpus`; by default they would share the executor's CPU. `lock`
+    /// stays open until the last operation completes, even if the process is killed.
     pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<(Ring, OwnedFd)> {
         let quiet = IoUring::builder().setup_coop_taskrun().build(depth);
         let ring = quiet.or_else(|_| IoUring::new(depth))?;
-        // SAFETY: eventfd takes two integers; the descriptor it returns belongs to nobody else.
-        let eventfd = unsafe {
-            let fd = libc::eventfd(0, libc::EFD_CLOEXEC);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
         ring.submitter().register_eventfd(eventfd.as_raw_fd())?;
         ring.submitter().register_files(&[lock])?;
         // SAFETY: a cpu_set_t is a bit set of integers; all zeros is the empty set.
@@ -91,8 +82,8 @@ impl Ring {
         Ok((ring, eventfd))
     }
 
-    /// Queues an operation; `name` comes back with its completion. Memory and file stay as they are
-    /// until then: that is the caller's promise.
+    /// Queues an operation whose completion will carry `name`. The caller must keep the memory and
+    /// the file unchanged until then.
     pub(super) fn push(&mut self, transfer: Transfer, name: u64) {
         let entry = match transfer {
             Transfer::Write {
@@ -118,8 +109,8 @@ impl Ring {
         self.waiting.push_back(entry.user_data(name));
     }
 
-    /// Hands to the kernel what is queued, as far as there is room for its completions: what does
-    /// not fit waits for some of those.
+    /// Submits as many queued operations as the completion queue has room for. The rest wait for
+    /// completions.
     pub(super) fn submit(&mut self) {
         while !self.waiting.is_empty() && self.in_flight < self.depth {
             let mut queue = self.ring.submission();
@@ -161,8 +152,8 @@ impl Ring {
         Some((entry.user_data(), entry.result()))
     }
 
-    /// Whether the kernel did not take something that it has room for: it must be asked again, no
-    /// completion will tell.
+    /// Whether the kernel left entries unsubmitted despite having room. The caller must retry,
+    /// because no completion will signal this.
     pub(super) fn must_ask_again(&mut self) -> bool {
         !self.ring.submission().is_empty()
             || (!self.waiting.is_empty() && self.in_flight < self.depth)

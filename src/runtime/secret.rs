@@ -1,7 +1,6 @@
-//! The secret of a cluster as it lies on the disk: who may read it, how long it is.
+//! Reads the cluster's secret at the start, and checks its owner, mode and length.
 //!
-//! Read once, at the start. What a file holds goes into [`Secrets`], which cannot be shown, and
-//! nowhere else: a refusal names the file, its mode, owner or length, never a byte of it.
+//! The contents go only into [`Secrets`], which cannot be printed. No error shows a byte of them.
 
 use crate::config::{Config, ConfigError};
 use crate::limits::{SECRET_BYTES_MAX, SECRET_BYTES_MIN};
@@ -28,28 +27,31 @@ pub fn read(config: &Config) -> Result<Option<Secrets>, ConfigError> {
 }
 
 fn read_one(path: &Path) -> Result<Secret, ConfigError> {
-    let refused = |why: String, rule: &str, mend: String| {
+    let refused = |why: String, rule: &str, fix: String| {
         let value = format!("{} ({why})", path.display());
-        ConfigError::new("cluster.secret_file", value, rule, mend)
+        ConfigError::new("cluster.secret_file", value, rule, fix)
     };
     let failed = |error: io::Error| {
         let rule = "must be a file that the user of the node can read";
-        let mend = "give all nodes a copy of one file, made for example by `head -c 32 \
+        let fix = "give all nodes a copy of one file, made for example by `head -c 32 \
                     /dev/urandom`, and mode 0600";
-        refused(error.to_string(), rule, mend.to_owned())
+        refused(error.to_string(), rule, fix.to_owned())
     };
-    // A pipe would wait for somebody who writes into it.
+    // A blocking open of a FIFO would wait for a writer.
     let mut options = OpenOptions::new();
     let file = options.read(true).custom_flags(libc::O_NONBLOCK).open(path);
     let file = file.map_err(failed)?;
     let facts = file.metadata().map_err(failed)?;
     if !facts.is_file() {
-        let mend = "name a regular file".to_owned();
-        return Err(refused("it is none".to_owned(), "must be a file", mend));
+        let fix = "name a regular file".to_owned();
+        return Err(refused(
+            "not a regular file".to_owned(),
+            "must be a file",
+            fix,
+        ));
     }
     let mode = facts.mode() & 0o7777;
-    // SAFETY: the call takes nothing and cannot fail.
-    let group = unsafe { libc::getegid() };
+    let group = rustix::process::getegid().as_raw();
     // systemd gives the files of its credentials the mode 0440 and the group of root.
     let allowed = match facts.gid() {
         gid if gid == 0 || gid == group => 0o040,
@@ -57,31 +59,30 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
     };
     if mode & 0o077 & !allowed != 0 {
         let rule = "only its owner, and the group of root or of the node, may read it";
-        let mend = format!("chmod 600 {}", path.display());
-        return Err(refused(format!("mode {mode:04o}"), rule, mend));
+        let fix = format!("chmod 600 {}", path.display());
+        return Err(refused(format!("mode {mode:04o}"), rule, fix));
     }
-    // SAFETY: the call takes nothing and cannot fail.
-    let user = unsafe { libc::geteuid() };
+    let user = rustix::process::geteuid().as_raw();
     if facts.uid() != user && facts.uid() != 0 {
         let rule = "must belong to the user of the node or to root";
-        let mend = format!("chown {user} {}", path.display());
-        return Err(refused(format!("owner {}", facts.uid()), rule, mend));
+        let fix = format!("chown {user} {}", path.display());
+        return Err(refused(format!("owner {}", facts.uid()), rule, fix));
     }
     let mut bytes = Vec::new();
     let most = SECRET_BYTES_MAX as u64 + 1;
     file.take(most).read_to_end(&mut bytes).map_err(failed)?;
     Secret::new(&bytes).ok_or_else(|| {
         let rule = format!("must hold {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes");
-        let mend = "make one for all nodes, for example by `head -c 32 /dev/urandom`";
+        let fix = "make one for all nodes, for example by `head -c 32 /dev/urandom`";
         let held = match bytes.len() {
             len if len > SECRET_BYTES_MAX => "more".to_owned(),
             len => format!("{len} bytes"),
         };
-        refused(held, &rule, mend.to_owned())
+        refused(held, &rule, fix.to_owned())
     })
 }
 
-/// Says once that members have no secret to prove, where other machines may connect.
+/// Warns once if the cluster has no secret and other machines can connect.
 pub(super) fn warn_of_none(config: &Config, listens: &[SocketAddr]) {
     let open = listens.iter().find(|address| !address.ip().is_loopback());
     let alone = config.cluster.nodes.len() == 1;
@@ -89,8 +90,8 @@ pub(super) fn warn_of_none(config: &Config, listens: &[SocketAddr]) {
         return;
     };
     let message = Message::NoSecret;
-    let (id, mend) = (message.name(), message.mend());
-    tracing::warn!(id, %address, "{}; mend: {mend}", message.meaning());
+    let (id, fix) = (message.name(), message.fix());
+    tracing::warn!(id, %address, "{}; fix: {fix}", message.meaning());
 }
 
 #[cfg(test)]

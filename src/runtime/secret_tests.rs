@@ -20,7 +20,7 @@ fn refusal(path: &Path, words: &[&str]) {
     let text = error.to_string();
     assert!(text.starts_with("cluster.secret_file = "), "{text}");
     assert!(text.contains(path.to_str().expect("a name")), "{text}");
-    for word in words.iter().chain(&["; mend: "]) {
+    for word in words.iter().chain(&["; fix: "]) {
         assert!(text.contains(word), "{text}");
     }
     assert!(!text.contains("nobody may read anywhere"), "{text}");
@@ -56,8 +56,7 @@ fn a_file_that_others_may_read_is_refused() {
 
 #[test]
 fn a_file_of_another_user_is_refused() {
-    // SAFETY: the call takes nothing and cannot fail.
-    if unsafe { libc::geteuid() } != 0 {
+    if rustix::process::geteuid().as_raw() != 0 {
         println!("skipped: only root can give a file away");
         return;
     }

@@ -1,15 +1,12 @@
-//! Segment files kept ahead of need in `data/spare/`: preallocated, already written, durable.
+//! Keeps zeroed segment files ready in `data/spare/`.
 //!
-//! A write into space that was written before changes no metadata, so it is up to four times faster
-//! than one into merely allocated space. One plain thread zeroes files. It gives way to the logs:
-//! while they write, it zeroes in small slices, only in moments without a write of a log under way,
-//! and in proportion to what they write. A log that is faster never waits: it gets a merely
-//! allocated file, and a counter says so. A freed segment comes back here and is zeroed before it
-//! is used again.
-//! No new file takes the last [`limits::SPACE_RESERVE`] bytes of the file system: that is a full
-//! disk, and everybody asks again later.
-//! Everything here blocks; no executor calls it but through its blocking threads. Read `files.rs`
-//! next.
+//! Overwriting written space changes no metadata, so it is up to four times faster than writing to
+//! allocated space. One thread zeroes new and freed segments. Under load it zeroes small slices
+//! between the logs' writes, in proportion to them. If no spare is ready, a log gets a file that is
+//! only allocated, and a counter shows it.
+//!
+//! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
+//! Everything here blocks. Read `files.rs` next.
 
 use super::files::{self, sync_directory};
 use super::filesystem::check_with_neighbours;
@@ -27,9 +24,9 @@ use std::time::{Duration, Instant};
 const NUMBER_DIGITS: usize = 20;
 const SLICE: usize = 1 << 20;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
-/// How long no log must have written for the disk to count as free.
+/// The disk counts as idle after this long without a log write.
 const QUIET: Duration = Duration::from_millis(100);
-/// Between two looks at what the logs do.
+/// Interval between checks of the logs' write activity.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// The spares of one node.
@@ -88,7 +85,7 @@ impl Spares {
             let len = fs::metadata(&path)?.len();
             if end == "cold" || len != segment_bytes {
                 let path_text = path.display();
-                tracing::info!(path = %path_text, len, segment_bytes, "a spare of no use: removed");
+                tracing::info!(path = %path_text, len, segment_bytes, "removed an unusable spare");
                 fs::remove_file(&path)?;
             } else if end == "ready" {
                 state.ready.push(path);
@@ -165,8 +162,8 @@ impl Spares {
         }
     }
 
-    /// Zeroes one file: a dirty one, else a new one. `turn` waits until the next bytes may be
-    /// written, and says how many.
+    /// Zeroes a dirty file, or a new file if none is dirty. `turn` blocks until the next write is
+    /// allowed and returns its size in bytes.
     fn make_one(&self, turn: &mut dyn FnMut() -> usize) -> io::Result<()> {
         let dirty = self.take(|state| &mut state.dirty)?;
         let path = match dirty {
@@ -188,7 +185,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Whether the file is zeros now: one that has a hard link stays as it is from there on.
+    /// Zeroes a file. Stops and returns false as soon as the file has a hard link.
     fn zero(&self, path: &Path, turn: &mut dyn FnMut() -> usize) -> io::Result<bool> {
         let file = files::open_direct(path, true, false)?;
         files::allocate(&file, self.segment_bytes)?;
@@ -205,8 +202,8 @@ impl Spares {
         file.sync_all().map(|()| true)
     }
 
-    /// A path for a copy that will take the place of a segment, if there is space for it. A start
-    /// removes what is left there. The last bytes of the file system are for small files.
+    /// A temporary path for a copy that will replace a segment. Fails if space is short. Startup
+    /// removes leftover copies. The file system's last free bytes are reserved for small files.
     pub(super) fn scratch(&self, takes_reserve: bool) -> io::Result<PathBuf> {
         if !takes_reserve {
             self.check_space()?;
@@ -230,7 +227,8 @@ impl Spares {
         self.directory.join(format!("{number:020}.{end}"))
     }
 
-    /// Takes a file off a list. Those that have a hard link are removed: the link keeps the bytes.
+    /// Takes a file from a list. Hard-linked files are unlinked instead, so the link keeps its
+    /// data.
     fn take(&self, list: fn(&mut State) -> &mut Vec<PathBuf>) -> io::Result<Option<PathBuf>> {
         loop {
             let Some(path) = list(&mut self.state()).pop() else {
@@ -238,7 +236,7 @@ impl Spares {
             };
             match fs::metadata(&path) {
                 Ok(found) if found.nlink() == 1 => return Ok(Some(path)),
-                // Somebody made room.
+                // The file was deleted externally to free space.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 _ => fs::remove_file(&path)?,
             }
@@ -247,7 +245,7 @@ impl Spares {
 
     /// Puts a file of zeros at `target`, where none is, and makes its name durable there.
     pub(super) fn provide(&self, target: &Path) -> io::Result<()> {
-        // First, so that no file is moved without a descriptor for the rest.
+        // Open the directory first, so that the sync after the rename cannot lack a descriptor.
         let directory = target.parent().expect("a segment lies in a directory");
         let directories = [File::open(directory)?, File::open(&self.directory)?];
         let ready = self.take(|state| &mut state.ready)?;
@@ -267,13 +265,14 @@ impl Spares {
         }
         let synced = directories.iter().try_for_each(File::sync_all);
         if synced.is_err() {
-            // It was not provided: the next attempt must find the name free.
+            // Provisioning failed. Free the name for the next attempt.
             let _ = fs::remove_file(target);
         }
         synced
     }
 
-    /// Without a ready file: a dirty one whose space is marked as unwritten, else a new one.
+    /// The fallback when no spare is ready. Marks a dirty file's extents as unwritten, or else
+    /// creates a file.
     fn provide_cold(&self, target: &Path) -> io::Result<()> {
         let dirty = self.take(|state| &mut state.dirty)?;
         let path = match dirty {
@@ -295,7 +294,7 @@ impl Spares {
         made
     }
 
-    /// Takes a file out of a log's directory, durably: a spare to be zeroed, or nothing.
+    /// Durably removes a file from a log's directory. It becomes a dirty spare or is deleted.
     pub(super) fn reclaim(&self, path: &Path) -> io::Result<()> {
         let enough = {
             let state = self.state();
@@ -308,7 +307,7 @@ impl Spares {
         } else {
             let target = self.new_path("dirty");
             match files::rename_new(path, &target) {
-                // Not even a name fits in: then the space serves the file system better.
+                // The disk has no room even for a directory entry, so free the file's space.
                 Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => {
                     fs::remove_file(path)?;
                 }
@@ -329,7 +328,7 @@ struct Turns {
     seen: u64,
     /// When that changed last.
     changed: Instant,
-    /// Bytes that may be zeroed for what the logs have written.
+    /// Zeroing credit in bytes, earned by log writes.
     earned: u64,
 }
 
@@ -342,7 +341,7 @@ impl Turns {
         }
     }
 
-    /// Waits for a moment that is the logs' least loss. Bytes that may be zeroed in it.
+    /// Waits until zeroing disturbs the logs least. Returns how many bytes may be zeroed.
     fn wait(&mut self, spares: &Spares) -> usize {
         loop {
             let written = spares.log_bytes.load(Ordering::Relaxed);
@@ -354,11 +353,11 @@ impl Turns {
         }
     }
 
-    /// Bytes that may be zeroed now, if any: `written` by the logs so far, `is_free` without a
-    /// write of theirs under way.
+    /// Bytes that may be zeroed now, if any. `written`: bytes that the logs have written so far.
+    /// `is_free`: no log write is in flight.
     fn look(&mut self, written: u64, is_free: bool, now: Instant) -> Option<usize> {
         if written != self.seen {
-            // What was earned long ago would come as a burst.
+            // Cap the credit, or old credit would cause a burst.
             let earned = self.earned + limits::ZERO_SHARE * (written - self.seen);
             self.earned = earned.min(SLICE as u64);
             (self.seen, self.changed) = (written, now);
@@ -377,8 +376,7 @@ impl Turns {
     }
 }
 
-/// The disk takes writes of this thread when nobody else has any, where its scheduler can tell
-/// (mq-deadline, bfq).
+/// Gives this thread idle I/O priority, if the disk's scheduler supports it (mq-deadline, bfq).
 fn yield_to_others() {
     const WHO_PROCESS: libc::c_int = 1;
     const CLASS_IDLE: libc::c_int = 3 << 13;

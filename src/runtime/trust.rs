@@ -1,10 +1,8 @@
-//! The exchange of proofs on a connection between nodes: what is sent, what is awaited, in order.
+//! The handshake in which two nodes prove that they know the cluster's secret.
 //!
-//! What a proof is and who makes it first is drawn in `wire/trust.rs`. Here a frame that is not the
-//! next one of that table ends the connection, and so does one with a payload: nothing is read or
-//! kept for whoever has proved nothing but the frame at hand, in the read buffer that every
-//! connection has. How long it all may take is the connection's `due_by`, which stands from the
-//! first byte to the last proof. Read `peer.rs` and `dial.rs` for the two sides.
+//! `wire/trust.rs` defines the proofs and their order. An unexpected frame or a payload closes the
+//! connection, so an unproven peer gets no memory beyond its read buffer. The connection's `due_by`
+//! limits the whole handshake. Read `peer.rs` and `dial.rs` for the two sides.
 
 use super::connection::Connection;
 use super::driver::Core;
@@ -49,7 +47,7 @@ pub(super) fn agree(core: &Core, hello: &Hello) -> Result<(), Refused> {
     }
 }
 
-/// The next frame, of a node that has proved nothing yet.
+/// Reads the next frame from an unauthenticated node.
 pub(super) async fn next(reader: &mut Reader) -> Result<Body, Distrust> {
     let incoming = reader.frame().await?;
     if incoming.header.payload_len > 0 {
@@ -69,7 +67,8 @@ pub(super) async fn next(reader: &mut Reader) -> Result<Body, Distrust> {
     }
 }
 
-/// The dialing side, whose Hello was answered by `first`; the frame behind the exchange.
+/// Authenticates as the dialing side. `first` is the reply to the Hello. Returns the frame that
+/// follows the handshake.
 pub(super) async fn prove(
     core: &Core,
     connection: &Connection,
@@ -98,7 +97,7 @@ pub(super) async fn prove(
     next(reader).await
 }
 
-/// The accepting side up to its own proof: from then on it waits for [`trusted`].
+/// Authenticates as the accepting side, up to sending its own proof. Call [`trusted`] next.
 pub(super) async fn demand(
     core: &Core,
     connection: &Connection,
@@ -122,7 +121,7 @@ pub(super) async fn demand(
     Ok(())
 }
 
-/// Waits until the dialing node says that it takes this node for what it is.
+/// Waits until the dialing node confirms that it has authenticated this node.
 pub(super) async fn trusted(core: &Core, reader: &mut Reader) -> Result<(), Distrust> {
     if core.node.secrets.is_none() {
         return Ok(());

@@ -1,20 +1,14 @@
-//! Two processes that claim one node id: to the others each is the newer one, and their connections
-//! take each other's place without end.
+//! Detects two processes running with the same node id.
 //!
-//! A data connection that comes while the one before it is alive takes its place: once after a
-//! restart or a broken network. When it happens again and again within a short while, a line says
-//! so, once in a while. Only configured nodes and logs of this core are counted.
+//! A node's new data connection replaces its old one. That happens once after a restart, but two
+//! processes replace each other's connections endlessly. Four replacements within 30 s cause a log
+//! line. Only configured nodes and this core's logs are counted.
 
-use super::connection::Kind;
-use super::driver::Core;
 use crate::types::{LogId, NodeId, Time};
-use crate::wire::body::Channel;
-use crate::wire::message::Message;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
-/// So many within so long are no restart.
+/// A restart cannot explain this many replaced connections within the time window.
 const REPLACED: u32 = 4;
 const WITHIN_US: u64 = 30_000_000;
 
@@ -32,8 +26,8 @@ pub(super) struct Twins {
 }
 
 impl Twins {
-    /// Another one; whether it is to be told.
-    fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
+    /// Counts a replaced connection. True if it is time for a log line.
+    pub(super) fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
         let mut counts = self.counts.borrow_mut();
         let fresh = Count {
             since: now,
@@ -45,45 +39,6 @@ impl Twins {
         }
         count.replaced += 1;
         count.replaced == REPLACED
-    }
-}
-
-impl Core {
-    /// A data connection of a node for a log was accepted.
-    pub(super) fn watch_for_twins(&self, node: NodeId, log: LogId, newer: SocketAddr) {
-        let Some(local) = self.local(log) else {
-            return;
-        };
-        let is_same = |kind| match kind {
-            Kind::Peer {
-                node: other,
-                channel: Channel::Data,
-                dialed: false,
-            } => other == node,
-            _ => false,
-        };
-        let older = {
-            let connections = self.connections.borrow();
-            let mut open = connections.values().filter(|one| !one.is_ending());
-            let older =
-                open.find(|one| is_same(one.kind.get()) && one.known_to.borrow().contains(&local));
-            older.map(|one| one.address)
-        };
-        let Some(older) = older else {
-            return;
-        };
-        if self.twins.note(node, log, self.clock.now()) && self.may_complain() {
-            let message = Message::TwoOfOneId;
-            let (id, mend) = (message.name(), message.mend());
-            tracing::error!(
-                id,
-                %log,
-                %older,
-                %newer,
-                "two processes seem to be node {node}: {}; mend: {mend}",
-                message.meaning()
-            );
-        }
     }
 }
 

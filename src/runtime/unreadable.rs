@@ -1,23 +1,21 @@
-//! Reads around what a device cannot read any more, and on behind what it read only in part.
+//! Reads around bad sectors, and continues short reads.
 //!
-//! A bad sector fails every read that touches it. Such a read is done again in halves, down to
-//! single pages, and a page that still cannot be read comes as ones (0xFF), which no check accepts.
-//! So the log knows it as damage and has it repaired like damage; the write that does so lets the
-//! drive put a sound sector in its place. If nothing of the file can be read, the device is gone or
-//! the way to it: then the error stands, and nothing is decided on what may come back. It does no
-//! I/O itself: read `disk.rs`, which asks it for the next read, or [`read_at`], which waits.
+//! A failed read is retried in halves, down to single pages. An unreadable page is returned as 0xFF
+//! bytes, which no check accepts. The log repairs it like other damage, and that write lets the
+//! drive remap the sector. If no part of the file is readable, the device may only be disconnected,
+//! so the error is returned. `disk.rs` and [`read_at`] do the I/O.
 
 use crate::limits::DISK_ALIGNMENT;
+use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
 const PAGE: usize = DISK_ALIGNMENT;
-/// What stands for a page that cannot be read.
+/// The fill byte for unreadable pages.
 const ONES: u8 = 0xFF;
 
-/// Whether an errno says that a medium cannot be read: its sector, its checksum, or anything.
+/// Whether an errno means a media error: a bad sector, a bad checksum or a generic I/O error.
 pub(super) fn is_unreadable(errno: i32) -> bool {
     matches!(errno, libc::EIO | libc::ENODATA | libc::EILSEQ)
 }
@@ -33,7 +31,7 @@ pub(super) struct Span {
     pub(super) len: usize,
 }
 
-/// A read that failed, on its way around what cannot be read.
+/// Retries a failed read in parts, skipping unreadable pages.
 #[derive(Debug)]
 pub(super) struct Around {
     position: u64,
@@ -69,7 +67,7 @@ impl Around {
         around
     }
 
-    /// A read of `len` bytes at `position` came to `count` although the file goes on.
+    /// A read of `len` bytes at `position` returned only `count`, before the end of the file.
     pub(super) fn after_short(position: u64, len: usize, count: usize) -> Around {
         let mut around = Around {
             position,
@@ -84,8 +82,8 @@ impl Around {
         around
     }
 
-    /// Of `len` bytes from `start` on, `count` were read. Only 0 is the end of the file; direct
-    /// reads go on from whole pages alone.
+    /// Continues after a read of `len` bytes at `start` returned `count`. Only 0 means end of file.
+    /// Direct reads can resume only at page boundaries.
     fn go_on_behind(&mut self, start: usize, len: usize, count: usize) {
         let whole = count / PAGE * PAGE;
         if whole == 0 {
@@ -115,7 +113,7 @@ impl Around {
                 len,
             });
         }
-        // Every page asked for is lost and will be filled: a probe may lie where they do.
+        // All requested pages are unreadable and will be filled, so a probe may use their memory.
         let probe = self.probes.last().filter(|_| !self.reads_any);
         probe.map(|position| Span {
             position: *position,
@@ -150,7 +148,7 @@ impl Around {
         self.lost.len()
     }
 
-    /// Fills in the pages that cannot be read. What the whole read came to: a count of bytes, or a
+    /// Fills in the unreadable pages. Returns the result of the whole read: a byte count or a
     /// negative errno.
     pub(super) fn finish(&self, bytes: &mut [u8]) -> i32 {
         if !self.reads_any {
@@ -164,7 +162,7 @@ impl Around {
     }
 }
 
-/// Fills `bytes` from a file, and waits for it. A file that ends before is an error.
+/// Fills `bytes` from a file, blocking. An early end of file is an error.
 pub(super) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Result<()> {
     let unreadable = |error: &io::Error| error.raw_os_error().filter(|errno| is_unreadable(*errno));
     let Err(error) = file.read_exact_at(bytes, position) else {
@@ -173,10 +171,9 @@ pub(super) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Resul
     let Some(errno) = unreadable(&error) else {
         return Err(error);
     };
-    // What the kernel reads ahead fails as a whole, and it keeps that.
-    for advice in [libc::POSIX_FADV_DONTNEED, libc::POSIX_FADV_RANDOM] {
-        // SAFETY: takes integers only.
-        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, advice) };
+    // Readahead fails as a whole, and the kernel caches the failure.
+    for advice in [Advice::DontNeed, Advice::Random] {
+        let _ = fadvise(file, 0, None, advice);
     }
     let mut around = Around::new(position, bytes.len(), file.metadata()?.len(), errno);
     while let Some(span) = around.next() {

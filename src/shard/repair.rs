@@ -1,196 +1,145 @@
-//! Damage: from what the log finds to the blocks that another node brings.
+//! Repair of damaged blocks with copies from other members.
 //!
-//! `wal` says what is damaged and takes only bytes that it can prove; `replica` says whom to ask.
-//! Here one's findings become the other's questions, and both become lines for operators. Read
-//! `wal/scrub.rs` and `replica/mending.rs`.
+//! `wal` finds the damage and accepts only replacements that it can verify. `replica` chooses the
+//! member to fetch from. This file passes requests and results between them, and reports both to
+//! operators. A log without other members cannot be repaired, so damage closes it.
 
-use super::links::batches_sound;
 use super::status::{DamageView, ScrubView};
-use super::{Shard, View};
-use crate::buffers::Buffers;
-use crate::replica::{Damaged, Mended};
+use super::{Context, View};
+use crate::replica::{Damaged, RepairResult};
 use crate::types::{BlockNo, BufferId, Time};
-use crate::wal::{Health, Recovered, RepairRefusal, State};
+use crate::wal::{ALONE_FIX, Health, ReadError, Recovered, RepairRefusal};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::Memory;
-use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::segment::file_name;
 
-impl Shard {
-    /// The log has news of what its files hold.
-    pub(super) fn on_health(&mut self, now: Time, health: Health) {
-        match health {
-            Health::Damaged(damage) => {
-                self.counters.damage_found += 1;
-                self.notice(Message::DamageFound, damage.to_string());
-            }
-            Health::Repaired { from, end } => {
-                self.counters.blocks_repaired += end.0 - from.0;
-                let text = format!("blocks {from} up to {end} are as they were written");
-                self.notice(Message::DamageRepaired, text);
-            }
-            Health::Rewritten(what) => {
-                self.counters.damage_found += 1;
-                self.counters.rewritten += 1;
-                self.notice(Message::Rewritten, format!("wrote {what} anew"));
-            }
-            Health::Scrubbed(report) => {
-                self.counters.scrubs += 1;
-                self.counters.scrub_bytes += report.bytes;
-                let text = format!("{} bytes read, {} damaged", report.bytes, report.found);
-                self.notice(Message::Scrubbed, text);
-                let view = View::new(&self.log, &self.stash);
-                let end = self.replica.high_watermark();
-                self.replica.compare(now, end, &view);
-            }
-        }
-    }
+/// What `replica` was last told about damage.
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    fetching: bool,
+    /// The damaged block that holds back this node's acknowledgements, if there is one.
+    capped: Option<BlockNo>,
+}
 
-    /// What recovery passed by.
-    pub(super) fn on_damage_recovered(&mut self, recovered: &Recovered) {
-        for damage in &recovered.damage {
-            self.counters.damage_found += 1;
-            self.notice(Message::DamageFound, damage.to_string());
+impl Repair {
+    /// Tells `replica` which blocks to fetch. Returns whether the damage has shrunk.
+    pub fn advance(&mut self, cx: &mut Context, now: Time) -> bool {
+        let sound_end = cx.log.sound_end();
+        if self.capped.is_some_and(|capped| capped < sound_end) {
+            // The blocks after the former damage count as newly durable.
+            cx.replica.durable(now, &View(&cx.log));
         }
-        for what in &recovered.rewritten {
-            self.counters.rewritten += 1;
-            self.notice(Message::Rewritten, format!("wrote {what} anew"));
-        }
-    }
+        self.capped = (sound_end < cx.log.durable_end()).then_some(sound_end);
 
-    /// Asks for what is damaged. To be called after every round of events.
-    pub(super) fn mend(&mut self, now: Time) {
-        self.look_after_cap(now);
-        self.give_up_repair(now);
-        self.room_came |= self.replica.note_damage(self.log.damaged_blocks());
-        let wanted = self.log.wanted().map(|wanted| Damaged {
+        let shrunk = cx.replica.note_damage(cx.log.damaged_blocks());
+        if shrunk {
+            cx.replica.truncated();
+        }
+        let wanted = cx.log.wanted().map(|wanted| Damaged {
             first: wanted.from,
             prev_epoch: wanted.prev_epoch,
             max_bytes: wanted.max_bytes,
         });
         let wanted: Vec<Damaged> = wanted.collect();
-        if !wanted.is_empty() || self.mends {
-            self.mends = !wanted.is_empty();
-            self.replica.mend(now, &wanted);
+        if !wanted.is_empty() || self.fetching {
+            self.fetching = !wanted.is_empty();
+            cx.replica.repair(now, &wanted);
         }
+        shrunk
     }
 
-    /// Damage that is repaired, that was none or that is committed or gone ends what this node
-    /// vouches for no more: what lies behind counts as if it had become durable now.
-    fn look_after_cap(&mut self, now: Time) {
-        let sound_end = self.log.sound_end(self.log.committed_end());
-        let capped = Some(sound_end).filter(|end| *end < self.log.durable_end());
-        let before = std::mem::replace(&mut self.capped, capped);
-        if before.is_some_and(|before| before < sound_end) {
-            let view = View::new(&self.log, &self.stash);
-            self.replica.sound(now, &view);
-        }
-    }
-
-    /// Blocks that the leader sent wait for a cut, and the cut for the repair of blocks that the
-    /// leader has trimmed. What it sent is dropped and its connection ends: on the next one it
-    /// sends its log from the start on, and this log begins anew there (`Shard::replaces_cut`).
-    fn give_up_repair(&mut self, now: Time) {
-        let Some(from) = self.log.cut_awaiting_repair() else {
-            return;
-        };
-        let Some(connection) = self.replica.leader_that_trimmed(from) else {
-            return;
-        };
-        let is_delayed = self.delayed.iter().any(|(of, ..)| *of == connection);
-        if self.stash.is_none() && !is_delayed {
-            return;
-        }
-        if let Some((buffer, _)) = self.stash.take() {
-            self.release(buffer);
-        }
-        self.forget_delayed(connection);
-        self.replica.gave_way(from);
-        self.replica.end_connection(now, connection, Code::Replaced);
-    }
-
-    /// The opening of an epoch gives up a damaged end that nobody else can hold.
-    pub(super) fn cut_tail(&mut self, now: Time, from: BlockNo) {
-        let open = matches!(self.log.state(), State::Open | State::Stopping);
-        if !open || self.log.is_cutting() || from >= self.log.log_end() {
-            return;
-        }
-        self.note_cut(from, "they are damaged, and no other member can hold them");
-        self.log.cut(from);
-        self.replica.gave_way(from);
-        let view = View::new(&self.log, &self.stash);
-        self.replica.tail_cut(now, &view);
-    }
-
-    /// A run came for the place of damaged blocks.
-    pub(super) fn on_repair_run(
-        &mut self,
-        (buffer, len): (BufferId, usize),
-        headers: &[BlockHeader],
-        buffers: &dyn Buffers,
-    ) {
-        let sound = batches_sound(&buffers.bytes(buffer)[..len], headers);
-        self.counters.crc_failures += u64::from(!sound);
-        let result = match sound {
-            true => {
-                let vouched = self.replica.repair_is_vouched_for();
-                self.log.repair(buffer, headers, vouched)
-            }
-            false => Err(RepairRefusal::NotWanted),
-        };
-        let what = match result {
-            Ok(()) => Mended::Taken,
-            Err(RepairRefusal::NotWanted) => Mended::Useless,
-            Err(RepairRefusal::Parts) if self.gives_way(headers[0].block) => Mended::Taken,
-            Err(RepairRefusal::Differs | RepairRefusal::Parts) => Mended::Differ,
+    /// Offers fetched blocks to the WAL. Their sender has committed the blocks below `committed`.
+    pub fn on_run(cx: &mut Context, buffer: BufferId, headers: &[BlockHeader], committed: BlockNo) {
+        let result = cx.log.repair(buffer, headers, committed);
+        let outcome = match result {
+            Ok(()) => RepairResult::Taken,
+            Err(RepairRefusal::NotWanted) => RepairResult::Useless,
+            Err(RepairRefusal::Unproven) => RepairResult::Unproven,
+            Err(RepairRefusal::Differs) => RepairResult::Differ,
         };
         if result.is_err() {
-            self.release(buffer);
+            cx.release(buffer);
         }
-        self.replica.mended(what);
+        cx.replica.repair_ended(outcome, &View(&cx.log));
     }
 
-    /// The log of the leader parts from this one among damaged blocks that begin with `first`: if
-    /// none of them is known to be committed they go, with what lies behind, like others of an
-    /// older epoch. Nobody can tell where among them the logs part: one that goes may have been
-    /// acknowledged here, so this log has lost its memory until its leader has brought it up.
-    fn gives_way(&mut self, first: BlockNo) -> bool {
-        if !self.replica.may_give_way() || self.log.is_cutting() {
-            return false;
+    /// Counts and logs a result of the WAL's scrub or repair.
+    pub fn on_health(cx: &mut Context, now: Time, health: Health) {
+        match health {
+            Health::Damaged(damage) => {
+                cx.counters.damage_found += 1;
+                cx.notice(Message::DamageFound, damage.to_string());
+                // A repair that moved on to later damage may have unblocked a truncation.
+                cx.replica.truncated();
+            }
+            Health::Repaired { from, end } => {
+                cx.counters.blocks_repaired += end.0 - from.0;
+                let text = format!("repaired blocks {from} up to {end}");
+                cx.notice(Message::DamageRepaired, text);
+            }
+            Health::Rewritten(what) => {
+                cx.counters.damage_found += 1;
+                cx.counters.rewritten += 1;
+                cx.notice(Message::Rewritten, format!("rewrote {what}"));
+            }
+            Health::Scrubbed(report) => {
+                cx.counters.scrubs += 1;
+                cx.counters.scrub_bytes += report.bytes;
+                let (bytes, found) = (report.bytes, report.found);
+                let text = format!("scrub read {bytes} bytes and found {found} damaged place(s)");
+                cx.notice(Message::Scrubbed, text);
+                let end = cx.replica.high_watermark();
+                cx.replica.compare(now, end, &View(&cx.log));
+            }
         }
-        // In both copies before the cut erases anything.
-        self.log.save(|checkpoint| checkpoint.memory = Memory::Lost);
-        self.replica.lost_memory();
-        let epoch = self.replica.epoch();
-        self.note_cut(first, &format!("epoch {epoch} has others there"));
-        self.log.cut(first);
-        self.replica.gave_way(first);
-        true
     }
 
-    /// An operator wants the log read again (`true`), or what is damaged asked for at once.
-    pub(super) fn on_scrub(&mut self, now: Time, read: bool) {
-        if read {
-            self.log.scrub(now);
+    /// Counts and logs the damage that recovery found.
+    pub fn on_recovered(cx: &mut Context, recovered: &Recovered) {
+        for damage in &recovered.damage {
+            cx.counters.damage_found += 1;
+            cx.notice(Message::DamageFound, damage.to_string());
         }
-        self.replica.mend_now();
+        for what in &recovered.rewritten {
+            cx.counters.rewritten += 1;
+            cx.notice(Message::Rewritten, format!("rewrote {what}"));
+        }
     }
 
-    /// Whether this node repairs the log: others hold it too.
-    pub fn can_scrub(&self) -> bool {
-        self.config.wal.repairs && self.failed.is_empty()
+    /// If a load found a corrupt block, starts its repair or closes the log.
+    pub fn on_read_error(cx: &mut Context, error: ReadError) {
+        let ReadError::Corrupt {
+            file,
+            position,
+            block,
+            blank,
+        } = error
+        else {
+            return;
+        };
+        cx.counters.crc_failures += 1;
+        if cx.config.wal.repairs {
+            return cx.log.suspect(block);
+        }
+        let (name, next) = (file_name(file), file_name(block));
+        let what = if blank {
+            format!("{next} is missing, or {name} ends early at {position}: block {block} is lost")
+        } else {
+            format!("{name} at {position}: block {block} is damaged")
+        };
+        cx.log.latch(format!("{what}; fix: {ALONE_FIX}"));
     }
 
-    /// What is damaged, and what the scrub does.
-    pub(super) fn damage_view(&self, now: Time) -> DamageView {
-        let [running, last] = self.log.scrubs();
-        let ranges = self.log.faulty().into_iter();
+    /// The known damage and the progress of the scrub.
+    pub fn status(cx: &Context, now: Time, is_scrubbed: bool) -> DamageView {
+        let [running, last] = cx.log.scrubs();
+        let ranges = cx.log.faulty().into_iter();
         DamageView {
             ranges: ranges
                 .map(|((from, end), since)| (from, end, now.since_us(since)))
                 .collect(),
-            waits_for: self.replica.mends(),
-            is_scrubbed: self.can_scrub(),
+            waits_for: cx.replica.repair_status(),
+            is_scrubbed,
             running: running.map(|report| ScrubView {
                 since_us: now.since_us(report.began),
                 lasted_us: now.since_us(report.began),
@@ -203,7 +152,7 @@ impl Shard {
                 bytes: report.bytes,
                 found: report.found,
             }),
-            bytes: self.log.bytes(),
+            bytes: cx.log.bytes(),
         }
     }
 }

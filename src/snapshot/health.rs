@@ -1,26 +1,25 @@
-//! Whether a node is well, and if not, why: one line for each reason, with the command that helps.
+//! A node's health: one line for each problem, with its fix.
 //!
-//! A node is well when every core reports, every one of its logs is open and has space, and, in a
-//! set, what it leads can be committed, and what it follows is heard of and close. The nodes of a
-//! mesh take appends without each other: there the links are nobody's illness. What another node
-//! lacks, and a link that waits, is not this node's illness either: see the status and the metrics.
+//! A node is healthy if every core reports and every log is open and has space. In a set, its
+//! leaders must also be able to commit, and its followers must hear their leader and keep up. Mesh
+//! nodes accept appends alone, so a lost link does not count there. Neither does another node's
+//! lag.
 //!
-//! Three questions, three answers: [`reasons`] for whoever is on duty, [`unready`] for whoever
-//! sends clients or restarts the next node, [`hung`] for whoever restarts a process that is stuck.
+//! [`reasons`] serves `/healthz`, [`unready`] serves `/readyz`, and [`hung`] serves `/livez`.
 
-use super::{Behind, LinkStatus, LinkView, Role, ShardStatus, Snapshot};
+use super::{Behind, LinkStatus, LinkView, LogStatus, Role, Snapshot};
 use crate::shard::status::PAUSED_THERE;
 use crate::types::{LogId, NodeId};
 use crate::wire::message::Message;
 use std::time::{Duration, Instant};
 
-/// A core reports ten times a second; after so long without it hangs.
+/// A core reports ten times a second. After this long without a report it counts as hung.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// After so long it will not come back: a restart is the only help.
+/// A core that is silent for this long will not recover without a restart.
 const STUCK: Duration = Duration::from_secs(60);
 
-/// How long a link or a leader may be gone before it is an illness: restarts are shorter.
+/// How long a link or leader may be down before the node is unhealthy. Restarts take less.
 const GONE_US: u64 = 3_000_000;
 
 /// How long an operation of the disk may take before the disk is taken to hang.
@@ -34,12 +33,12 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let mut reasons = unready(snapshot, now);
     if snapshot.resources.is_some_and(|found| found.data_gone) {
         let gone = Message::DataGone;
-        reasons.push(format!("{}; mend: {}", gone.meaning(), gone.mend()));
+        reasons.push(format!("{}; fix: {}", gone.meaning(), gone.fix()));
     }
     let bucket = snapshot.bucket.as_ref().as_ref();
     if let Some(problem) = bucket.and_then(|bucket| bucket.problem.as_ref()) {
         reasons.push(format!(
-            "the index of the bucket is closed, and nothing is forwarded: {problem}; mend: see the \
+            "the index of the bucket is closed, and nothing is forwarded: {problem}; fix: see the \
              node's log for why"
         ));
     }
@@ -52,7 +51,7 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         for (link, block) in shard.links.iter().filter_map(|l| Some((l, l.diverged_at?))) {
             let (here, peer) = (at(snapshot, None), at(snapshot, Some(link.peer)));
             reasons.push(format!(
-                "log {log}: node {} holds other blocks at {block} or before; mend: see `millrace \
+                "log {log}: node {} holds other blocks at {block} or before; fix: see `millrace \
                  diverge show{here}{peer}`",
                 link.peer
             ));
@@ -61,24 +60,23 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         if let Some(us) = waits_us.filter(|us| *us >= HANGS_US) {
             reasons.push(format!(
                 "log {log}: its disk has not finished an operation for {} s, and nothing can be \
-                 written meanwhile; mend: see the kernel's log (dmesg); if it does not recover, \
+                 written meanwhile; fix: see the kernel's log (dmesg); if it does not recover, \
                  stop this node and replace the disk",
                 us / 1_000_000
             ));
         }
         if shard.is_full {
             reasons.push(format!(
-                "log {log} has no space: its disk is full and appends are refused; mend: make \
-                 room, or have old records removed (log.retention)"
+                "log {log} has no space: its disk is full and appends are refused; fix: free \
+                 space, or set log.retention"
             ));
         }
     }
     reasons
 }
 
-/// Why the node does not do its part yet: it starts or stops, a log of it is closed, or clients
-/// that read here would get old records. What a restart of another node would not make worse, such
-/// as a full disk, is left out.
+/// Why the node is not ready: it is starting or stopping, a log is closed, or reads would be stale.
+/// Omits problems that restarting another node would not worsen, such as a full disk.
 pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let mut reasons = Vec::new();
     for (core, report) in snapshot.cores.iter().enumerate() {
@@ -113,8 +111,8 @@ pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     reasons
 }
 
-/// Cores that have not reported for so long that only a restart helps. One that has never
-/// reported starts: its logs may take long to recover.
+/// Cores that have been silent for so long that only a restart helps. A core that has never
+/// reported is still starting, and its recovery may take long.
 pub fn hung(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let cores = snapshot.cores.iter().enumerate();
     let stuck = cores.filter_map(|(core, report)| {
@@ -138,7 +136,7 @@ fn is_set(snapshot: &Snapshot) -> bool {
     snapshot.status["kind"] == "set"
 }
 
-fn damaged(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
+fn damaged(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let (ranges, waits_for) = (&shard.damage.ranges, &shard.damage.waits_for);
     let first = ranges.first()?.0;
     let blocks: u64 = ranges.iter().map(|(from, end, _)| end.0 - from.0).sum();
@@ -150,13 +148,13 @@ fn damaged(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
     };
     let (log, here) = (shard.log, at(snapshot, None));
     Some(format!(
-        "log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{why}; mend: \
+        "log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{why}; fix: \
          if it lasts, start the other nodes, then `millrace scrub --repair{here}`"
     ))
 }
 
-/// The leader has committed what this follower lacks, and not just now.
-fn is_behind(snapshot: &Snapshot, shard: &ShardStatus, now: Instant) -> Option<String> {
+/// Checks whether this follower has lacked committed records for too long.
+fn is_behind(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<String> {
     let behind = behind_of(snapshot, shard.log)?;
     let (blocks, age) = (behind.blocks()?, behind.age(now));
     let following = shard.following.as_ref()?;
@@ -164,13 +162,13 @@ fn is_behind(snapshot: &Snapshot, shard: &ShardStatus, now: Instant) -> Option<S
     let (here, there) = (at(snapshot, None), at(snapshot, Some(leader)));
     let why = match &following.cause[..] {
         "" if shard.catches_up => ": it is catching up".to_owned(),
-        "" => format!("; mend: see `millrace status{there}`"),
+        "" => format!("; fix: see `millrace status{there}`"),
         PAUSED_THERE => format!(
-            ": its leader was told to pause the link; mend: `millrace link resume {}{there}`",
+            ": its leader was told to pause the link; fix: `millrace link resume {}{there}`",
             snapshot.status["node"]
         ),
         "manual" => {
-            format!(": the link was paused here; mend: `millrace link resume {leader}{here}`")
+            format!(": the link was paused here; fix: `millrace link resume {leader}{here}`")
         }
         cause => format!(": {cause}"),
     };
@@ -189,7 +187,7 @@ fn behind_of(snapshot: &Snapshot, log: LogId) -> Option<&Behind> {
 }
 
 /// Too few followers take what this node appends.
-fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
+fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let gone = |link: &&LinkView| {
         let takes_nothing = matches!(link.status, LinkStatus::Disconnected | LinkStatus::Paused);
         takes_nothing && link.since_us >= GONE_US
@@ -198,8 +196,8 @@ fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
     let there = nodes - shard.links.iter().filter(gone).count();
     let needed = nodes / 2 + 1;
     let mut links = shard.links.iter();
-    let mend = match links.find(|link| link.cause.ends_with("manual")) {
-        // It ends where it was asked for.
+    let fix = match links.find(|link| link.cause.ends_with("manual")) {
+        // A pause must be resumed on the node that requested it.
         Some(link) if link.cause == "manual" => {
             format!("`millrace link resume {}{}`", link.peer, at(snapshot, None))
         }
@@ -207,25 +205,25 @@ fn cannot_commit(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
             let (here, there) = (&snapshot.status["node"], at(snapshot, Some(link.peer)));
             format!("`millrace link resume {here}{there}`")
         }
-        None => "start the other nodes, and see whether this one reaches them".to_owned(),
+        None => "start the other nodes, and check that this node reaches them".to_owned(),
     };
     (there < needed).then(|| {
         format!(
             "log {log} cannot commit: {there} of {nodes} nodes take blocks, it needs {needed}; \
-             mend: {mend}"
+             fix: {fix}"
         )
     })
 }
 
 /// The leader was not heard for a while.
-fn leader_is_gone(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
+fn leader_is_gone(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let following = shard.following.as_ref()?;
     let silence_us = following.silence_us?;
     (silence_us >= GONE_US).then(|| {
         let (log, seconds) = (shard.log, silence_us / 1_000_000);
         match shard.leader {
             Some(leader) => format!(
-                "log {log} follows node {leader}, which has not been heard for {seconds} s; mend: \
+                "log {log} follows node {leader}, which has not been heard for {seconds} s; fix: \
                  start that node, or see `millrace status{}`",
                 at(snapshot, Some(leader))
             ),
@@ -236,8 +234,8 @@ fn leader_is_gone(snapshot: &Snapshot, shard: &ShardStatus) -> Option<String> {
                 )
             }
             None => format!(
-                "log {log} has no leader: none was heard for {seconds} s; mend: start more nodes: \
-                 a majority elects a leader; if it runs, this node's log says what it waits for"
+                "log {log} has no leader: none was heard for {seconds} s; fix: start more nodes, \
+                 as an election needs a majority; if a majority is up, read this node's log lines"
             ),
         }
     })

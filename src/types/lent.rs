@@ -1,13 +1,11 @@
 //! Buffers lent to a connection until their payloads have left it.
 //!
-//! A payload on its way to a socket keeps the whole buffer that it lies in, however small it is.
-//! So whoever bounds what waits for a socket counts buffers, not payloads: a few bytes of each of
-//! many buffers would else pin them all. Nothing here knows which buffers they are; one that is
-//! lent twice counts twice.
+//! A queued payload pins its whole buffer, however small the payload is. So socket queues are
+//! bounded by buffer size, not by payload size. A buffer that is lent twice counts twice.
 
 use std::collections::VecDeque;
 
-/// What one connection was lent, in the order in which the payloads leave it.
+/// Buffers lent to one connection, in send order.
 #[derive(Clone, Debug, Default)]
 pub struct Lent {
     loans: VecDeque<Loan>,
@@ -33,8 +31,8 @@ impl Lent {
         self.loans.is_empty()
     }
 
-    /// So many bytes of payload, in a buffer of `buffer` bytes, are on their way. Without payload
-    /// nothing is held.
+    /// Records `payload` queued bytes in a buffer of `buffer` bytes. An empty payload holds no
+    /// buffer.
     pub fn lend(&mut self, payload: usize, buffer: usize) {
         if payload > 0 {
             self.bytes += buffer;
@@ -45,7 +43,7 @@ impl Lent {
         }
     }
 
-    /// So many bytes of payload have left; those beyond what was lent are nobody's.
+    /// Records that `payload` bytes were sent. Ignores bytes beyond those lent.
     pub fn left(&mut self, mut payload: usize) {
         while let Some(first) = self.loans.front_mut().filter(|_| payload > 0) {
             let step = payload.min(first.left);

@@ -2,7 +2,7 @@
 
 use super::op::{DiskError, DiskOp, FileName};
 use super::rig::{EPOCH, Random, Rig, config, values_of};
-use super::{AppendRefusal, From, Load, Output, RecoveredMemory, State};
+use super::{AppendRefusal, From, Load, Output, RecoveredHistory, State};
 use crate::buffers::Buffers;
 use crate::limits::DISK_ALIGNMENT;
 use crate::types::{BlockNo, Epoch, Offset, Time};
@@ -18,7 +18,7 @@ fn value(number: usize, len: usize) -> Vec<u8> {
 fn a_blank_log_writes_nothing_before_it_is_created() {
     let disk = super::rig::Disk::new(config().segment_bytes);
     let mut rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().memory, RecoveredMemory::Blank);
+    assert_eq!(rig.report().history, RecoveredHistory::Blank);
     assert_eq!(rig.append(b"x"), Err(AppendRefusal::Closed));
     assert!(rig.writes.is_empty());
 }
@@ -226,11 +226,11 @@ fn the_first_error_is_final() {
     let errors = [
         (
             Err(DiskError::Errno(5)),
-            "input/output error (errno 5); mend: see the kernel's log",
+            "input/output error (errno 5); fix: see the kernel's log",
         ),
         (
             Err(DiskError::Errno(30)),
-            "read-only (errno 30); mend: see the kernel's log",
+            "read-only (errno 30); fix: see the kernel's log",
         ),
     ];
     for (error, words) in errors {
@@ -318,7 +318,8 @@ fn a_follower_writes_the_same_bytes() {
     }
     follower.run();
     assert_eq!(follower.log.durable_end(), leader.log.durable_end());
-    assert_eq!(follower.log.last_crc(), leader.log.last_crc());
+    let last = leader.log.log_end().previous().expect("it has blocks");
+    assert_eq!(follower.log.crc_of(last), leader.log.crc_of(last));
     let segments = leader.disk.segments();
     assert!(segments.len() > 2);
     assert_eq!(follower.disk.segments(), segments);
@@ -420,7 +421,7 @@ fn blocks_keep_their_bounds_and_offsets_are_dense() {
 #[test]
 fn a_block_that_fills_little_keeps_little() {
     let mut rig = Rig::created(config());
-    let full = crate::wal::open::buffer_len(&config());
+    let full = config().block_bytes();
     let mut sizes = Vec::new();
     for (number, len) in [10, full / 2 - 8000, full / 2, full - 8000]
         .iter()

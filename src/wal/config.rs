@@ -2,7 +2,7 @@
 
 use super::retention::Retention;
 use crate::limits;
-use crate::types::{LogId, NodeId};
+use crate::types::{LogId, NodeId, padded};
 
 /// Settings of one log's WAL.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct Config {
     /// Boot id of the running kernel.
     pub boot_id: [u8; 16],
     /// Whether a completed write survives a loss of power (`sync = dsync`, or a drive that keeps
-    /// its cache). If not, an unclean stop under another boot id counts as lost memory.
+    /// its cache). If not, an unclean stop under another boot id counts as lost history.
     pub writes_survive: bool,
     /// Whether other nodes hold the log too: damage is noted and repaired from them. If not, a
     /// damaged log is refused, and closed by the read that meets it.
@@ -40,6 +40,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// Bytes of the largest block, padded.
+    pub fn block_bytes(&self) -> usize {
+        let batch = limits::BLOCK_HEADER + self.max_batch_bytes;
+        padded(self.max_block_bytes.max(batch))
+    }
+
     /// A config with every bound at its default.
     pub fn with_defaults(log: LogId, members: Vec<NodeId>) -> Config {
         Config {

@@ -2,8 +2,8 @@
 //! is known of writes that may be gone.
 
 use super::rig::{Rig, config};
-use super::scrub_tests::{blocks_of, log_of, mend, same_blocks, scrub, shared};
-use super::{Output, RecoveredMemory, State};
+use super::scrub_tests::{blocks_of, log_of, repair, same_blocks, scrub, shared};
+use super::{Output, RecoveredHistory, State};
 use crate::limits::SEGMENT_HEADER;
 use crate::types::BlockNo;
 use crate::wire::block;
@@ -11,17 +11,11 @@ use crate::wire::block;
 /// A start that finds more damage than a checkpoint can hold says so, and does not end the process.
 #[test]
 fn too_much_damage_closes_the_log() {
-    let mut rig = log_of(150);
-    let holes = (0..64).map(|number| (BlockNo(2 * number), BlockNo(2 * number + 1)));
-    let holes: Vec<_> = holes.collect();
-    rig.log.save(|checkpoint| checkpoint.faulty = holes);
+    let mut rig = log_of(600);
     rig.stop();
-    let (base, at, ..) = blocks_of(&rig.disk)[&141].clone();
-    assert!(*rig.disk.segments().last().expect("several") > 141);
-    rig.segment(base)[at + 20] ^= 1;
-    // The file is walked, as it looks shorter than the one beside it.
-    let len = rig.segment(base).len() - 4096;
-    rig.segment(base).truncate(len);
+    for base in &rig.disk.segments()[..65] {
+        rig.segment(*base)[SEGMENT_HEADER + 20] ^= 1;
+    }
     let rig = Rig::recovered(shared(), rig.disk);
     assert_eq!(rig.log.state(), State::Failed);
     let said = rig.outputs.iter().find_map(|output| match output {
@@ -73,11 +67,11 @@ fn a_segment_whose_first_pages_are_gone_is_repaired() {
             disk.segment(*base)[..3 * 4096].fill(fill);
             let mut rig = Rig::recovered(shared(), disk);
             assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
-            let memory = match at + 1 == bases.len() {
-                true => RecoveredMemory::Lost,
-                false => RecoveredMemory::Whole,
+            let history = match at + 1 == bases.len() {
+                true => RecoveredHistory::Lost,
+                false => RecoveredHistory::Whole,
             };
-            assert_eq!(rig.report().memory, memory, "segment {base}");
+            assert_eq!(rig.report().history, history, "segment {base}");
             for (number, (.., header, bytes)) in &blocks_of(&sound) {
                 if *number >= rig.log.log_end().0 {
                     rig.write_run(&[(*header, bytes.clone())]);
@@ -86,7 +80,7 @@ fn a_segment_whose_first_pages_are_gone_is_repaired() {
             }
             rig.log.note_committed(BlockNo(BLOCKS));
             scrub(&mut rig);
-            mend(&mut rig, &sound);
+            repair(&mut rig, &sound);
             assert!(rig.log.faulty().is_empty());
             same_blocks(&rig, &sound);
             assert_eq!(scrub(&mut rig).found, 0);
@@ -113,8 +107,8 @@ fn damage_over_the_start_of_the_newest_segment_is_missed() {
     let mut rig = Rig::recovered(shared(), rig.disk);
     assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
     let report = rig.report();
-    let found = (report.memory, report.log_end);
-    assert_eq!(found, (RecoveredMemory::Lost, BlockNo(last - 1)));
+    let found = (report.history, report.log_end);
+    assert_eq!(found, (RecoveredHistory::Lost, BlockNo(last - 1)));
     for number in last - 1..40 {
         let (.., header, bytes) = &all[&number];
         rig.write_run(&[(*header, bytes.clone())]);
@@ -145,7 +139,7 @@ fn a_file_that_was_cut_short_within_a_block_is_repaired() {
     scrub(&mut rig);
     let wanted = rig.log.wanted().next().expect("it is missed");
     assert_eq!(wanted.from, header.block);
-    mend(&mut rig, &sound);
+    repair(&mut rig, &sound);
     assert!(rig.log.faulty().is_empty());
     same_blocks(&rig, &sound);
 }
@@ -162,7 +156,35 @@ fn a_changed_setting_does_not_bring_lost_writes_back() {
     let mut durable = config();
     durable.boot_id = [2; 16];
     let rig = Rig::recovered(durable.clone(), crashed);
-    assert_eq!(rig.report().memory, RecoveredMemory::Lost);
+    assert_eq!(rig.report().history, RecoveredHistory::Lost);
     // From then on the new setting counts.
     assert!(!rig.log.checkpoint().volatile);
+}
+
+/// The last sealed segment is damaged. Recovery must not skip it if its last blocks may never have
+/// been written, or if no good block follows it.
+#[test]
+fn a_damaged_segment_is_skipped_only_between_durable_blocks() {
+    for (unsaved, next_is_good, skips) in [(0, true, true), (1, true, false), (0, false, false)] {
+        let mut rig = log_of(14);
+        let [.., before, last] = rig.disk.segments()[..] else {
+            panic!("several segments");
+        };
+        let durable = BlockNo(last - unsaved);
+        rig.log
+            .save(|saved| (saved.scan_from, saved.high_watermark) = (durable, durable));
+        rig.run();
+        let (_, at, ..) = blocks_of(&rig.disk)[&(before + 1)];
+        rig.segment(before)[at + 20] ^= 1;
+        if !next_is_good {
+            rig.segment(last)[SEGMENT_HEADER..].fill(0);
+        }
+        let report = rig.restart().report();
+        let expected = if skips {
+            (14, RecoveredHistory::Whole)
+        } else {
+            (before + 1, RecoveredHistory::Lost)
+        };
+        assert_eq!((report.log_end.0, report.history), expected);
+    }
 }

@@ -1,17 +1,15 @@
 //! The segment files of a log, and the roll into the next one.
 //!
-//! A roll happens in this order: the header block is written into `next.seg`; when it is durable
-//! the file gets its name; when the name is durable another `next.seg` is asked for. Blocks may be
-//! written into the file from the moment the header write was asked for, but none of them counts as
-//! durable before the file is named. At rest every segment holds at least one block. Read
-//! `writer.rs` next.
+//! A roll writes the header into `next.seg`, then renames that file, then asks for a new
+//! `next.seg`. Blocks may be written together with the header, but count as durable only once the
+//! name is. At rest every segment holds at least one block. Read `writer.rs` next.
 
-use super::ids::{Ids, Purpose};
+use super::disk::{Disk, Purpose};
 use super::op::DiskOp;
-use super::space::Space;
+use super::reader::Place;
 use crate::buffers::Buffers;
 use crate::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
-use crate::types::{BlockNo, BufferId, FileId, Tick, Time};
+use crate::types::{BlockNo, FileId, Tick, Time};
 use crate::wire::segment::{self, SegmentHeader};
 use std::collections::VecDeque;
 
@@ -36,6 +34,11 @@ pub(super) struct Segment {
 }
 
 impl Segment {
+    pub(super) fn place(&self) -> Place {
+        let (file, len) = (self.file.expect("durable blocks have a file"), self.len);
+        Place { file, len }
+    }
+
     pub(super) fn base(&self) -> BlockNo {
         self.header.base_block
     }
@@ -57,9 +60,6 @@ enum Next {
 pub(super) struct Segments {
     list: VecDeque<Segment>,
     next: Next,
-    /// Whether the disk has space for the next file.
-    pub(super) space: Space,
-    header_buffer: Option<BufferId>,
     /// Bytes of a new file.
     segment_bytes: u64,
 }
@@ -69,19 +69,26 @@ impl Segments {
         Segments {
             list,
             next: Next::Missing,
-            space: Space::default(),
-            header_buffer: None,
+
             segment_bytes,
         }
     }
 
-    pub(super) fn index_of(&self, block: BlockNo) -> Option<usize> {
+    /// The segment that holds a block, or would hold it.
+    pub(super) fn of(&self, block: BlockNo) -> Option<&Segment> {
         let at = self.list.partition_point(|one| one.base() <= block);
-        at.checked_sub(1)
+        self.list.get(at.checked_sub(1)?)
     }
 
-    pub(super) fn of(&self, block: BlockNo) -> Option<&Segment> {
-        self.index_of(block).map(|at| &self.list[at])
+    /// The segment that holds the block before this one.
+    pub(super) fn before(&self, block: BlockNo) -> Option<&Segment> {
+        self.of(block.previous()?)
+    }
+
+    /// The first block of the next segment; the highest number if there is none.
+    pub(super) fn end_of(&self, block: BlockNo) -> BlockNo {
+        let at = self.list.partition_point(|one| one.base() <= block);
+        self.list.get(at).map_or(BlockNo(u64::MAX), Segment::base)
     }
 
     /// The segment that begins with this very block.
@@ -108,9 +115,8 @@ impl Segments {
         self.list.back().is_some_and(|one| one.file.is_none())
     }
 
-    /// Whether a block of records of so many bytes may be given a place. Until the next file is
-    /// there, the end of the newest one is kept for blocks of the node's own: an epoch can be
-    /// opened on a full disk.
+    /// Whether there is room for so many bytes of records. Until the next file exists, the end of
+    /// the newest file is reserved, so that a leader can open an epoch on a full disk.
     pub(super) fn takes_records(&self, padded: usize) -> bool {
         let is_next_there = matches!(self.next, Next::Ready(_)) && !self.needs_file();
         let an_eighth = self.segment_bytes / 8 / DISK_ALIGNMENT as u64 * DISK_ALIGNMENT as u64;
@@ -165,89 +171,52 @@ impl Segments {
         (last.base(), position)
     }
 
-    /// The next operation of a roll, or for the next file.
-    pub(super) fn poll(
-        &mut self,
-        ids: &mut Ids,
-        buffers: &mut dyn Buffers,
-    ) -> Option<(DiskOp, Purpose)> {
-        if self.space.is_waiting() {
-            return None;
-        }
-        match self.next {
+    /// Starts the next operation of a roll, or asks for the next file.
+    pub(super) fn poll(&mut self, disk: &mut Disk, buffers: &mut dyn Buffers) -> Option<()> {
+        self.next = match self.next {
+            _ if disk.retry_at().is_some() => return None,
             Next::Missing => {
-                let file = ids.file();
-                self.next = Next::Providing(file);
-                let ticket = ids.ticket();
-                Some((DiskOp::Provide { ticket, file }, Purpose::Provide))
+                let file = disk.new_file();
+                disk.submit(Purpose::Provide, |ticket| DiskOp::Provide { ticket, file });
+                Next::Providing(file)
             }
-            Next::Ready(file) => {
+            Next::Ready(file) if self.needs_file() => {
                 let waiting = self.list.iter_mut().find(|one| one.file.is_none())?;
-                let buffer = buffers.take(SEGMENT_HEADER)?;
+                let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &waiting.header);
                 waiting.file = Some(file);
-                self.next = Next::WritingHeader(file);
-                self.header_buffer = Some(buffer);
-                let op = DiskOp::Write {
-                    ticket: ids.ticket(),
-                    file,
-                    position: 0,
-                    buffer,
-                    start: 0,
-                    len: SEGMENT_HEADER,
-                };
-                Some((op, Purpose::SegmentHeader))
+                disk.write(Purpose::SegmentHeader, file, 0, buffer, 0..SEGMENT_HEADER);
+                Next::WritingHeader(file)
             }
             Next::HeaderDurable(file) => {
-                let mut all = self.list.iter();
-                let named = all.find(|one| one.file == Some(file));
-                let base = named.expect("cuts wait for rolls").base();
-                self.next = Next::Naming(file);
-                let ticket = ids.ticket();
-                Some((DiskOp::Name { ticket, file, base }, Purpose::Name))
+                let base = self.with_file(file).base();
+                disk.submit(Purpose::Name, |ticket| DiskOp::Name { ticket, file, base });
+                Next::Naming(file)
             }
-            Next::Providing(_) | Next::WritingHeader(_) | Next::Naming(_) => None,
-        }
+            _ => return None,
+        };
+        Some(())
     }
 
-    pub(super) fn on_provided(&mut self) {
-        let Next::Providing(file) = self.next else {
-            panic!("a file was provided that nobody asked for");
-        };
-        self.next = Next::Ready(file);
-        self.space.found();
+    fn with_file(&mut self, file: FileId) -> &mut Segment {
+        let found = self.list.iter_mut().rfind(|one| one.file == Some(file));
+        found.expect("a truncation waits for rolls")
     }
 
-    /// There is no space for the next file, or for its name: it is asked for again later.
-    pub(super) fn on_full(&mut self, now: Time) {
-        self.next = match self.next {
-            Next::Providing(_) => Next::Missing,
-            Next::Naming(file) => Next::HeaderDurable(file),
-            _ => panic!("the disk was full for something that nobody asked for"),
+    /// The operation in flight ended. If it found no space, it is repeated later.
+    pub(super) fn on_done(&mut self, had_space: bool) {
+        self.next = match (self.next, had_space) {
+            (Next::Providing(file), true) => Next::Ready(file),
+            (Next::Providing(_), false) => Next::Missing,
+            (Next::WritingHeader(file), true) | (Next::Naming(file), false) => {
+                Next::HeaderDurable(file)
+            }
+            (Next::Naming(file), true) => {
+                self.with_file(file).named = true;
+                Next::Missing
+            }
+            other => panic!("no operation of a roll ends as {other:?}"),
         };
-        self.space.missed(now);
-    }
-
-    /// The header is durable. Returns its buffer.
-    pub(super) fn on_header_written(&mut self) -> BufferId {
-        let Next::WritingHeader(file) = self.next else {
-            panic!("a header was written that nobody asked for");
-        };
-        self.next = Next::HeaderDurable(file);
-        self.header_buffer
-            .take()
-            .expect("held while it was written")
-    }
-
-    pub(super) fn on_named(&mut self) {
-        let Next::Naming(file) = self.next else {
-            panic!("a file was named that nobody asked for");
-        };
-        let mut all = self.list.iter_mut();
-        let named = all.find(|one| one.file == Some(file));
-        named.expect("cuts wait for rolls").named = true;
-        self.next = Next::Missing;
-        self.space.found();
     }
 
     /// Whether no roll is under way.
@@ -263,9 +232,8 @@ impl Segments {
         }
     }
 
-    /// Drops every segment that holds blocks from `from` on alone, and says where the log now ends:
-    /// `end` is the position behind the last block kept.
-    pub(super) fn cut(&mut self, from: BlockNo, end: u64) {
+    /// Drops the segments from block `from` on. The last block that stays ends at position `end`.
+    pub(super) fn truncate(&mut self, from: BlockNo, end: u64) {
         while self.list.back().is_some_and(|last| last.base() >= from) {
             self.list.pop_back();
         }
@@ -274,30 +242,9 @@ impl Segments {
         }
     }
 
-    /// The segment that a log trimmed below `to` would begin with.
-    pub(super) fn trim_point(&self, to: BlockNo) -> Option<&Segment> {
-        self.of(to).filter(|one| one.named)
-    }
-
-    /// Drops all segments and returns their files, the oldest first. No roll is under way.
-    pub(super) fn clear(&mut self) -> Vec<FileId> {
-        let files = self.list.drain(..).map(|one| one.file);
-        files
-            .map(|file| file.expect("no roll is under way"))
-            .collect()
-    }
-
     /// Drops the segments below `start` and returns their files, the oldest first.
-    pub(super) fn trim(&mut self, start: BlockNo) -> Vec<FileId> {
-        let mut files = Vec::new();
-        while self.list.front().is_some_and(|one| one.base() < start) {
-            let one = self.list.pop_front().expect("just seen");
-            files.push(one.file.expect("named segments have files"));
-        }
-        files
-    }
-
-    pub(super) fn release(&mut self) -> Option<BufferId> {
-        self.header_buffer.take()
+    pub(super) fn trim(&mut self, start: BlockNo) -> impl Iterator<Item = FileId> {
+        let below = self.list.partition_point(|one| one.base() < start);
+        self.list.drain(..below).map(|one| one.place().file)
     }
 }

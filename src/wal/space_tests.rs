@@ -230,14 +230,33 @@ fn a_follower_keeps_what_needs_a_file_until_there_is_one() {
     let durable = follower.log.durable_end();
     assert!(durable < follower.log.log_end(), "the second segment waits");
     let next = leader.load(From::Block(durable), 1).expect("held");
-    assert!(
-        !follower.log.has_space_for(&[next[0].0]),
-        "it begins a segment"
-    );
+    assert!(next[0].0.first_in_segment, "it begins a segment");
     until_asked(&mut follower);
     follower.run();
     assert_eq!(follower.log.durable_end(), BlockNo(9));
     assert_eq!(follower.values(), leader.values());
+}
+
+#[test]
+fn a_follower_that_waits_for_a_file_trims_older_segments() {
+    let (mut leader, mut follower) = (Rig::created(config()), Rig::created(config()));
+    for number in 0..12 {
+        leader.append_durably(&value(number));
+        let blocks = leader
+            .load(From::Block(BlockNo(number as u64)), 1)
+            .expect("held");
+        follower.write_run(&blocks);
+        if number < 3 {
+            follower.run();
+        } else {
+            run_full_but_first(&mut follower);
+        }
+    }
+    let files = follower.disk.segments();
+    assert!(follower.log.is_full() && files.len() > 1, "{files:?}");
+    follower.log.note_committed(BlockNo(12));
+    follower.log.trim(BlockNo(12));
+    assert_eq!(Some(&follower.log.log_start().block.0), files.last());
 }
 
 /// Completes everything, with no space for any file but so many.
@@ -275,7 +294,7 @@ fn waiting_follower() -> Rig {
 }
 
 fn cut_done(rig: &Rig) -> bool {
-    let done = |output: &Output| matches!(output, Output::CutDone(_));
+    let done = |output: &Output| matches!(output, Output::Truncated(_));
     rig.outputs.iter().any(done)
 }
 
@@ -283,7 +302,7 @@ fn cut_done(rig: &Rig) -> bool {
 fn a_cut_needs_no_file_for_blocks_that_go() {
     for from in [5, 6] {
         let mut rig = waiting_follower();
-        rig.log.cut(BlockNo(from));
+        rig.log.truncate(BlockNo(from));
         run_with_files(&mut rig, 2);
         assert!(cut_done(&rig), "{:?}", rig.outputs);
         let ends = (rig.log.log_end(), rig.log.durable_end());
@@ -298,9 +317,9 @@ fn a_cut_needs_no_file_for_blocks_that_go() {
 #[test]
 fn a_cut_that_waits_for_a_file_lets_trims_go_first() {
     let mut rig = waiting_follower();
-    rig.log.cut(BlockNo(7));
+    rig.log.truncate(BlockNo(7));
     run_with_files(&mut rig, 2);
-    assert!(!cut_done(&rig) && rig.log.is_cutting());
+    assert!(!cut_done(&rig) && rig.log.is_truncating());
     rig.log.note_committed(BlockNo(6));
     rig.log.trim(BlockNo(3));
     run_with_files(&mut rig, 2);
@@ -315,7 +334,7 @@ fn a_cut_that_waits_for_a_file_lets_trims_go_first() {
 #[test]
 fn a_log_stops_on_a_full_disk_though_a_cut_waits() {
     let mut rig = waiting_follower();
-    rig.log.cut(BlockNo(7));
+    rig.log.truncate(BlockNo(7));
     rig.log.stop(rig.now, &mut rig.pool);
     run_with_files(&mut rig, 2);
     assert_eq!(rig.log.state(), State::Stopped);

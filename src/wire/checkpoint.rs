@@ -4,7 +4,7 @@
 //! offset size field
 //!      0    4 magic "MRCP"
 //!      4    1 version
-//!      5    1 memory          0 whole, 1 lost
+//!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
 //!      8    4 header_crc      whole 4096 bytes, this field as zero
@@ -30,8 +30,8 @@
 //!   1192 2904 zero
 //! ```
 //!
-//! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before anything
-//! that they authorise is said or done, so one rotten copy never brings back an older promise.
+//! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before the node
+//! acts on their content, so one corrupt copy never brings back an older promise.
 
 use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
@@ -64,13 +64,13 @@ pub struct LogStart {
     pub prev_crc: u32,
 }
 
-/// Whether a node may speak for what it once promised.
+/// Whether a node still has all that it promised or acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Memory {
+pub enum History {
     /// Everything it ever promised or acknowledged is here.
     #[default]
     Whole,
-    /// It may have promised or held more: it neither votes, leads nor acknowledges yet.
+    /// The node may have lost promises or data. It does not vote, lead or acknowledge yet.
     Lost,
 }
 
@@ -81,7 +81,7 @@ pub struct Checkpoint {
     pub log: LogId,
     /// Number of this copy; rises by one with every write.
     pub sequence: u64,
-    /// Highest epoch promised: lower ones are powerless here.
+    /// Highest epoch promised; lower epochs are fenced.
     pub promised: Epoch,
     /// Node voted for in `promised`; no node has the id 0.
     pub vote: Option<NodeId>,
@@ -95,14 +95,13 @@ pub struct Checkpoint {
     pub scan_from: BlockNo,
     /// A block that existed and was committed, exclusive.
     pub high_watermark: BlockNo,
-    /// Whether the node may speak for this log.
-    pub memory: Memory,
+    /// Whether the node still has all that it promised or acknowledged for this log.
+    pub history: History,
     /// Whether the node stopped cleanly after it was written.
     pub clean: bool,
     /// Boot id of the kernel that ran when it was written.
     pub boot_id: [u8; 16],
-    /// Whether what was written then may be gone after a loss of power, unless the node stopped
-    /// cleanly.
+    /// Whether a power loss may have dropped that run's writes, unless the node stopped cleanly.
     pub volatile: bool,
     /// Ranges of damaged blocks: first, end (exclusive), none empty.
     pub faulty: Vec<(BlockNo, BlockNo)>,
@@ -128,8 +127,8 @@ impl Checkpoint {
     }
 }
 
-/// Writes one copy to the first 4096 bytes of `bytes`. Panics on facts that every reader refuses,
-/// and on a vote for node 0: it would read as no vote, and a second one could be given.
+/// Writes one copy to the first 4096 bytes of `bytes`. Panics on values that readers refuse. Also
+/// panics on a vote for node 0, which would read back as no vote and allow a second vote.
 pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
     assert!(
         checkpoint.members.len() <= MAX_NODES,
@@ -147,7 +146,7 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
     bytes.fill(0);
     put(bytes, 0, &MAGIC);
     bytes[4] = VERSION;
-    bytes[5] = u8::from(checkpoint.memory == Memory::Lost);
+    bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
     put(bytes, 12, &checkpoint.log.origin.0.to_le_bytes());
     put(bytes, 16, &checkpoint.log.shard.0.to_le_bytes());
@@ -224,10 +223,10 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         },
         scan_from: BlockNo(u64_at(bytes, 68)),
         high_watermark: BlockNo(u64_at(bytes, 76)),
-        memory: if bytes[5] == 1 {
-            Memory::Lost
+        history: if bytes[5] == 1 {
+            History::Lost
         } else {
-            Memory::Whole
+            History::Whole
         },
         clean: bytes[6] == 1,
         boot_id,

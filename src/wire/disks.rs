@@ -1,31 +1,11 @@
-//! Which disks belong to a cluster: one for each node id, agreed on by all nodes.
+//! Which disks belong to a cluster: all nodes accept the same one disk for each node id.
 //!
-//! A data directory has a random number for life, its *disk number*. All nodes keep the same list
-//! of members: a random number of the cluster, and for each node id the disk that is accepted for
-//! it. The rule, in full:
+//! A data directory has a random *disk number* for life. All nodes keep the same list of members: a
+//! random cluster number, and the accepted disk of each node id. Frames flow only between nodes
+//! whose lists are equal and name both their disks. So a replaced disk that comes back cannot
+//! complete a second majority.
 //!
-//! 1. *Founding.* A cluster has no list at first. The node with the lowest id makes it as soon as
-//!    all other nodes are connected, have said their disk numbers and have no list either. Nobody
-//!    else makes one, so there is never a second one. Clusters of before there were numbers get
-//!    theirs in the same way, once the last node is upgraded. Without a list nobody is refused.
-//! 2. *Meeting.* On each new connection both nodes say their disk and their list, before any other
-//!    frame counts. Lists with different cluster numbers are those of two clusters: refused. Else
-//!    both nodes take the newer entry of each node id, write the list to the disk and compare
-//!    again. Frames flow only between nodes whose lists are equal and name both their disks.
-//! 3. *Replacing.* A blank disk takes the place of the known one: the entry gets the next
-//!    generation. This happens by itself if the blank disk is found at the node's address, and by
-//!    `millrace replace` at any other. Of two entries of one generation the larger disk number is
-//!    the newer one, so two orders at once end in one disk. A disk that holds records is never
-//!    entered: it would count for a majority with what it forgot.
-//! 4. *Changes.* A node whose list changes closes all connections that it made with the old one.
-//!
-//! Why no second majority exists: a blank disk counts for a majority only after a leader has
-//! brought it up, which takes a majority of the set without that node (`replica/opening.rs`). By 2
-//! and 4 each of these nodes has the new entry on its disk, so the old disk finds too few nodes for
-//! a majority, whatever the order in which machines come back. This holds for sets with an odd
-//! number of nodes. With an even number, replace one node at a time, with all others running.
-//!
-//! Read `runtime/meeting.rs` for the exchange and `runtime/identity.rs` for the file.
+//! `docs/protocol.md` has the full rule and the argument. `runtime/identity.rs` stores the list.
 
 use super::body::Disks;
 use super::code::Code;
@@ -34,7 +14,7 @@ use crate::types::NodeId;
 /// Longest address of a node, in bytes: a host name has 253 at most.
 const ADDRESS_MAX: usize = 300;
 
-/// Whether a text can be a host with a port, or is empty. Operators copy commands with it.
+/// Whether a text is empty or a plausible `host:port`. It appears in commands that operators copy.
 fn is_address(text: &str) -> bool {
     let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
     text.len() <= ADDRESS_MAX && text.bytes().all(of_host)
@@ -49,7 +29,7 @@ pub struct Member {
     pub generation: u32,
     /// Number of its disk.
     pub disk: u64,
-    /// Where `millrace replace` said that it is; empty: where the configuration says.
+    /// The address set by `millrace replace`; empty to use the configured address.
     pub address: String,
 }
 
@@ -82,14 +62,14 @@ pub enum Outcome {
     Agree,
     /// Write this list to the disk, then compare again.
     Learn(Membership),
-    /// The other node has something to learn: compare again.
+    /// The peer must update its list: compare again.
     Again,
     /// The two do not belong together.
     Refuse(Code, [u64; 2]),
 }
 
 impl Membership {
-    /// The list of a cluster that has none. `cluster`: a random number, not 0.
+    /// Creates a cluster's first member list. `cluster` is a random number, not 0.
     pub fn found(cluster: u64, disks: impl IntoIterator<Item = Member>) -> Membership {
         let mut members: Vec<Member> = disks.into_iter().collect();
         members.sort();
@@ -152,8 +132,8 @@ impl Standing {
         }
     }
 
-    /// What follows from what `peer` said in answer to [`Standing::says`]. `nodes`: all ids of the
-    /// configuration, ascending. `at_home`: the peer is at the address that is known for it.
+    /// Decides how to act on `peer`'s answer to [`Standing::says`]. `nodes`: all configured ids,
+    /// ascending. `at_home`: the peer is at its known address.
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
         let mine = &self.membership;
         let theirs = Membership {
@@ -183,7 +163,7 @@ impl Standing {
             let disks = [accepted, said.disk];
             if said.is_new == 0 || !theirs.is_none() {
                 if merged != *mine && !mine.is_none() {
-                    // Known from now on, whoever tells of it.
+                    // Persist the newer list, whichever peer sent it.
                     return Outcome::Learn(merged);
                 }
                 return Outcome::Refuse(Code::WrongDisk, disks);

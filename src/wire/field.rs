@@ -1,10 +1,10 @@
 //! How the fields of typed bodies are written and read.
 //!
 //! Little-endian, without gaps; a text or a list has its length as a u16 before it. Foreign bytes
-//! that do not fit their field are a `BodyError`, never a panic, and a length that lies sets
-//! nothing aside. Read `body.rs` for the bodies.
+//! that do not fit their field are a `BodyError`, never a panic, and a false length allocates
+//! nothing. Read `body.rs` for the bodies.
 
-use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaMemory};
+use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaHistory};
 use super::disks::Member;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
@@ -58,8 +58,8 @@ macro_rules! bounded_fields {
         }
     )*};
 }
-// Nodes count with these numbers of their peers. An offset that a client asks for may be any: it
-// is compared, and answered `OutOfRange`.
+// Nodes do arithmetic on these numbers from peers, so they are bounded. A client may request any
+// offset: it is only compared, and answered with `OutOfRange`.
 bounded_fields! {
     BlockNo POSITION_MAX;
     Epoch EPOCH_MAX;
@@ -88,7 +88,7 @@ macro_rules! enum_fields {
 enum_fields! {
     Channel { Data = 1, Control = 2 }
     PauseReason { SlowDisk = 1, HighLoad = 2, Manual = 3 }
-    ReplicaMemory { Whole = 0, Lost = 1, Blank = 2 }
+    ReplicaHistory { Whole = 0, Lost = 1, Blank = 2 }
 }
 
 impl Field for CreditLimits {
@@ -159,7 +159,7 @@ impl<T: Field> Field for Vec<T> {
     }
     fn take(from: &mut &[u8]) -> Result<Vec<T>, BodyError> {
         let len = usize::from(u16::take(from)?);
-        // Grows as items are found, so a length that lies sets nothing aside.
+        // The list grows as items parse, so a false length allocates nothing.
         (0..len).map(|_| T::take(from)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! A snapshot of a log's producers: what a retry is recognised by, as it stood before a segment.
+//! A snapshot of a log's producers: the state that detects retries, at the start of a segment.
 //!
 //! ```text
 //! offset size field
@@ -22,7 +22,7 @@
 //! ```
 //!
 //! It is the body of a batch of kind `local`, whose CRCs cover it, so it has none of its own. The
-//! same producers are always the same bytes. What the numbers mean, `wal/producers.rs` knows.
+//! encoding is deterministic. `wal/producers.rs` uses the numbers.
 
 use super::batch::ClientHalf;
 use super::bytes::{all_zero, epoch_fits, position_fits, u16_at, u32_at, u64_at};
@@ -48,7 +48,7 @@ pub struct KnownBatch {
     pub base_sequence: u32,
     /// Its records.
     pub record_count: u32,
-    /// CRC that the client made: tells another batch of the same number.
+    /// The client's CRC. It distinguishes different batches with the same sequence number.
     pub client_crc: u32,
     /// Leadership that accepted it.
     pub epoch: Epoch,
@@ -79,8 +79,8 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// One batch more of this producer. One that does not follow begins anew, so that what is known
-    /// is defined for every log.
+    /// Records a batch of this producer. An out-of-sequence batch resets the history, so the state
+    /// is defined for any log.
     pub fn note(&mut self, half: &ClientHalf, batch: KnownBatch, tick: Tick) {
         let follows = self.batches.back().map(KnownBatch::end) == Some(batch.base_sequence);
         if half.producer_epoch != self.epoch || !follows {

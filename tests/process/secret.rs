@@ -1,8 +1,7 @@
 //! Nodes that prove a secret to one another: they replicate, one that has another secret is refused
 //! by name, and the secret is changed while the load goes on.
 //!
-//! What is no proof is shown by `src/wire/trust_tests.rs`, and of a whole node by
-//! `tests/hostile.rs`.
+//! `src/wire/trust_tests.rs` and `tests/hostile.rs` test invalid proofs.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -141,7 +140,7 @@ fn wait_until_all_say(cluster: &Cluster, code: &str) {
     loop {
         last.clone_from(&causes(cluster));
         let right = |cause: &String| {
-            cause.starts_with(&format!("refused: {code}: ")) && cause.contains("; mend: ")
+            cause.starts_with(&format!("refused: {code}: ")) && cause.contains("; fix: ")
         };
         // Of nodes 1 and 2 one link and one followed shard each, of node 3 two of each.
         if last.len() == 8 && last.iter().all(right) {

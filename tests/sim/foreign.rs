@@ -1,11 +1,10 @@
-//! One follower and a leader that the test plays: runs that are admitted by what memory still knows
-//! and turn out not to continue the log.
+//! One follower and a leader that the test plays: runs that do not continue the follower's log.
 //!
 //! A real shard over a simulated disk. The blocks are made here, byte by byte, so that they can say
 //! whatever a leader gone wrong would say.
 
 use millrace::limits::BLOCK_HEADER;
-use millrace::shard::{Action, Event, Role, Shard, ShardConfig};
+use millrace::shard::{Action, Event, LogSettings, ReplicatedLog, Role};
 use millrace::types::{
     BlockNo, BufferId, ConnectionId, Epoch, LogId, NodeId, Offset, OriginId, ShardId, Tick, Time,
     padded,
@@ -28,7 +27,7 @@ const LEADER: NodeId = NodeId(1);
 const SEGMENT_BYTES: u64 = 2 << 20;
 
 struct Lone {
-    shard: Shard,
+    shard: ReplicatedLog,
     disk: Disk,
     buffers: SimBuffers,
     now: Time,
@@ -39,8 +38,8 @@ struct Lone {
     stopped: bool,
 }
 
-fn config() -> ShardConfig {
-    let mut config = ShardConfig::with_defaults(NodeId(2), LEADER, LOG, vec![LEADER, NodeId(2)]);
+fn config() -> LogSettings {
+    let mut config = LogSettings::with_defaults(NodeId(2), LEADER, LOG, vec![LEADER, NodeId(2)]);
     config.new_member = true;
     config.wal.segment_bytes = SEGMENT_BYTES;
     config
@@ -50,7 +49,7 @@ impl Lone {
     fn on(disk: Disk) -> Lone {
         let now = Time(1_000_000);
         let mut lone = Lone {
-            shard: Shard::new(config(), disk.files(), now),
+            shard: ReplicatedLog::new(config(), disk.files(), now),
             disk,
             buffers: SimBuffers::new(256 << 20),
             now,
@@ -221,13 +220,15 @@ fn a_run_that_does_not_chain_behind_its_cut_is_dropped() {
     let position = lone.follow(2);
     assert_eq!(position.next, BlockNo(4), "nothing was lost");
     let answer = lone.push(&header(2, 1, 0xdead_beef), 1);
+    assert!(matches!(answer, Some(Body::Limits(_))), "{answer:?}");
+    let answer = lone.push(&header(2, 1, 0xdead_beef), 1);
     assert!(
         matches!(&answer, Some(Body::Nack(nack)) if nack.code == Code::Diverged.number()),
         "{answer:?}"
     );
     let role = lone.shard.role();
     assert_eq!(role, Role::Follower, "the log is still in service");
-    let cut = "cut blocks 1 to 4, records up to 0: epoch 2 has others there";
+    let cut = "truncating blocks 1 to 4, records 0 to 0: they conflict with epoch 2";
     let told = lone.told.iter().filter(|text| *text == cut);
     assert_eq!(told.count(), 1, "a cut is told once: {:?}", lone.told);
 

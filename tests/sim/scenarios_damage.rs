@@ -42,7 +42,7 @@ fn leader_goes_on_alone(world: &mut World) -> Result<Alone, Verdict> {
         world.crash_node(node, false);
     }
     world.cut_off(LEADER, false);
-    world.checker.leader_lost_memory();
+    world.checker.leader_lost_history();
     Ok(Alone { from, newest })
 }
 
@@ -58,7 +58,7 @@ fn start_leader(world: &mut World) -> Checked {
 }
 
 /// While a leader that was elected gives up a damaged end, another one is elected and sends blocks
-/// for the same places: they wait for the cut.
+/// for the same places: they are refused until the truncation is done.
 pub fn a_run_comes_while_a_damaged_end_is_cut(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, electing(seed, 3), trace)?;
     let alone = leader_goes_on_alone(&mut world)?;
@@ -116,7 +116,7 @@ pub fn sound_blocks_behind_damage_stay(seed: u64, trace: Traced) -> Result<Repor
 /// A member wins an epoch that nobody else hears of, goes on alone in it, and dies. Where its own
 /// epoch begins it is damaged, together with the block before: when it follows another leader
 /// nobody can tell which of the two it had acknowledged. It gives way, and says that it lost its
-/// memory.
+/// history.
 pub fn an_epoch_begins_within_damage(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, electing(seed, 3), trace)?;
     world.wait_for_leader()?;
@@ -190,7 +190,7 @@ pub fn a_cut_waits_for_trimmed_blocks(seed: u64, trace: Traced) -> Result<Report
     let begins = begins.expect("it leads").block;
     world.flip_in_block(LEADER, begins - 1);
     world.cut_off(LEADER, false);
-    while world.observe(LEADER)?.counters.blocks_cut == 0 {
+    while world.observe(LEADER)?.damage.ranges.is_empty() {
         world.run_for(20)?;
         ensure(world.now_us < 60_000_000, Name::Stuck, || {
             format!("the former leader holds no other block at {begins}")

@@ -53,7 +53,7 @@ impl World {
         (at.disk, at.standing) = (own.0, own.1);
         at.is_stranger = false;
         at.before_loss = None;
-        self.checker.memory_lost(node);
+        self.checker.history_lost(node);
         self.start_node(node)
     }
 
@@ -81,6 +81,18 @@ impl World {
             return Ok(());
         };
         *own.0.options_mut() = self.options.disk.clone();
+        // A blank node may have joined the other set. Its operator empties it again, as
+        // `docs/replace.md` says.
+        let foreign = self.nodes[node].standing.membership.cluster;
+        for at in self
+            .nodes
+            .iter_mut()
+            .filter(|at| at.blank && !at.is_stranger)
+        {
+            if at.standing.membership.cluster == foreign {
+                at.standing = known_disks::blank(at.index, at.run);
+            }
+        }
         self.put_own_disk(node, own)
     }
 

@@ -1,10 +1,8 @@
-//! Who may use the API: whoever has the token; without one, programs on this machine.
+//! Checks access to the API: by token, or, if none is configured, for local programs only.
 //!
-//! Without a token the API listens on this machine only (`config/bucket.rs`). Web pages can still
-//! reach it there: a browser lets any page send requests to any address, and a page whose name
-//! points to this machine can read the answers too. This API has no pages of its own. So whatever a
-//! browser marks as sent by a page is refused, and so is a `Host` that a stranger can own. The
-//! headers are explained in `admin/caller.rs`.
+//! Without a token the API listens on this machine only (`config/bucket.rs`). A web page in a local
+//! browser could still reach it. So the API refuses requests that a browser marks as sent by a
+//! page, and any `Host` that a stranger can own. `admin/caller.rs` explains the headers.
 
 use super::answer::Refusal;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, USER_AGENT};
@@ -16,7 +14,7 @@ use std::net::IpAddr;
 pub(super) struct Access(pub(super) Option<String>);
 
 impl Access {
-    /// An error says why a request may do nothing.
+    /// Authorizes a request. An error gives the reason for the refusal.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let Some(token) = &self.0 else {
             return refuse_pages(headers);
@@ -32,7 +30,7 @@ impl Access {
     }
 }
 
-/// Compares in a time that does not tell where the first difference is.
+/// Compares in constant time, so timing does not reveal the first difference.
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     let pairs = one.iter().zip(other);
     let differences = pairs.fold(0, |found, (one, other)| black_box(found | (one ^ other)));
@@ -40,25 +38,23 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
 }
 
 fn refuse_pages(headers: &HeaderMap) -> Result<(), Refusal> {
-    let mend =
-        "mend: set bucket.token_file and send its token, or use curl or a ReductStore client";
+    let fix = "fix: set bucket.token_file and send its token, or use curl or a ReductStore client";
     // "none": somebody typed the address.
     let site = headers.get("sec-fetch-site");
     if headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none") {
-        let text = format!("a web page sent this request, and it was refused; {mend}");
+        let text = format!("a web page sent this request, and it was refused; {fix}");
         return Err(Refusal::new(403, text));
     }
     let named = headers.get(HOST).map(|host| host.to_str().unwrap_or("?.?"));
-    // Browsers always say what they are.
+    // Browsers always send `User-Agent`.
     let strange = named.filter(|host| headers.contains_key(USER_AGENT) && !is_local(host));
     strange.map_or(Ok(()), |host| {
-        let text = format!("a web page of {host} may have sent this request; {mend}");
+        let text = format!("a web page of {host} may have sent this request; {fix}");
         Err(Refusal::new(403, text))
     })
 }
 
-/// Whether no stranger can have this name point here: an address, or a name of this machine's own
-/// network.
+/// Whether the host is safe from DNS rebinding: an IP address or a local network name.
 fn is_local(named: &str) -> bool {
     let host = match named.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or(rest),

@@ -1,8 +1,7 @@
-//! What an address of the API names.
+//! Parses the paths of the API.
 //!
-//! Entries have `/` inside, so the address is read by hand behind the bucket. The words `batch` and
-//! `q` at its end belong to the API, as in ReductStore: an entry `a/batch` cannot be reached. Read
-//! `api.rs` for what each address does.
+//! Entry names contain `/`, so paths are parsed by hand. A final `batch` or `q` belongs to the API,
+//! as in ReductStore: an entry `a/batch` cannot be reached. `api.rs` lists the routes.
 
 use super::answer::Refusal;
 
@@ -66,7 +65,7 @@ impl Address {
     }
 }
 
-/// Takes percent-encoding back; none if it is broken or no text.
+/// Decodes percent-encoding. None if the encoding is invalid or the result is not text.
 fn decode(path: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.bytes();
@@ -80,7 +79,7 @@ fn decode(path: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// A number behind the `?` of an address.
+/// Parses a numeric query parameter.
 pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
     let mut pairs = query.unwrap_or("").split('&');
     let found = pairs.find_map(|pair| match pair.split_once('=') {

@@ -1,40 +1,76 @@
 //! Writes records and changes labels.
 //!
-//! The index decides, because only the first record of an entry and a time counts. A time that is
-//! taken gets 409 before anything is appended. Two requests may still race for one time: after the
-//! append each waits until the index has its record, and the one that came second gets 409.
+//! Only the first record with an entry and a time counts. If the index has that time, the record
+//! gets 409 and is not appended. Two requests may still race: after the append each waits for the
+//! index, and the loser gets 409.
 //!
-//! Each record has an outcome of its own, but one that is unknown, or failed for now, spoils its
-//! whole request: a ReductStore that replicates tries a request with 503 again, and gives up on a
-//! single record with 503. What was written then gets 409 the next time.
+//! An unknown outcome or a temporary failure of one record fails the whole request with 503. A
+//! replicating ReductStore retries such a request, but drops a single record that has a 503. On the
+//! retry, the records that were written get 409.
 
-use super::Server;
 use super::answer::{Refusal, Refusals, batch, done};
-use super::incoming::Incoming;
+use super::incoming::{Incoming, Room};
 use super::path::{Entry, Part, number};
+use super::source::Source;
 use crate::bucket::index::Place;
 use crate::bucket::is_entry;
 use crate::bucket::store::{LeftOut, Store, lock};
 use crate::client::NewRecord;
-use crate::client::driver::Ack;
+use crate::client::driver::tokio::Producer;
+use crate::client::driver::{Ack, ProducerConfig};
 use crate::forward::http::{CONTENT_TYPE, DEFAULT_TYPE, Head, read_batch};
 use crate::limits::BATCH_HEADER;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
-/// How long the index may take to have a record that was appended.
+/// Timeout of an append. A client with a 30 s timeout still receives the outcome.
+const APPEND: Duration = Duration::from_secs(10);
+/// How long to wait for an appended record to be indexed.
 const INDEX: Duration = Duration::from_secs(10);
-/// The index is looked at so often meanwhile.
+/// How often the index is polled during that wait.
 const LOOK: Duration = Duration::from_millis(2);
 
-impl Server {
+/// Appends for all requests.
+pub(super) struct Writer {
+    source: Arc<Source>,
+    max_batch_bytes: usize,
+    /// Connected when it is first needed: the node may still be starting.
+    producer: OnceCell<Producer>,
+    /// Memory for incoming values.
+    room: Room,
+    /// The last offset of each shard that the index did not have in time.
+    late: Mutex<BTreeMap<u16, u64>>,
+}
+
+impl Writer {
+    pub(super) fn new(source: Arc<Source>, max_batch_bytes: usize) -> Writer {
+        Writer {
+            source,
+            max_batch_bytes,
+            producer: OnceCell::new(),
+            room: Room::new(),
+            late: Mutex::default(),
+        }
+    }
+
+    async fn producer(&self) -> Result<&Producer, Refusal> {
+        let node = [self.source.base().node.clone()];
+        let config = ProducerConfig::new()
+            .timeout(APPEND)
+            .connect_timeout(APPEND);
+        let connect = || Producer::connect(node, &config);
+        Ok(self.producer.get_or_try_init(connect).await?)
+    }
+
     pub(super) async fn write(
-        self: &Arc<Server>,
+        &self,
         entry: &Entry,
         part: Part,
         head: &Parts,
@@ -59,11 +95,11 @@ impl Server {
         heads: Vec<Head>,
         body: &mut Incoming,
     ) -> Result<Refusals, Refusal> {
-        let store = self.store()?;
+        let store = self.source.store()?;
         let shard = store.shard_of(&entry.name);
         let late = lock(&self.late).get(&shard).copied();
         if late.is_some_and(|offset| store.progress.next(shard) <= offset) {
-            // What was asked for may be in the log already.
+            // The records of this request may already be in the log.
             return Err(not_indexed());
         }
         let producer = self.producer().await?;
@@ -115,7 +151,7 @@ impl Server {
 
     /// Whether a record may be appended.
     fn check(&self, store: &Store, entry: &Entry, head: &Head) -> Result<(), Refusal> {
-        self.check_bucket(&entry.bucket)?;
+        self.source.check_bucket(&entry.bucket)?;
         if !is_entry(&entry.name) {
             let text = "Entry name can contain only letters, digits and [-,_,/] symbols, at most \
                         255";
@@ -125,15 +161,15 @@ impl Server {
             return Err(Refusal::new(422, fault.to_string()));
         }
         if head.labels.contains_key(CONTENT_TYPE) {
-            let text = "the label content-type is for the content type of the record; mend: choose \
+            let text = "the label content-type is for the content type of the record; fix: choose \
                         another name";
             return Err(Refusal::new(422, text));
         }
-        let most = (self.settings.max_batch_bytes - BATCH_HEADER) as u64;
+        let most = (self.max_batch_bytes - BATCH_HEADER) as u64;
         if head.length > most {
-            self.bucket.base.leave_out(LeftOut::Large, 1);
+            self.source.base().leave_out(LeftOut::Large, 1);
             let text = format!(
-                "the record has {} bytes, at most {most} fit a batch here; mend: make it smaller \
+                "the record has {} bytes, at most {most} fit a batch here; fix: make it smaller \
                  or raise link.max_batch_bytes on all nodes",
                 head.length
             );
@@ -148,12 +184,11 @@ impl Server {
     /// Whether the bucket has a record.
     fn has(&self, store: &Store, entry: &str, time: u64) -> Result<bool, Refusal> {
         let rows = store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
-        Ok(rows.iter().any(|row| self.is_kept(row)))
+        Ok(rows.iter().any(|row| self.source.is_kept(row)))
     }
 
-    /// Waits until the index has what was appended last. If that takes too long, nothing more is
-    /// appended to that shard until it has: a client that tries again would fill the log with
-    /// copies.
+    /// Waits until the last append is indexed. After a timeout, writes to that shard are refused
+    /// until the index catches up. Otherwise a retrying client would fill the log with duplicates.
     async fn wait(&self, store: &Store, last: Option<&Ack>) -> Result<(), Refusal> {
         let Some(last) = last else {
             return Ok(());
@@ -171,16 +206,16 @@ impl Server {
     }
 
     pub(super) async fn update(
-        self: &Arc<Server>,
+        &self,
         entry: &Entry,
         part: Part,
         head: &Parts,
     ) -> Result<Response, Refusal> {
-        self.check_bucket(&entry.bucket)?;
+        self.source.check_bucket(&entry.bucket)?;
         let heads = match part {
             Part::Batch => heads(part, head)?,
             _ => {
-                // There is no value, and what its length is called does not matter.
+                // An update has no value, so the declared length does not matter.
                 let pairs = pairs(&head.headers)?.into_iter();
                 let labels = pairs.filter(|(name, _)| *name != "content-length");
                 let time = time_of(head)?;
@@ -190,7 +225,7 @@ impl Server {
                 )?]
             }
         };
-        let store = self.store()?;
+        let store = self.source.store()?;
         let producer = self.producer().await?;
         let (mut refusals, mut sent) = (Refusals::new(), Vec::new());
         for mut head in heads {
@@ -198,7 +233,7 @@ impl Server {
             // Clients name a content type in every request.
             head.content_type.clear();
             if !self.has(&store, &entry.name, time)? {
-                refusals.insert(time, self.no_record(&entry.name, time));
+                refusals.insert(time, self.source.no_record(&entry.name, time));
             } else if !head.labels.is_empty() {
                 sent.push(
                     producer
@@ -217,8 +252,8 @@ impl Server {
     }
 }
 
-/// The headers of a request; a value that is no visible ASCII is refused, as clients could not read
-/// it back.
+/// The headers of a request. Refuses a value that is not visible ASCII, because clients could not
+/// read it back.
 fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
     let pairs = headers.iter().map(|(name, value)| {
         let name = name.as_str();
@@ -226,7 +261,7 @@ fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
             Ok(value) => Ok((name, value)),
             Err(_) if !name.starts_with("x-reduct-") => Ok((name, "")),
             Err(_) => {
-                let text = format!("{name} is not ASCII; mend: percent-encode it");
+                let text = format!("{name} is not ASCII; fix: percent-encode it");
                 Err(Refusal::new(422, text))
             }
         }
@@ -273,12 +308,12 @@ fn taken(time: u64) -> Refusal {
 }
 
 fn not_indexed() -> Refusal {
-    let text = "the records were appended, but the index does not have them yet; mend: try again, \
+    let text = "the records were appended, but the index does not have them yet; fix: try again, \
                 and take 409 as written";
     Refusal::new(503, text)
 }
 
-/// A request for one record has its outcome as its own.
+/// Builds the response. A single-record request gets the status of its record.
 fn finish(part: Part, mut refusals: Refusals) -> Result<Response, Refusal> {
     match (part, refusals.pop_first()) {
         (_, None) => Ok(done()),

@@ -1,4 +1,6 @@
-//! What the drivers end with.
+//! The errors of the client.
+//!
+//! Each text names a fix. [`ClientError::is_unknown`] tells whether an append may have succeeded.
 
 use crate::client::Failure;
 use std::io;
@@ -8,12 +10,12 @@ use thiserror::Error;
 /// Why a client could not do what it was asked.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// The cluster, or this side of the protocol, says why not.
+    /// A failure reported by the cluster or by the client session.
     #[error("{0}")]
     Failed(Failure),
     /// No node answered while connecting.
     #[error(
-        "no node of {seeds} answered within {waited_ms} ms: {problem}; mend: look whether the \
+        "no node of {seeds} answered within {waited_ms} ms: {problem}; fix: check that the \
          nodes run and the addresses are right"
     )]
     NoNode {
@@ -25,17 +27,17 @@ pub enum ClientError {
         problem: String,
     },
     /// No connection, or it broke.
-    #[error("{0}: {1}; mend: look whether the node runs and can be reached")]
+    #[error("{0}: {1}; fix: check that the node runs and can be reached")]
     Io(String, #[source] io::Error),
     /// The other side does not speak this protocol.
-    #[error("{0} is no place for clients of millrace: {1}; mend: correct the address")]
+    #[error("{0} is not a millrace client port: {1}; fix: correct the address")]
     Protocol(String, &'static str),
     /// A setting that no session can work with.
-    #[error("{0}: {1}; mend: {2}")]
+    #[error("{0}: {1}; fix: {2}")]
     Setting(&'static str, &'static str, &'static str),
 }
 
-/// An error of a socket that waits so long at most: that nothing came in time has words of its own.
+/// Gives a socket timeout its own error message. `most` is the socket's timeout.
 pub fn in_time(error: io::Error, most: Duration) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
@@ -53,7 +55,7 @@ impl From<Failure> for ClientError {
 }
 
 impl ClientError {
-    /// Whether what was asked for may have taken effect all the same.
+    /// Whether the request may have taken effect despite the error.
     pub fn is_unknown(&self) -> bool {
         matches!(self, ClientError::Failed(failure) if failure.is_unknown())
     }

@@ -1,4 +1,6 @@
-//! What applications set and get, the same for both drivers.
+//! The settings of producers and readers, and the values that they return.
+//!
+//! The blocking client and the tokio client share them.
 
 use super::ClientError;
 use crate::client::{
@@ -67,8 +69,8 @@ pub(super) fn check_update(update: &NewRecord) -> Result<(), ClientError> {
         return Ok(());
     }
     let rule = "it needs the key and the time of a record, and labels; it has no value";
-    let mend = "read the record for its time, or send a new one";
-    Err(ClientError::Setting("update", rule, mend))
+    let fix = "read the record for its time, or send a new one";
+    Err(ClientError::Setting("update", rule, fix))
 }
 
 /// How a producer works. Every setting has a default; durations are rounded to microseconds.
@@ -146,15 +148,14 @@ impl ProducerConfig {
         self
     }
 
-    /// Bytes of records without an outcome at most; `send` waits while there is no room. Default:
-    /// 32 MiB.
+    /// Maximum bytes of records without an outcome. `send` waits at this limit. Default: 32 MiB.
     pub fn max_held_bytes(mut self, bytes: usize) -> ProducerConfig {
         self.options.max_held_bytes = bytes;
         self
     }
 
-    /// After the first record that failed or is unknown, send nothing more: what comes later never
-    /// stands where something is missing. Default: each record has its own outcome.
+    /// Stop sending after the first record that fails or has an unknown outcome, so that no later
+    /// record takes the place of a missing one. Default: each record has its own outcome.
     pub fn stop_at_failure(mut self) -> ProducerConfig {
         self.options.stop_at_failure = true;
         self
@@ -172,7 +173,7 @@ impl ProducerConfig {
             producer_id: random_id(),
             ..self.options.clone()
         };
-        let wrong = |key, rule, mend| Err(ClientError::Setting(key, rule, mend));
+        let wrong = |key, rule, fix| Err(ClientError::Setting(key, rule, fix));
         if options.max_batch_records == 0 {
             return wrong("max_batch_records", "must not be 0", "name at least 1");
         }
@@ -200,7 +201,7 @@ pub struct ReaderConfig {
 }
 
 impl ReaderConfig {
-    /// Records of a shard from the first one that is kept on, at its leader, to its end.
+    /// Reads a shard from its leader, from the log start to the end.
     pub fn new(shard: u16) -> ReaderConfig {
         ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
@@ -257,8 +258,8 @@ impl ReaderConfig {
         self
     }
 
-    /// How long the node may give no useful answer. That a log which is followed has nothing new is
-    /// one. Default: 30 s.
+    /// How long to wait for a useful response. When following a log, "no new records" counts as
+    /// useful. Default: 30 s.
     pub fn timeout(mut self, timeout: Duration) -> ReaderConfig {
         self.options.timeout_us = us(timeout);
         self
@@ -277,13 +278,13 @@ pub(super) fn seeds<A: Into<String>>(
 ) -> Result<Vec<String>, ClientError> {
     let seeds: Vec<String> = seeds.into_iter().map(Into::into).collect();
     if seeds.is_empty() {
-        let mend = "name at least one host:port";
-        return Err(ClientError::Setting("seeds", "there is no address", mend));
+        let fix = "name at least one host:port";
+        return Err(ClientError::Setting("seeds", "there is no address", fix));
     }
     Ok(seeds)
 }
 
-/// The wall clock at start carried on by the monotonic clock.
+/// The wall-clock time at start plus the monotonic time since then.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     start: Instant,
