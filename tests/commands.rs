@@ -73,6 +73,7 @@ fn status_shows_every_node_and_what_is_wrong() {
     let paused = wait_for(&trio, "replication from node 1 to node 3 is paused");
     let resume = format!("`millrace link resume 3 --node {}`", trio.address(1));
     assert!(paused.contains(&resume), "{paused}");
+    wait_for(&trio, &format!("(follower: manual): {resume}"));
     // Given to all nodes, the order reaches the two that have a link to node 3.
     prints(&trio, &["link", "resume", "3"], 0);
     prints(&trio, &["status", "--wait", "60"], 0);

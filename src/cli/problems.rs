@@ -169,11 +169,17 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
                  --node {}` shows the first difference",
                 leader.address, follower.address
             ),
-            Some("paused") => format!(
-                "replication from node {from} to node {to} is paused ({cause}): `millrace link \
-                 resume {to} --node {}` resumes it",
-                leader.address
-            ),
+            Some("paused") => {
+                // Only the node that paused the link can resume it.
+                let resume =
+                    |peer, at| format!(": `millrace link resume {peer} --node {at}` resumes it");
+                let fix = match &cause[..] {
+                    "manual" => resume(to, &leader.address),
+                    "follower: manual" => resume(from, &follower.address),
+                    _ => String::new(),
+                };
+                format!("replication from node {from} to node {to} is paused ({cause}){fix}")
+            }
             // An unreachable node is reported once, above.
             Some("disconnected") if follower.said.is_err() && !follower.is_connected => continue,
             Some("disconnected") => {
