@@ -1,8 +1,9 @@
 //! The bucket of a node: its keyed records, by entry and time, and the tasks that forward them.
 //!
-//! Everything here is a client inside the node's process. It reads committed records as any reader
-//! does, and no append shares a lock, a queue or a thread with it. A thread that fails is started
-//! again; the node goes on. Follow a record: `follow.rs`, `indexer.rs`, `rings.rs`, `send.rs`.
+//! The bucket runs inside the node's process but reads committed records like any other client. It
+//! shares no lock, queue or thread with appends. If one of its threads fails, the thread restarts
+//! and the node keeps running. To follow a record, read `follow.rs`, `indexer.rs`, `rings.rs` and
+//! `send.rs`.
 //!
 //! ```text
 //! logs --follow--> indexer --rows--> index      a thread for each shard, and one that writes
@@ -12,7 +13,7 @@
 //!                   rings ---------> senders --HTTP--> targets      a thread for each task
 //! ```
 //!
-//! `api.rs` serves the bucket over HTTP, `desk.rs` what operators see and want.
+//! `api.rs` serves the bucket over HTTP. `desk.rs` reports its status and takes operators' orders.
 
 mod api;
 mod desk;

@@ -1,4 +1,4 @@
-//! Orders for the forward tasks, and questions to the index of the bucket.
+//! The admin routes that control forward tasks and query the bucket's index.
 //!
 //! | request | answer |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | `GET /forward/TASK/backfill` | how far that is |
 //! | `GET /entry?name=&from=&to=` | where the records of an entry are in the logs |
 //!
-//! The bucket answers by itself; this thread only waits for it (`snapshot/bucket.rs`).
+//! The admin thread passes each request to the bucket and waits (`snapshot/bucket.rs`).
 
 use super::http::{Desk, ONLY_SHOWS, json_page, refuse};
 use crate::snapshot::{BucketOrder, BucketWish};

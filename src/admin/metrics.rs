@@ -1,8 +1,9 @@
-//! The metrics page: one look at the board, in OpenMetrics text.
+//! Renders one snapshot of the node as OpenMetrics text.
 //!
-//! Names and base units are those of Prometheus (seconds, bytes); positions count blocks, lag and
-//! credit also records. Labels: `origin` and `shard` name a log, `peer` the other node of a link.
-//! Nothing is kept between two scrapes. Each family is one row of [`write`].
+//! Names and base units (seconds, bytes) follow Prometheus. Positions are in blocks; lag and credit
+//! are also given in records. The labels `origin` and `shard` identify a log, and `peer` is the
+//! other node of a link. No state is kept between scrapes. Each metric family is one row of
+//! [`write`].
 
 mod bucket;
 

@@ -48,9 +48,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use write::Writer;
 
-/// Senders keep a connection for days, so only an idle timeout closes it. Clients close idle
-/// connections within 90 s and must close first. A replicating ReductStore drops the records that
-/// it is sending when the server closes.
+/// Senders keep a connection for days, so only an idle timeout closes it. That timeout must exceed
+/// the clients' own (up to 90 s): if the server closes first, a replicating ReductStore drops the
+/// records that it is sending.
 const LIMITS: Limits = Limits {
     connections: BUCKET_CONNECTIONS,
     timeout: Duration::from_secs(300),

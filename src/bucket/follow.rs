@@ -1,7 +1,7 @@
 //! Follows the committed records of one shard, for the indexer.
 //!
-//! A client of the node like any other, so nothing that happens here can slow an append down. It
-//! waits while the indexer is busy.
+//! It reads as an ordinary client of the node, so appends never wait for it. It pauses while the
+//! indexer is busy.
 
 use super::records::Records;
 use super::store::{LeftOut, Store, Trouble};

@@ -1,7 +1,7 @@
-//! Records read from the log by their places, with their labels as they are now.
+//! Reads records from the log by shard and offset, and applies their label updates.
 //!
-//! A client of the node like any other. It keeps one reader for each shard and the batch that it
-//! read last, since neighbours in an entry are often neighbours in the log.
+//! It reads as an ordinary client of the node. For each shard it keeps one reader and caches the
+//! last batch, because consecutive records of an entry are often adjacent in the log.
 
 use super::index::{Place, Row};
 use crate::client::driver::blocking::Reader;

@@ -1,8 +1,8 @@
 //! The sender of one task: a thread that does what `forward/sender.rs` decides.
 //!
-//! It looks pending records up, reads them from the log, sends them and settles references by the
-//! answers. It may wait for its target for as long as it likes: nobody else waits for it. If it
-//! fails it begins anew, which asks the target what has arrived.
+//! It looks up pending records, reads them from the log and sends them. The target's responses
+//! decide which references leave the ring. A slow target blocks only this thread. After a failure
+//! the sender restarts and asks the target which records have arrived.
 
 use super::files::RingError;
 use super::follow::News;
@@ -377,9 +377,9 @@ impl Sending<'_> {
         })
     }
 
-    /// Fetches a value from the target. None if the target cannot read the value. That is assumed
-    /// after two `GET`s that return a short body, or fail while `HEAD` for the record gets a
-    /// response.
+    /// Fetches a value from the target. Returns None if the target cannot read it: `GET` returns
+    /// 404 or 500, or two attempts fail. An attempt fails if the body has the wrong length, or if
+    /// the target responds to `HEAD` but not to `GET`.
     fn fetch(&self, request: &Request, time: u64, length: u64) -> Result<Option<Vec<u8>>, String> {
         let target = self.target.as_ref().map_err(String::clone)?;
         let path = format!("{}?ts={time}", self.path(request));

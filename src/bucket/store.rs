@@ -271,8 +271,8 @@ impl Progress {
         lock(&self.reached).insert(shard);
     }
 
-    /// Whether the index has all records that the shard's log had when the store was opened. A
-    /// crash rolls back commits that were not durable.
+    /// Whether the indexer has reached the end of the shard's log since the store was opened. Until
+    /// then lookups may miss records, because a crash can undo the latest index commits.
     pub(super) fn has_reached(&self, shard: u16) -> bool {
         lock(&self.reached).contains(&shard)
     }
@@ -366,9 +366,9 @@ impl Store {
         Ok(work(index)?)
     }
 
-    /// Marks an entry's records in `first..end` for requeuing. A ring has only one gap, so ranges
-    /// are merged. The sender checks records between two ranges at the target and does not resend
-    /// them.
+    /// Marks an entry's records at offsets `first..end` for requeuing. A ring has only one gap, so
+    /// an existing gap grows to cover both ranges. It may then include delivered records. The
+    /// sender finds them at the target and does not resend them.
     pub(super) fn open_gap(&self, task: usize, entry: &Arc<str>, (first, end): (u64, u64)) {
         if first >= end {
             return;

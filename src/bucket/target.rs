@@ -1,8 +1,8 @@
-//! One HTTP request to the target of a task, and its answer.
+//! The HTTP client that talks to a task's target.
 //!
-//! Blocking, one request at a time. The token is read from its file before the first request and
-//! again when the target refused it. Certificates are always checked: with those of the system, or
-//! with those in `ca_file`. Read `send.rs` for what is asked.
+//! It blocks and sends one request at a time. The token file is read before the first request, and
+//! again after the target refuses the token. TLS certificates are always verified, against the
+//! system's roots or `ca_file`. `send.rs` builds the requests.
 
 use crate::config::Forward;
 use std::fs;

@@ -1,4 +1,4 @@
-//! `millrace append`: lines of standard input to records, in order, each once.
+//! `millrace append`: appends each line of standard input as one record, in order and only once.
 //!
 //! A batch closes when it is full or no line arrives within the linger time. Offsets follow the
 //! order of the lines, without gaps: after the first failed or unknown line nothing more is sent,

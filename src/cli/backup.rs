@@ -1,4 +1,4 @@
-//! `millrace backup`: committed blocks of all logs, copied from a running cluster and checked.
+//! `millrace backup`: copies and verifies the committed blocks of every log of a running cluster.
 //!
 //! It asks the given nodes first, then every other reachable member, so a node that is down or
 //! behind does no harm. Any node with newer committed blocks extends the backup, leader or not.

@@ -1,8 +1,8 @@
 //! `millrace check`: whether a node could start here, and what its disk can do.
 //!
-//! It leaves no files behind. With a configuration it runs every start-up check; with only a data
-//! directory, the checks of the machine and the directory. `--disk` measures the highest write rate
-//! that three nodes sharing this disk could reach.
+//! Given a configuration, it runs every start-up check. Given only a data directory, it checks the
+//! machine and that directory. `--disk` measures the highest write rate that three nodes sharing
+//! this disk could reach. The command leaves no files behind.
 
 use super::{ConfigArguments, Failure, environment, say};
 use clap::Args;

@@ -1,7 +1,8 @@
-//! A cluster as its nodes describe it: what `millrace status` shows and judges.
+//! Collects the status of every node in a cluster, for `millrace status`.
 //!
-//! Asks the nodes that the command names, learns the members from the first that answers, and asks
-//! the others at the addresses of `cluster.nodes`. What is wrong is decided in `problems.rs`.
+//! It queries the nodes given on the command line and takes the member list from the first one with
+//! a status. Then it queries the remaining members at their `cluster.nodes` addresses.
+//! `problems.rs` checks the result for problems.
 
 use super::Failure;
 use super::nodes::{Nodes, statuses};

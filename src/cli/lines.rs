@@ -1,4 +1,4 @@
-//! The lines of an input, read ahead by a thread of their own, in bounded memory.
+//! Reads input lines ahead on a separate thread, in bounded memory.
 //!
 //! A line above the record limit is reported at once and skipped to its end. So input without
 //! newlines takes no more memory than one line.

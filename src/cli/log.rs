@@ -1,4 +1,4 @@
-//! The log of a running node: lines on standard error, written by a thread of their own.
+//! Writes a node's log lines to standard error, on a separate thread.
 //!
 //! A core must never wait for standard error, which may be an unread pipe or a file on a busy disk.
 //! So cores only queue their lines. When the queue is full, lines are dropped and counted, and the

@@ -1,8 +1,8 @@
 //! `millrace replace NODE`: replaces a node's lost disk with a blank one.
 //!
-//! Runs on the new machine, with the configuration of the node that is replaced. Tells every other
-//! node the number of the new disk and its address; each stores them and refuses the old disk from
-//! then on. Then waits until the new node has all records. The order may be repeated.
+//! Run it on the new machine, with the replaced node's configuration. It sends the new disk id and
+//! the node's address to every peer. Each peer stores them and refuses the old disk from then on.
+//! The command then waits until the new node has caught up. It is safe to repeat.
 
 use super::table::cell;
 use super::{ConfigArguments, Failure, say};

@@ -1,4 +1,4 @@
-//! `millrace restore`: the data directory of a new cluster's first node, out of a backup.
+//! `millrace restore`: creates the data directory of a new cluster's first node from a backup.
 
 use super::backup::{damaged, print};
 use super::{ConfigArguments, Failure, say};

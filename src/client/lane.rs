@@ -5,8 +5,8 @@
 //! then resends in order with the same ids. A batch gets a new id only if every attempt was
 //! refused; otherwise its outcome is unknown. `producing.rs` decides when there is room to send.
 //!
-//! One duplicate is possible: of sequence 0, if 1,024 other producers push this producer out of the
-//! log's table before the retry.
+//! Only the batch with sequence 0 can be duplicated. That happens if 1,024 other producers evict
+//! this producer from the log's table before the retry.
 
 use super::batching::Open;
 use super::codec::{self, Codec};

@@ -1,12 +1,12 @@
-//! Records of several origins, folded into one state: where an application resolves conflicts.
+//! Merges the records of several origins into one state. The application resolves conflicts.
 //!
-//! In a mesh every node accepts writes and each origin's log has an order of its own. There is no
-//! order across origins, and nothing here offers one: a [`Merge`] takes the batches of all origins
-//! as they come, gives each record to the application's [`Resolver`] once and in its origin's
-//! order, and keeps one position per origin and shard. A resolver whose result does not depend on
-//! how the origins interleave converges: every node that has seen the same records has the same
-//! state. The engine resolves nothing by itself (S-151); [`Counters`], [`Registers`] and [`Sets`]
-//! are three resolvers that converge (S-184).
+//! In a mesh every node accepts writes. Each origin's log is ordered, but there is no order across
+//! origins. A [`Merge`] takes batches as they arrive and passes each record to the application's
+//! [`Resolver`] once, in its origin's order. It keeps one position per origin and shard.
+//!
+//! A resolver converges if its result does not depend on how the origins interleave. Nodes that
+//! have seen the same records then have the same state. The engine resolves nothing by itself
+//! (S-151). [`Counters`], [`Registers`] and [`Sets`] are resolvers that converge (S-184).
 
 use super::records::RecordBatch;
 use crate::types::{Offset, OriginId, ShardId};

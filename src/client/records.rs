@@ -1,6 +1,6 @@
-//! Records as a reader hands them to the application: a batch, checked and decoded.
+//! The checked and decoded batches that a reader returns to the application.
 //!
-//! `reading.rs` makes them out of the answers of a node.
+//! `reading.rs` builds them from a node's responses.
 
 use crate::types::{Epoch, Offset, ShardId, Tick};
 use crate::wire::record::{self, Record};

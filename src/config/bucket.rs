@@ -1,8 +1,8 @@
 //! `[bucket]`: the store that keeps this node's records by entry, and its HTTP API.
 //!
-//! Owns the finished [`Bucket`] and its rules: the name must be free in the data directory, where
-//! the bucket has a directory of its own, and the port must be free on this node. Read `forward.rs`
-//! next, for the tasks that send the bucket's records elsewhere.
+//! Defines and validates [`Bucket`]. The bucket has its own subdirectory, so its name must not
+//! clash with another name in the data directory. Its listen address must be free on this node.
+//! Read `forward.rs` next, for the tasks that forward the bucket's records.
 
 use super::check::{Checked, no_home, split_address};
 use super::{ConfigError, Node, file};

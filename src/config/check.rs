@@ -1,4 +1,4 @@
-//! The rules for values, alone and against each other.
+//! Validates each configuration value, and checks that the values agree with each other.
 //!
 //! Turns a document into a [`Config`] or into the first refusal, which names the key (both keys of
 //! a contradiction), the value, the rule and the fix. Nothing is rounded or clamped (S-171). The

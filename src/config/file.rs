@@ -1,8 +1,8 @@
-//! The shape of the file, and of what flags and environment add to it.
+//! The raw configuration, as parsed from the file, flags and environment.
 //!
-//! Every field is optional here: whether one is missing, or out of range, is decided in `check.rs`,
-//! which can name the key and the fix. Unknown keys of a file are refused in `source.rs`.
-//! `[[forward]]` is read key by key in `forward.rs`.
+//! Every field is optional here. `check.rs` reports missing and out-of-range values, because it can
+//! name the key and the fix. `source.rs` refuses unknown keys in a file. `forward.rs` parses
+//! `[[forward]]` key by key.
 
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, SeqAccess, Unexpected, Visitor};

@@ -1,8 +1,8 @@
 //! `[[forward]]`: the tasks that send records of this node's bucket to other stores.
 //!
-//! Owns the finished [`Forward`], the keys of its table and their rules. What `entries` and `when`
-//! say is checked by the filter, in `src/forward/filter.rs`. Tasks come from the file only. Read
-//! `source.rs` next, which finds their lines.
+//! Defines [`Forward`] and validates its keys. `src/forward/filter.rs` checks the contents of
+//! `entries` and `when`. Tasks can be configured only in the file. Read `source.rs` next, which
+//! finds their line numbers.
 
 use super::bucket::{is_name, no_bucket, path};
 use super::check::{Checked, missing, or};

@@ -1,7 +1,7 @@
-//! The file as text: its keys with the lines on which they stand.
+//! Finds the line number of each key in the configuration file.
 //!
-//! Unknown sections and keys are refused here, while their line is known. Types and values are
-//! looked at later, together with those of the other layers.
+//! Unknown sections and keys are refused here, so that the error can name the line. Types and
+//! values are checked later, after the file is merged with the other layers.
 
 use super::file::is_beyond;
 use super::forward::{self, Task};

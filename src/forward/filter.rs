@@ -1,8 +1,8 @@
 //! The filter of a task: which records it wants, by entry and by labels.
 //!
-//! Entry patterns and the conditions of `when` follow ReductStore, so that users can copy them from
-//! there. Of its operators this is a subset; any other is refused by name. A filter is parsed once,
-//! and keeps no state: a repeated read of the log decides the same.
+//! Entry patterns and `when` conditions use ReductStore's syntax, so that users can copy them. Only
+//! some of its operators are supported; the error for any other names the operator. A filter is
+//! parsed once and keeps no state, so replaying the log selects the same records.
 //!
 //! ```text
 //! {"&label": {"$gt": 10}, "&other": {"$eq": "ok"}}      several keys: all must hold

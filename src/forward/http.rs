@@ -1,5 +1,5 @@
-//! The headers of ReductStore's HTTP API, version 1, as data: for the sender and for the API that
-//! a node serves.
+//! Encodes and parses the headers of ReductStore's HTTP API, version 1. Both the sender and the
+//! node's own API use this module.
 //!
 //! ```text
 //! POST  .../ENTRY?ts=TIME   content-type: image/jpeg        one record; also the answer to GET
@@ -10,10 +10,10 @@
 //! answer to a batch         x-reduct-error-TIME: 409,message
 //! ```
 //!
-//! A body holds the values in ascending order of time. One bad label spoils a whole batch, and some
-//! even stop the server, so [`Head::new`] is the only way from a record to a header: it
-//! percent-encodes what a header cannot carry. Header names are in lower case, as HTTP libraries
-//! hand them out. Read `verdict.rs` for what an answer means.
+//! A body holds the values in ascending order of time. One invalid label fails a whole batch and
+//! can even stop the server. So every record's headers go through [`Head::new`], which
+//! percent-encodes characters that a header cannot carry. Header names are lower case, as HTTP
+//! libraries return them. `verdict.rs` interprets the responses.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -10,10 +10,11 @@
 //! ```
 //!
 //! All numbers are big-endian. A file has one slot more than its capacity, because equal positions
-//! mean empty. The n-th reference ever written has the sequence number n, from 0, and lies in slot
-//! n modulo the number of slots. So the two totals of the index say where everything is, and a
-//! repeated read of the log puts the same references into the same slots. This file does no I/O: it
-//! says what to write, and reads through the caller. Read `sender.rs` for who settles references.
+//! mean empty. References are numbered from 0, and reference n goes into slot n modulo the number
+//! of slots. The index stores two totals: references written and references read. They determine
+//! both positions, so replaying the log puts the same references into the same slots.
+//!
+//! The caller does all I/O for this module. `sender.rs` decides when a reference leaves the ring.
 
 use std::collections::BTreeSet;
 use std::fmt;

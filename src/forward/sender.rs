@@ -7,10 +7,10 @@
 //! 3. Send it, within [`Sender::time_out`], and [`Sender::finish`] it with what became of it.
 //! 4. Do what the returned [`Action`]s say; offer the entry again, because its ring changed.
 //!
-//! Times are microseconds; `now` comes from any clock that never goes back. The size of a request
-//! follows the link: one record after a start or a failure, then twice as many while requests are
-//! fast. It asks the target before it resends an unanswered record. Read `sender/queue.rs` for
-//! that, and `verdict.rs` for what an answer means.
+//! Times are microseconds; `now` comes from any monotonic clock. After a start or a failure, a
+//! request carries one record. That number doubles as long as requests are fast. Before it resends
+//! an unanswered record, the sender asks whether the target has it (`sender/queue.rs`).
+//! `verdict.rs` interprets the responses.
 
 #[path = "sender/queue.rs"]
 mod queue;

@@ -1,4 +1,4 @@
-//! One TCP connection: what waits to be sent on it, and the task that sends it.
+//! The send queue of one TCP connection, and the task that writes it to the socket.
 //!
 //! A connection has two tasks, one that reads and one that writes, each with its own descriptor of
 //! the socket. The writer gathers headers and payload parts straight from the buffers into one

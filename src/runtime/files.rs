@@ -1,8 +1,11 @@
-//! Blocking file operations: open, allocate, rename and free.
+//! Opens, allocates, renames and frees the files of a log.
 //!
-//! Call them on a blocking thread, or before the first executor starts. "Durable" means an fsync of
-//! the file and of its directory. A rename onto an existing name is an error; only `links.rs`
-//! replaces a file, with a copy of itself. Read `disk.rs` next.
+//! These functions block, so never call them on an executor. Use a blocking thread, or call them
+//! before the first executor starts.
+//!
+//! Here "durable" means that both the file and its directory are fsynced. A rename fails if the new
+//! name exists. The one exception is in `links.rs`, which replaces a hard-linked file with a copy.
+//! Read `disk.rs` next.
 
 use super::filesystem::{check_with_neighbours, settled_bytes, write_in_place};
 use super::links::{is_linked, replace_by_copy};

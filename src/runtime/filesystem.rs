@@ -1,7 +1,8 @@
 //! Asks the file system how it treats the node's files.
 //!
-//! Does a write stay in place? On btrfs only if the file is marked. Does a write change metadata
-//! too? Can a file be renamed between two directories? Read `files.rs` next.
+//! It checks whether writes overwrite data in place, whether they also change metadata, and whether
+//! a file can be renamed between two directories. btrfs overwrites in place only in files marked
+//! no-copy-on-write. Read `files.rs` next.
 
 use super::disk_check::memory_file_system;
 use rustix::fs::{

@@ -1,7 +1,7 @@
-//! Small things for tasks of one executor: a signal with one waiter, and the clock.
+//! Helpers for the tasks of one executor: a wake-up signal with one waiter, and the clock.
 //!
-//! Nothing here is shared between threads. A signal that is given while nobody waits is kept; many
-//! given at once count as one.
+//! Nothing here is shared between threads. If no task is waiting, a signal stays pending. Several
+//! pending signals count as one.
 
 use crate::types::Time;
 use std::cell::{Cell, RefCell};

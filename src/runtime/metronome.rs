@@ -4,9 +4,9 @@
 //! running the queues. Only an outside event wakes it then. So this thread pokes each executor's
 //! first task, or sends a signal until that task has run (`interrupt.rs`).
 //!
-//! An unanswered poke is repeated, because the poked task may be stuck too, but with backoff,
-//! because glommio counts wakers in 16 bits. The same task receives stop requests and the pokes of
-//! other cores (`handoff.rs`).
+//! The thread repeats an unanswered poke, because the poked task may be stuck too. It backs off
+//! between pokes, because glommio's waker count has only 16 bits. The poked task also receives stop
+//! requests and the pokes of other cores (`handoff.rs`).
 
 use super::interrupt::Sleeper;
 use std::future::poll_fn;

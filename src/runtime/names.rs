@@ -1,10 +1,9 @@
 //! Looks up the host names of nodes, away from the threads that write to the disk.
 //!
-//! A look-up blocks its thread, for half a minute when no name server answers, and nothing can
-//! cancel it. So each name has a thread of its own while it is looked up, one at a time: there are
-//! never more of them than the cluster has nodes. A dial waits for the answer for a limited time.
-//! When the answer is late, or is an error, the addresses of the last good answer are used.
-//! Read `dial.rs` for how the addresses are tried.
+//! A look-up cannot be cancelled, and blocks for half a minute if no name server answers. So each
+//! look-up gets its own thread. A name has at most one look-up running, which limits the threads to
+//! one per cluster node. If a look-up fails or takes too long, the dial uses the addresses from the
+//! last successful one. Read `dial.rs` for how the addresses are tried.
 
 use crate::limits::{LOOK_UP_AGAIN_MS, LOOK_UP_MS};
 use std::collections::BTreeMap;

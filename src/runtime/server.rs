@@ -67,9 +67,10 @@ pub(super) async fn accept(core: Rc<Core>, listener: TcpListener) {
     }
 }
 
-/// Finds a slot for one more connection; false if there is none. At the limit, evicts the oldest
-/// silent connection, or else one that was already sent its refusal. The new client then at least
-/// gets an error. Evicted connections hold their slots briefly, so this may wait.
+/// Finds a slot for one more connection; false if there is none. At the limit, it evicts the oldest
+/// connection that has sent nothing, or else a connection that was already refused. That lets the
+/// node at least send the new client an error. Evicted connections hold their slots briefly, so
+/// this may wait.
 async fn make_place(core: &Core) -> bool {
     let most = core.node.connections.all;
     let open = || core.connections.borrow().len();

@@ -1,8 +1,8 @@
 //! The node's status as JSON: every shard of every core, every link, the counters of the process.
 //!
-//! Made of what the cores last published, at most a tenth of a second ago; the core that is asked
-//! publishes itself before it answers. Keys are part of what scripts rely on: they are added, never
-//! renamed.
+//! It is built from the cores' latest snapshots, which are at most 100 ms old. The core that
+//! handles the request refreshes its own snapshot first. Scripts rely on the keys: add new keys,
+//! but never rename one.
 
 use super::node::Node;
 use super::resources;

@@ -1,8 +1,8 @@
-//! Answers: a status, headers and perhaps a body.
+//! Builds the HTTP responses of the API.
 //!
-//! Every answer names the version of the API, because clients choose their requests by it. Errors
-//! have the statuses and headers of ReductStore, and its words where its clients read them. Read
-//! `forward/verdict.rs` for what a sender concludes from a status.
+//! Every response carries the API version, because clients use it to choose their requests. Errors
+//! use ReductStore's status codes and headers. Messages that its clients parse also use its
+//! wording. `forward/verdict.rs` shows how a sender interprets each status.
 
 use crate::bucket::store::Trouble;
 use crate::client::Failure;

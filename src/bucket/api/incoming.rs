@@ -1,8 +1,7 @@
-//! The body of a request, value by value, and the memory for values.
+//! Reads a request body one value at a time, and limits the memory that values use.
 //!
-//! A body is never held as a whole: each value goes on to the log before the next one is read. So a
-//! broken connection leaves whole records behind and nothing else. Read `write.rs` for who takes
-//! them.
+//! A body is never buffered whole: each value goes to the log before the next one is read. A broken
+//! connection leaves only complete records in the log. `write.rs` appends the values.
 
 use super::answer::Refusal;
 use crate::limits::{BUCKET_BODY_BYTES, BUCKET_ROOM_BYTES};

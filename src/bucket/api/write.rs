@@ -1,8 +1,8 @@
 //! Writes records and changes labels.
 //!
-//! Only the first record with an entry and a time counts. If the index has that time, the record
-//! gets 409 and is not appended. Two requests may still race: after the append each waits for the
-//! index, and the loser gets 409.
+//! For each entry and time, the first record wins. If the index already has that entry and time,
+//! the new record gets 409 and is not appended. Two requests may still race: each waits for the
+//! index after its append, and the loser gets 409.
 //!
 //! An unknown outcome or a temporary failure of one record fails the whole request with 503. A
 //! replicating ReductStore retries such a request, but drops a single record that has a 503. On the

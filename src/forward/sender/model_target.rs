@@ -1,5 +1,4 @@
-//! The target of `model_tests.rs`: what a ReductStore does with records, as far as a sender sees
-//! it.
+//! A model of ReductStore for `model_tests.rs`. It covers only behaviour that a sender can observe.
 
 use crate::forward::http::{Head, RecordError};
 use std::collections::BTreeMap;

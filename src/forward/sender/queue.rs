@@ -364,9 +364,9 @@ impl Queue {
             .extend(self.settle(time, sent.newest, false));
     }
 
-    /// Notes that the target failed on the record. Returns whether that was the last try. A try
-    /// counts only if other records have arrived since the previous try; otherwise the target may
-    /// be at fault.
+    /// Notes that the target failed on this record. Returns true if the record has no tries left. A
+    /// repeated failure counts only if the target accepted other records in between. Otherwise the
+    /// fault may lie with the target rather than the record.
     fn failed(&mut self, time: u64, sent: &Sent<'_>, a_try: bool) -> bool {
         let record = self.records.entry(time).or_default();
         record.unknown |= sent.attempt == Attempt::Write;
