@@ -211,7 +211,10 @@ impl World {
         let Some(last) = end.checked_sub(1).and_then(|last| theirs.chained(last)) else {
             return Ok(());
         };
-        let holds = self.nodes[node].image.holds(last);
+        let own = &self.nodes[node].image;
+        // The leader's disk keeps a dropped, damaged end until the blocks of its epoch replace it.
+        let epoch = own.chained(last.block).map(|facts| facts.epoch);
+        let holds = own.holds(last) || epoch == Some(ok.epoch.0) && last.epoch < ok.epoch.0;
         self.checker.matched(node, last, holds)
     }
 
