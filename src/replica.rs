@@ -65,8 +65,8 @@ impl Replica {
     /// A replica whose log is still being recovered.
     ///
     /// # Panics
-    /// If this node or the preferred leader is not a member, or if a mesh or a set of fewer than
-    /// three has several candidates.
+    /// If this node or the preferred leader is not a member. Also if several nodes may lead a mesh
+    /// log, or a log with fewer than three members.
     pub fn new(config: Config) -> Replica {
         let members = &config.members;
         assert!(members.contains(&config.node) && members.contains(&config.leader));

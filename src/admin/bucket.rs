@@ -3,9 +3,9 @@
 //! | request | answer |
 //! |---|---|
 //! | `POST /forward/TASK/pause`, `.../resume` | stops a task from sending, or lets it go on |
-//! | `POST /forward/TASK/remove` | deletes the rings of a task that is not configured any more |
-//! | `POST /forward/TASK/backfill?from=&to=&entries=` | queues records that are in the log |
-//! | `GET /forward/TASK/backfill` | how far that is |
+//! | `POST /forward/TASK/remove` | deletes the queue files of a task that is no longer configured |
+//! | `POST /forward/TASK/backfill?from=&to=&entries=` | queues existing records for forwarding |
+//! | `GET /forward/TASK/backfill` | the progress of the backfill |
 //! | `GET /entry?name=&from=&to=` | where the records of an entry are in the logs |
 //!
 //! The admin thread passes each request to the bucket and waits (`snapshot/bucket.rs`).

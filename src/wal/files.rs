@@ -218,8 +218,8 @@ impl Files {
         }
     }
 
-    /// Segments below this block may be trimmed. A log with producers keeps its last committed
-    /// block: a truncation could otherwise remove its last segment, and the producers with it.
+    /// Segments below this block may be trimmed. A log with a producer table keeps its last
+    /// committed block. Otherwise a later truncation could remove the only copy of that table.
     pub(super) fn trim_end(&self) -> BlockNo {
         let kept = u64::from(!self.producers.is_empty());
         BlockNo(self.committed_end().0.saturating_sub(kept))
