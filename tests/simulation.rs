@@ -158,6 +158,12 @@ fn a_replaced_disk_makes_no_second_majority() {
 }
 
 #[test]
+fn blank_disks_that_meet_each_other_first_are_accepted() {
+    let name = "blank_disks_meet_first";
+    runs(scenarios_disks::blank_disks_meet_first, name, 2);
+}
+
+#[test]
 fn a_disk_of_another_set_makes_no_majority() {
     let name = "foreign_disk_finds_nobody";
     runs(scenarios_disks::foreign_disk_finds_nobody, name, 2);

@@ -231,8 +231,8 @@ fn check_members(config: &Config, write: bool) -> Result<(), ConfigError> {
         let standing = Standing {
             node: config.node.id,
             disk: random()?,
-            // The first handshake with a peer clears `is_new`. A single node writes without any
-            // handshake, so it never counts as new.
+            // The first vote with a peer clears `is_new`. A single node has no peer, so it never
+            // counts as new.
             is_new: is_blank(config)? && config.cluster.nodes.len() > 1,
             membership: Membership::default(),
         };

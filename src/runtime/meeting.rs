@@ -72,10 +72,12 @@ pub(super) async fn agree(
             return Err(Code::NotReady.into());
         }
     }
-    if members.standing().is_new {
-        write(core, |node| node.members.take_part(&node.config)).await?;
-    }
     Ok(agreed)
+}
+
+/// Records durably that this node's disk is no longer blank.
+pub(super) async fn take_part(core: &Rc<Core>) -> io::Result<()> {
+    write(core, |node| node.members.take_part(&node.config)).await
 }
 
 /// Whether an accepted connection comes from the IP address that is on record for `peer`.

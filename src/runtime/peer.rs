@@ -20,6 +20,7 @@ use crate::types::{BufferId, LogId, NodeId, ShardId};
 use crate::wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
+use crate::wire::disks::starts_history;
 use crate::wire::frame::FrameHeader;
 use crate::wire::trust::HAS_SECRET;
 use std::rc::Rc;
@@ -260,12 +261,17 @@ pub(super) async fn read_frames(
     dialed: bool,
     agreed: Agreed,
 ) -> Result<(), ReadError> {
+    let mut is_blank = connection.member().is_some() && core.node.members.standing().is_new;
     loop {
         glommio::yield_if_needed().await;
         if !dialed && !reader.wait_while(Connection::must_take_answers).await {
             return Ok(());
         }
         let incoming = reader.frame().await?;
+        if is_blank && matches!(&incoming.body, Some(Ok(body)) if starts_history(body)) {
+            meeting::take_part(core).await?;
+            is_blank = false;
+        }
         if meeting::is_outdated(core, agreed) {
             connection.kill();
         }

@@ -7,7 +7,7 @@
 //!
 //! `docs/protocol.md` has the full rule and the argument. `runtime/identity.rs` stores the list.
 
-use super::body::Disks;
+use super::body::{Body, Disks};
 use super::code::Code;
 use crate::types::NodeId;
 
@@ -19,6 +19,19 @@ const ADDRESS_MAX: usize = 300;
 fn is_address(text: &str) -> bool {
     let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
     text.len() <= ADDRESS_MAX && text.bytes().all(of_host)
+}
+
+/// Whether this frame from a member can give a disk votes or blocks, so that it is no longer blank.
+///
+/// Asking for positions cannot. So two blank disks that meet each other first are both still
+/// accepted by the other nodes.
+pub fn starts_history(body: &Body) -> bool {
+    match body {
+        Body::Where(request) => request.epoch.0 != 0,
+        Body::Position(position) => position.promised.0 != 0,
+        Body::Replicate(_) | Body::FetchOk(_) => true,
+        _ => false,
+    }
 }
 
 /// The disk that a cluster accepts for a node id.
@@ -50,7 +63,7 @@ pub struct Standing {
     pub node: NodeId,
     /// Number of its disk.
     pub disk: u64,
-    /// The disk is blank: no frame about a log was ever exchanged with it.
+    /// The disk is blank: it has received no frame that [`starts_history`].
     pub is_new: bool,
     /// The members of its cluster.
     pub membership: Membership,

@@ -42,8 +42,6 @@ fn meet(one: &mut Standing, two: &mut Standing, at_home: bool) -> Result<(), Cod
             two.meet(one.node, &first, &NODES, at_home),
         ];
         if outcomes == [Outcome::Agree, Outcome::Agree] {
-            one.is_new = false;
-            two.is_new = false;
             return Ok(());
         }
         let mut refused = None;

@@ -29,7 +29,8 @@ fn wait_until_agreed(cluster: &Cluster, nodes: &[usize]) -> Vec<String> {
     let mut known = Vec::new();
     wait_until("the nodes know one another's disks", PATIENCE, || {
         known = disks(cluster, nodes[0]);
-        known.len() == 3 && nodes.iter().all(|node| disks(cluster, *node) == known)
+        known.len() == cluster.ids().count()
+            && nodes.iter().all(|node| disks(cluster, *node) == known)
     });
     known
 }
@@ -146,6 +147,26 @@ fn an_emptied_directory_is_brought_up_and_the_former_one_refused() {
     assert!(!roles.contains(&"leader".to_owned()), "{roles:?}");
     cluster.start_node(2);
     append_to_all(&cluster, 2);
+    cluster.stop_all();
+}
+
+#[test]
+fn two_emptied_nodes_of_five_may_start_before_the_others() {
+    let mut cluster = Cluster::start(5);
+    wait_until_agreed(&cluster, &[1, 2, 3, 4, 5]);
+    append_to_all(&cluster, 1);
+    cluster.wait_until_equal(PATIENCE);
+    cluster.stop_all();
+    for node in [4, 5] {
+        fs::remove_dir_all(cluster.data(node)).expect("removed");
+        cluster.start_node(node);
+    }
+    wait_until("nodes 4 and 5 are connected", PATIENCE, || {
+        cluster.status(4).unwrap_or_default()["members"][4]["connected"] == true
+    });
+    (1..=3).for_each(|node| cluster.start_node(node));
+    wait_until_agreed(&cluster, &[1, 2, 3, 4, 5]);
+    cluster.wait_until_equal(PATIENCE);
     cluster.stop_all();
 }
 

@@ -63,9 +63,6 @@ impl World {
                 .iter()
                 .all(|(_, outcome)| *outcome == Outcome::Agree)
             {
-                for node in [one, two] {
-                    self.nodes[node].standing.is_new = false;
-                }
                 return Ok(true);
             }
             let mut refused = false;

@@ -210,6 +210,25 @@ pub fn old_disk_is_back_first(seed: u64, trace: Traced) -> Result<Report, Verdic
     Ok(world.finish())
 }
 
+/// Two nodes of five get blank disks, and at first reach only each other.
+pub fn blank_disks_meet_first(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut world = world(seed, electing(seed, 5), trace)?;
+    world.wait_for_leader()?;
+    world.run_for(500_000)?;
+    for node in [3, 4] {
+        world.crash_node(node, true);
+        world.blank_disk(node);
+        world.cut_off(node, true);
+    }
+    world.block_both(3, 4, false);
+    for node in [3, 4] {
+        world.start_node(node)?;
+    }
+    world.find_no_majority([3, 4])?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
 /// A disk of another set takes a node's place for a while.
 pub fn foreign_disk_finds_nobody(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut other = world(seed + 1000, electing(seed + 1000, 3), trace.clone())?;

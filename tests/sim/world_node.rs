@@ -20,6 +20,7 @@ use millrace::types::{BufferId, ConnectionId, Ticket};
 use millrace::wal::op::{DiskError, DiskOp, DiskResult};
 use millrace::wire::body::{self, Body, ReplicateOk};
 use millrace::wire::code::Code;
+use millrace::wire::disks::starts_history;
 use millrace::wire::message::Message;
 
 /// Maximum actions per event. More means that the shard is looping.
@@ -468,6 +469,9 @@ impl World {
             if !self.options.electing || node == self.leader() {
                 self.nodes[peer].before_loss = None;
             }
+        }
+        if starts_history(&decoded.body) {
+            self.nodes[node].standing.is_new = false;
         }
         let mut payload = None;
         if let Some(laid_out) = decoded.payload {
