@@ -29,7 +29,7 @@ use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time}
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
-use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, RecoveredHistory, SaveId, State};
+use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, SaveId, State};
 use crate::wire::block::{self, BlockHeader};
 use crate::wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaHistory};
 use crate::wire::checkpoint::{History, LogStart};
@@ -421,7 +421,7 @@ impl ReplicatedLog {
                 );
                 cx.notice(Message::BlocksCut, text);
             }
-            Output::Truncated(_) => {
+            Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());
                 cx.replica.truncated();
@@ -749,11 +749,7 @@ impl ReplicatedLog {
         let promise = Promise {
             epoch: recovered.promised,
             leader: recovered.vote,
-            history: match recovered.history {
-                RecoveredHistory::Whole => ReplicaHistory::Whole,
-                RecoveredHistory::Lost => ReplicaHistory::Lost,
-                RecoveredHistory::Blank => ReplicaHistory::Blank,
-            },
+            history: recovered.history,
         };
         let Context {
             log, replica, star, ..
@@ -772,7 +768,7 @@ impl ReplicatedLog {
 
         let cx = &mut self.cx;
         Repair::on_recovered(cx, recovered);
-        if recovered.history == RecoveredHistory::Lost && cx.config.wal.members.len() > 1 {
+        if recovered.history == ReplicaHistory::Lost && cx.config.wal.members.len() > 1 {
             let text = Message::MemoryLost.meaning().to_owned();
             cx.notice(Message::MemoryLost, text);
         }

@@ -68,7 +68,6 @@ pub use log::Log;
 
 pub use output::{
     AppendRefusal, Appended, Common, Damage, From, Health, Held, Load, Loaded, Output, ReadError,
-    Recovered, RecoveredHistory, Refusal, RepairRefusal, SaveId, ScrubReport, State, Torn,
-    Truncated, Wanted,
+    Recovered, Refusal, RepairRefusal, SaveId, ScrubReport, State, Torn, Wanted,
 };
 pub use producers::Sequence;

@@ -2,10 +2,11 @@
 
 use super::op::{DiskError, DiskOp, FileName};
 use super::rig::{EPOCH, Random, Rig, config, values_of};
-use super::{AppendRefusal, From, Load, Output, RecoveredHistory, State};
+use super::{AppendRefusal, From, Load, Output, State};
 use crate::buffers::Buffers;
 use crate::limits::DISK_ALIGNMENT;
 use crate::types::{BlockNo, Epoch, Offset, Time};
+use crate::wire::body::ReplicaHistory;
 use proptest::prelude::*;
 
 fn value(number: usize, len: usize) -> Vec<u8> {
@@ -18,7 +19,7 @@ fn value(number: usize, len: usize) -> Vec<u8> {
 fn a_blank_log_writes_nothing_before_it_is_created() {
     let disk = super::rig::Disk::new(config().segment_bytes);
     let mut rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().history, RecoveredHistory::Blank);
+    assert_eq!(rig.report().history, ReplicaHistory::Blank);
     assert_eq!(rig.append(b"x"), Err(AppendRefusal::Closed));
     assert!(rig.writes.is_empty());
 }

@@ -6,11 +6,12 @@
 use super::config::Config;
 use super::index::Tail;
 use super::op::{FileEntry, FileName};
-use super::output::{RecoveredHistory, Refusal};
+use super::output::Refusal;
 use super::reader::Place;
 use super::recovery::Past;
 use crate::types::{BlockNo, Epoch, FileId};
 use crate::wire::block::BlockHeader;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 use crate::wire::segment::{SegmentHeader, file_name};
 
@@ -103,7 +104,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     let start = checkpoint.log_start;
     let mut frees = trimmed(&mut chain, start.block);
     // An earlier recovery may have dropped a damaged suffix, and with it the only segment file.
-    let given_up = config.repairs && past.history == RecoveredHistory::Lost && chain.is_empty();
+    let given_up = config.repairs && past.history == ReplicaHistory::Lost && chain.is_empty();
     let files_end = match &past.checkpoint {
         Some(known) if given_up => known.scan_from.max(known.high_watermark),
         _ => known_end,
@@ -111,7 +112,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     check_first(&chain, &start, files_end)?;
     for next in next {
         let continues = suspect.is_none()
-            && past.history != RecoveredHistory::Blank
+            && past.history != ReplicaHistory::Blank
             && next.header.is_some_and(|header| {
                 header.log == config.log
                     && chain
@@ -252,7 +253,7 @@ fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
             ..Checkpoint::default()
         }
     });
-    if past.history == RecoveredHistory::Lost {
+    if past.history == ReplicaHistory::Lost {
         checkpoint.history = History::Lost;
     }
     checkpoint

@@ -3,10 +3,11 @@
 
 use super::rig::{Rig, config};
 use super::scrub_tests::{blocks_of, log_of, repair, same_blocks, scrub, shared};
-use super::{Output, RecoveredHistory, State};
+use super::{Output, State};
 use crate::limits::SEGMENT_HEADER;
 use crate::types::BlockNo;
 use crate::wire::block;
+use crate::wire::body::ReplicaHistory;
 
 /// If recovery finds more damage than a checkpoint can list, the log closes without a panic.
 #[test]
@@ -69,8 +70,8 @@ fn a_segment_whose_first_pages_are_gone_is_repaired() {
             let mut rig = Rig::recovered(shared(), disk);
             assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
             let history = match at + 1 == bases.len() {
-                true => RecoveredHistory::Lost,
-                false => RecoveredHistory::Whole,
+                true => ReplicaHistory::Lost,
+                false => ReplicaHistory::Whole,
             };
             assert_eq!(rig.report().history, history, "segment {base}");
             for (number, (.., header, bytes)) in &blocks_of(&sound) {
@@ -109,7 +110,7 @@ fn damage_over_the_start_of_the_newest_segment_is_missed() {
     assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
     let report = rig.report();
     let found = (report.history, report.log_end);
-    assert_eq!(found, (RecoveredHistory::Lost, BlockNo(last - 1)));
+    assert_eq!(found, (ReplicaHistory::Lost, BlockNo(last - 1)));
     for number in last - 1..40 {
         let (.., header, bytes) = &all[&number];
         rig.write_run(&[(*header, bytes.clone())]);
@@ -157,7 +158,7 @@ fn a_changed_setting_does_not_bring_lost_writes_back() {
     let mut durable = config();
     durable.boot_id = [2; 16];
     let rig = Rig::recovered(durable.clone(), crashed);
-    assert_eq!(rig.report().history, RecoveredHistory::Lost);
+    assert_eq!(rig.report().history, ReplicaHistory::Lost);
     // From then on the new setting counts.
     assert!(!rig.log.checkpoint().volatile);
 }
@@ -182,9 +183,9 @@ fn a_damaged_segment_is_skipped_only_between_durable_blocks() {
         }
         let report = rig.restart().report();
         let expected = if skips {
-            (14, RecoveredHistory::Whole)
+            (14, ReplicaHistory::Whole)
         } else {
-            (before + 1, RecoveredHistory::Lost)
+            (before + 1, ReplicaHistory::Lost)
         };
         assert_eq!((report.log_end.0, report.history), expected);
     }

@@ -16,8 +16,8 @@ use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
 use super::open::OpenBlock;
 use super::output::{
-    AppendRefusal, Appended, Common, From, Held, Load, Output, RecoveredHistory, RepairRefusal,
-    SaveId, ScrubReport, State, Truncated, Wanted,
+    AppendRefusal, Appended, Common, From, Held, Load, Output, RepairRefusal, SaveId, ScrubReport,
+    State, Wanted,
 };
 use super::producers::Sequence;
 use super::recovery::{Halt, Recovery};
@@ -30,6 +30,7 @@ use crate::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, MIRROR_SEGMENTS,
 use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time};
 use crate::wire::batch::{self, ClientHalf, Kind};
 use crate::wire::block::BlockHeader;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 use crate::wire::producers::{KnownBatch, Producer};
 use crate::wire::topology::Topology;
@@ -221,7 +222,6 @@ impl Log {
 
     /// Runs the background job until it must wait, and returns its kind. `None` if the job ended.
     fn run_job(&mut self, buffers: &dyn Buffers) -> Option<Work> {
-        let (log_start, log_end) = (self.log_start().block, self.log_end());
         let files = &mut self.files;
         match &mut self.job {
             Job::Scrub => {
@@ -242,7 +242,7 @@ impl Log {
                     self.state = State::Open;
                     self.age = Age::new(self.quiet_since, recovered.last_tick);
                     self.created =
-                        (recovered.history != RecoveredHistory::Blank).then_some(SaveId(0));
+                        (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
                     files.disk.say(Output::Recovered(recovered));
                 }
             },
@@ -254,11 +254,8 @@ impl Log {
                         files.fail(format!("truncating the log: block {block} is damaged"))
                     }
                     Some(Ok(())) => {
-                        let from = truncation
-                            .new_start()
-                            .map_or(truncation.from(), |_| log_start);
-                        self.loads.restart(self.durable_end());
-                        self.say_truncated(log_end.0 - from.0);
+                        self.loads.restart(files.writer.durable_end());
+                        files.disk.say(Output::Truncated);
                     }
                 }
                 self.scrub.interrupt();
@@ -658,7 +655,7 @@ impl Log {
         assert!(is_free, "a truncation at {from}, below the committed end");
         self.discard_open();
         if from == self.log_end() {
-            return self.say_truncated(0);
+            return self.files.disk.say(Output::Truncated);
         }
         self.job = Job::Truncate(Box::new(Truncation::new(from, None, &mut self.files)));
     }
@@ -677,14 +674,6 @@ impl Log {
         let from = start.block.min(self.log_end());
         let reset = Truncation::new(from, Some(start), &mut self.files);
         self.job = Job::Truncate(Box::new(reset));
-    }
-
-    fn say_truncated(&mut self, blocks: u64) {
-        self.files.disk.say(Output::Truncated(Truncated {
-            log_end: self.log_end(),
-            end_offset: self.end_offset(),
-            blocks,
-        }));
     }
 
     fn truncation(&self) -> Option<&Truncation> {

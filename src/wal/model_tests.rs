@@ -2,8 +2,9 @@
 
 use super::op::DiskOp;
 use super::rig::{Disk, Random, Rig, config};
-use super::{Output, RecoveredHistory, State};
+use super::{Output, State};
 use crate::types::{BlockNo, Epoch};
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::History;
 
 /// A rig and what its log must hold.
@@ -49,7 +50,7 @@ impl Model {
             self.seed,
             rig.outputs
         );
-        if rig.report().history == RecoveredHistory::Blank {
+        if rig.report().history == ReplicaHistory::Blank {
             rig.log.create(History::Whole);
             rig.run();
         }
@@ -90,9 +91,9 @@ impl Model {
     fn note_outputs(&mut self) {
         let outputs = core::mem::take(&mut self.rig.outputs);
         for output in outputs {
-            if let Output::Truncated(done) = output {
+            if output == Output::Truncated {
                 self.cutting = None;
-                self.values.truncate(done.end_offset.0 as usize);
+                self.values.truncate(self.rig.log.end_offset().0 as usize);
             }
         }
     }

@@ -6,6 +6,7 @@
 use super::op::DiskError;
 use crate::types::{BlockNo, BufferId, Epoch, NodeId, Offset, Tick, Time, padded};
 use crate::wire::block::BlockHeader;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::LogStart;
 use core::fmt;
 use core::ops::Range;
@@ -31,17 +32,6 @@ pub enum State {
     Stopped,
 }
 
-/// Whether the log still has its history: its votes and its durable blocks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecoveredHistory {
-    /// It has all of them.
-    Whole,
-    /// It may have lost votes or blocks. The checkpoint records this state.
-    Lost,
-    /// Nothing is here: a new disk, or a creation that never completed. `create` comes next.
-    Blank,
-}
-
 /// A torn tail that recovery cut off. Reported once: the next start does not find it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Torn {
@@ -54,8 +44,8 @@ pub struct Torn {
 /// The result of a successful recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Whether it still has its history.
-    pub history: RecoveredHistory,
+    /// Whether the log still has its votes and durable blocks. If `Blank`, `create` comes next.
+    pub history: ReplicaHistory,
     /// The torn tail that was cut off, if there was one.
     pub torn: Option<Torn>,
     /// Whether it was stopped cleanly, or is blank: then nothing that was accepted is missing.
@@ -301,17 +291,6 @@ pub enum ReadError {
     NotHeld,
 }
 
-/// A truncation is done: the log takes blocks again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Truncated {
-    /// The new log end. If any block was removed, all remaining blocks are durable.
-    pub log_end: BlockNo,
-    /// Offset after the last record.
-    pub end_offset: Offset,
-    /// Number of blocks removed.
-    pub blocks: u64,
-}
-
 /// An event that a log reports to its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -345,8 +324,9 @@ pub enum Output {
         /// Their records.
         records: Range<Offset>,
     },
-    /// A truncation is done.
-    Truncated(Truncated),
+    /// A truncation is done, and the log takes blocks again. If any block was removed, all
+    /// remaining blocks are durable.
+    Truncated,
     /// A load from disk ended. The buffer belongs to the caller.
     Loaded {
         /// The request number passed to `Log::load`.

@@ -3,11 +3,12 @@
 
 use super::producers::{Producers, Sequence};
 use super::rig::{Disk, EPOCH, Random, Rig, config};
-use super::{From, RecoveredHistory, State};
+use super::{From, State};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS, SEGMENT_HEADER};
 use crate::types::{BlockNo, Epoch, Offset, Tick};
 use crate::wire::batch::{self, ClientHalf};
 use crate::wire::block::BlockHeader;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::History;
 use crate::wire::producers::KnownBatch;
 use crate::wire::record::{BatchBuilder, Record};
@@ -343,7 +344,7 @@ fn the_table_is_a_function_of_the_log() {
                     rig = rig.crash(&mut random);
                     rig.run_shuffled(&mut random);
                     assert_eq!(rig.log.state(), State::Open, "seed {seed}");
-                    if rig.report().history == RecoveredHistory::Blank {
+                    if rig.report().history == ReplicaHistory::Blank {
                         rig.log.create(History::Whole);
                     }
                     rig.check_table(&format!("seed {seed}, after a crash"));

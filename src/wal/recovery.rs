@@ -10,7 +10,7 @@ use super::config::Config;
 use super::disk::{Purpose, Work};
 use super::files::Files;
 use super::op::{DiskOp, FileEntry, FileName};
-use super::output::{Recovered, RecoveredHistory, Refusal};
+use super::output::{Recovered, Refusal};
 use super::reader::Place;
 use super::saver::{CHECKPOINT, read_copies};
 use super::scan::Scan;
@@ -19,6 +19,7 @@ use super::walk::sound_header;
 use crate::buffers::Buffers;
 use crate::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::BlockNo;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{self, Checkpoint, History};
 use crate::wire::{crc_with_zeroed, segment};
 
@@ -41,7 +42,7 @@ impl From<Refusal> for Halt {
 pub(super) struct Past {
     pub(super) checkpoint: Option<Checkpoint>,
     pub(super) first_copy: u64,
-    pub(super) history: RecoveredHistory,
+    pub(super) history: ReplicaHistory,
     /// A power loss may have dropped completed writes, so blocks that the checkpoint refers to may
     /// be absent without any damage.
     pub(super) unsafe_loss: bool,
@@ -123,13 +124,13 @@ impl Recovery {
         let mut past = Past {
             checkpoint: None,
             first_copy: 0,
-            history: RecoveredHistory::Lost,
+            history: ReplicaHistory::Lost,
             unsafe_loss: false,
             rotten_copy: None,
         };
         let is_next = |one: &Found| one.entry.name == FileName::Next;
         match read_copies(bytes) {
-            Err(true) if self.found.iter().all(is_next) => past.history = RecoveredHistory::Blank,
+            Err(true) if self.found.iter().all(is_next) => past.history = ReplicaHistory::Blank,
             Err(_) => {}
             Ok((saved, first_copy)) => {
                 check_identity(config, &saved)?;
@@ -137,7 +138,7 @@ impl Recovery {
                 let volatile = saved.volatile || !config.writes_survive;
                 past.unsafe_loss = volatile && !saved.clean && saved.boot_id != config.boot_id;
                 if !past.unsafe_loss && saved.history == History::Whole {
-                    past.history = RecoveredHistory::Whole;
+                    past.history = ReplicaHistory::Whole;
                 }
                 (past.checkpoint, past.first_copy) = (Some(saved), first_copy);
                 past.rotten_copy = rotten_copy(bytes);

@@ -4,8 +4,9 @@
 use super::op::{DiskOp, FileName};
 use super::rig::{Disk, Random, Rig, config, log_of, value};
 use super::scan::{Verdict, judge};
-use super::{From, Output, RecoveredHistory, Refusal, State};
+use super::{From, Output, Refusal, State};
 use crate::types::{BlockNo, Epoch, NodeId, ShardId};
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{self, History};
 
 fn refusal(rig: &Rig) -> Refusal {
@@ -216,7 +217,7 @@ fn a_rotten_checkpoint_copy_keeps_the_vote() {
         let mut rig = rig.restart();
         assert_eq!(rig.report().promised, Epoch(9));
         assert_eq!(rig.report().vote, Some(NodeId(3)));
-        assert_eq!(rig.report().history, RecoveredHistory::Whole);
+        assert_eq!(rig.report().history, ReplicaHistory::Whole);
         let bytes = rig.disk.file(FileName::Checkpoint);
         let copies = [&bytes[..4096], &bytes[4096..]].map(checkpoint::read);
         assert_eq!(copies[0], copies[1], "both copies are sound again");
@@ -228,12 +229,12 @@ fn without_a_checkpoint_blocks_are_kept_and_memory_is_lost() {
     let mut rig = log_of(20);
     rig.disk.file(FileName::Checkpoint).fill(0xEE);
     let mut rig = rig.restart();
-    assert_eq!(rig.report().history, RecoveredHistory::Lost);
+    assert_eq!(rig.report().history, ReplicaHistory::Lost);
     assert_eq!(rig.values().len(), 20);
     let rig = rig.restart();
     assert_eq!(
         rig.report().history,
-        RecoveredHistory::Lost,
+        ReplicaHistory::Lost,
         "until somebody says otherwise"
     );
 }
@@ -241,16 +242,16 @@ fn without_a_checkpoint_blocks_are_kept_and_memory_is_lost() {
 #[test]
 fn a_blank_disk_is_blank_and_a_lost_one_is_not() {
     let rig = Rig::recovered(config(), Disk::new(config().segment_bytes));
-    assert_eq!(rig.report().history, RecoveredHistory::Blank);
+    assert_eq!(rig.report().history, ReplicaHistory::Blank);
     let mut disk = Disk::new(config().segment_bytes);
     disk.file(FileName::Checkpoint).fill(0xEE);
     let rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().history, RecoveredHistory::Lost);
+    assert_eq!(rig.report().history, ReplicaHistory::Lost);
     // The first checkpoint copy was torn during creation, before any vote.
     let mut disk = Disk::new(config().segment_bytes);
     disk.file(FileName::Checkpoint)[..512].fill(0xEE);
     let rig = Rig::recovered(config(), disk);
-    assert_eq!(rig.report().history, RecoveredHistory::Blank);
+    assert_eq!(rig.report().history, ReplicaHistory::Blank);
 }
 
 #[test]
@@ -275,11 +276,11 @@ fn writes_that_need_not_survive_lose_memory_with_the_power_only() {
         let rig = Rig::recovered(config, rig.disk);
         match (other_boot, clean) {
             (true, false) => {
-                assert_eq!(rig.report().history, RecoveredHistory::Lost);
+                assert_eq!(rig.report().history, ReplicaHistory::Lost);
                 assert_eq!(rig.report().log_end, BlockNo(1), "what was lost is cut");
                 assert_eq!(rig.log.checkpoint().history, History::Lost);
             }
-            (_, true) => assert_eq!(rig.report().history, RecoveredHistory::Whole),
+            (_, true) => assert_eq!(rig.report().history, ReplicaHistory::Whole),
             (false, false) => assert_eq!(refusal(&rig).block, BlockNo(1)),
         }
     }
@@ -492,7 +493,7 @@ fn crash_until_open(rig: Rig, random: &mut Random, seed: u64) -> Rig {
         "seed {seed}: {:?}",
         rig.outputs
     );
-    if rig.report().history == RecoveredHistory::Blank {
+    if rig.report().history == ReplicaHistory::Blank {
         rig.log.create(History::Whole);
     }
     rig.run();

@@ -1,11 +1,12 @@
 //! Which fetched blocks a repair accepts, and how a truncation behaves beside damage.
 
 use super::rig::{Disk, Random, Rig, config};
-use super::{Config, RecoveredHistory, RepairRefusal, State};
+use super::{Config, RepairRefusal, State};
 use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, Epoch, Offset};
 use crate::wire::block::{self, BlockHeader};
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::LogStart;
 use std::ops::Range;
 
@@ -310,7 +311,7 @@ fn a_crash_during_the_reset_of_a_damaged_log_boots() {
         rig.run();
         let found = rig.report();
         let anew = found.log_start == start && found.log_end == start.block;
-        let whole = found.log_end >= BlockNo(4) || found.history == RecoveredHistory::Lost;
+        let whole = found.log_end >= BlockNo(4) || found.history == ReplicaHistory::Lost;
         let before = found.log_start.block == BlockNo(0) && whole;
         assert!(anew || before, "seed {seed}: {found:?}");
     }

@@ -3,8 +3,9 @@
 use super::op::{DiskOp, FileName};
 use super::retention::Retention;
 use super::rig::{Random, Rig, config};
-use super::{Config, From, Output, RecoveredHistory};
+use super::{Config, From, Output};
 use crate::types::{BlockNo, Time};
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::LogStart;
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -268,7 +269,7 @@ fn a_log_begins_anew_where_its_leaders_begins() {
         assert_eq!(follower.log.log_start(), start);
         assert_eq!(follower.log.durable_end(), start.block);
         assert_eq!(follower.log.durable_offset(), start.offset);
-        let told = |output: &Output| matches!(output, Output::Truncated(_));
+        let told = |output: &Output| matches!(output, Output::Truncated);
         assert_eq!(
             follower
                 .outputs
@@ -292,7 +293,7 @@ fn a_log_begins_anew_where_its_leaders_begins() {
             );
         }
         let mut follower = follower.restart();
-        assert_eq!(follower.report().history, RecoveredHistory::Whole);
+        assert_eq!(follower.report().history, ReplicaHistory::Whole);
         assert_eq!(follower.values(), leader.values());
     }
 }

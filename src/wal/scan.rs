@@ -21,7 +21,7 @@ use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;
 use super::index::{Index, Tail};
 use super::op::FileName;
-use super::output::{Damage, RecoveredHistory, Refusal};
+use super::output::{Damage, Refusal};
 use super::producers::Producers;
 use super::reader::Reader;
 use super::recovery::{Halt, refuse_version};
@@ -30,6 +30,7 @@ use super::walk::{Seen, Walk};
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
 use crate::types::{BlockNo, FileId};
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::History;
 use crate::wire::segment::SegmentHeader;
 
@@ -321,7 +322,7 @@ impl Scan {
     fn on_damage(&mut self, search: &Search) -> Result<bool, Refusal> {
         let (from, chain) = (self.found.index.tail().next, &self.layout.chain);
         // Having no file is fine if history is lost: an earlier recovery may have dropped it.
-        let lacks_file = chain.is_empty() && self.layout.past.history != RecoveredHistory::Lost;
+        let lacks_file = chain.is_empty() && self.layout.past.history != ReplicaHistory::Lost;
         if !self.config.repairs || lacks_file {
             return Err(self.refusal(search));
         }
@@ -352,7 +353,7 @@ impl Scan {
             from,
             end: self.layout.known_end.max(last),
         });
-        self.layout.past.history = RecoveredHistory::Lost;
+        self.layout.past.history = ReplicaHistory::Lost;
         self.layout.checkpoint.history = History::Lost;
         Ok(true)
     }

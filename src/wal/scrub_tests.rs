@@ -2,13 +2,14 @@
 //! that cannot be repaired.
 
 use super::index::{Index, Tail};
-use super::output::{Health, ReadError, RecoveredHistory};
+use super::output::{Health, ReadError};
 use super::rig::{Disk, Random, Rig, batch_of, config, values_of};
 use super::{Config, From, Load, Output, RepairRefusal, ScrubReport, State};
 use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, Epoch, Offset};
 use crate::wire::block::{self, BlockHeader};
+use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{self, History, LogStart};
 use std::collections::BTreeMap;
 
@@ -176,7 +177,7 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
                 // The end of the log is damaged, so the leader must resend it.
                 assert_eq!(
                     what.history,
-                    RecoveredHistory::Lost,
+                    ReplicaHistory::Lost,
                     "block {number} at {place}"
                 );
                 assert_eq!(what.log_end, BlockNo(*number));
@@ -192,7 +193,7 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
             } else {
                 assert_eq!(
                     what.history,
-                    RecoveredHistory::Whole,
+                    ReplicaHistory::Whole,
                     "block {number} at {place}"
                 );
                 assert_eq!(what.log_end, BlockNo(14));
@@ -250,7 +251,7 @@ fn a_damaged_end_is_missed_over_restarts() {
     let mut rig = Rig::recovered(shared(), rig.disk);
     for _ in 0..3 {
         assert_eq!(rig.log.state(), State::Open);
-        assert_eq!(rig.report().history, RecoveredHistory::Lost);
+        assert_eq!(rig.report().history, ReplicaHistory::Lost);
         assert_eq!(rig.log.checkpoint().faulty, [(BlockNo(0), BlockNo(2))]);
         rig = rig.restart();
     }
@@ -434,7 +435,7 @@ fn a_damaged_segment_header_is_made_anew() {
         let mut rig = Rig::recovered(shared(), disk);
         assert_eq!(rig.report().log_end, BlockNo(14), "segment {base}");
         assert_eq!(rig.report().rewritten.len(), 1);
-        assert_eq!(rig.report().history, RecoveredHistory::Whole);
+        assert_eq!(rig.report().history, ReplicaHistory::Whole);
         let mut sound = sound.clone();
         assert!(rig.segment(*base) == sound.segment(*base));
     }

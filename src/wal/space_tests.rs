@@ -294,7 +294,7 @@ fn waiting_follower() -> Rig {
 }
 
 fn cut_done(rig: &Rig) -> bool {
-    let done = |output: &Output| matches!(output, Output::Truncated(_));
+    let done = |output: &Output| matches!(output, Output::Truncated);
     rig.outputs.iter().any(done)
 }
 

@@ -9,7 +9,7 @@ use super::arrange::{Found, Layout};
 use super::disk::Work;
 use super::files::Files;
 use super::op::FileName;
-use super::output::{Recovered, RecoveredHistory, Torn};
+use super::output::{Recovered, Torn};
 use super::saver::Saver;
 use super::scan::{Findings, Scanned};
 use super::segments::{Segment, Segments};
@@ -17,6 +17,7 @@ use super::steps::Step;
 use super::truncate::erase;
 use crate::faults::{self, Fault};
 use crate::types::Tick;
+use crate::wire::body::ReplicaHistory;
 use crate::wire::segment::{SegmentHeader, file_name};
 
 /// Loads the scan's result into `files`, and queues every step except the final checkpoint save.
@@ -69,7 +70,7 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
     Recovered {
         history,
         torn: (blocks > 0).then_some(Torn { from, blocks }),
-        is_clean: saved.clean || history == RecoveredHistory::Blank,
+        is_clean: saved.clean || history == ReplicaHistory::Blank,
         log_start: files.index.start(),
         log_end: tail.next,
         end_offset: tail.end_offset,
@@ -89,7 +90,7 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
     let mut frees = layout.frees.clone();
     frees.extend(gone.map(|one| one.file));
     let mut steps = erase(found.torn.clone(), found.sweep.as_ref(), &frees);
-    if layout.past.history == RecoveredHistory::Blank {
+    if layout.past.history == ReplicaHistory::Blank {
         return files.steps.push(Work::Settle, steps);
     }
     if !steps.is_empty() {
@@ -116,7 +117,7 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
 
 /// Saves the checkpoint of this run. A blank log has none until it is created.
 pub(super) fn first_save(recovered: &Recovered, files: &mut Files) {
-    if recovered.history == RecoveredHistory::Blank {
+    if recovered.history == ReplicaHistory::Blank {
         return;
     }
     files.saver.lower(recovered.log_end);

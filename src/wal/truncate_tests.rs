@@ -2,16 +2,14 @@
 
 use super::op::FileName;
 use super::rig::{Random, Rig, config, log_of, value};
-use super::{From, Load, Output, ReadError, State, Truncated};
+use super::{From, Load, Output, ReadError, State};
 use crate::limits::RECENT_BYTES;
 use crate::types::{BlockNo, Epoch, Offset};
 
-fn cut_done(rig: &Rig) -> Truncated {
-    let mut all = rig.outputs.iter().rev().filter_map(|output| match output {
-        Output::Truncated(done) => Some(*done),
-        _ => None,
-    });
-    all.next().expect("the cut ended")
+/// The log end after a truncation, which must have ended.
+fn end_after_cut(rig: &Rig) -> BlockNo {
+    assert!(rig.outputs.contains(&Output::Truncated), "the cut ended");
+    rig.log.log_end()
 }
 
 #[test]
@@ -20,10 +18,8 @@ fn a_cut_takes_blocks_and_files_away() {
         let mut rig = log_of(40);
         rig.log.truncate(BlockNo(from));
         rig.run();
-        let done = cut_done(&rig);
-        assert_eq!(done.log_end, BlockNo(from));
-        assert_eq!(done.end_offset, Offset(from));
-        assert_eq!(done.blocks, 40 - from);
+        assert_eq!(end_after_cut(&rig), BlockNo(from));
+        assert_eq!(rig.log.end_offset(), Offset(from));
         assert_eq!(rig.log.durable_end(), BlockNo(from));
         let kept: Vec<u64> = [0, 15, 30]
             .into_iter()
@@ -62,7 +58,7 @@ fn cut_waits_for_writes_in_flight() {
     }
     assert_eq!(rig.writes.len(), writes, "nothing is erased meanwhile");
     rig.run();
-    assert_eq!(cut_done(&rig).log_end, BlockNo(2));
+    assert_eq!(end_after_cut(&rig), BlockNo(2));
     let mut rig = rig.restart();
     assert_eq!(rig.values().len(), 2);
 }
@@ -151,7 +147,7 @@ fn the_open_block_goes_with_a_cut() {
     assert_eq!(rig.log.open_end_offset(), Offset(5));
     rig.log.truncate(BlockNo(4));
     rig.run();
-    assert_eq!(cut_done(&rig).blocks, 0);
+    assert_eq!(end_after_cut(&rig), BlockNo(4));
     assert_eq!(rig.log.open_end_offset(), Offset(4));
 }
 

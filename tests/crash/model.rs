@@ -11,8 +11,9 @@ use crate::verdict::verdict;
 use millrace::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace::types::{BlockNo, Epoch, NodeId};
 use millrace::wal::op::{FileEntry, FileName};
-use millrace::wal::{Recovered, RecoveredHistory, SaveId, Truncated};
+use millrace::wal::{Recovered, SaveId};
 use millrace::wire::block::{self, BlockHeader};
+use millrace::wire::body::ReplicaHistory;
 use millrace::wire::checkpoint::{self, Checkpoint};
 use millrace::wire::segment;
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,15 +190,14 @@ impl Model {
     }
 
     /// The truncation in progress has finished.
-    pub fn cut_done(&mut self, done: Truncated, disk: &Disk) {
-        let log_end = done.log_end.0;
+    pub fn cut_done(&mut self, log_end: u64, disk: &Disk) {
         let from = self.cutting.take();
         let expected = from.map(|from| from.min(self.end()));
         let gone = self.end().saturating_sub(log_end);
-        if expected != Some(log_end) || done.blocks != gone {
+        if expected != Some(log_end) {
             verdict!(
                 bytes_differ,
-                "a cut at {from:?} ends as {done:?}, sealed {}",
+                "a cut at {from:?} ends at {log_end}, sealed {}",
                 self.end()
             );
         }
@@ -258,17 +258,17 @@ impl Model {
             vote: found.vote,
             log_start: start,
         };
-        self.created = found.history == RecoveredHistory::Whole;
+        self.created = found.history == ReplicaHistory::Whole;
     }
 
     fn check_memory(&self, found: &Recovered) {
         let whole = match found.history {
-            RecoveredHistory::Whole => true,
-            RecoveredHistory::Blank => !self.created && found.log_end == BlockNo(0),
-            RecoveredHistory::Lost => false,
+            ReplicaHistory::Whole => true,
+            ReplicaHistory::Blank => !self.created && found.log_end == BlockNo(0),
+            ReplicaHistory::Lost => false,
         };
         if self.expect_lost {
-            if found.history != RecoveredHistory::Lost {
+            if found.history != ReplicaHistory::Lost {
                 verdict!(
                     checkpoint_went_back,
                     "without a checkpoint: {:?}",

@@ -11,7 +11,6 @@ use crate::sim::disk::{Disk, DiskOptions};
 use crate::sim::disk_crash::Outcome;
 use crate::sim::rng::Rng;
 use millrace::types::{BlockNo, NodeId, Time};
-use millrace::wal::Truncated;
 use millrace::wal::op::FileName;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -134,12 +133,7 @@ fn red_a_cut_leaves_a_block() {
     let mut rig = some_log();
     let end = rig.model.end() - 2;
     rig.model.cutting = Some(end);
-    let done = Truncated {
-        log_end: BlockNo(end),
-        end_offset: rig.model.blocks[end as usize].header.base_offset,
-        blocks: 2,
-    };
-    rig.model.cut_done(done, &rig.disk);
+    rig.model.cut_done(end, &rig.disk);
 }
 
 ///

@@ -16,9 +16,10 @@ use millrace::limits::SEGMENT_HEADER;
 use millrace::types::{BlockNo, Epoch, NodeId, Offset, Tick, Ticket, Time};
 use millrace::wal::op::DiskResult;
 use millrace::wal::{
-    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveredHistory,
-    Refusal, SaveId, State,
+    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, Refusal, SaveId,
+    State,
 };
+use millrace::wire::body::ReplicaHistory;
 use millrace::wire::checkpoint::History;
 
 /// Bytes of buffers that a log gets; far more than it needs.
@@ -133,7 +134,7 @@ impl Rig {
                 self.model.saved(id, &self.disk);
                 self.last_saved = Some(id);
             }
-            Output::Truncated(done) => self.model.cut_done(done, &self.disk),
+            Output::Truncated => self.model.cut_done(self.log.log_end().0, &self.disk),
             Output::Loaded { result, .. } => {
                 self.check_load_end(result);
             }
@@ -238,7 +239,7 @@ impl Rig {
 
     /// Writes the first checkpoint if the log is blank.
     pub fn create_if_blank(&mut self) {
-        let blank = |found: &Recovered| found.history == RecoveredHistory::Blank;
+        let blank = |found: &Recovered| found.history == ReplicaHistory::Blank;
         if self.recovered.as_ref().is_some_and(blank) && !self.model.created {
             let id = self.log.create(History::Whole);
             self.model.asked(id, Promise::of(self.log.checkpoint()));

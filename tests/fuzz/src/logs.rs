@@ -5,11 +5,10 @@ use super::sim::disk::Disk;
 use millrace::buffers::Buffers as _;
 use millrace::limits::BATCH_HEADER;
 use millrace::types::{BlockNo, Epoch, LogId, NodeId, OriginId, ShardId, Time};
-use millrace::wal::{
-    Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveredHistory, Refusal,
-};
+use millrace::wal::{Config, From, Load, Loaded, Log, Output, ReadError, Recovered, Refusal};
 use millrace::wire::batch::{self, ClientHalf};
 use millrace::wire::block::{self, BlockHeader};
+use millrace::wire::body::ReplicaHistory;
 use millrace::wire::checkpoint::History;
 
 pub const LOG: LogId = LogId {
@@ -115,7 +114,7 @@ impl Rig {
             | Output::Health(_)
             | Output::Saved(_)
             | Output::Truncating { .. }
-            | Output::Truncated(_)
+            | Output::Truncated
             | Output::Found { .. }
             | Output::Stopped => {}
         }
@@ -124,7 +123,7 @@ impl Rig {
     /// Creates the log if there is none.
     pub fn create(&mut self) {
         let found = self.recovered.as_ref().expect("it opened");
-        if found.history == RecoveredHistory::Blank {
+        if found.history == ReplicaHistory::Blank {
             self.log.create(History::Whole);
             self.settle();
         }
