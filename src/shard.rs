@@ -191,10 +191,8 @@ impl ReplicatedLog {
     /// Two high watermarks: the one that the leader last reported, and this node's own.
     pub fn committed_there_and_here(&self) -> Option<(BlockNo, BlockNo)> {
         let (cx, view) = (&self.cx, View(&self.cx.log));
-        let mirrored = cx
-            .star
-            .leader_report(&cx.replica, &view)
-            .map(|it| it.committed_end);
+        let report = cx.star.leader_report(&cx.replica, &view);
+        let mirrored = report.map(|it| it.committed_end);
         let there = mirrored.or(cx.replica.leader_committed())?;
         Some((there, self.cx.replica.high_watermark()))
     }
@@ -751,19 +749,14 @@ impl ReplicatedLog {
             leader: recovered.vote,
             history: recovered.history,
         };
-        let Context {
-            log, replica, star, ..
-        } = &mut self.cx;
-        let saved = log.checkpoint();
-        star.look(now);
-        star.started(
-            saved.topology.clone(),
-            Version(saved.config_epoch),
-            replica,
-            &View(log),
-        );
-        replica.started(now, promise, recovered.high_watermark, &View(log));
-        self.appends.durable(log.durable_end());
+        let cx = &mut self.cx;
+        let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
+        let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));
+        cx.star.look(now);
+        cx.star.started(topology, joined, &mut cx.replica, &view);
+        cx.replica
+            .started(now, promise, recovered.high_watermark, &view);
+        self.appends.durable(cx.log.durable_end());
         self.note_committed(self.cx.replica.high_watermark());
 
         let cx = &mut self.cx;

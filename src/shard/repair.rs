@@ -8,7 +8,7 @@ use super::status::{DamageView, ScrubView};
 use super::{Context, View};
 use crate::replica::{Damaged, RepairResult};
 use crate::types::{BlockNo, BufferId, Time};
-use crate::wal::{ALONE_FIX, Health, ReadError, Recovered, RepairRefusal};
+use crate::wal::{ALONE_FIX, Health, ReadError, Recovered, RepairRefusal, ScrubReport};
 use crate::wire::block::BlockHeader;
 use crate::wire::message::Message;
 use crate::wire::segment::file_name;
@@ -138,24 +138,20 @@ impl Repair {
     pub fn status(cx: &Context, now: Time, is_scrubbed: bool) -> DamageView {
         let [running, last] = cx.log.scrubs();
         let ranges = cx.log.faulty().into_iter();
+        let view = |report: ScrubReport, since: Time, until: Time| ScrubView {
+            since_us: now.since_us(since),
+            lasted_us: until.since_us(report.began),
+            bytes: report.bytes,
+            found: report.found,
+        };
         DamageView {
             ranges: ranges
                 .map(|((from, end), since)| (from, end, now.since_us(since)))
                 .collect(),
             waits_for: cx.replica.repair_status(),
             is_scrubbed,
-            running: running.map(|report| ScrubView {
-                since_us: now.since_us(report.began),
-                lasted_us: now.since_us(report.began),
-                bytes: report.bytes,
-                found: report.found,
-            }),
-            last: last.map(|report| ScrubView {
-                since_us: now.since_us(report.ended),
-                lasted_us: report.ended.since_us(report.began),
-                bytes: report.bytes,
-                found: report.found,
-            }),
+            running: running.map(|report| view(report, report.began, now)),
+            last: last.map(|report| view(report, report.ended, report.ended)),
             bytes: cx.log.bytes(),
         }
     }

@@ -102,7 +102,9 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     let (mut chain, suspect) = sound_segments(config, &named, known_end, start)?;
     let checkpoint = checkpoint_for(config, &past, &chain);
     let start = checkpoint.log_start;
-    let mut frees = trimmed(&mut chain, start.block);
+    // An interrupted trim may have left segments below the log start.
+    let trimmed = chain.partition_point(|(_, header)| header.base_block < start.block);
+    let mut frees: Vec<FileId> = chain.drain(..trimmed).map(|(one, _)| one.file).collect();
     // An earlier recovery may have dropped a damaged suffix, and with it the only segment file.
     let given_up = config.repairs && past.history == ReplicaHistory::Lost && chain.is_empty();
     let files_end = match &past.checkpoint {
@@ -224,20 +226,18 @@ fn rebuilt(
     base: BlockNo,
     start: Option<LogStart>,
 ) -> Option<SegmentHeader> {
-    let header = |offset, prev_epoch, prev_crc| SegmentHeader {
-        log: config.log,
-        base_block: base,
-        base_offset: offset,
-        prev_epoch,
-        prev_crc,
-    };
     if let Some(start) = start.filter(|start| start.block == base) {
-        return Some(header(start.offset, start.prev_epoch, start.prev_crc));
+        return Some(Tail::at_start(&start).segment(config.log));
     }
     let first = one.first.filter(|first| first.block == base)?;
     let none_before = base == BlockNo(0);
-    let epoch = if none_before { Epoch(0) } else { first.epoch };
-    Some(header(first.base_offset, epoch, first.prev_header_crc))
+    Some(SegmentHeader {
+        log: config.log,
+        base_block: base,
+        base_offset: first.base_offset,
+        prev_epoch: if none_before { Epoch(0) } else { first.epoch },
+        prev_crc: first.prev_header_crc,
+    })
 }
 
 /// The checkpoint that was read or, if there is none, one derived from the segments.
@@ -257,13 +257,6 @@ fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
         checkpoint.history = History::Lost;
     }
     checkpoint
-}
-
-/// Removes segments that an interrupted trim left below `start`, which is a segment boundary.
-fn trimmed(chain: &mut Chain, start: BlockNo) -> Vec<FileId> {
-    let below = chain.partition_point(|(_, header)| header.base_block < start);
-    let gone = chain.drain(..below);
-    gone.map(|(one, _)| one.file).collect()
 }
 
 fn check_first(chain: &Chain, start: &LogStart, known_end: BlockNo) -> Result<(), Refusal> {

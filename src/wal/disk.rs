@@ -41,15 +41,6 @@ pub(super) enum Work {
 }
 
 impl Purpose {
-    /// Whether appends, votes or elections wait for this operation. Other operations may be slow
-    /// without the disk counting as hung: a drive can retry a bad sector for half a minute.
-    pub(super) fn is_awaited(self) -> bool {
-        match self {
-            Purpose::Background(work) => matches!(work, Work::Settle | Work::Truncate),
-            other => !matches!(other, Purpose::Load(_)),
-        }
-    }
-
     /// Describes the operation in an error message.
     pub(super) fn text(self) -> &'static str {
         match self {

@@ -86,6 +86,7 @@ impl Files {
                 position,
                 end: header.block.next(),
                 end_offset: header.end_offset,
+                done: false,
             });
             placed.push((*header, start));
             start += len;
@@ -148,8 +149,9 @@ impl Files {
         if from >= self.index.tail().next {
             return Some((0, Tick(0)));
         }
-        let (first, header) = (self.segments.of(from)?, SEGMENT_HEADER as u64);
-        let (position, tick) = match self.index.held(from) {
+        let (index, segments) = (&self.index, &self.segments);
+        let (first, header) = (segments.of(from)?, SEGMENT_HEADER as u64);
+        let (position, tick) = match index.held(from) {
             Some(held) => (held.position, held.last_tick),
             None if first.base() == from && first.first_tick > Tick(0) => {
                 (header, first.first_tick)
@@ -157,15 +159,9 @@ impl Files {
             None => return None,
         };
         let mut bytes = header;
-        for one in self
-            .segments
-            .iter()
-            .filter(|one| one.base() >= first.base())
-        {
+        for one in segments.iter().filter(|one| one.base() >= first.base()) {
             // The unused end of a sealed file holds no block.
-            let last = self
-                .index
-                .held(self.segments.end_of(one.base()).previous()?);
+            let last = index.held(segments.end_of(one.base()).previous()?);
             bytes += last.map_or(one.end, |held| held.position + held.padded_len() as u64) - header;
         }
         Some((bytes - position, tick))
@@ -254,10 +250,8 @@ impl Files {
 
     /// Whether no write, roll or load is under way.
     pub(super) fn is_quiet(&self) -> bool {
-        let loads = self
-            .disk
-            .purposes()
-            .any(|(purpose, _)| matches!(purpose, Purpose::Load(_)));
+        let mut purposes = self.disk.purposes();
+        let loads = purposes.any(|(purpose, _)| matches!(purpose, Purpose::Load(_)));
         self.writer.is_idle() && self.segments.is_quiet() && !loads
     }
 

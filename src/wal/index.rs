@@ -284,10 +284,8 @@ impl Index {
     }
 
     pub(super) fn first_of_epoch(&self, epoch: Epoch) -> Option<BlockNo> {
-        let at = self
-            .epochs
-            .binary_search_by_key(&epoch, |(known, ..)| *known);
-        at.ok().map(|at| self.epochs[at].1)
+        let at = self.epochs.binary_search_by_key(&epoch, |known| known.0);
+        Some(self.epochs[at.ok()?].1)
     }
 
     /// Epoch of the record at an offset below the log end, if it is still remembered.

@@ -186,11 +186,7 @@ impl Log {
         files.saver.poll(&mut files.disk, buffers);
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
             files.segments.poll(&mut files.disk, buffers);
-            while files
-                .writer
-                .poll(&mut files.disk, &files.segments)
-                .is_some()
-            {}
+            files.writer.poll(&mut files.disk, &files.segments);
             if let Job::Scrub = self.job {
                 self.loads.poll(files, buffers);
             }
@@ -274,10 +270,8 @@ impl Log {
         }
         let open = self.open.as_ref().filter(|open| open.may_seal(&self.files));
         let seal = open.map(|open| open.due(&self.files.config));
-        let idle = self
-            .files
-            .hints_lag()
-            .then(|| self.quiet_since.plus_us(IDLE_US));
+        let idle_at = self.quiet_since.plus_us(IDLE_US);
+        let idle = self.files.hints_lag().then_some(idle_at);
         let times = [retry, seal, idle, self.scrub.timeout()];
         times.into_iter().flatten().min()
     }
@@ -569,32 +563,21 @@ impl Log {
     /// Loads consecutive blocks below `end`, up to `max_bytes` of their size on disk. The first
     /// block is loaded even if it is larger.
     pub fn load(&mut self, request: u64, from: From, end: BlockNo, max_bytes: usize) -> Load {
-        let end = end.min(self.files.index.tail().next);
-        let block = match from {
-            From::Block(block) if block < self.files.index.start().block || block >= end => {
-                return Load::NotHeld;
+        let (start, end) = (self.log_start(), end.min(self.log_end()));
+        let (block, goal) = match from {
+            From::Block(block) if block >= start.block => (Some(block), Goal::Block(block)),
+            From::Offset(offset) if (start.offset..self.end_offset()).contains(&offset) => {
+                (self.files.index.held_at(offset), Goal::Offset(offset))
             }
-            From::Block(block) => Some(block),
-            From::Offset(offset) => {
-                if offset < self.files.index.start().offset
-                    || offset >= self.files.index.tail().end_offset
-                {
-                    return Load::NotHeld;
-                }
-                self.files.index.held_at(offset)
-            }
+            _ => return Load::NotHeld,
         };
         if !self.serves() || block >= Some(end) {
             return Load::NotHeld;
         }
-        if let Some(loaded) = block.and_then(|block| self.files.recent.load(block, end, max_bytes))
-        {
+        let recent = block.and_then(|block| self.files.recent.load(block, end, max_bytes));
+        if let Some(loaded) = recent {
             return Load::Now(loaded);
         }
-        let goal = match from {
-            From::Block(block) => Goal::Block(block),
-            From::Offset(offset) => Goal::Offset(offset),
-        };
         // Blocks that are not durable yet are always in memory, so read only durable ones.
         let end = end.min(self.files.writer.durable_end());
         self.loads.push(request, goal, end, max_bytes);
@@ -606,17 +589,13 @@ impl Log {
     /// segments whose latest record time is still unknown.
     pub fn find(&mut self, request: u64, timestamp: u64, end: BlockNo) {
         let end = end.min(self.files.writer.durable_end());
-        let may = self
-            .files
-            .segments
-            .iter()
-            .take_while(|one| one.base() < end)
-            .any(|one| self.files.index.may_be_as_late(one.base(), timestamp));
-        let serves = self.serves();
-        if end <= self.files.index.start().block || !may || !serves {
+        let bases = self.files.segments.iter().map(|one| one.base());
+        let may_match = bases
+            .take_while(|base| *base < end)
+            .any(|base| self.files.index.may_be_as_late(base, timestamp));
+        if end <= self.log_start().block || !may_match || !self.serves() {
             let result = Ok(None);
-            self.files.disk.say(Output::Found { request, result });
-            return;
+            return self.files.disk.say(Output::Found { request, result });
         }
         self.loads.push(request, Goal::Time(timestamp), end, 0);
     }
@@ -690,12 +669,12 @@ impl Log {
 
     /// The first block that the running truncation removes. `log_end` changes only on completion.
     pub fn truncating_from(&self) -> Option<BlockNo> {
-        self.truncation().map(Truncation::from)
+        Some(self.truncation()?.from)
     }
 
     /// The new log start, during a reset.
     pub fn resetting_to(&self) -> Option<LogStart> {
-        self.truncation()?.new_start()
+        self.truncation()?.new_start
     }
 
     /// Removes whole committed segments below `to`. This is allowed while a truncation waits for
@@ -726,11 +705,8 @@ impl Log {
     /// As leader: `[bytes used, limit]` if the log has reached the size at which appends fail.
     pub fn retention_refuses(&self) -> Option<[u64; 2]> {
         let most = self.files.config.retention.refuse_bytes?;
-        let open = self
-            .open
-            .as_ref()
-            .map_or(0, |open| open.header().padded_len() as u64);
-        let held = self.files.segments.used_bytes() + open;
+        let open = self.open.as_ref().map(|open| open.header().padded_len());
+        let held = self.bytes() + open.unwrap_or(0) as u64;
         (held >= most).then_some([held, most])
     }
 }
@@ -813,7 +789,7 @@ impl Log {
     }
 }
 
-/// Facts from memory. Ends are exclusive.
+/// Queries that need no disk read. Ends are exclusive.
 impl Log {
     /// Whether the last attempt to get space failed. Blocks that need a new file wait for it.
     pub fn is_full(&self) -> bool {
@@ -827,7 +803,12 @@ impl Log {
             // request counts only while blocks wait for the file.
             Purpose::Provide if !self.files.segments.needs_file() => None,
             Purpose::Provide => Some(since.max(self.quiet_since)),
-            _ => purpose.is_awaited().then_some(since),
+            Purpose::Background(Work::Settle | Work::Truncate) => Some(since),
+            // These may be slow without a hung disk: a drive can retry a bad sector for 30 s.
+            Purpose::Background(_) | Purpose::Load(_) => None,
+            Purpose::Save | Purpose::SegmentHeader | Purpose::Name | Purpose::Write(_) => {
+                Some(since)
+            }
         };
         self.files.disk.purposes().filter_map(owed).min()
     }
@@ -933,7 +914,7 @@ impl Log {
         self.files.saver.checkpoint()
     }
 
-    /// Facts of a block, if it is among the newest `HELD_BLOCKS`.
+    /// Metadata of a block, if it is among the newest `HELD_BLOCKS`.
     pub fn held(&self, block: BlockNo) -> Option<Held> {
         self.files.index.held(block).copied()
     }

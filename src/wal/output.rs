@@ -87,16 +87,8 @@ pub struct Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Damage {
-            file,
-            position,
-            from,
-            end,
-        } = self;
-        write!(
-            f,
-            "{file} at {position}, blocks {from} up to {end}, is damaged"
-        )
+        write!(f, "{} at {}, ", self.file, self.position)?;
+        write!(f, "blocks {} up to {}, is damaged", self.from, self.end)
     }
 }
 
@@ -170,14 +162,8 @@ pub struct Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Refusal {
-            file,
-            position,
-            block,
-            rule,
-            fix,
-        } = self;
-        write!(f, "{file} at {position}, block {block}: {rule}; fix: {fix}")
+        write!(f, "{} at {}, ", self.file, self.position)?;
+        write!(f, "block {}: {}; fix: {}", self.block, self.rule, self.fix)
     }
 }
 
@@ -203,7 +189,7 @@ pub enum AppendRefusal {
     Failed,
 }
 
-/// Facts of a recent block.
+/// Metadata of a recent block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Epoch of the leader that wrote it.
@@ -271,7 +257,7 @@ pub enum Load {
     NotHeld,
 }
 
-/// Why a load from disk brought nothing.
+/// Why a load from disk failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
     /// The block is not what was written there: damaged.

@@ -43,7 +43,7 @@ pub enum Sequence {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Producers {
     /// As of the last block of the log.
     sealed: BTreeMap<u64, Producer>,
@@ -57,13 +57,9 @@ pub(super) struct Producers {
 impl Producers {
     /// An empty table, limited so that its snapshot fits into a block of `block_bytes`.
     pub(super) fn new(block_bytes: usize) -> Producers {
-        let room = block_bytes.saturating_sub(BLOCK_HEADER + BATCH_HEADER);
-
         Producers {
-            sealed: BTreeMap::new(),
-            open: BTreeMap::new(),
-            room,
-            topology: None,
+            room: block_bytes.saturating_sub(BLOCK_HEADER + BATCH_HEADER),
+            ..Producers::default()
         }
     }
 
@@ -71,16 +67,14 @@ impl Producers {
     pub(super) fn emptied(&self) -> Producers {
         Producers {
             room: self.room,
-            ..Producers::new(0)
+            ..Producers::default()
         }
     }
 
     /// How many producers fit into a snapshot.
     fn most(&self) -> usize {
-        let reserved = self
-            .topology
-            .as_ref()
-            .map_or(0, |_| BATCH_HEADER + TOPOLOGY_BYTES);
+        let topologies = usize::from(self.topology.is_some());
+        let reserved = topologies * (BATCH_HEADER + TOPOLOGY_BYTES);
         (self.room.saturating_sub(reserved) / producers::max_len(1)).clamp(1, PRODUCERS)
     }
 
@@ -117,28 +111,22 @@ impl Producers {
 
     /// Checks a batch's sequence number. `half` is the client's half of the batch header.
     pub(super) fn judge(&self, half: &ClientHalf, client_crc: u32) -> Sequence {
-        let base = half.base_sequence;
-        if half.producer_id == 0 {
+        let id = half.producer_id;
+        if id == 0 {
             return Sequence::Next;
         }
-        let sealed = || self.sealed.get(&half.producer_id);
-        let Some(producer) = self.open.get(&half.producer_id).or_else(sealed) else {
-            return match base {
-                0 => Sequence::Next,
-                _ => Sequence::UnknownProducer,
-            };
-        };
-        if half.producer_epoch < producer.epoch {
-            let epoch = producer.epoch;
-            return Sequence::Fenced { epoch };
+        match self.open.get(&id).or_else(|| self.sealed.get(&id)) {
+            Some(&Producer { epoch, .. }) if half.producer_epoch < epoch => {
+                Sequence::Fenced { epoch }
+            }
+            Some(producer) if half.producer_epoch == producer.epoch => {
+                among(&producer.batches, half, client_crc)
+            }
+            // A new producer, or a new epoch of a known producer, must start at sequence 0.
+            _ if half.base_sequence == 0 => Sequence::Next,
+            Some(_) => Sequence::Gap { expected: 0 },
+            None => Sequence::UnknownProducer,
         }
-        if half.producer_epoch > producer.epoch {
-            return match base {
-                0 => Sequence::Next,
-                _ => Sequence::Gap { expected: 0 },
-            };
-        }
-        among(&producer.batches, half, client_crc)
     }
 
     /// Records a batch that was added to the open block.
@@ -161,17 +149,15 @@ impl Producers {
     pub(super) fn take_in(&mut self, bytes: &[u8], header: &BlockHeader) {
         self.open.clear();
         for (at, (batch, prefix)) in block::walk(bytes, header).enumerate() {
+            let body = || &batch[usize::from(prefix.header_len)..prefix.total_len()];
             if at == 0 && header.first_in_segment && prefix.kind == Kind::Local.number() {
-                let body = usize::from(prefix.header_len)..prefix.total_len();
-                if let Some(producers) = producers::decode(&batch[body]) {
+                if let Some(producers) = producers::decode(body()) {
                     self.sealed = producers.into_iter().map(|one| (one.id, one)).collect();
                 }
                 continue;
             }
-
             if prefix.kind == Kind::Config.number()
-                && let Some((topology, _)) =
-                    Topology::decode(&batch[usize::from(prefix.header_len)..prefix.total_len()])
+                && let Some((topology, _)) = Topology::decode(body())
             {
                 self.set_topology(topology);
             }

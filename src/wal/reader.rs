@@ -50,6 +50,11 @@ impl Reader {
         None
     }
 
+    /// Like [`Reader::get`], for all bytes of `place`.
+    pub(super) fn get_all<'a>(&mut self, place: Place, pool: &'a dyn Buffers) -> Option<&'a [u8]> {
+        self.get(place, 0, place.len as usize, pool)
+    }
+
     /// Starts the read that the last `get` needs, if the pool has a buffer.
     pub(super) fn poll(&mut self, work: Work, disk: &mut Disk, buffers: &mut dyn Buffers) {
         let Some((file, position, len)) = self.wish.take() else {

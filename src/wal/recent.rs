@@ -97,11 +97,9 @@ impl Recent {
 
     /// Evicts each buffer that holds a block from `block` on, if all its blocks are durable.
     pub(super) fn forget(&mut self, block: BlockNo, durable_end: BlockNo) -> Vec<BufferId> {
-        let (gone, kept) = core::mem::take(&mut self.units)
-            .into_iter()
-            .partition(|unit| unit.end() > block && unit.end() <= durable_end);
-        self.units = kept;
-        let gone: VecDeque<Unit> = gone;
+        let goes = |unit: &Unit| unit.end() > block && unit.end() <= durable_end;
+        let gone: VecDeque<Unit>;
+        (gone, self.units) = self.units.drain(..).partition(goes);
         self.capacity -= gone.iter().map(|unit| unit.capacity).sum::<usize>();
         gone.into_iter().map(|unit| unit.buffer).collect()
     }

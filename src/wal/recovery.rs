@@ -14,6 +14,7 @@ use super::output::{Recovered, Refusal};
 use super::reader::Place;
 use super::saver::{CHECKPOINT, read_copies};
 use super::scan::Scan;
+use super::search::is_zero;
 use super::start;
 use super::walk::sound_header;
 use crate::buffers::Buffers;
@@ -23,7 +24,7 @@ use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{self, Checkpoint, History};
 use crate::wire::{crc_with_zeroed, segment};
 
-/// Why recovery does not go on.
+/// Why recovery cannot continue.
 #[derive(Debug)]
 pub(super) enum Halt {
     /// It waits for the disk.
@@ -83,9 +84,7 @@ impl Recovery {
         while files.steps.is_empty() {
             self.stage = match &mut self.stage {
                 Stage::Checkpoint => {
-                    let bytes = files
-                        .reader
-                        .get(CHECKPOINT, 0, 2 * CHECKPOINT_COPY, buffers);
+                    let bytes = files.reader.get_all(CHECKPOINT, buffers);
                     Stage::Headers(self.past(&files.config, bytes.ok_or(Halt::Wait)?)?, 0)
                 }
                 Stage::Headers(past, open) => {
@@ -129,10 +128,12 @@ impl Recovery {
             rotten_copy: None,
         };
         let is_next = |one: &Found| one.entry.name == FileName::Next;
+        // The second copy is all zero in a log that was never created.
+        let is_new = is_zero(&bytes[CHECKPOINT_COPY..]) && self.found.iter().all(is_next);
         match read_copies(bytes) {
-            Err(true) if self.found.iter().all(is_next) => past.history = ReplicaHistory::Blank,
-            Err(_) => {}
-            Ok((saved, first_copy)) => {
+            None if is_new => past.history = ReplicaHistory::Blank,
+            None => {}
+            Some((saved, first_copy)) => {
                 check_identity(config, &saved)?;
                 // Writes may be lost if `writes_survive` is off now or was off in the last run.
                 let volatile = saved.volatile || !config.writes_survive;
@@ -149,40 +150,34 @@ impl Recovery {
 }
 
 fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusal> {
-    let refuse = |rule: String, fix: &'static str| Refusal {
-        file: "checkpoint".to_owned(),
-        position: 0,
-        block: BlockNo(0),
-        rule,
-        fix,
-    };
-    if checkpoint.log != config.log {
+    let (rule, fix) = if checkpoint.log != config.log {
         let (found, wanted) = (checkpoint.log, config.log);
-        return Err(refuse(
-            format!("the directory holds log {found}, log {wanted} was expected"),
-            "correct data_dir, or the directory's name",
-        ));
-    }
-    if checkpoint.members != config.members {
+        let rule = format!("the directory holds log {found}, log {wanted} was expected");
+        (rule, "correct data_dir, or the directory's name")
+    } else if checkpoint.members != config.members {
         let ids = |list: &[crate::types::NodeId]| {
             let list: Vec<String> = list.iter().map(ToString::to_string).collect();
             list.join(", ")
         };
         let (found, wanted) = (ids(&checkpoint.members), ids(&config.members));
-        return Err(refuse(
-            format!("the log's members are [{found}], the configuration says [{wanted}]"),
-            "restore the former [[cluster.nodes]]",
-        ));
-    }
-    Ok(())
+        let rule = format!("the log's members are [{found}], the configuration says [{wanted}]");
+        (rule, "restore the former [[cluster.nodes]]")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal {
+        file: "checkpoint".to_owned(),
+        position: 0,
+        block: BlockNo(0),
+        rule,
+        fix,
+    })
 }
 
 /// Reads the header of a segment file and that of its first block.
 fn read_headers(found: &mut Found, files: &mut Files, buffers: &dyn Buffers) -> Result<(), Halt> {
     let (file, len) = (found.file, 2 * SEGMENT_HEADER as u64);
-    let bytes = files
-        .reader
-        .get(Place { file, len }, 0, len as usize, buffers);
+    let bytes = files.reader.get_all(Place { file, len }, buffers);
     let bytes = bytes.ok_or(Halt::Wait)?;
     refuse_version(bytes, b"MRSG", &found.name(), 0, BlockNo(0))?;
     found.header = segment::read(bytes);
@@ -195,7 +190,7 @@ fn rotten_copy(bytes: &[u8]) -> Option<u64> {
     let mut copies = [0, CHECKPOINT_COPY].into_iter();
     let rotten = copies.find(|at| {
         let copy = &bytes[*at..*at + CHECKPOINT_COPY];
-        checkpoint::read(copy).is_none() && copy.iter().any(|byte| *byte != 0)
+        checkpoint::read(copy).is_none() && !is_zero(copy)
     });
     rotten.map(|at| at as u64)
 }

@@ -12,7 +12,6 @@
 use super::damage::Site;
 use super::files::Files;
 use super::output::RepairRefusal;
-use super::search::Mark;
 use crate::types::BlockNo;
 use crate::wire::block::BlockHeader;
 
@@ -37,17 +36,11 @@ pub(super) fn proven(
         }
         let start = walk.position;
         walk.pass(header);
-        let own = |mark: &&Mark| mark.header.block == header.block;
-        let next = |mark: &&Mark| mark.header.block == header.block.next();
-        let own = site
-            .marks
-            .iter()
-            .filter(own)
-            .map(|mark| (mark.header.header_crc, mark.position == start));
-        let next = site
-            .marks
-            .iter()
-            .filter(next)
+        // The block's CRC is in its own header, and in the header of the next block.
+        let marks_of = |block| site.marks.iter().filter(move |it| it.header.block == block);
+        let own =
+            marks_of(header.block).map(|mark| (mark.header.header_crc, mark.position == start));
+        let next = marks_of(header.block.next())
             .map(|mark| (mark.header.prev_header_crc, mark.position == walk.position));
         for (crc, in_place) in own.chain(next).chain(known.map(|crc| (crc, true))) {
             if crc == header.header_crc && in_place {

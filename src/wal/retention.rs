@@ -80,6 +80,6 @@ impl Age {
 
 /// Each sealed and committed segment, with the segment after it.
 fn trimmable(files: &Files) -> impl Iterator<Item = (&Segment, &Segment)> {
-    let pairs = files.segments.pairs();
+    let pairs = files.segments.iter().zip(files.segments.iter().skip(1));
     pairs.take_while(|(_, next)| next.named && next.base() <= files.trim_end())
 }

@@ -131,16 +131,13 @@ impl Saver {
     }
 }
 
-/// Returns the newer valid copy, and which copy to write first. Fails if neither is valid. The
-/// error is true if the second copy is all zero, as in a log that was never created.
-pub(super) fn read_copies(bytes: &[u8]) -> Result<(Checkpoint, u64), bool> {
+/// Returns the newer valid copy, and which copy to write first. `None` if neither is valid.
+pub(super) fn read_copies(bytes: &[u8]) -> Option<(Checkpoint, u64)> {
     let (first, second) = bytes[..2 * CHECKPOINT_COPY].split_at(CHECKPOINT_COPY);
     match (checkpoint::read(first), checkpoint::read(second)) {
-        (Some(one), Some(other)) if other.sequence > one.sequence => Ok((other, 0)),
-        (Some(one), Some(other)) if other.sequence < one.sequence => Ok((one, 1)),
-        (Some(one), Some(_)) => Ok((one, 0)),
-        (Some(one), None) => Ok((one, 1)),
-        (None, Some(other)) => Ok((other, 0)),
-        (None, None) => Err(second.iter().all(|byte| *byte == 0)),
+        (Some(one), Some(other)) if other.sequence > one.sequence => Some((other, 0)),
+        (Some(one), Some(other)) if other.sequence == one.sequence => Some((one, 0)),
+        (Some(one), _) => Some((one, 1)),
+        (None, other) => Some((other?, 0)),
     }
 }

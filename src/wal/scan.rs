@@ -152,15 +152,11 @@ impl Scan {
         (self.at, self.position) = (at, SEGMENT_HEADER as u64);
     }
 
-    /// Goes on at the next segment without reading the rest of this one.
+    /// Continues at the next segment without reading the rest of this one.
     fn skip(&mut self) {
-        let (segment, next) = (
-            self.layout.chain[self.at].1,
-            self.layout.chain[self.at + 1].1,
-        );
-        self.found
-            .index
-            .skip_to(segment.base_block, Tail::before(&next));
+        let base = self.layout.chain[self.at].1.base_block;
+        let tail = Tail::before(&self.layout.chain[self.at + 1].1);
+        self.found.index.skip_to(base, tail);
         self.go_to(self.at + 1);
     }
 

@@ -154,9 +154,7 @@ impl Scrub {
         };
         let save = files.saver.last_wanted();
         if files.saver.is_idle() && *self.read_after.get_or_insert(save) == save {
-            let bytes = files
-                .reader
-                .get(CHECKPOINT, 0, 2 * CHECKPOINT_COPY, buffers)?;
+            let bytes = files.reader.get_all(CHECKPOINT, buffers)?;
             let saved = files.saver.checkpoint();
             let is_damaged = |at: &usize| {
                 let copy = checkpoint::read(&bytes[*at..]);
@@ -183,10 +181,8 @@ impl Scrub {
         headers: &[BlockHeader],
         committed_end: BlockNo,
     ) -> Result<(), RepairRefusal> {
-        let site = headers
-            .first()
-            .and_then(|first| files.damage.site(first.block));
-        let site = site.ok_or(RepairRefusal::NotWanted)?;
+        let first = headers.first().ok_or(RepairRefusal::NotWanted)?.block;
+        let site = files.damage.site(first).ok_or(RepairRefusal::NotWanted)?;
         let (walk, from) = (site.walk, site.walk.tail.next);
         let base = files.segments.of(from).expect("damage is held").base();
         let mut inspection = Inspection::new(base, false, files);
@@ -280,13 +276,8 @@ impl Inspection {
     }
 
     fn check_block(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
-        let Walk {
-            log,
-            place,
-            position,
-            tail,
-        } = self.walk;
-        let known = files.crc_of(tail.next);
+        let (block, position) = (self.walk.tail.next, self.walk.position);
+        let known = files.crc_of(block);
         match (self.walk.block(&mut files.reader, buffers)?, &self.stage) {
             (Seen::Block(header, _), stage) if known.is_none_or(|crc| crc == header.header_crc) => {
                 files.index.learn(&header);
@@ -303,16 +294,17 @@ impl Inspection {
             (_, Stage::ReadBack(_)) => {
                 files.fail(format!(
                     "block {} was rewritten at {position} and is still damaged; fix: {DEVICE_FIX}",
-                    tail.next
+                    block
                 ));
                 return None;
             }
             _ => {
                 // Search the range that one fetch can repair, plus the block header after it.
+                let Walk { log, place, .. } = self.walk;
                 let reach = files.config.block_bytes() + DISK_ALIGNMENT;
                 let len = place.len.min(position + reach as u64);
                 let places = [Place { len, ..place }].into();
-                self.stage = Stage::Locate(Search::new(log, tail.next, places, position));
+                self.stage = Stage::Locate(Search::new(log, block, places, position));
             }
         }
         Some(())

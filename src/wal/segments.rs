@@ -68,7 +68,6 @@ impl Segments {
         Segments {
             list,
             next: Next::Missing,
-
             segment_bytes,
         }
     }
@@ -120,11 +119,6 @@ impl Segments {
         let is_next_there = matches!(self.next, Next::Ready(_)) && !self.needs_file();
         let an_eighth = self.segment_bytes / 8 / DISK_ALIGNMENT as u64 * DISK_ALIGNMENT as u64;
         is_next_there || self.fits(padded + an_eighth.min(CONTROL_ROOM) as usize)
-    }
-
-    /// Each sealed segment with its successor, oldest first.
-    pub(super) fn pairs(&self) -> impl Iterator<Item = (&Segment, &Segment)> {
-        self.list.iter().zip(self.list.iter().skip(1))
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -224,17 +218,13 @@ impl Segments {
 
     /// Drops the segments that start at or after `from` and have no file yet.
     pub(super) fn drop_waiting(&mut self, from: BlockNo) {
-        let waits = |one: &Segment| one.file.is_none() && one.base() >= from;
-        while self.list.back().is_some_and(waits) {
-            self.list.pop_back();
-        }
+        self.list
+            .retain(|one| one.file.is_some() || one.base() < from);
     }
 
     /// Drops the segments from block `from` on. The last block that stays ends at position `end`.
     pub(super) fn truncate(&mut self, from: BlockNo, end: u64) {
-        while self.list.back().is_some_and(|last| last.base() >= from) {
-            self.list.pop_back();
-        }
+        self.list.retain(|one| one.base() < from);
         if let Some(last) = self.list.back_mut() {
             last.end = end;
         }

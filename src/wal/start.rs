@@ -47,18 +47,13 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
     if files.config.repairs {
         for (first, end) in &saved.faulty {
             let bases = kept.iter().map(|(_, header)| header.base_block);
-            found.damaged.extend(
-                bases
-                    .filter(|base| first < base && base < end)
-                    .chain([*first]),
-            );
+            let within = bases.filter(|base| first < base && base < end);
+            found.damaged.extend(within.chain([*first]));
         }
     }
     found.damaged.iter().for_each(|block| files.suspect(*block));
-    let missing = found
-        .missing
-        .as_ref()
-        .map(|one| ((one.from, one.end), files.disk.clock()));
+    let now = files.disk.clock();
+    let missing = found.missing.as_ref().map(|one| ((one.from, one.end), now));
     files.damage.set_missing(missing);
     queue_steps(&layout, &found, files);
     let rebuilt = kept.iter().filter(|(one, _)| one.is_rebuilt);

@@ -70,7 +70,6 @@ impl Steps {
             Step::Name(file, base) => {
                 disk.submit(purpose, |ticket| DiskOp::Name { ticket, file, base });
             }
-
             Step::Free(file) => disk.submit(purpose, |ticket| DiskOp::Free { ticket, file }),
             Step::Sync(file) => disk.submit(purpose, |ticket| DiskOp::Sync { ticket, file }),
             Step::SyncDirectory => disk.submit(purpose, |ticket| DiskOp::SyncDirectory { ticket }),

@@ -23,17 +23,13 @@ pub(super) struct Job {
     /// The block number and the offset that follow the write's last block.
     pub(super) end: BlockNo,
     pub(super) end_offset: Offset,
-}
-
-#[derive(Debug)]
-struct Tracked {
-    job: Job,
-    done: bool,
+    /// Whether the write has completed.
+    pub(super) done: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Writer {
-    jobs: VecDeque<Tracked>,
+    jobs: VecDeque<Job>,
     /// Number of the first job in `jobs`.
     first: u64,
     /// How many of `jobs` were handed to the disk.
@@ -96,12 +92,8 @@ impl Writer {
     /// also contains earlier blocks.
     pub(super) fn drop_from(&mut self, from: BlockNo) {
         while self.jobs.len() > self.issued {
-            let before = self
-                .jobs
-                .len()
-                .checked_sub(2)
-                .map(|at| self.jobs[at].job.end);
-            if before.unwrap_or(self.durable_end) < from {
+            let before = self.jobs.iter().nth_back(1);
+            if before.map_or(self.durable_end, |job| job.end) < from {
                 return;
             }
             self.jobs.pop_back();
@@ -110,30 +102,29 @@ impl Writer {
 
     /// Queues a write. Blocks of one buffer and one segment share a write.
     pub(super) fn push(&mut self, mut job: Job) {
-        let joins = |last: &mut Tracked| job.bytes.start > 0 && last.job.segment == job.segment;
-        if let Some(Tracked { job: last, .. }) = self.jobs.pop_back_if(joins) {
+        let joins = |last: &mut Job| job.bytes.start > 0 && last.segment == job.segment;
+        if let Some(last) = self.jobs.pop_back_if(joins) {
             (job.bytes.start, job.position) = (last.bytes.start, last.position);
         }
         assert!(job.bytes.len() as u64 <= WRITE_WINDOW, "{job:?} must fit");
-        self.jobs.push_back(Tracked { job, done: false });
+        self.jobs.push_back(job);
     }
 
-    /// Starts the next write. None if it waits for room, or for the file of its segment.
-    pub(super) fn poll(&mut self, disk: &mut Disk, segments: &Segments) -> Option<()> {
-        let job = &self.jobs.get(self.issued)?.job;
-        let file = segments.starting_at(job.segment)?.file?;
-        let len = job.bytes.len();
-        if !self.has_room(len) {
-            return None;
+    /// Starts the queued writes, until one has to wait for room or for the file of its segment.
+    pub(super) fn poll(&mut self, disk: &mut Disk, segments: &Segments) {
+        while let Some(job) = self.jobs.get(self.issued)
+            && let Some(file) = segments.starting_at(job.segment).and_then(|one| one.file)
+            && self.has_room(job.bytes.len())
+        {
+            let len = job.bytes.len();
+            let purpose = Purpose::Write(self.first + self.issued as u64);
+            disk.write(purpose, file, job.position, job.buffer, job.bytes.clone());
+            self.jobs[self.issued].done = faults::active(Fault::AckEarly);
+            self.issued += 1;
+            self.in_flight += 1;
+            self.window += len as u64;
+            self.bytes_written += len as u64;
         }
-        let purpose = Purpose::Write(self.first + self.issued as u64);
-        disk.write(purpose, file, job.position, job.buffer, job.bytes.clone());
-        self.jobs[self.issued].done = faults::active(Fault::AckEarly);
-        self.issued += 1;
-        self.in_flight += 1;
-        self.window += len as u64;
-        self.bytes_written += len as u64;
-        Some(())
     }
 
     pub(super) fn on_written(&mut self, number: u64) {
@@ -144,7 +135,7 @@ impl Writer {
             self.jobs[at as usize].done = true;
             if faults::active(Fault::AckOutOfOrder) {
                 let before = self.jobs.iter_mut().take(at as usize);
-                before.for_each(|tracked| tracked.done = true);
+                before.for_each(|job| job.done = true);
             }
         }
     }
@@ -154,8 +145,8 @@ impl Writer {
     pub(super) fn advance(&mut self, segments: &Segments) -> bool {
         let before = self.first;
         let is_named = |base| segments.starting_at(base).is_some_and(|one| one.named);
-        let is_durable = |one: &mut Tracked| one.done && is_named(one.job.segment);
-        while let Some(Tracked { job, .. }) = self.jobs.pop_front_if(is_durable) {
+        let is_durable = |job: &mut Job| job.done && is_named(job.segment);
+        while let Some(job) = self.jobs.pop_front_if(is_durable) {
             self.first += 1;
             self.issued -= 1;
             self.window -= job.bytes.len() as u64;
