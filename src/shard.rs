@@ -29,7 +29,7 @@ use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time}
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
-use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, RecoveredHistory, SaveId, State};
+use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, SaveId, State};
 use crate::wire::block::{self, BlockHeader};
 use crate::wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaHistory};
 use crate::wire::checkpoint::{History, LogStart};
@@ -191,10 +191,8 @@ impl ReplicatedLog {
     /// Two high watermarks: the one that the leader last reported, and this node's own.
     pub fn committed_there_and_here(&self) -> Option<(BlockNo, BlockNo)> {
         let (cx, view) = (&self.cx, View(&self.cx.log));
-        let mirrored = cx
-            .star
-            .leader_report(&cx.replica, &view)
-            .map(|it| it.committed_end);
+        let report = cx.star.leader_report(&cx.replica, &view);
+        let mirrored = report.map(|it| it.committed_end);
         let there = mirrored.or(cx.replica.leader_committed())?;
         Some((there, self.cx.replica.high_watermark()))
     }
@@ -421,7 +419,7 @@ impl ReplicatedLog {
                 );
                 cx.notice(Message::BlocksCut, text);
             }
-            Output::Truncated(_) => {
+            Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());
                 cx.replica.truncated();
@@ -749,30 +747,21 @@ impl ReplicatedLog {
         let promise = Promise {
             epoch: recovered.promised,
             leader: recovered.vote,
-            history: match recovered.history {
-                RecoveredHistory::Whole => ReplicaHistory::Whole,
-                RecoveredHistory::Lost => ReplicaHistory::Lost,
-                RecoveredHistory::Blank => ReplicaHistory::Blank,
-            },
+            history: recovered.history,
         };
-        let Context {
-            log, replica, star, ..
-        } = &mut self.cx;
-        let saved = log.checkpoint();
-        star.look(now);
-        star.started(
-            saved.topology.clone(),
-            Version(saved.config_epoch),
-            replica,
-            &View(log),
-        );
-        replica.started(now, promise, recovered.high_watermark, &View(log));
-        self.appends.durable(log.durable_end());
+        let cx = &mut self.cx;
+        let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
+        let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));
+        cx.star.look(now);
+        cx.star.started(topology, joined, &mut cx.replica, &view);
+        cx.replica
+            .started(now, promise, recovered.high_watermark, &view);
+        self.appends.durable(cx.log.durable_end());
         self.note_committed(self.cx.replica.high_watermark());
 
         let cx = &mut self.cx;
         Repair::on_recovered(cx, recovered);
-        if recovered.history == RecoveredHistory::Lost && cx.config.wal.members.len() > 1 {
+        if recovered.history == ReplicaHistory::Lost && cx.config.wal.members.len() > 1 {
             let text = Message::MemoryLost.meaning().to_owned();
             cx.notice(Message::MemoryLost, text);
         }
