@@ -22,7 +22,7 @@ pub use status::{Cause, LinkStatus, LinkView, Refused, Report};
 use crate::limits::LINK_QUEUE_BYTES;
 use crate::types::{BlockNo, ConnectionId, Lent, NodeId, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{CreditLimits, Nack, PauseReason};
+use crate::wire::body::{CreditLimits, Nack, PauseReason, Replicate};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use std::collections::VecDeque;
@@ -97,17 +97,43 @@ struct Frame {
     round: u32,
 }
 
-/// Bounds on the next run of blocks.
-#[derive(Clone, Copy, Debug)]
-pub struct Allowance {
-    /// The remaining credit.
-    pub credit: CreditLimits,
-    /// Room in the connection's queue.
+/// A run of blocks to be loaded and sent to a follower.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SendRun {
+    /// On which connection.
+    pub connection: ConnectionId,
+    /// The follower.
+    pub peer: NodeId,
+    /// First block. Take whole blocks from here on while [`SendRun::takes`] says so.
+    pub from: BlockNo,
+    /// End of the blocks that may be sent.
+    pub end: BlockNo,
+    /// The remaining credit, which bounds the whole run.
+    credit: CreditLimits,
+    /// Most padded bytes of a run of several blocks.
     pub max_bytes: u64,
     /// Most padded bytes of the first block.
-    pub first_max_bytes: u64,
-    /// Whether a single block may exceed the credit.
-    pub oversized: bool,
+    first_max_bytes: u64,
+    /// Whether the first block may exceed the credit. If it does, it is sent alone.
+    oversized: bool,
+    /// The frame's body; complete it with `replica::with_run`.
+    pub head: Replicate,
+}
+
+impl SendRun {
+    /// Whether the next block belongs to the run whose blocks so far are `taken`.
+    pub fn takes(&self, taken: &[BlockHeader], next: &BlockHeader) -> bool {
+        let cost = credit::weight(next);
+        let sum = taken.iter().map(credit::weight).fold(cost, credit::plus);
+        if next.block >= self.end {
+            return false;
+        }
+        let allowed = credit::within(sum, self.credit);
+        if taken.is_empty() {
+            return (allowed || self.oversized) && cost.bytes <= self.first_max_bytes;
+        }
+        allowed && sum.bytes <= self.max_bytes
+    }
 }
 
 /// What the owner of a link must do about a `Nack`.
@@ -283,7 +309,14 @@ impl Link {
     }
 
     /// Begins a run if credit and queue have room for the next block. End it with [`Link::sent`].
-    pub fn begin_run(&mut self, weight: Option<CreditLimits>) -> Option<Allowance> {
+    pub fn begin_run(
+        &mut self,
+        head: Replicate,
+        end: BlockNo,
+        weight: Option<CreditLimits>,
+        run_bytes: u64,
+    ) -> Option<SendRun> {
+        let connection = self.connection?;
         let room = LINK_QUEUE_BYTES.saturating_sub(self.flow.queued.bytes()) as u64;
         let is_empty = self.flow.queued.is_empty();
         let first_max_bytes = if is_empty { u64::MAX } else { room };
@@ -291,11 +324,16 @@ impl Link {
             return None;
         }
         self.flow.loading = Some((self.next, self.flow.round));
-        Some(Allowance {
+        Some(SendRun {
+            connection,
+            peer: self.peer,
+            from: head.first,
+            end,
             credit: self.flow.credit.room(),
-            max_bytes: room,
+            max_bytes: room.min(run_bytes),
             first_max_bytes,
             oversized: !self.has_in_flight() && self.flow.credit.allows_oversized(),
+            head,
         })
     }
 

@@ -27,14 +27,12 @@ mod state;
 mod view;
 
 pub use crate::link::credit::Account;
-pub use crate::link::{LinkView, Refused};
+pub use crate::link::{LinkView, Refused, SendRun};
 pub use config::{Config, Membership};
 pub use follower::PAUSED_THERE;
 pub use leader::empty_run;
 pub use member::link_view;
-pub use output::{
-    Following, Output, Promise, Role, SaveToken, SendRun, ServeFetch, Verdict, with_run,
-};
+pub use output::{Following, Output, Promise, Role, SaveToken, ServeFetch, Verdict, with_run};
 pub use pending::Pending;
 pub use repair::{Damaged, RepairResult};
 pub use view::LogView;

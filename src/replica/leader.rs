@@ -11,7 +11,7 @@ use super::admit::{self, Hints, Run};
 use super::handover::{Handover, can_replace_leader};
 use super::member::{Member, Stage};
 use super::opening::{Opening, Phase};
-use super::{Config, LogView, Output, SendRun, State, Verdict, repair};
+use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
 use crate::limits::{HEARTBEATS_TO_COMPARE, HELD_BLOCKS};
 use crate::link::{Cause, Link, Mode, Refusal, credit};
@@ -123,19 +123,15 @@ impl Leader {
         let (from, end) = (link.next(), send_end(state, log));
         let (epoch, weight) = (self.epoch(), self.weight(from));
         let link = self.members[index].link_mut();
-        if from >= end {
-            if link.mode() == Mode::Probing {
-                link.sent_empty(state.now(), from);
-                state.send(
-                    connection,
-                    empty_run(epoch, from, state.high_watermark(), log),
-                );
-            }
-        } else {
+        if from < end {
             let head = empty_run(epoch, from, state.high_watermark(), log);
-            if let Some(run) = SendRun::begin(link, head, end, weight, state.config()) {
+            if let Some(run) = link.begin_run(head, end, weight, state.config().run_bytes) {
                 state.push(Output::SendRun(run));
             }
+        } else if link.mode() == Mode::Probing {
+            let head = empty_run(epoch, from, state.high_watermark(), log);
+            link.sent_empty(state.now(), from);
+            state.send(connection, head);
         }
     }
 
@@ -312,11 +308,9 @@ impl Leader {
                 && idle
                 && let Some(connection) = link.connection()
             {
+                let head = empty_run(epoch, end, state.high_watermark(), log);
                 link.sent_empty(now, end);
-                state.send(
-                    connection,
-                    empty_run(epoch, end, state.high_watermark(), log),
-                );
+                state.send(connection, head);
             }
         }
     }

@@ -3,11 +3,10 @@
 //! Everything here is plain data. The owner carries outputs out in the order it polled them, and
 //! keeps that order on each connection.
 
-use super::Config;
-use crate::link::{Link, LinkStatus, credit};
+use crate::link::{LinkStatus, SendRun};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId};
 use crate::wire::block::BlockHeader;
-use crate::wire::body::{Body, CreditLimits, FetchOk, ReplicaHistory, Replicate};
+use crate::wire::body::{Body, FetchOk, ReplicaHistory, Replicate};
 use crate::wire::checkpoint::LogStart;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -94,67 +93,6 @@ pub enum Output {
         /// What changed, with names and numbers.
         text: String,
     },
-}
-
-/// A run of blocks to be loaded and sent to a follower.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SendRun {
-    /// On which connection.
-    pub connection: ConnectionId,
-    /// The follower.
-    pub peer: NodeId,
-    /// First block. Take whole blocks from here on while [`SendRun::takes`] says so.
-    pub from: BlockNo,
-    /// End of the blocks that may be sent.
-    pub end: BlockNo,
-    /// The remaining credit, which bounds the whole run.
-    pub credit: CreditLimits,
-    /// Most padded bytes of a run of several blocks.
-    pub max_bytes: u64,
-    /// Most padded bytes of the first block.
-    pub first_max_bytes: u64,
-    /// Whether the first block may exceed the credit. If it does, it is sent alone.
-    pub oversized: bool,
-    /// The frame's body; complete it with [`with_run`].
-    pub head: Replicate,
-}
-
-impl SendRun {
-    /// Begins a run at `head.first`, if the link has room for a first block of this `weight`.
-    pub fn begin(
-        link: &mut Link,
-        head: Replicate,
-        end: BlockNo,
-        weight: Option<CreditLimits>,
-        config: &Config,
-    ) -> Option<SendRun> {
-        let (connection, allowance) = (link.connection()?, link.begin_run(weight)?);
-        Some(SendRun {
-            connection,
-            peer: link.peer(),
-            from: head.first,
-            end,
-            credit: allowance.credit,
-            max_bytes: allowance.max_bytes.min(config.run_bytes),
-            first_max_bytes: allowance.first_max_bytes,
-            oversized: allowance.oversized,
-            head,
-        })
-    }
-
-    /// Whether the next block belongs to the run whose blocks so far are `taken`.
-    pub fn takes(&self, taken: &[BlockHeader], next: &BlockHeader) -> bool {
-        let cost = credit::weight(next);
-        let sum = taken.iter().map(credit::weight).fold(cost, credit::plus);
-        if next.block >= self.end {
-            return false;
-        }
-        let allowed = credit::within(sum, self.credit);
-        if taken.is_empty() {
-            return (allowed || self.oversized) && cost.bytes <= self.first_max_bytes;
-        }
-        allowed && sum.bytes <= self.max_bytes
-    }
 }
 
 /// A run of blocks that answers a fetch. It needs no credit.

@@ -10,7 +10,7 @@ use crate::faults::{Fault, active};
 use crate::limits::{MIRROR_PROGRESS_MS, STAR_WATCHERS, WATCH_MS};
 use crate::link::{Cause, Link, LinkView, Mode, Refusal};
 use crate::replica::admit::{self, Hints};
-use crate::replica::{self, Config, LogView, Output, SendRun};
+use crate::replica::{self, Config, LogView, Output};
 use crate::types::{BlockNo, ConnectionId, Epoch, OriginId, Tick, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{Body, Position, Replicate, Report};
@@ -312,9 +312,9 @@ impl Feed {
             ..replica::empty_run(log.last_epoch(), from, end, log)
         };
         if from < end {
-            let run = SendRun::begin(link, head, end, None, config);
-            run.into_iter()
-                .for_each(|run| out.common(Output::SendRun(run)));
+            if let Some(run) = link.begin_run(head, end, None, config.run_bytes) {
+                out.common(Output::SendRun(run));
+            }
         } else if link.mode() == Mode::Probing {
             link.sent_empty(now, from);
             out.send(connection, head);
