@@ -17,7 +17,7 @@ mod status;
 
 pub use backoff::Backoff;
 pub use pacing::Pace;
-pub use status::{Cause, LinkStatus, LinkView, Refused, Report};
+pub use status::{Cause, LinkStatus, LinkView, Refused};
 
 use crate::limits::LINK_QUEUE_BYTES;
 use crate::types::{BlockNo, ConnectionId, Lent, NodeId, Time};
@@ -45,7 +45,7 @@ pub struct Link {
     flow: Flow,
     operator_pause: bool,
     diverged_at: Option<BlockNo>,
-    report: Report,
+    report: status::Report,
     lag: lag::Histogram,
     connections: u64,
     sent_bytes: u64,
@@ -534,7 +534,7 @@ impl Link {
         self.report.set(now, status, cause);
     }
 
-    /// A log line about the status, if one is due: see [`Report::log_line`].
+    /// A log line about the status, if one is due: see `Report::log_line`.
     pub fn log_line(&mut self, now: Time, quiet_us: u64) -> Option<(Message, String)> {
         let (message, text) = self.report.log_line(now, quiet_us)?;
         Some((message, format!("link to node {}: {text}", self.peer)))
@@ -558,7 +558,7 @@ impl Link {
             matched: self.matched,
             lag_percentiles_us: [50, 95, 99].map(|percent| self.lag.percentile(percent)),
             lag_buckets: self.lag.buckets(),
-            lag_blocks: self.lag.total(),
+            lag_blocks: self.lag.buckets().count(),
             connections: self.connections,
             sent_bytes: self.sent_bytes,
             queued_bytes: self.flow.queued.bytes(),

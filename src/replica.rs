@@ -71,7 +71,7 @@ impl Replica {
     pub fn new(config: Config) -> Replica {
         let members = &config.members;
         assert!(members.contains(&config.node) && members.contains(&config.leader));
-        assert!(!config.is_contested() || !config.mesh && members.len() >= 3);
+        assert!(!config.electing || !config.mesh && members.len() >= 3);
         Replica {
             follower: Follower::new(&config),
             leader: Leader::new(&config),
@@ -236,7 +236,7 @@ impl Replica {
     }
 
     /// Closes a connection with an error code.
-    pub fn end_connection(&mut self, now: Time, connection: ConnectionId, code: Code) {
+    fn end_connection(&mut self, now: Time, connection: ConnectionId, code: Code) {
         self.state.close(connection, code);
         self.peer_down(now, connection);
     }
@@ -564,7 +564,7 @@ impl Replica {
     /// The log closed for shutdown. Another candidate can take over before this process exits.
     pub fn stopped(&mut self, now: Time) {
         self.state.set_time(now);
-        if self.state.config().is_contested() {
+        if self.state.config().electing {
             self.leader.resign("this node is stopping", &mut self.state);
         }
     }

@@ -99,7 +99,7 @@ impl Receiver {
 
     /// The connection is gone. Runs that are still held count against the next connection.
     pub fn disconnect(&mut self) {
-        self.older = plus(self.older, minus(self.arrived, self.disposed));
+        self.older = self.held();
         self.arrived = NOTHING;
         self.disposed = NOTHING;
         self.limit = NOTHING;

@@ -11,7 +11,6 @@ const BUCKETS: usize = 61 * PER_POWER as usize;
 #[derive(Clone, Debug)]
 pub struct Histogram {
     counts: Vec<u32>,
-    total: u64,
     buckets: Buckets,
 }
 
@@ -19,7 +18,6 @@ impl Default for Histogram {
     fn default() -> Histogram {
         Histogram {
             counts: vec![0; BUCKETS],
-            total: 0,
             buckets: Buckets::default(),
         }
     }
@@ -30,7 +28,6 @@ impl Histogram {
     pub fn record(&mut self, value_us: u64) {
         let count = &mut self.counts[bucket(value_us)];
         *count = count.saturating_add(1);
-        self.total += 1;
         self.buckets.record(value_us);
     }
 
@@ -39,15 +36,10 @@ impl Histogram {
         self.buckets
     }
 
-    /// Values counted.
-    pub fn total(&self) -> u64 {
-        self.total
-    }
-
     /// The value below or at which `percent` of all values lie, rounded up to its bucket's upper
     /// end; 0 if nothing was counted.
     pub fn percentile(&self, percent: u64) -> u64 {
-        let wanted = (self.total * percent).div_ceil(100);
+        let wanted = (self.buckets.count() * percent).div_ceil(100);
         let mut seen = 0;
         for (index, count) in self.counts.iter().enumerate() {
             seen += u64::from(*count);

@@ -166,11 +166,10 @@ pub fn agree<'a>(
     let headers = headers.ok_or(Code::BadCrc)?;
     let records: u64 = headers.iter().map(|h| u64::from(h.record_count)).sum();
     let bytes: u64 = headers.iter().map(|h| h.padded_len() as u64).sum();
-    let numbered = (run.first.0..).zip(headers);
     let same = headers.len() == run.count as usize
         && bytes == u64::from(run.padded_len)
         && run.records.is_none_or(|said| u64::from(said) == records)
-        && numbered.into_iter().all(|(number, header)| {
+        && (run.first.0..).zip(headers).all(|(number, header)| {
             header.block == BlockNo(number) && header.log == log && header.epoch <= run.epoch
         });
     if same {

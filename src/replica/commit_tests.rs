@@ -56,7 +56,7 @@ fn a_quorum_is_two_durable_copies() {
     for node in 1..=3 {
         net.node(node).hold_durable = true;
     }
-    let mut pending = Pending::new();
+    let mut pending = Pending::default();
     let client = ConnectionId(50);
     net.append(1, &[1]);
     net.run();

@@ -84,24 +84,14 @@ impl Config {
         }
     }
 
-    /// The only member that may lead; none if all may.
-    pub(super) fn sole_candidate(&self) -> Option<NodeId> {
-        (!self.electing).then_some(self.leader)
-    }
-
     pub(super) fn is_candidate(&self, member: NodeId) -> bool {
-        self.sole_candidate().is_none_or(|sole| sole == member)
-    }
-
-    /// Whether there are several candidates.
-    pub(super) fn is_contested(&self) -> bool {
-        self.sole_candidate().is_none()
+        self.electing || member == self.leader
     }
 
     /// Whether a candidate may get a vote. Electing a sole candidate that is behind is safe: it
     /// copies the most up-to-date log among its voters before it opens the epoch.
     pub(super) fn is_electable(&self, up_to_date: bool) -> bool {
-        up_to_date || !self.is_contested()
+        up_to_date || !self.electing
     }
 
     pub(super) fn majority(&self) -> usize {

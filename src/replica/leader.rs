@@ -541,7 +541,7 @@ impl Leader {
             Phase::Idle | Phase::Gathering => {}
             // The member promised this epoch to the leader of an earlier configuration. A sole
             // candidate has no election timeout to trigger a retry, so it retries now.
-            _ if promised == epoch && !config.is_contested() => {
+            _ if promised == epoch && !config.electing => {
                 self.reopen("a member promised it to another node", state);
             }
             Phase::Voting => {

@@ -112,7 +112,7 @@ impl Opening {
     /// Schedules the next request for positions. They go stale only if another node can lead.
     fn schedule_refresh(&mut self, state: &mut State) {
         let at = state.now().plus_us(state.election_mut().draw() / 4);
-        self.refresh_at = state.config().is_contested().then_some(at);
+        self.refresh_at = state.config().electing.then_some(at);
     }
 
     /// A member has promised `epoch`, so the next epoch must be higher.
@@ -137,7 +137,7 @@ impl Opening {
     pub fn expires_at(&self, members: &[Member], state: &State) -> Option<Time> {
         let config = state.config();
         let since = match self.phase {
-            _ if !config.is_contested() => return None,
+            _ if !config.electing => return None,
             Phase::Gathering if self.invited => self.since,
             Phase::Idle | Phase::Gathering | Phase::Saving => return None,
             Phase::Voting => self.since,
@@ -240,7 +240,7 @@ impl Opening {
     /// find the most up-to-date log. On a new log every candidate waits, because a member that
     /// misses the first vote is treated as having lost its history.
     fn waits_for_all(&self, state: &State) -> bool {
-        (self.founding || !state.config().is_contested()) && !self.has_waited(state)
+        (self.founding || !state.config().electing) && !self.has_waited(state)
     }
 
     fn count_positions(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {

@@ -33,13 +33,6 @@ struct Waiting<T> {
 
 impl<T> Default for Pending<T> {
     fn default() -> Pending<T> {
-        Pending::new()
-    }
-}
-
-impl<T> Pending<T> {
-    /// An empty set.
-    pub fn new() -> Pending<T> {
         Pending {
             waiting: BTreeMap::new(),
             durable: BTreeSet::new(),
@@ -51,12 +44,9 @@ impl<T> Pending<T> {
             answers: VecDeque::new(),
         }
     }
+}
 
-    /// Whether another append may be accepted; if not it is answered `Overloaded`.
-    pub fn has_room(&self) -> bool {
-        self.waiting.len() < PENDING_APPENDS
-    }
-
+impl<T> Pending<T> {
     /// Appends that wait.
     pub fn len(&self) -> usize {
         self.waiting.len()
@@ -71,7 +61,7 @@ impl<T> Pending<T> {
     /// block reaches `level` on this leader, or `Unknown` at `deadline`.
     ///
     /// # Panics
-    /// If there is no room: ask [`Pending::has_room`] before a batch is accepted.
+    /// If `PENDING_APPENDS` appends already wait. The caller must check [`Pending::len`] first.
     pub fn accept(
         &mut self,
         token: T,
@@ -81,7 +71,7 @@ impl<T> Pending<T> {
         deadline: Time,
     ) {
         assert!(
-            self.has_room(),
+            self.len() < PENDING_APPENDS,
             "pending appends are bounded by their caller"
         );
         let reached = match level {
@@ -132,8 +122,7 @@ impl<T> Pending<T> {
 
     /// Answers every append with `code`: `Unknown` on stepping down, `LogFailed` on a disk error.
     pub fn end_all(&mut self, code: Code) {
-        while let Some((id, _)) = self.waiting.first_key_value() {
-            let id = *id;
+        while let Some(&id) = self.waiting.keys().next() {
             self.answer(id, Err(code));
         }
     }

@@ -18,7 +18,7 @@ fn answers(pending: &mut Pending<u32>) -> Vec<(u32, Result<(), Code>)> {
 /// S-15 S-16
 #[test]
 fn each_level_at_its_own_end() {
-    let mut pending = Pending::new();
+    let mut pending = Pending::default();
     accept(&mut pending, 1, 5, Level::Local);
     assert_eq!(answers(&mut pending), [(1, Ok(()))]);
     accept(&mut pending, 2, 5, Level::Quorum);
@@ -35,7 +35,7 @@ fn each_level_at_its_own_end() {
 /// A retry waits until the first copy's block reaches the retry's level. Later blocks are ignored.
 #[test]
 fn retry_waits_for_its_own_level() {
-    let mut pending = Pending::new();
+    let mut pending = Pending::default();
     accept(&mut pending, 1, 7, Level::Leader);
     accept(&mut pending, 2, 9, Level::Quorum);
     pending.durable(BlockNo(8));
@@ -51,7 +51,7 @@ fn retry_waits_for_its_own_level() {
 /// S-17
 #[test]
 fn deadlines_and_fences_are_unknown_outcomes() {
-    let mut pending = Pending::new();
+    let mut pending = Pending::default();
     accept(&mut pending, 1, 1, Level::Quorum);
     pending.accept(2, A, BlockNo(1), Level::Leader, Time(500));
     assert_eq!(pending.poll_timeout(), Some(Time(500)));
@@ -68,7 +68,7 @@ fn deadlines_and_fences_are_unknown_outcomes() {
 
 #[test]
 fn a_gone_connection_is_answered_no_more() {
-    let mut pending = Pending::new();
+    let mut pending = Pending::default();
     accept(&mut pending, 1, 1, Level::Quorum);
     pending.accept(2, B, BlockNo(1), Level::Quorum, Time(500));
     pending.drop_connection(A);

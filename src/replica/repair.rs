@@ -143,21 +143,17 @@ impl Repairs {
 
     /// Ends the fetch in flight.
     pub fn finish(&mut self, result: RepairResult, state: &mut State) {
-        let Some(Request {
-            peer,
-            first,
-            connection,
-            ..
-        }) = self.request.take()
-        else {
+        let Some(request) = self.request.take() else {
             return;
         };
+        let (peer, first) = (request.peer, request.first);
         if result == RepairResult::Taken {
             self.failed.retain(|(block, _)| *block != first);
             self.logged = None;
             return;
         }
-        self.failed.insert((first, source(peer, connection, state)));
+        let source = source(peer, request.connection, state);
+        self.failed.insert((first, source));
         if result == RepairResult::Differ {
             let text = format!(
                 "node {peer} holds other blocks at block {first}: they do not chain to the intact \

@@ -126,7 +126,8 @@ impl State {
     /// The sole candidate, even without a heartbeat; else another node recently heard as leader.
     pub fn known_leader(&self) -> Option<NodeId> {
         let heard = self.heard_leader().map(|heard| heard.node);
-        self.membership.and(self.config.sole_candidate().or(heard))
+        let sole_candidate = (!self.config.electing).then_some(self.config.leader);
+        self.membership.and(sole_candidate.or(heard))
     }
 
     /// The promise on disk.
