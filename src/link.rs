@@ -223,7 +223,7 @@ impl Link {
         self.flow.data_heard_at
     }
 
-    /// Starts or ends the wait for the answer to a request of the protocol.
+    /// Starts the timeout for a position, vote or fetch request. `None` cancels it.
     pub fn await_answer(&mut self, since: Option<Time>) {
         self.flow.waiting_since = since;
     }
@@ -511,7 +511,7 @@ impl Link {
             .or(self.flow.peer_pause.map(Cause::Peer))
     }
 
-    /// Says why the protocol does not start the link.
+    /// Sets the cause that operators see while the leader delays the start of the link.
     pub fn delay(&mut self, why: &'static str) {
         self.down_cause = Cause::Protocol(why);
     }

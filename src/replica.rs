@@ -251,7 +251,7 @@ impl Replica {
         }
     }
 
-    /// This node refused a connection from `peer`, or the other way round.
+    /// This node refused a connection from `peer`, or `peer` refused one from this node.
     pub fn peer_refused(&mut self, peer: NodeId, why: Refused) {
         self.follower.peer_refused(peer, why, &self.state);
     }
@@ -339,8 +339,8 @@ impl Replica {
         verdict
     }
 
-    /// Completes an [`Output::SendRun`]. `run` has the queued blocks' headers and their buffer's
-    /// size. It has no headers if no block fitted or could be read.
+    /// Completes an [`Output::SendRun`]. `run` is the headers of the queued blocks and the size of
+    /// their buffer. The headers are empty if no block fitted or could be read.
     pub fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
         if let Some(link) = self.leader.link_on(connection) {
             link.sent(now, run.0, run.1);
@@ -632,7 +632,7 @@ impl Replica {
         self.follower.verified_end()
     }
 
-    /// A follower may trim the blocks below this: they are committed, and its leader trimmed them.
+    /// A follower may trim the blocks below this one: they are committed, and its leader trimmed them.
     pub fn leader_start(&self) -> BlockNo {
         let reported = self.follower.reported();
         reported.log_start.min(self.high_watermark())

@@ -143,7 +143,7 @@ impl Receiver {
         self.raise();
     }
 
-    /// From now on the byte limit rises by [`Receiver::raise_cap`] alone.
+    /// Freezes the byte limit. Only [`Receiver::raise_cap`] raises it until the cap is removed.
     pub fn cap(&mut self) {
         self.cap = Some(self.limit.bytes);
     }
@@ -228,7 +228,7 @@ impl Sender {
             || (nothing_in_flight && self.allows_oversized())
     }
 
-    /// Whether, with nothing in flight, a block of any size may go alone.
+    /// Whether any credit is left. If nothing is in flight, one block of any size may then be sent.
     pub fn allows_oversized(&self) -> bool {
         let room = self.room();
         room.records > 0 && room.bytes > 0

@@ -551,7 +551,8 @@ impl Leader {
                     self.step_down("a majority refused its vote", state);
                 }
             }
-            // Reconnect. A request that says the election is won overrides the member's vote.
+            // Reconnect and ask again with `won` set. The member then follows this node, even if it
+            // voted for another.
             _ => self.members[index].fail(code, state),
         }
     }

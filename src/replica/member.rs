@@ -49,8 +49,9 @@ pub struct Member {
     known_at: Time,
     /// The state of its history, as last reported.
     history: Option<ReplicaHistory>,
-    /// The last epoch for which it gave this node its vote, and the last for which it refused.
+    /// The last epoch in which the member voted for this node.
     promised: Epoch,
+    /// The last epoch in which the member refused its vote.
     refused: Epoch,
     /// Send time of the last heartbeat whose answer confirmed this leader's epoch.
     confirmed_at: Time,

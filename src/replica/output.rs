@@ -16,14 +16,14 @@ use crate::wire::message::Message;
 pub struct Promise {
     /// Highest epoch promised. Lower epochs are fenced.
     pub epoch: Epoch,
-    /// Node to which it was promised: nobody else may lead in that epoch.
+    /// The node that has this replica's vote in `epoch`.
     pub leader: Option<NodeId>,
     /// Whether the replica still has all its votes and acked blocks. `Blank` means that there is no
     /// checkpoint, and is never saved.
     pub history: ReplicaHistory,
 }
 
-/// Names one save; rises by one with each.
+/// Identifies a save. Tokens count up from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SaveToken(pub u64);
 
@@ -88,7 +88,7 @@ pub enum Output {
     },
     /// Write a log line.
     Notice {
-        /// Which entry of the catalogue.
+        /// The line's entry in the message catalogue.
         message: Message,
         /// What changed, with names and numbers.
         text: String,
@@ -155,7 +155,7 @@ pub enum Role {
     Opening,
     /// Leader with an open epoch: appends may be taken.
     Leader,
-    /// Follows.
+    /// This node follows a leader, or waits for one.
     Follower,
     /// The log met a disk error.
     Failed,

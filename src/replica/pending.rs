@@ -57,8 +57,8 @@ impl<T> Pending<T> {
         self.waiting.is_empty()
     }
 
-    /// An append went into `block` (or is there already, if it is a retry). It is answered once the
-    /// block reaches `level` on this leader, or `Unknown` at `deadline`.
+    /// Tracks an append whose batch is in `block`. The answer is `Ok` once the block reaches
+    /// `level`, or `Unknown` at `deadline`.
     ///
     /// # Panics
     /// If `PENDING_APPENDS` appends already wait. The caller must check [`Pending::len`] first.
