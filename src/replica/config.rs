@@ -57,33 +57,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// A replica of a set with every setting at its default.
-    pub fn with_defaults(log: LogId, node: NodeId, leader: NodeId, members: Vec<NodeId>) -> Config {
-        Config {
-            log,
-            node,
-            leader,
-            electing: false,
-            members,
-            new_member: false,
-            mesh: false,
-            initial_credit: CreditLimits {
-                records: limits::INITIAL_CREDIT,
-                bytes: limits::INITIAL_CREDIT_BYTES,
-            },
-            catch_up_bytes_per_s: limits::CATCH_UP_BYTES_PER_S,
-            run_bytes: limits::MAX_BLOCK_BYTES as u64,
-            rpc_timeout_us: limits::RPC_TIMEOUT_MS * 1000,
-            retry_backoff_us: limits::RETRY_BACKOFF_MS * 1000,
-            heartbeat_us: limits::HEARTBEAT_MS * 1000,
-            gather_us: limits::GATHER_MS * 1000,
-            election_timeout_us: limits::ELECTION_TIMEOUT_MS * 1000,
-            handover_us: limits::HANDOVER_MS * 1000,
-            handover_most_us: limits::HANDOVER_MOST_MS * 1000,
-            seed: u64::from(node.0),
-        }
-    }
-
     pub(super) fn is_candidate(&self, member: NodeId) -> bool {
         self.electing || member == self.leader
     }

@@ -8,7 +8,7 @@ pub use super::test_log::{LOG, TestLog};
 use super::{
     Config, LinkView, LogView, Output, Promise, Refused, Replica, Role, SendRun, Verdict, with_run,
 };
-use crate::limits::MAX_BLOCK_BYTES;
+use crate::limits::{self, MAX_BLOCK_BYTES};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId};
 use crate::types::{Tick, Time};
 use crate::wire::block::BlockHeader;
@@ -99,9 +99,31 @@ pub struct Net {
     pub placed: u32,
 }
 
+/// The default settings for `node` in a set of `members` nodes, which node 1 leads.
 pub fn config(node: u32, members: u32) -> Config {
-    let all = (1..=members).map(NodeId).collect();
-    Config::with_defaults(LOG, NodeId(node), NodeId(1), all)
+    Config {
+        log: LOG,
+        node: NodeId(node),
+        leader: NodeId(1),
+        electing: false,
+        members: (1..=members).map(NodeId).collect(),
+        new_member: false,
+        mesh: false,
+        initial_credit: CreditLimits {
+            records: limits::INITIAL_CREDIT,
+            bytes: limits::INITIAL_CREDIT_BYTES,
+        },
+        catch_up_bytes_per_s: limits::CATCH_UP_BYTES_PER_S,
+        run_bytes: MAX_BLOCK_BYTES as u64,
+        rpc_timeout_us: limits::RPC_TIMEOUT_MS * 1000,
+        retry_backoff_us: limits::RETRY_BACKOFF_MS * 1000,
+        heartbeat_us: limits::HEARTBEAT_MS * 1000,
+        gather_us: limits::GATHER_MS * 1000,
+        election_timeout_us: limits::ELECTION_TIMEOUT_MS * 1000,
+        handover_us: limits::HANDOVER_MS * 1000,
+        handover_most_us: limits::HANDOVER_MOST_MS * 1000,
+        seed: u64::from(node),
+    }
 }
 
 impl Net {
