@@ -632,7 +632,7 @@ impl Replica {
         self.follower.verified_end()
     }
 
-    /// A follower may trim the blocks below this one: they are committed, and its leader trimmed them.
+    /// A follower may trim earlier blocks: they are committed, and its leader trimmed them.
     pub fn leader_start(&self) -> BlockNo {
         let reported = self.follower.reported();
         reported.log_start.min(self.high_watermark())

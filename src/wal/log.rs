@@ -669,12 +669,12 @@ impl Log {
 
     /// The first block that the running truncation removes. `log_end` changes only on completion.
     pub fn truncating_from(&self) -> Option<BlockNo> {
-        Some(self.truncation()?.from)
+        self.truncation().map(Truncation::from)
     }
 
     /// The new log start, during a reset.
     pub fn resetting_to(&self) -> Option<LogStart> {
-        self.truncation()?.new_start
+        self.truncation()?.new_start()
     }
 
     /// Removes whole committed segments below `to`. This is allowed while a truncation waits for

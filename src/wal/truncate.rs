@@ -41,8 +41,8 @@ enum Stage {
 /// A truncation or a reset under way.
 #[derive(Debug)]
 pub(super) struct Truncation {
-    pub(super) from: BlockNo,
-    pub(super) new_start: Option<LogStart>,
+    from: BlockNo,
+    new_start: Option<LogStart>,
     stage: Stage,
     /// The walk, once it has passed the last block that stays.
     kept: Option<Walk>,
@@ -64,6 +64,14 @@ impl Truncation {
             kept: None,
             producers: files.producers.emptied(),
         }
+    }
+
+    pub(super) fn from(&self) -> BlockNo {
+        self.from
+    }
+
+    pub(super) fn new_start(&self) -> Option<LogStart> {
+        self.new_start
     }
 
     /// Whether it waits for writes, which may in turn wait for space. It has erased nothing yet.
