@@ -1,12 +1,14 @@
 //! The I/O of a node: threads, executors, sockets and files around the pure state machines.
 //!
 //! Each configured core runs one pinned executor with its own logs, buffers, io_uring, port and
-//! connections. Other threads wake the executors, zero spare segments and handle signals. The
+//! connections. Other threads open files, zero spare segments and handle signals. The
 //! runtime passes events to the logs and carries out their actions; it decides nothing about
 //! records. Start with `runtime/executor.rs`. An append passes through `reader.rs`, `client.rs`,
 //! `driver.rs` and `disk.rs`.
 
 pub mod backup;
+mod bell;
+mod blocking;
 mod buffers;
 mod client;
 mod connection;
@@ -14,19 +16,18 @@ mod dial;
 mod disk;
 pub mod disk_check;
 mod driver;
+mod event_loop;
 mod executor;
 mod files;
 mod filesystem;
 mod handoff;
 pub mod identity;
-mod interrupt;
 mod kernel;
 mod lane;
 mod links;
 mod local;
 mod meeting;
 mod members;
-mod metronome;
 pub mod names;
 mod node;
 mod notify;
@@ -43,9 +44,12 @@ pub mod salvage;
 pub mod secret;
 mod server;
 mod signals;
+mod socket;
 mod spares;
 mod star;
 mod status;
+mod tasks;
+mod timer;
 mod trust;
 mod twins;
 mod unreadable;
@@ -55,11 +59,12 @@ use crate::config::{Config, ConfigError};
 use crate::snapshot::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use crate::wire::capability::Capabilities;
 use crate::wire::trust::Secrets;
-use executor::{BLOCKING_THREADS, Prepared};
+use bell::Bell;
+use blocking::Blocking;
+use executor::Prepared;
 use files::Place;
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
+use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use members::Members;
-use metronome::Metronome;
 use node::{Counters, Node};
 use notify::Manager;
 use preflight::Connections;
@@ -69,15 +74,16 @@ use spares::Spares;
 use std::fs::File;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 /// Memory that glommio registers with each of its three io_uring rings. It is small so that several
 /// executors fit an ordinary user's locked-memory limit. The buffer pool uses the heap instead.
 const IO_MEMORY: usize = 64 << 10;
-/// How long a busy executor goes on before it looks at its sockets.
-const PREEMPT_TIMER: Duration = Duration::from_millis(2);
+/// glommio's preemption timer must never fire. If it fires before the executor's only task has
+/// started, the executor sleeps without running that task.
+const PREEMPT_TIMER: Duration = Duration::from_secs(365 * 86_400);
 /// How long a clean stop may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a start may zero spare segments before the port opens.
@@ -85,6 +91,8 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between checks for readiness or a failed start.
 const LOOK: Duration = Duration::from_millis(100);
+/// The same once the node is ready, when a failure is unlikely.
+const LOOK_LATER: Duration = Duration::from_secs(2);
 
 /// Options that only the command line sets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -138,8 +146,6 @@ pub fn serve(
     };
     let node = prepare_node(config, options, found, lock)?;
     let logs = prepare_logs(&node)?;
-    interrupt::prepare().map_err(thread_refused)?;
-    metronome::start(node.metronomes.clone()).map_err(thread_refused)?;
     let spares = node.spares.clone();
     std::thread::Builder::new()
         .name("spares".to_owned())
@@ -194,13 +200,22 @@ fn prepare_node(
         tracing::warn!(%error, "no spare segment could be prepared");
     }
     let cores = config.cores.count;
+    let bells: Result<Vec<_>, _> = (0..cores).map(|_| Bell::new().map(Arc::new)).collect();
+    let bells = bells.map_err(|error| {
+        let fix = preflight::ring_fix(&error);
+        ConfigError::new("eventfd", error, "each core needs one", fix)
+    })?;
+    let start = |(core, bell)| Blocking::start(core, bell).map_err(thread_refused);
+    let blocking: Result<Vec<_>, _> = bells.iter().enumerate().map(start).collect();
     Ok(Arc::new(Node {
         fingerprint: config.fingerprint(),
         secrets,
         members: Members::new(&config, finalized),
         lock,
         spares: Arc::new(spares),
-        metronomes: (0..cores).map(|_| Arc::new(Metronome::default())).collect(),
+        blocking: blocking?,
+        bells,
+        must_stop: AtomicBool::new(false),
         published: (0..cores).map(|_| Slot::default()).collect(),
         reports: (0..cores).map(|_| Slot::default()).collect(),
         mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
@@ -252,11 +267,9 @@ fn start_executors(
         let ends = std::mem::take(&mut lanes[index]);
         let (node, sender, cpu) = (node.clone(), sender.clone(), pinned[index]);
         let run = move || {
-            let result = make_executor(&node, cpu).and_then(|executor| {
-                node.metronomes[index].starts_here();
-                let result = executor.run(executor::run(index, node, logs, ends, socket));
-                // The process is about to exit. Dropping the executor's tasks is unnecessary and
-                // could fail.
+            let result = make_executor(cpu).and_then(|executor| {
+                let result = executor.run(async { executor::run(index, node, logs, ends, socket) });
+                // The process is about to exit, so the executor needs no clean-up.
                 std::mem::forget(executor);
                 result
             });
@@ -272,15 +285,10 @@ fn start_executors(
 }
 
 /// Pins this thread to a CPU and makes its executor.
-fn make_executor(node: &Node, cpu: usize) -> Result<LocalExecutor, ConfigError> {
-    let mut builder = LocalExecutorBuilder::new(Placement::Fixed(cpu))
+fn make_executor(cpu: usize) -> Result<LocalExecutor, ConfigError> {
+    let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu))
         .preempt_timer(PREEMPT_TIMER)
-        .io_memory(IO_MEMORY)
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(BLOCKING_THREADS));
-    let spin = Duration::from_micros(node.config.cores.spin_us);
-    if !spin.is_zero() {
-        builder = builder.spin_before_park(spin);
-    }
+        .io_memory(IO_MEMORY);
     builder.make().map_err(|error| {
         let rule = "an executor must start on its CPU";
         let value = format!("{cpu} ({error})");
@@ -299,7 +307,7 @@ fn wait(
     let stops = signals.listen().map_err(thread_refused)?;
     let mut is_ready = false;
     let signal = loop {
-        if let Ok(signal) = stops.recv_timeout(LOOK) {
+        if let Ok(signal) = stops.recv_timeout(if is_ready { LOOK_LATER } else { LOOK }) {
             break signal;
         }
         // An executor ends before a signal only if it could not start.
@@ -313,9 +321,8 @@ fn wait(
     };
     tracing::info!(signal, "stopping");
     manager.tell(notify::STOPPING);
-    node.metronomes
-        .iter()
-        .for_each(|metronome| metronome.stop());
+    node.must_stop.store(true, Ordering::Release);
+    node.bells.iter().for_each(|bell| bell.ring());
     let deadline = Instant::now() + STOP_TIMEOUT;
     for _ in 0..node.config.cores.count {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -295,8 +295,7 @@ fn connections_that_find_no_descriptor_are_told_and_counted() {
     assert!(node.stop().success());
 }
 
-/// Raises the open-file limit to its maximum, for this process and the node that it starts. The
-/// node uses two descriptors per connection.
+/// Raises the open-file limit to its maximum, for this process and the node that it starts.
 fn raise_file_limit() {
     let mut limit = libc::rlimit {
         rlim_cur: 0,

@@ -10,6 +10,7 @@ use super::driver::Core;
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
 use super::status;
+use super::tasks::yield_if_needed;
 use crate::config::{self, Config};
 use crate::limits;
 use crate::shard::event::BlocksWanted;
@@ -42,7 +43,7 @@ pub(super) async fn serve(
         if !reader.wait_while(has_enough).await {
             return Ok(());
         }
-        glommio::yield_if_needed().await;
+        yield_if_needed().await;
         incoming = reader.frame().await?;
     }
 }

@@ -1,31 +1,30 @@
 //! The send queue of one TCP connection, and the task that writes it to the socket.
 //!
-//! A connection has a reading task and a writing task, each with its own descriptor of the socket.
-//! The writer passes headers and payloads straight from their buffers to one `sendmsg`, without a
-//! copy. A buffer is held until its bytes are sent. Killing a connection shuts the socket down,
-//! which wakes and ends both tasks. Read `reader.rs` for the reading task.
+//! A connection has a reading task and a writing task. The writer passes headers and payloads
+//! straight from their buffers to one `sendmsg`, without a copy. A buffer is held until its bytes
+//! are sent. Killing a connection shuts the socket down, which wakes and ends both tasks. Read
+//! `reader.rs` for the reading task.
 
 use super::buffers::Pool;
 use super::driver::Core;
 use super::local::Signal;
+use super::meeting::Agreed;
+use super::socket::Socket;
+use super::tasks::yield_if_needed;
 use crate::buffers::Buffers;
 use crate::limits;
 use crate::shard::Part;
 use crate::types::{ConnectionId, LogId, NodeId, Time};
 use crate::wire::body::{Body, Channel, Error};
 use crate::wire::code::Code;
-use futures_lite::AsyncWrite;
-use glommio::net::TcpStream;
-use rustix::net::{SendAncillaryBuffer, SendFlags, Shutdown, sendmsg, shutdown};
+use rustix::net::Shutdown;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, RawFd};
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 /// Pieces of memory given to one `sendmsg`.
@@ -56,7 +55,7 @@ pub(super) enum Kind {
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) address: SocketAddr,
-    fd: RawFd,
+    socket: Socket,
     pub(super) kind: Cell<Kind>,
     /// Deadline for the awaited input: the first frame, the reply to our first frame, the rest of a
     /// payload, or the remote close.
@@ -64,6 +63,8 @@ pub(super) struct Connection {
     /// The connection was accepted but has sent no frame yet, or is from a peer that has not
     /// authenticated yet. It is evicted first at the connection limit.
     pub(super) is_unheard: Cell<bool>,
+    /// The member list that both nodes had when they made the connection.
+    pub(super) agreed: Cell<Agreed>,
     queue: RefCell<VecDeque<Frame>>,
     /// Memory held by the send queue. A buffer counts in full, once for each frame.
     held_bytes: Cell<usize>,
@@ -117,16 +118,17 @@ impl Connection {
     pub(super) fn new(
         id: ConnectionId,
         address: SocketAddr,
-        stream: &TcpStream,
+        socket: Socket,
         (due_by, core_queued_bytes): (Time, Rc<Cell<usize>>),
     ) -> Connection {
         Connection {
             id,
             address,
-            fd: stream.as_raw_fd(),
+            socket,
             kind: Cell::new(Kind::New),
             due_by: Cell::new(Some(due_by)),
             is_unheard: Cell::new(false),
+            agreed: Cell::new(None),
             queue: RefCell::default(),
             held_bytes: Cell::new(0),
             core_queued_bytes,
@@ -260,8 +262,7 @@ impl Connection {
     /// Half-closes the socket after the queue has drained. Input is read and discarded for a while,
     /// because closing with unread bytes would reset the connection and lose the data just sent.
     fn end_sending(&self, now: Time) {
-        // It fails only if the connection has ended already.
-        let _ = shutdown(self.socket(), Shutdown::Write);
+        self.socket.shut_down(Shutdown::Write);
         self.due_by.set(Some(now.plus_us(LINGER_US)));
     }
 
@@ -270,15 +271,13 @@ impl Connection {
         if self.dead.replace(true) {
             return;
         }
-        let _ = shutdown(self.socket(), Shutdown::Both);
+        self.socket.shut_down(Shutdown::Both);
         self.writable.notify();
         self.progress.notify();
     }
 
-    /// The socket. Do not use it after `kill` has returned.
-    fn socket(&self) -> BorrowedFd<'_> {
-        // SAFETY: the reading task owns the descriptor, and kills the connection before closing.
-        unsafe { BorrowedFd::borrow_raw(self.fd) }
+    pub(super) fn socket(&self) -> &Socket {
+        &self.socket
     }
 
     /// Subtracts a sent or dropped frame from the counts of queued bytes.
@@ -337,7 +336,7 @@ impl Frame {
 }
 
 /// The writing task of a connection.
-pub(super) async fn write_all(core: Rc<Core>, connection: Rc<Connection>, mut stream: TcpStream) {
+pub(super) async fn write_all(core: Rc<Core>, connection: Rc<Connection>) {
     loop {
         wait_for_work(&connection).await;
         if connection.is_dead() {
@@ -347,25 +346,15 @@ pub(super) async fn write_all(core: Rc<Core>, connection: Rc<Connection>, mut st
             connection.end_sending(core.clock.now());
             break;
         }
-        let began = Instant::now();
-        let gathered = gather(&core, &connection);
-        core.usage.note_handed_over(&connection, began);
-        let count = match gathered {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                wait_for_room(&core, &connection, &mut stream).await
-            }
-            done => done,
-        };
-        match count {
+        match poll_fn(|context| gather(&core, &connection, context)).await {
             Ok(count) => advance(&core, &connection, count),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => {
                 tracing::debug!(%error, peer = %connection.address, "connection lost");
                 connection.kill();
                 break;
             }
         }
-        glommio::yield_if_needed().await;
+        yield_if_needed().await;
     }
 }
 
@@ -381,8 +370,12 @@ async fn wait_for_work(connection: &Connection) {
     .await;
 }
 
-/// Sends as much of the queue as the socket takes.
-fn gather(core: &Core, connection: &Connection) -> io::Result<usize> {
+/// Sends as much of the queue as the socket takes, once it has room.
+fn gather(core: &Core, connection: &Connection, context: &Context<'_>) -> Poll<io::Result<usize>> {
+    if connection.is_dead() {
+        return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+    }
+    let began = Instant::now();
     let pool = core.pool.borrow();
     let queue = connection.queue.borrow();
     let mut pieces = Vec::with_capacity(PIECES);
@@ -396,28 +389,9 @@ fn gather(core: &Core, connection: &Connection) -> io::Result<usize> {
             pieces.push(IoSlice::new(piece));
         }
     }
-    let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-    let control = &mut SendAncillaryBuffer::default();
-    Ok(sendmsg(connection.socket(), &pieces, control, flags)?)
-}
-
-/// Waits until the socket takes the first piece of the queue, in whole or in part.
-async fn wait_for_room(
-    core: &Core,
-    connection: &Connection,
-    stream: &mut TcpStream,
-) -> io::Result<usize> {
-    poll_fn(|context| {
-        if connection.is_dead() {
-            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
-        }
-        let pool = core.pool.borrow();
-        let queue = connection.queue.borrow();
-        let front = queue.front().expect("only this task removes frames");
-        let piece = front.rest(&pool).next().expect("a queued frame has a rest");
-        Pin::new(&mut *stream).poll_write(context, piece)
-    })
-    .await
+    let sent = connection.socket.poll_write(context, &pieces);
+    core.usage.note_handed_over(connection, began);
+    sent
 }
 
 /// Advances the queue by `count` sent bytes and releases the buffers of completed frames.
@@ -444,19 +418,6 @@ fn advance(core: &Core, connection: &Connection, count: usize) {
     for (teller, bytes) in told {
         core.payload_left(connection.id, teller, bytes);
     }
-}
-
-/// The descriptor of a stream; glommio does not implement `AsFd`.
-pub(super) fn socket_of(stream: &TcpStream) -> BorrowedFd<'_> {
-    // SAFETY: the stream keeps its descriptor open while it is borrowed.
-    unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }
-}
-
-/// A second descriptor of a stream's socket, for the other task.
-pub(super) fn second_stream(stream: &TcpStream) -> io::Result<TcpStream> {
-    let fd = socket_of(stream).try_clone_to_owned()?.into_raw_fd();
-    // SAFETY: the new descriptor belongs to nobody else.
-    Ok(unsafe { TcpStream::from_raw_fd(fd) })
 }
 
 #[cfg(test)]

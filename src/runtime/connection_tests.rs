@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::runtime::buffers::Pool;
-use glommio::LocalExecutor;
+use crate::runtime::event_loop::tests::small_ring;
 
 const BUFFER: usize = 1 << 20;
 
@@ -14,28 +14,28 @@ fn standing(kind: Kind, test: impl FnOnce(&Connection, &mut Pool)) {
 
 /// One connection of each of these kinds, on which nothing is ever sent.
 fn all_standing<const N: usize>(kinds: [Kind; N], test: impl FnOnce([&Connection; N], &mut Pool)) {
-    LocalExecutor::default().run(async {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let mut open = Vec::new();
-        for kind in kinds {
-            let stream = TcpStream::connect(address).await.unwrap();
-            let (id, due) = (ConnectionId(open.len() as u64), (Time(0), Rc::default()));
-            let connection = Connection::new(id, address, &stream, due);
-            connection.kind.set(kind);
-            open.push((stream, connection));
-        }
-        let mut pool = Pool::new(128 << 20);
-        test(std::array::from_fn(|index| &open[index].1), &mut pool);
-        for (_, connection) in &open {
-            connection.drop_queue(&mut pool);
-            assert_eq!(connection.held_bytes.get(), 0);
-            assert!(!connection.must_take_answers());
-        }
-        pool.trim();
-        pool.trim();
-        assert_eq!(pool.allocated(), 0, "every buffer came back");
-    });
+    let ring = small_ring();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut open = Vec::new();
+    for kind in kinds {
+        let stream = std::net::TcpStream::connect(address).unwrap();
+        let socket = Socket::new(&ring, stream.into()).unwrap();
+        let (id, due) = (ConnectionId(open.len() as u64), (Time(0), Rc::default()));
+        let connection = Connection::new(id, address, socket, due);
+        connection.kind.set(kind);
+        open.push(connection);
+    }
+    let mut pool = Pool::new(128 << 20);
+    test(std::array::from_fn(|index| &open[index]), &mut pool);
+    for connection in &open {
+        connection.drop_queue(&mut pool);
+        assert_eq!(connection.held_bytes.get(), 0);
+        assert!(!connection.must_take_answers());
+    }
+    pool.trim();
+    pool.trim();
+    assert_eq!(pool.allocated(), 0, "every buffer came back");
 }
 
 /// Queues a frame whose payload is `parts` slices of one buffer, ten bytes each.

@@ -5,13 +5,16 @@
 //! next connection. The backoff starts short, so nodes that start together connect quickly. If a
 //! host name has several addresses, they share one timeout. Read `names.rs` and `peer.rs` next.
 
-use super::connection::{Connection, second_stream, write_all};
+use super::connection::{Connection, write_all};
 use super::driver::Core;
 use super::names;
 use super::peer::{self, hello, no_log};
 use super::reader::{ReadError, Reader};
 use super::refusals::Met;
 use super::server::tune;
+use super::socket::Socket;
+use super::tasks::spawn;
+use super::timer::sleep;
 use super::trust::{self, Distrust};
 use crate::limits;
 use crate::shard::Event;
@@ -21,8 +24,6 @@ use crate::types::{LogId, NodeId};
 use crate::wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
-use glommio::net::TcpStream;
-use glommio::timer::sleep;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
@@ -87,7 +88,7 @@ pub(super) async fn dial_for_shards(core: Rc<Core>) {
     loop {
         let asked = std::mem::take(&mut *core.dials.queue.borrow_mut());
         for (local, target) in asked {
-            glommio::spawn_local(data(core.clone(), local, target)).detach();
+            spawn(data(core.clone(), local, target));
         }
         core.dials.signal.wait().await;
     }
@@ -154,7 +155,7 @@ pub(super) async fn control(
                     let next = control(core.clone(), node, more, others.clone());
                     others.set(more + 1);
                     let boxed: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(next);
-                    glommio::spawn_local(boxed).detach();
+                    spawn(boxed);
                 }
                 let logs = peer::shared_logs(&core, cores, peer_core);
                 run(&core, dialed, node, Channel::Control, logs).await;
@@ -239,10 +240,8 @@ async fn dial_address(
     log: LogId,
     (address, longest): (SocketAddr, Duration),
 ) -> Result<Dialed, Refusal> {
-    let stream = TcpStream::connect_timeout(address, longest).await;
-    let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
-    tune(core, &stream);
-    let (connection, mut reader) = open(core, stream, address)?;
+    let socket = Socket::connect(&core.ring, address, longest).await?;
+    let (connection, mut reader) = open(core, socket, address);
     match greet(core, &connection, &mut reader, (hello, log)).await {
         Ok(cores) => Ok(Dialed {
             connection,
@@ -265,22 +264,18 @@ async fn dial_address(
 /// authentication.
 pub(super) fn open(
     core: &Rc<Core>,
-    stream: TcpStream,
+    socket: Socket,
     address: SocketAddr,
-) -> io::Result<(Rc<Connection>, Reader)> {
+) -> (Rc<Connection>, Reader) {
+    tune(core, &socket);
     let by = core.clock.now().plus_us(limits::HANDSHAKE_MS * 1000);
-    let writing = second_stream(&stream)?;
     let id = core.new_connection_id();
-    let connection = Rc::new(Connection::new(
-        id,
-        address,
-        &stream,
-        (by, core.queued_bytes.clone()),
-    ));
+    let connection = Connection::new(id, address, socket, (by, core.queued_bytes.clone()));
+    let connection = Rc::new(connection);
     core.connections.borrow_mut().insert(id, connection.clone());
-    glommio::spawn_local(write_all(core.clone(), connection.clone(), writing)).detach();
-    let reader = Reader::new(core.clone(), connection.clone(), stream);
-    Ok((connection, reader))
+    spawn(write_all(core.clone(), connection.clone()));
+    let reader = Reader::new(core.clone(), connection.clone());
+    (connection, reader)
 }
 
 /// Sends Hello and authenticates if challenged. Returns the peer's core count.

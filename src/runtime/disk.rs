@@ -6,10 +6,11 @@
 //! sectors (`unreadable.rs`).
 
 use super::buffers::Pool;
+use super::event_loop::SharedRing;
 use super::files::{Job, Place, disk_error, file_name};
 use super::links::{Change, Line, OwnWrite, is_linked};
 use super::local::Signal;
-use super::ring::{Ring, Transfer};
+use super::ring::Transfer;
 use super::spares::Spares;
 use super::unreadable::{Around, is_unreadable};
 use crate::buffers::Buffers;
@@ -114,7 +115,7 @@ impl Requests {
 }
 
 pub(super) struct Disk {
-    ring: Ring,
+    ring: SharedRing,
     operations: Vec<Option<Operation>>,
     unused: Vec<usize>,
     logs: Vec<Log>,
@@ -206,7 +207,7 @@ impl Operation {
 }
 
 impl Disk {
-    pub(super) fn new(ring: Ring, spares: Arc<Spares>) -> Disk {
+    pub(super) fn new(ring: SharedRing, spares: Arc<Spares>) -> Disk {
         Disk {
             ring,
             operations: Vec::new(),
@@ -418,27 +419,16 @@ impl Disk {
         } else {
             self.operations[name] = operation;
         }
-        self.ring.push(transfer, name as u64);
-    }
-
-    /// Hands what was started to the kernel.
-    pub(super) fn submit(&mut self) {
-        self.ring.submit();
-    }
-
-    /// Whether `submit` must be called again because the kernel did not accept all operations.
-    pub(super) fn must_ask_again(&mut self) -> bool {
-        self.ring.must_ask_again()
+        self.ring.borrow_mut().transfer(transfer, name as u64);
     }
 
     /// The next transfer that has ended; its buffer is no longer held.
     pub(super) fn completed(&mut self, pool: &mut Pool) -> Option<Done> {
-        let (name, mut count) = self.ring.completion()?;
+        let (name, mut count) = self.ring.borrow_mut().transferred()?;
         let slot = &mut self.operations[name as usize];
         let under_way = slot.as_mut().expect("an operation ends once");
         if let Some(next) = under_way.read_around(count) {
-            self.ring.push(next, name);
-            self.ring.submit();
+            self.ring.borrow_mut().transfer(next, name);
             return self.completed(pool);
         }
         let operation = slot.take().expect("just seen");

@@ -4,6 +4,7 @@
 //! ring until they complete.
 
 use super::*;
+use crate::runtime::event_loop::tests::small_ring;
 use crate::shard::FileEntry;
 use crate::types::BlockNo;
 use std::path::Path;
@@ -35,9 +36,7 @@ impl Rig {
         };
         let found = place.prepare().unwrap();
         let spares = Spares::open(&directory.path().join("spare"), SEGMENT, 1).unwrap();
-        let lock = std::fs::File::open(directory.path()).unwrap();
-        let (ring, _eventfd) = Ring::new(8, &[0], lock.as_raw_fd()).unwrap();
-        let mut disk = Disk::new(ring, Arc::new(spares));
+        let mut disk = Disk::new(small_ring(), Arc::new(spares));
         let checkpoint = place.path(FileName::Checkpoint);
         let checkpoint = crate::runtime::files::open_direct(&checkpoint, false, true).unwrap();
         disk.add_log(place.clone(), checkpoint);
@@ -58,7 +57,7 @@ impl Rig {
 
     fn start(&mut self, operation: DiskOp) {
         self.disk.start(0, operation, &mut self.pool);
-        self.disk.submit();
+        self.disk.ring.borrow_mut().enter(false);
     }
 
     /// The next operation that ends, by its ticket.
@@ -76,7 +75,7 @@ impl Rig {
             }
             assert!(Instant::now() < until, "the disk does not answer");
             std::thread::sleep(Duration::from_micros(100));
-            self.disk.submit();
+            self.disk.ring.borrow_mut().enter(false);
         }
     }
 

@@ -6,15 +6,19 @@
 //! status and applies operators' requests. No `RefCell` is borrowed across an await. An append goes
 //! on to `shard.rs`.
 
+use super::blocking::Blocking;
 use super::buffers::Pool;
 use super::connection::{Connection, Kind, Teller};
 use super::dial::Target;
 use super::disk::{Disk, Outcome};
+use super::event_loop::SharedRing;
 use super::handoff::{self, Handoffs};
 use super::local::{Clock, Signal};
 use super::node::Node;
 use super::refusals::{Met, Refusals};
 use super::resources;
+use super::tasks::yield_if_needed;
+use super::timer::sleep;
 use super::twins::Twins;
 use super::usage::{Usage, thread_cpu_ns};
 use crate::limits;
@@ -27,7 +31,6 @@ use crate::wire::body::{Body, Channel};
 use crate::wire::code::Code;
 use crate::wire::message::{Message, Severity};
 use crate::wire::topology::Version;
-use glommio::timer::Timer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -52,13 +55,14 @@ pub(super) struct Core {
     pub(super) index: usize,
     pub(super) node: Arc<Node>,
     pub(super) clock: Clock,
+    pub(super) ring: SharedRing,
     pub(super) pool: RefCell<Pool>,
     pub(super) disk: RefCell<Disk>,
     shards: RefCell<Vec<Local>>,
     logs: Vec<LogId>,
     pub(super) connections: RefCell<BTreeMap<ConnectionId, Rc<Connection>>>,
     next_connection: Cell<u64>,
-    /// Signalled when there may be disk completions or shard actions to collect.
+    /// Signalled when there may be shard actions to collect.
     work: Signal,
     deadline: Cell<Option<Time>>,
     deadline_moved: Signal,
@@ -101,7 +105,7 @@ impl Core {
     pub(super) fn new(
         index: usize,
         node: Arc<Node>,
-        (pool, disk, handoffs): (Pool, Disk, Handoffs),
+        (ring, pool, disk, handoffs): (SharedRing, Pool, Disk, Handoffs),
         shards: Vec<(LogId, ReplicatedLog)>,
         clock: Clock,
     ) -> Core {
@@ -115,6 +119,7 @@ impl Core {
             index,
             node,
             clock,
+            ring,
             pool: RefCell::new(pool),
             disk: RefCell::new(disk),
             shards: RefCell::new(shards.into_iter().map(local).collect()),
@@ -278,12 +283,19 @@ impl Core {
 
     /// The task that collects and carries out the shards' actions. It never ends.
     pub(super) async fn collect_for_ever(self: Rc<Core>) {
-        loop {
-            self.work.wait().await;
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        self.ring.borrow_mut().wake_on_transfers(waker);
+        poll_fn(|context| {
+            self.work.take();
             self.collect();
-            self.node.metronomes[self.index].turned();
-            glommio::yield_if_needed().await;
-        }
+            if self.work.take() {
+                context.waker().wake_by_ref();
+            } else {
+                self.work.register(context.waker());
+            }
+            Poll::Pending
+        })
+        .await
     }
 
     /// Processes disk completions, then executes the shards' actions.
@@ -299,10 +311,6 @@ impl Core {
             if idle {
                 break;
             }
-        }
-        self.disk.borrow_mut().submit();
-        if self.disk.borrow_mut().must_ask_again() {
-            self.work.notify();
         }
         self.note_deadline();
         let done = self.stopping.get() && self.shards.borrow().iter().all(|local| local.stopped);
@@ -433,9 +441,9 @@ impl Core {
         }
     }
 
-    /// Wakes the collecting task, because disk operations may have completed.
-    pub(super) fn disk_is_ready(&self) {
-        self.work.notify();
+    /// The threads that run this core's blocking work.
+    pub(super) fn blocking(&self) -> &Blocking {
+        &self.node.blocking[self.index]
     }
 
     /// A blocking thread has carried out a request.
@@ -640,7 +648,7 @@ impl Core {
 
     /// The task that fires the shards' timers. It never ends.
     pub(super) async fn keep_time(self: Rc<Core>) {
-        let mut timer = Timer::new(Duration::ZERO);
+        let mut timer = sleep(Duration::ZERO);
         let mut armed = None;
         loop {
             poll_fn(|context| {
@@ -650,7 +658,7 @@ impl Core {
                     return Poll::Pending;
                 };
                 if armed.is_none_or(|armed| deadline < armed) {
-                    timer = Timer::new(self.clock.until(deadline).max(SHORTEST_WAIT));
+                    timer = sleep(self.clock.until(deadline).max(SHORTEST_WAIT));
                     armed = Some(deadline);
                 }
                 Pin::new(&mut timer).poll(context)
@@ -666,7 +674,7 @@ impl Core {
             }
             // Nothing was due: the deadline has moved on since the timer was armed.
             self.note_deadline();
-            glommio::yield_if_needed().await;
+            yield_if_needed().await;
         }
     }
 }

@@ -8,38 +8,35 @@ use super::buffers::Pool;
 use super::dial;
 use super::disk::Disk;
 use super::driver::Core;
+use super::event_loop::{self, SharedRing};
 use super::files::{Place, open_direct, refused_file};
 use super::handoff::{self, Handoffs};
 use super::local::Clock;
-use super::metronome::Metronome;
 use super::node::Node;
 use super::preflight::{self, refused_address};
 use super::ring::Ring;
 use super::server;
+use super::socket::Socket;
+use super::tasks::spawn;
+use super::timer::sleep;
+use super::{bell, blocking};
 use crate::config::{Config, ConfigError, Kind};
 use crate::limits;
 use crate::shard::{
     FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
 };
 use crate::types::LogId;
-use glommio::io::BufferedFile;
-use glommio::net::TcpListener;
-use glommio::timer::sleep;
-use socket2::Socket;
 use std::cell::{Cell, RefCell};
-use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Operations in the ring at once; more wait in a queue.
+/// Disk operations in the ring at once; more wait in a queue.
 const RING_DEPTH: u32 = 256;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
-/// Blocking threads of a core, and so file operations at once.
-pub(super) const BLOCKING_THREADS: usize = 2;
 /// How long a stopping node waits for its queued answers to be sent.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
@@ -51,34 +48,36 @@ pub(super) struct Prepared {
 }
 
 /// Runs a core until it has stopped cleanly.
-pub(super) async fn run(
+pub(super) fn run(
     index: usize,
     node: Arc<Node>,
     prepared: Vec<Prepared>,
     lanes: handoff::Ends,
-    socket: Socket,
+    socket: socket2::Socket,
 ) -> Result<(), ConfigError> {
-    let fail = |error: io::Error| {
-        let rule = "io_uring and eventfd must work";
+    let ring = Ring::new(RING_DEPTH, &node.cpus, node.lock.as_raw_fd()).map_err(|error| {
         let fix = preflight::ring_fix(&error);
-        ConfigError::new("io_uring", error, rule, fix)
-    };
-    // This must precede any await. If the executor parks (sleeps) this early, only the wake-up
-    // thread (`metronome.rs`) can wake it.
-    let started = listen_to_metronome(&node.metronomes[index]);
-    // The first park takes about 10 ms. Do it now, while no request is waiting.
-    sleep(Duration::from_millis(1)).await;
-    let (ring, eventfd) = Ring::new(RING_DEPTH, &node.cpus, node.lock.as_raw_fd()).map_err(fail)?;
-    let core = build(index, node, ring, prepared, lanes)?;
+        ConfigError::new("io_uring", error, "each core needs a ring", fix)
+    })?;
+    let ring = Rc::new(RefCell::new(ring));
+    let bell = node.bells[index].clone();
+    let spin = Duration::from_micros(node.config.cores.spin_us);
+    let core = build(index, node, &ring, prepared, lanes)?;
+    event_loop::run(&ring, &bell, spin, serve(core, socket))
+}
+
+/// The first task of a core. It starts the others, and ends after a clean stop.
+async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigError> {
     // Publish a status before the port opens.
     core.publish();
-    started.replace(Some(core.clone()));
-    start_tasks(&core, eventfd);
+    start_tasks(&core);
     let address = listen(&core, socket)?;
-    tracing::info!(core = index, %address, "listening");
+    tracing::info!(core = core.index, %address, "listening");
+    let node = &core.node;
+    bell::listen(|| node.must_stop.load(Ordering::Acquire).then_some(())).await;
+    core.stop();
     core.stopped.wait().await;
     // Keep answering requests that other cores pass on, until all cores have stopped.
-    let node = &core.node;
     node.cores_stopped.fetch_add(1, Ordering::AcqRel);
     while node.cores_stopped.load(Ordering::Acquire) < node.config.cores.count {
         sleep(Duration::from_millis(1)).await;
@@ -98,12 +97,12 @@ pub(super) async fn run(
 fn build(
     index: usize,
     node: Arc<Node>,
-    ring: Ring,
+    ring: &SharedRing,
     prepared: Vec<Prepared>,
     lanes: handoff::Ends,
 ) -> Result<Rc<Core>, ConfigError> {
     let clock = Clock::new();
-    let mut disk = Disk::new(ring, node.spares.clone());
+    let mut disk = Disk::new(ring.clone(), node.spares.clone());
     let mut shards = Vec::new();
     for log in prepared {
         let path = log.place.path(FileName::Checkpoint);
@@ -116,7 +115,13 @@ fn build(
     let budget = limits::core_buffer_bytes(&buffer_needs(&node.config, shards.len()));
     let pool = Pool::new(budget);
     let handoffs = Handoffs::new(lanes);
-    let core = Core::new(index, node, (pool, disk, handoffs), shards, clock);
+    let core = Core::new(
+        index,
+        node,
+        (ring.clone(), pool, disk, handoffs),
+        shards,
+        clock,
+    );
     Ok(Rc::new(core))
 }
 
@@ -186,67 +191,38 @@ fn started_at() -> u64 {
     since.map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// Starts the task that the wake-up thread (`metronome.rs`) wakes. The caller stores the core in
-/// the returned slot once the core exists.
-fn listen_to_metronome(metronome: &Arc<Metronome>) -> Rc<RefCell<Option<Rc<Core>>>> {
-    let started = Rc::new(RefCell::new(None));
-    let (metronome, listener) = (metronome.clone(), started.clone());
-    glommio::spawn_local(async move {
-        let core = || -> Option<Rc<Core>> { listener.borrow().clone() };
-        let stop = || core().map(|core| core.stop()).is_some();
-        let hear = || core().iter().for_each(|core| handoff::hear(core));
-        metronome.listen(stop, hear).await;
-    })
-    .detach();
-    started
-}
-
-fn start_tasks(core: &Rc<Core>, eventfd: OwnedFd) {
-    glommio::spawn_local(core.clone().collect_for_ever()).detach();
-    glommio::spawn_local(core.clone().keep_time()).detach();
-    glommio::spawn_local(hear_completions(core.clone(), eventfd)).detach();
-    for _ in 0..BLOCKING_THREADS {
-        glommio::spawn_local(carry_out_requests(core.clone())).detach();
+fn start_tasks(core: &Rc<Core>) {
+    spawn(core.clone().collect_for_ever());
+    spawn(core.clone().keep_time());
+    for _ in 0..blocking::THREADS {
+        spawn(carry_out_requests(core.clone()));
     }
     handoff::start(core);
-    glommio::spawn_local(server::watch(core.clone())).detach();
-    glommio::spawn_local(dial::dial_for_shards(core.clone())).detach();
+    spawn(server::watch(core.clone()));
+    spawn(dial::dial_for_shards(core.clone()));
     let config = &core.node.config;
     let peers = config.cluster.members().into_iter();
     // Only the node with the lower id dials, so two cores share one control connection. With two
     // connections, each side could pick a different one as current and miss the other's heartbeats.
     for node in peers.filter(|node| *node > config.node.id) {
         let known_cores = Rc::new(Cell::new(1));
-        glommio::spawn_local(dial::control(core.clone(), node, 0, known_cores)).detach();
+        spawn(dial::control(core.clone(), node, 0, known_cores));
     }
 }
 
 /// Opens the port.
-fn listen(core: &Rc<Core>, socket: Socket) -> Result<std::net::SocketAddr, ConfigError> {
+fn listen(core: &Rc<Core>, socket: socket2::Socket) -> Result<std::net::SocketAddr, ConfigError> {
     let address = socket
         .local_addr()
         .ok()
         .and_then(|address| address.as_socket());
     let address = address.expect("a bound socket has an address");
-    socket
+    let listener = socket
         .listen(BACKLOG)
-        .map_err(|error| refused_address(address, &error))?;
-    // SAFETY: the descriptor was given up by `socket` and belongs to nobody else.
-    let listener = unsafe { TcpListener::from_raw_fd(socket.into_raw_fd()) };
-    glommio::spawn_local(server::accept(core.clone(), listener)).detach();
+        .and_then(|()| Socket::new(&core.ring, socket));
+    let listener = listener.map_err(|error| refused_address(address, &error))?;
+    spawn(server::accept(core.clone(), listener));
     Ok(address)
-}
-
-/// Waits for completions of the ring: never ends.
-async fn hear_completions(core: Rc<Core>, eventfd: OwnedFd) {
-    // SAFETY: the descriptor was given up by `eventfd` and belongs to nobody else.
-    let file = unsafe { BufferedFile::from_raw_fd(eventfd.into_raw_fd()) };
-    loop {
-        if let Err(error) = file.read_at(0, size_of::<u64>()).await {
-            tracing::debug!(%error, "the ring's eventfd");
-        }
-        core.disk_is_ready();
-    }
 }
 
 /// Hands file operations to a blocking thread, one at a time: never ends.
@@ -254,9 +230,7 @@ async fn carry_out_requests(core: Rc<Core>) {
     let requests = core.disk.borrow().requests();
     loop {
         let request = requests.next().await;
-        let outcome = glommio::executor()
-            .spawn_blocking(move || request.carry_out())
-            .await;
+        let outcome = core.blocking().run(move || request.carry_out()).await;
         core.disk_finished(outcome);
     }
 }

@@ -8,10 +8,12 @@
 //! A connection's requests stay in order for each shard. The owning core learns of a disconnect
 //! only after the connection's last request.
 
+use super::bell;
 use super::connection::{Connection, Teller};
 use super::driver::Core;
 use super::lane::{Receiver, Sender, lane};
 use super::local::{Line, Signal};
+use super::tasks::{spawn, yield_if_needed};
 use crate::buffers::Buffers;
 use crate::limits;
 use crate::shard::{Event, Part, Request};
@@ -170,8 +172,8 @@ impl Handoffs {
     }
 }
 
-/// Handles a wake-up by waking the tasks that can proceed. Cheap when there is no work.
-pub(super) fn hear(core: &Core) {
+/// Handles a ring of the bell by waking the tasks that can proceed.
+fn hear(core: &Core) {
     for (index, neighbour) in core.handoffs.neighbours() {
         pay(core, index, neighbour);
         if !neighbour.lanes.asks_in.is_empty() {
@@ -190,10 +192,15 @@ pub(super) fn hear(core: &Core) {
 /// Starts the tasks of this core's lanes.
 pub(super) fn start(core: &Rc<Core>) {
     for (index, _) in core.handoffs.neighbours() {
-        glommio::spawn_local(take_asks(core.clone(), index)).detach();
-        glommio::spawn_local(send_answers(core.clone(), index)).detach();
-        glommio::spawn_local(take_answers(core.clone(), index)).detach();
+        spawn(take_asks(core.clone(), index));
+        spawn(send_answers(core.clone(), index));
+        spawn(take_answers(core.clone(), index));
     }
+    let core = core.clone();
+    spawn(bell::listen(move || {
+        hear(&core);
+        None
+    }));
 }
 
 /// Hands a request to the core that owns its log. Waits for room in the lane before copying the
@@ -248,7 +255,7 @@ pub(super) async fn leave(core: &Core, connection: &Connection) {
 
 fn send_ask(core: &Core, owner: usize, ask: Ask, bytes: usize) {
     core.handoffs.with(owner).lanes.asks_out.send(ask, bytes);
-    core.node.metronomes[owner].poke();
+    core.node.bells[owner].ring();
 }
 
 /// Waits for room in the request lane. Returns false if a connection is given and dies first.
@@ -316,10 +323,10 @@ async fn take_asks(core: Rc<Core>, from: usize) {
         })
         .await;
         if wanted {
-            core.node.metronomes[from].poke();
+            core.node.bells[from].ring();
         }
         take_in(&core, from, ask).await;
-        glommio::yield_if_needed().await;
+        yield_if_needed().await;
     }
 }
 
@@ -434,10 +441,10 @@ async fn send_answers(core: Rc<Core>, to: usize) {
             payload,
         };
         neighbour.lanes.answers_out.send(answer, bytes);
-        core.node.metronomes[to].poke();
+        core.node.bells[to].ring();
         core.memory_may_have_come_back();
         neighbour.asked.notify();
-        glommio::yield_if_needed().await;
+        yield_if_needed().await;
     }
 }
 
@@ -454,7 +461,7 @@ async fn take_answers(core: Rc<Core>, from: usize) {
         })
         .await;
         if wanted {
-            core.node.metronomes[from].poke();
+            core.node.bells[from].ring();
         }
         let Answer {
             request,
@@ -466,6 +473,6 @@ async fn take_answers(core: Rc<Core>, from: usize) {
             let head = body.encode(request.correlation, log, payload.len());
             connection.send_bytes(head, payload, Teller::Owner(from, log));
         }
-        glommio::yield_if_needed().await;
+        yield_if_needed().await;
     }
 }

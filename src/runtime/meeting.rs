@@ -19,12 +19,9 @@ use crate::wire::code::Code;
 use crate::wire::disks::{Member, Membership, Outcome};
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// Limit on exchanges. Two nodes need three, or more if other nodes change the lists meanwhile.
 const ROUNDS: usize = 16;
-/// Interval between checks for a changed member list.
-const LOOK: Duration = Duration::from_millis(50);
 
 /// The member list's change count when a connection was made. None if the peer does not support
 /// member lists.
@@ -121,9 +118,7 @@ async fn write(
     write: impl FnOnce(&Node) -> io::Result<()> + Send + 'static,
 ) -> io::Result<()> {
     let node = core.node.clone();
-    let written = glommio::executor()
-        .spawn_blocking(move || write(&node))
-        .await;
+    let written = core.blocking().run(move || write(&node)).await;
     written.inspect_err(|error| {
         let path = core.node.config.node.data_dir.join("members.toml");
         let path = path.display();
@@ -137,22 +132,9 @@ impl From<io::Error> for Distrust {
     }
 }
 
-/// Whether the list of members has changed since a connection was made.
-pub(super) fn is_outdated(core: &Core, agreed: Agreed) -> bool {
+/// Whether the member list has changed since a connection was made. The connection must then be
+/// closed, so that the nodes reconnect and compare again.
+pub(super) fn is_outdated(core: &Core, connection: &Connection) -> bool {
+    let agreed = connection.agreed.get();
     agreed.is_some_and(|changes| changes != core.node.members.changes())
-}
-
-/// Closes a connection when the member list changes, so that the nodes reconnect and compare again.
-pub(super) fn end_when_outdated(core: &Rc<Core>, connection: &Rc<Connection>, agreed: Agreed) {
-    if agreed.is_none() {
-        return;
-    }
-    let (core, connection) = (core.clone(), connection.clone());
-    let watch = async move {
-        while !connection.is_dead() && !is_outdated(&core, agreed) {
-            glommio::timer::sleep(LOOK).await;
-        }
-        connection.kill();
-    };
-    glommio::spawn_local(watch).detach();
 }

@@ -5,6 +5,7 @@
 //! one per cluster node. If a look-up fails or takes too long, the dial uses the addresses from the
 //! last successful one. Read `dial.rs` for how the addresses are tried.
 
+use super::timer::sleep;
 use crate::limits::{LOOK_UP_AGAIN_MS, LOOK_UP_MS};
 use std::collections::BTreeMap;
 use std::io;
@@ -116,7 +117,7 @@ pub(super) async fn addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Some(found) = answer(address, asked) {
             return found;
         }
-        glommio::timer::sleep(LOOK).await;
+        sleep(LOOK).await;
     }
 }
 

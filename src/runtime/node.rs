@@ -3,8 +3,9 @@
 //! After the start, each core updates counters and publishes its own snapshot here. No core waits
 //! for another core.
 
+use super::bell::Bell;
+use super::blocking::Blocking;
 use super::members::Members;
-use super::metronome::Metronome;
 use super::preflight::Connections;
 use super::spares::Spares;
 use crate::config::Config;
@@ -14,7 +15,7 @@ use crate::types::NodeId;
 use crate::wire::trust::Secrets;
 use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Instant;
 
 /// One node.
@@ -29,8 +30,12 @@ pub(super) struct Node {
     /// The lock of the data directory, held until the process ends.
     pub(super) lock: File,
     pub(super) spares: Arc<Spares>,
-    /// One for each core.
-    pub(super) metronomes: Vec<Arc<Metronome>>,
+    /// The bell that wakes each core.
+    pub(super) bells: Vec<Arc<Bell>>,
+    /// The blocking threads of each core.
+    pub(super) blocking: Vec<Blocking>,
+    /// A signal has asked the node to stop.
+    pub(super) must_stop: AtomicBool,
     /// The shard statuses that each core last published.
     pub(super) published: Vec<Slot<Vec<LogStatus>>>,
     /// The report that each core last published.

@@ -13,6 +13,8 @@ use super::driver::Core;
 use super::meeting::{self, Agreed};
 use super::reader::{Incoming, ReadError, Reader};
 use super::refusals::Met;
+use super::tasks::yield_if_needed;
+use super::timer::sleep;
 use super::trust::{self, Distrust};
 use crate::limits;
 use crate::shard::Event;
@@ -223,7 +225,7 @@ async fn keep_away(
     } else if refused.is_some() {
         // Only an operator can fix this, so delay the retry.
         let ms = core.node.config.link.retry_backoff_ms;
-        glommio::timer::sleep(Duration::from_millis(ms)).await;
+        sleep(Duration::from_millis(ms)).await;
     }
     ended
 }
@@ -244,13 +246,13 @@ async fn take_frames(
         channel,
         dialed,
     });
+    connection.agreed.set(agreed);
     let _connected = core.node.members.connected(node);
     meeting::found(core, None).await?;
-    meeting::end_when_outdated(core, connection, agreed);
     for local in logs {
         introduce(core, connection, local);
     }
-    read_frames(core, connection, reader, dialed, agreed).await
+    read_frames(core, connection, reader, dialed).await
 }
 
 /// Delivers frames until the connection ends.
@@ -259,11 +261,10 @@ pub(super) async fn read_frames(
     connection: &Rc<Connection>,
     reader: &mut Reader,
     dialed: bool,
-    agreed: Agreed,
 ) -> Result<(), ReadError> {
     let mut is_blank = connection.member().is_some() && core.node.members.standing().is_new;
     loop {
-        glommio::yield_if_needed().await;
+        yield_if_needed().await;
         if !dialed && !reader.wait_while(Connection::must_take_answers).await {
             return Ok(());
         }
@@ -272,7 +273,7 @@ pub(super) async fn read_frames(
             meeting::take_part(core).await?;
             is_blank = false;
         }
-        if meeting::is_outdated(core, agreed) {
+        if meeting::is_outdated(core, connection) {
             connection.kill();
         }
         if connection.is_ending() || !handle(core, connection, reader, incoming).await? {

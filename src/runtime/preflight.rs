@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 /// The locked-memory limit that the executors require, regardless of actual use.
 const MEMLOCK_LEAST: u64 = 512 << 10;
 
-/// Sizes in bytes of the queues and submission entries of an executor's rings. The disk ring is
-/// last.
+/// Sizes in bytes of the queues and submission entries of an executor's rings: glommio's three,
+/// then the core's own (`ring.rs`).
 const RINGS: [(u64, u64); 4] = [(4672, 8192), (4672, 8192), (4672, 8192), (9280, 16_384)];
 
 /// How long to retry a port that is in use, before assuming that another process owns it.
@@ -56,7 +56,7 @@ pub fn io_uring() -> Result<(), ConfigError> {
     Err(ConfigError::new("io_uring", error, rule, fix))
 }
 
-/// The io_uring operations that glommio and the disk ring (`ring.rs`) need.
+/// The io_uring operations that glommio and the core's ring (`ring.rs`) need.
 #[rustfmt::skip]
 const OPERATIONS: [(u8, &str); 23] = [
     (opcode::Nop::CODE, "NOP"),
@@ -183,9 +183,8 @@ pub fn raise_open_files() -> Option<usize> {
 
 /// Raises the soft open-file limit to the hard limit and derives the connection limits from it.
 /// Each log gets one descriptor per file plus three. A quarter of the remainder is reserved for
-/// future segments, so that clients never starve a log. The rest goes to connections, two
-/// descriptors each. Fails if the limit is too low for the logs and peers. Warns if it allows fewer
-/// connections than usual.
+/// future segments, so that clients never starve a log. The rest goes to connections. Fails if the
+/// limit is too low for the logs and peers. Warns if it allows fewer connections than usual.
 pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
     let usual = CORE_CONNECTIONS + CORE_CONNECTIONS_MORE;
     let cores = config.cores.count;
@@ -200,11 +199,11 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
     let of_log = |log: LogId| 3 + files_in(&config.node.data_dir.join(log.to_string()));
     let own = logs.map(of_log).sum::<usize>() + CORE_DESCRIPTORS * cores + PROCESS_DESCRIPTORS;
     let rest = most.saturating_sub(own);
-    let all = usual.min((rest - rest / 4) / 2 / cores);
+    let all = usual.min((rest - rest / 4) / cores);
     if all < 2 * config.cluster.nodes.len() {
         let value = most.to_string();
         let rule = format!(
-            "the logs and ports of this node take {own} descriptors, and each connection two more"
+            "the logs and ports of this node take {own} descriptors, and each connection one more"
         );
         let fix = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
         return Err(ConfigError::new("limit of open files", value, rule, fix));

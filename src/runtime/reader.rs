@@ -6,18 +6,16 @@
 
 use super::connection::Connection;
 use super::driver::Core;
+use super::tasks::yield_if_needed;
 use crate::buffers::Buffers;
 use crate::limits::{BLOCK_HEADER, FRAME_HEADER, READ_BUFFER_BYTES};
 use crate::types::{BufferId, padded};
 use crate::wire::block;
 use crate::wire::body::{Body, BodyError};
 use crate::wire::frame::{self, FrameError, FrameHeader};
-use futures_lite::AsyncRead;
-use glommio::net::TcpStream;
 use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -28,7 +26,6 @@ const DIRECT_BYTES: usize = READ_BUFFER_BYTES / 4;
 pub(super) struct Reader {
     core: Rc<Core>,
     connection: Rc<Connection>,
-    stream: TcpStream,
     buffer: Vec<u8>,
     filled: Range<usize>,
 }
@@ -58,11 +55,10 @@ impl From<io::Error> for ReadError {
 }
 
 impl Reader {
-    pub(super) fn new(core: Rc<Core>, connection: Rc<Connection>, stream: TcpStream) -> Reader {
+    pub(super) fn new(core: Rc<Core>, connection: Rc<Connection>) -> Reader {
         Reader {
             core,
             connection,
-            stream,
             buffer: vec![0; READ_BUFFER_BYTES],
             filled: 0..0,
         }
@@ -98,10 +94,9 @@ impl Reader {
         }
         while self.filled.len() < count {
             let end = self.filled.end;
-            let stream = &mut self.stream;
+            let socket = self.connection.socket();
             let space = &mut self.buffer[end..];
-            let received =
-                poll_fn(|context| Pin::new(&mut *stream).poll_read(context, space)).await?;
+            let received = poll_fn(|context| socket.poll_read(context, space)).await?;
             if received == 0 {
                 let between = self.filled.is_empty();
                 return if between || self.connection.is_dead() {
@@ -141,11 +136,11 @@ impl Reader {
     }
 
     async fn receive(&mut self, buffer: BufferId, range: Range<usize>) -> io::Result<usize> {
-        let (core, stream) = (&self.core, &mut self.stream);
+        let (core, socket) = (&self.core, self.connection.socket());
         let received = poll_fn(|context| {
             let mut pool = core.pool.borrow_mut();
             let target = &mut pool.bytes_mut(buffer)[range.clone()];
-            Pin::new(&mut *stream).poll_read(context, target)
+            socket.poll_read(context, target)
         })
         .await?;
         if received == 0 {
@@ -172,7 +167,7 @@ impl Reader {
         self.filled = 0..0;
         while matches!(self.fill(1).await, Ok(true)) {
             self.filled = 0..0;
-            glommio::yield_if_needed().await;
+            yield_if_needed().await;
         }
     }
 
@@ -206,7 +201,7 @@ impl Reader {
             left -= rest;
             self.zero(buffer, at + used..at + padded(used));
             at += padded(used);
-            glommio::yield_if_needed().await;
+            yield_if_needed().await;
         }
         if at < room {
             self.zero(buffer, at..room);

@@ -1,26 +1,55 @@
-//! A second io_uring per core, for reading and writing parts of buffers.
+//! The io_uring of one core. All waiting happens here: for the disk, for sockets and for the clock.
 //!
-//! glommio writes only whole buffers and reads into its own memory, which would cost a copy of most
-//! blocks. This ring takes addresses, and wakes the executor through an eventfd. The caller,
-//! `disk.rs`, keeps buffer and file alive until the operation completes.
+//! A *transfer* reads or writes a file at an address; `disk.rs` keeps buffer and file alive until it
+//! completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at a given
+//! time. Operations are only queued, and [`Ring::enter`] submits them all with one system call.
+//! Read `event_loop.rs` next.
 
-use io_uring::{IoUring, opcode, squeue, types};
-use rustix::event::{EventfdFlags, eventfd};
-use std::collections::VecDeque;
+use io_uring::types::Timespec;
+use io_uring::{EnterFlags, IoUring, opcode, squeue, types};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::RawFd;
+use std::task::Waker;
+use std::time::Instant;
 
-/// The ring of one core.
+/// The top two bits of an operation's `user_data` give its kind.
+const KIND: u64 = 3 << 62;
+const TRANSFER: u64 = 0;
+const POLL: u64 = 1 << 62;
+const ALARM: u64 = 2 << 62;
+const CANCEL: u64 = 3 << 62;
+
+/// The ring of one core. Only the thread that made it may use it.
 pub(super) struct Ring {
     ring: IoUring,
-    waiting: VecDeque<squeue::Entry>,
-    /// Operations submitted whose completion has not been read yet. At most `depth`, so the
-    /// completion queue cannot overflow.
+    /// Operations that go to the kernel with the next `enter`.
+    queued: VecDeque<squeue::Entry>,
+    /// Transfers that wait because `depth` transfers are in flight.
+    held_back: VecDeque<squeue::Entry>,
     in_flight: usize,
     depth: usize,
+    /// Name and result of each transfer that has ended.
+    transferred: VecDeque<(u64, i32)>,
+    transfer_waker: Option<Waker>,
+    polls: BTreeMap<PollId, Waker>,
+    /// Pending alarms, the earliest last.
+    alarms: Vec<Alarm>,
+    last_number: u64,
 }
 
-/// One operation for the ring.
+/// Names a poll. Ids are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PollId(u64);
+
+struct Alarm {
+    name: u64,
+    at: Instant,
+    /// The kernel reads this when the alarm is submitted, so it must not move.
+    _after: Box<Timespec>,
+}
+
+/// One operation on a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Transfer {
     /// Writes memory to a file.
@@ -56,15 +85,19 @@ pub(super) enum Transfer {
 }
 
 impl Ring {
-    /// Creates a ring for `depth` operations and the eventfd that signals its completions. Kernel
-    /// workers may run on any of `cpus`; by default they would share the executor's CPU. The ring
-    /// keeps `lock`, the data directory's lock file, open until the last operation completes. So
-    /// even after a kill, no new process can use the directory while writes are in flight.
-    pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<(Ring, OwnedFd)> {
-        let quiet = IoUring::builder().setup_coop_taskrun().build(depth);
-        let ring = quiet.or_else(|_| IoUring::new(depth))?;
-        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
-        ring.submitter().register_eventfd(eventfd.as_raw_fd())?;
+    /// Creates a ring for `depth` transfers at once. Kernel workers may run on any of `cpus`; by
+    /// default they would share the executor's CPU. The ring keeps `lock`, the data directory's lock
+    /// file, open until the last operation completes. So even after a kill, no new process can use
+    /// the directory while writes are in flight.
+    pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<Ring> {
+        // Completions should not interrupt a running core. Linux 6.1 can hold them until `enter`,
+        // and Linux 5.19 until the next system call.
+        let mut deferred = IoUring::builder();
+        let deferred = deferred.setup_single_issuer().setup_defer_taskrun();
+        let ring = deferred
+            .build(depth)
+            .or_else(|_| IoUring::builder().setup_coop_taskrun().build(depth))
+            .or_else(|_| IoUring::new(depth))?;
         ring.submitter().register_files(&[lock])?;
         // SAFETY: a cpu_set_t is a bit set of integers; all zeros is the empty set.
         let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
@@ -75,18 +108,24 @@ impl Ring {
         if let Err(error) = ring.submitter().register_iowq_aff(&set) {
             tracing::debug!(%error, "kernel workers stay on the executor's CPU");
         }
-        let ring = Ring {
+        Ok(Ring {
             ring,
-            waiting: VecDeque::new(),
+            queued: VecDeque::new(),
+            held_back: VecDeque::new(),
             in_flight: 0,
             depth: depth as usize,
-        };
-        Ok((ring, eventfd))
+            transferred: VecDeque::new(),
+            transfer_waker: None,
+            polls: BTreeMap::new(),
+            alarms: Vec::new(),
+            last_number: 0,
+        })
     }
 
-    /// Queues an operation whose completion will carry `name`. The caller must keep the memory and
-    /// the file unchanged until then.
-    pub(super) fn push(&mut self, transfer: Transfer, name: u64) {
+    /// Queues a transfer whose result will carry `name`. The caller must keep the memory and the
+    /// file unchanged until then.
+    pub(super) fn transfer(&mut self, transfer: Transfer, name: u64) {
+        assert!(name & KIND == TRANSFER, "a name has at most 62 bits");
         let entry = match transfer {
             Transfer::Write {
                 fd,
@@ -108,56 +147,131 @@ impl Ring {
                 .build(),
             Transfer::Sync { fd } => opcode::Fsync::new(types::Fd(fd)).build(),
         };
-        self.waiting.push_back(entry.user_data(name));
+        self.held_back.push_back(entry.user_data(name));
+        self.let_transfer_in();
     }
 
-    /// Submits as many queued operations as the completion queue has room for. The rest wait for
-    /// completions.
-    pub(super) fn submit(&mut self) {
-        while !self.waiting.is_empty() && self.in_flight < self.depth {
-            let mut queue = self.ring.submission();
-            while self.in_flight < self.depth
-                && let Some(entry) = self.waiting.front()
-            {
-                // SAFETY: the caller of `push` keeps memory and file alive until the completion.
-                if unsafe { queue.push(entry) }.is_err() {
-                    break;
-                }
-                self.waiting.pop_front();
-                self.in_flight += 1;
+    fn let_transfer_in(&mut self) {
+        if self.in_flight < self.depth
+            && let Some(entry) = self.held_back.pop_front()
+        {
+            self.queued.push_back(entry);
+            self.in_flight += 1;
+        }
+    }
+
+    /// The next transfer that has ended: its name, and bytes or a negative errno.
+    pub(super) fn transferred(&mut self) -> Option<(u64, i32)> {
+        self.transferred.pop_front()
+    }
+
+    /// Wakes this task whenever a transfer ends, from now on.
+    pub(super) fn wake_on_transfers(&mut self, waker: Waker) {
+        self.transfer_waker = Some(waker);
+    }
+
+    fn new_name(&mut self, kind: u64) -> u64 {
+        self.last_number += 1;
+        kind | self.last_number
+    }
+
+    /// Wakes a task once, when `fd` has one of these `poll(2)` events, an error or a hang-up.
+    pub(super) fn poll(&mut self, fd: RawFd, events: u32, waker: &Waker) -> PollId {
+        let id = PollId(self.new_name(POLL));
+        let entry = opcode::PollAdd::new(types::Fd(fd), events).build();
+        self.queued.push_back(entry.user_data(id.0));
+        self.polls.insert(id, waker.clone());
+        id
+    }
+
+    /// Whether a poll is still pending. If so, it will wake `waker`.
+    pub(super) fn is_polling(&mut self, id: PollId, waker: &Waker) -> bool {
+        let known = self.polls.get_mut(&id);
+        known.map(|known| known.clone_from(waker)).is_some()
+    }
+
+    /// Ends a poll. A pending poll keeps its socket open, even after the descriptor is closed.
+    pub(super) fn cancel(&mut self, id: PollId) {
+        if self.polls.remove(&id).is_some() {
+            let entry = opcode::PollRemove::new(id.0).build();
+            self.queued.push_back(entry.user_data(CANCEL));
+        }
+    }
+
+    /// Makes sure that a wait ends at `at` or before. Alarms are never cancelled: one needless
+    /// wake-up costs less than resetting a hardware timer for every wait.
+    pub(super) fn alarm(&mut self, at: Instant) {
+        if self.alarms.last().is_some_and(|alarm| alarm.at <= at) {
+            return;
+        }
+        let name = self.new_name(ALARM);
+        let after = Box::new(Timespec::from(at.saturating_duration_since(Instant::now())));
+        let entry = opcode::Timeout::new(&raw const *after).build();
+        self.queued.push_back(entry.user_data(name));
+        self.alarms.push(Alarm {
+            name,
+            at,
+            _after: after,
+        });
+    }
+
+    /// Submits the queued operations and takes in all completions. If `wait` is set, it first
+    /// sleeps until an operation completes or a signal arrives.
+    pub(super) fn enter(&mut self, wait: bool) {
+        let mut queue = self.ring.submission();
+        while let Some(entry) = self.queued.front() {
+            // SAFETY: the caller of `transfer` keeps memory and file alive until the completion,
+            // and `alarms` keeps each alarm's time. Other operations use no memory.
+            if unsafe { queue.push(entry) }.is_err() {
+                break;
             }
-            drop(queue);
-            if !self.enter() {
-                return;
-            }
+            self.queued.pop_front();
         }
-        if !self.ring.submission().is_empty() {
-            self.enter();
+        let count = queue.len() as u32;
+        drop(queue);
+        // GETEVENTS also fetches completions that were deferred or did not fit the queue.
+        let mut flags = EnterFlags::GETEVENTS;
+        if self.in_flight == 0 && self.ring.params().is_feature_no_iowait() {
+            // Otherwise `top` shows an idle core as waiting for the disk.
+            flags |= EnterFlags::NO_IOWAIT;
+        }
+        // The kernel does not wait unless it has accepted all `count` entries.
+        let least = u32::from(wait && self.queued.is_empty());
+        let submitter = self.ring.submitter();
+        // SAFETY: the flags ask for no further argument.
+        let entered =
+            unsafe { submitter.enter::<libc::sigset_t>(count, least, flags.bits(), None) };
+        if let Err(error) = entered {
+            let errno = error.raw_os_error();
+            let passes = matches!(errno, Some(libc::EAGAIN | libc::EBUSY | libc::EINTR));
+            assert!(passes, "io_uring_enter: {error}");
+        }
+        while let Some((name, result)) = self.next_completion() {
+            self.complete(name, result);
         }
     }
 
-    /// Submits the queued entries. Returns whether the kernel accepted any.
-    fn enter(&mut self) -> bool {
-        match self.ring.submit() {
-            Ok(count) => count > 0,
-            Err(error) => match error.raw_os_error() {
-                Some(libc::EAGAIN | libc::EBUSY | libc::EINTR) => false,
-                _ => panic!("io_uring_enter: {error}"),
-            },
-        }
-    }
-
-    /// The next operation that has ended: its name, and bytes or a negative errno.
-    pub(super) fn completion(&mut self) -> Option<(u64, i32)> {
+    fn next_completion(&mut self) -> Option<(u64, i32)> {
         let entry = self.ring.completion().next()?;
-        self.in_flight -= 1;
         Some((entry.user_data(), entry.result()))
     }
 
-    /// Whether the kernel left entries unsubmitted despite having room. The caller must retry,
-    /// because no completion will signal this.
-    pub(super) fn must_ask_again(&mut self) -> bool {
-        !self.ring.submission().is_empty()
-            || (!self.waiting.is_empty() && self.in_flight < self.depth)
+    fn complete(&mut self, name: u64, result: i32) {
+        match name & KIND {
+            TRANSFER => {
+                self.in_flight -= 1;
+                self.let_transfer_in();
+                self.transferred.push_back((name, result));
+                self.transfer_waker.iter().for_each(Waker::wake_by_ref);
+            }
+            // The task's next system call on the descriptor reports any error.
+            POLL => {
+                if let Some(waker) = self.polls.remove(&PollId(name)) {
+                    waker.wake();
+                }
+            }
+            ALARM => self.alarms.retain(|alarm| alarm.name != name),
+            _ => {}
+        }
     }
 }

@@ -4,20 +4,23 @@
 //! (`peer.rs`); any other is a client (`client.rs`). An invalid frame gets an error and closes the
 //! connection. A connection that never sends anything times out.
 
-use super::connection::{Connection, Kind, socket_of};
+use super::connection::{Connection, Kind};
 use super::dial::open;
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
-use super::{client, handoff, peer, star};
+use super::socket::Socket;
+use super::tasks::spawn;
+use super::timer::sleep;
+use super::{client, handoff, meeting, peer, star};
 use crate::limits;
 use crate::types::{LogId, Time};
 use crate::wire::body::{Body, Channel};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
-use glommio::net::{TcpListener, TcpStream};
-use glommio::timer::sleep;
+use futures_lite::future::yield_now;
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::Cell;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,37 +37,32 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The accepting task: ends with the process.
-pub(super) async fn accept(core: Rc<Core>, listener: TcpListener) {
+pub(super) async fn accept(core: Rc<Core>, listener: Socket) {
     loop {
-        match listener.shared_accept().await {
-            Ok(accepted) => {
-                let stream = accepted.bind_to_executor();
-                core.node.counters.accepted.fetch_add(1, Ordering::Relaxed);
-                if core.stopping.get() {
-                    continue;
-                }
-                if !make_place(&core).await {
-                    note_full(&core);
-                    continue;
-                }
-                tune(&core, &stream);
-                if let Ok(address) = stream.peer_addr() {
-                    match open(&core, stream, address) {
-                        Ok((connection, reader)) => {
-                            connection.is_unheard.set(true);
-                            glommio::spawn_local(serve(core.clone(), connection, reader)).detach();
-                        }
-                        Err(error) => note_not_accepted(&core, &error.to_string()),
-                    }
-                }
-            }
+        match listener.accept(&core.ring).await {
+            Ok((socket, address)) => admit(&core, socket, address).await,
             Err(error) => {
                 note_not_accepted(&core, &error.to_string());
                 sleep(PAUSE_AFTER_ERROR).await;
             }
         }
-        glommio::yield_if_needed().await;
+        // Let the new connection read its first frame, before a later one can evict it as silent.
+        yield_now().await;
     }
+}
+
+/// Starts to serve an accepted connection, or closes it.
+async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
+    core.node.counters.accepted.fetch_add(1, Ordering::Relaxed);
+    if core.stopping.get() {
+        return;
+    }
+    if !make_place(core).await {
+        return note_full(core);
+    }
+    let (connection, reader) = open(core, socket, address);
+    connection.is_unheard.set(true);
+    spawn(serve(core.clone(), connection, reader));
 }
 
 /// Finds a slot for one more connection; false if there is none. At the limit, it evicts the oldest
@@ -137,11 +135,10 @@ fn note_full(core: &Core) {
 }
 
 /// Sets the socket options common to all connections.
-pub(super) fn tune(core: &Core, stream: &TcpStream) {
+pub(super) fn tune(core: &Core, socket: &Socket) {
     let rpc_timeout = Duration::from_millis(core.node.config.link.rpc_timeout_ms);
     let user_timeout = USER_TIMEOUT.max(rpc_timeout);
-    let fd = socket_of(stream);
-    let socket = SockRef::from(&fd);
+    let socket = SockRef::from(socket);
     let keepalive = TcpKeepalive::new()
         .with_time(user_timeout)
         .with_interval(user_timeout / 4);
@@ -236,8 +233,8 @@ pub(super) async fn end(
     }
 }
 
-/// The task that kills connections whose first frame or close is overdue. It also runs operator
-/// commands, publishes the core's status and frees idle buffers. It never ends.
+/// The task that kills connections that are overdue, or were made under an old member list. It also
+/// runs operator commands, publishes the core's status and frees idle buffers. It never ends.
 pub(super) async fn watch(core: Rc<Core>) {
     let mut view = Default::default();
     let mut trim_at = core.clock.now();
@@ -246,8 +243,10 @@ pub(super) async fn watch(core: Rc<Core>) {
         let now = core.clock.now();
         let overdue: Vec<Rc<Connection>> = {
             let connections = core.connections.borrow();
-            let late =
-                |connection: &&Rc<Connection>| connection.due_by.get().is_some_and(|by| by < now);
+            let late = |connection: &&Rc<Connection>| {
+                connection.due_by.get().is_some_and(|by| by < now)
+                    || meeting::is_outdated(&core, connection)
+            };
             connections.values().filter(late).cloned().collect()
         };
         overdue.iter().for_each(|connection| connection.kill());

@@ -96,7 +96,7 @@ pub(super) async fn serve(
             dialed,
         },
     );
-    peer::read_frames(core, connection, reader, dialed, None).await
+    peer::read_frames(core, connection, reader, dialed).await
 }
 
 /// Sends each log of this core a summary of the star state of all the node's logs, if it differs
