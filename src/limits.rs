@@ -349,8 +349,12 @@ pub const SPARE_BYTES: u64 = 1 << 30;
 /// Bytes of a spare zeroed at once while logs are written. A log write waits for one slice at most.
 pub const ZERO_SLICE: usize = 64 << 10;
 
-/// Bytes of spares zeroed for each byte that logs write meanwhile: enough for the next file to be
-/// ready before it is needed.
+/// Log writes from this size on earn no zeroing. A zeroed file saves each write one update of the
+/// file system's metadata, and for a large write that costs less than writing every byte twice.
+pub const ZERO_FOR_WRITES_BELOW: usize = 64 << 10;
+
+/// Bytes of spares zeroed for each byte of small log writes: enough for the next file to be ready
+/// before it is needed.
 pub const ZERO_SHARE: u64 = 2;
 
 /// Queue files (rings) of one forwarding task: one per entry, each for `capacity` references. Entry

@@ -24,7 +24,6 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Instant;
 
@@ -262,9 +261,6 @@ impl Disk {
                 len,
                 ..
             } => {
-                self.spares
-                    .log_bytes
-                    .fetch_add(len as u64, Ordering::Relaxed);
                 let open = self.open_file(log, file);
                 if self.logs[log].lines.contains_key(&file) || is_linked(&open.file) {
                     let bytes = &pool.bytes(buffer)[start..start + len];
@@ -400,8 +396,8 @@ impl Disk {
         transfer: Transfer,
     ) {
         let write = matches!(transfer, Transfer::Write { .. });
-        if write {
-            self.spares.log_writes.fetch_add(1, Ordering::Relaxed);
+        if let Transfer::Write { len, .. } = transfer {
+            self.spares.write_begins(len as usize);
         }
         let operation = Some(Operation {
             log,
@@ -450,7 +446,7 @@ impl Disk {
             pool.unhold(buffer);
         }
         if let Some(began) = operation.write_began {
-            self.spares.log_writes.fetch_sub(1, Ordering::Relaxed);
+            self.spares.write_ends();
             let took_us = began.elapsed().as_micros() as u64;
             let log = &mut self.logs[operation.log];
             log.writes.record(took_us);

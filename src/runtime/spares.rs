@@ -1,9 +1,10 @@
 //! Keeps zeroed segment files ready in `data/spare/`.
 //!
-//! Overwriting written space changes no metadata, so it is up to four times faster than writing to
-//! space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
-//! Under load it zeroes small slices between the logs' writes, in proportion to the bytes written.
-//! If no spare is ready, a log gets a *cold* file, which is only allocated; a counter shows this.
+//! Overwriting written space changes no metadata, so a small write is up to four times faster than
+//! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
+//! Under load it zeroes slices between the logs' writes, in proportion to the bytes of small
+//! writes. Large writes earn no zeroing, so a busy log writes each byte once. If no spare is ready,
+//! a log gets a *cold* file, which is only allocated; a counter shows this.
 //!
 //! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
 //! Everything here blocks. Read `files.rs` next.
@@ -26,8 +27,10 @@ const SLICE: usize = 1 << 20;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
 /// The disk counts as idle after this long without a log write.
 const QUIET: Duration = Duration::from_millis(100);
-/// Interval between checks of the logs' write activity.
+/// Interval between checks for a gap between the logs' writes.
 const LOOK: Duration = Duration::from_millis(2);
+/// Interval between checks while there is no credit to use a gap.
+const LOOK_FOR_CREDIT: Duration = Duration::from_millis(10);
 
 /// The spares of one node.
 #[derive(Debug)]
@@ -40,10 +43,12 @@ pub(super) struct Spares {
     target: usize,
     state: Mutex<State>,
     wanted: Condvar,
-    /// Bytes that logs have begun to write.
-    pub(super) log_bytes: AtomicU64,
+    /// Writes that logs have begun.
+    begun_writes: AtomicU64,
+    /// Bytes of the small writes among them.
+    small_bytes: AtomicU64,
     /// Writes of logs that are under way.
-    pub(super) log_writes: AtomicUsize,
+    log_writes: AtomicUsize,
     /// Segments provided from files that were zeroed ahead.
     pub(super) provided_ready: AtomicU64,
     /// Segments provided in merely allocated space.
@@ -105,7 +110,8 @@ impl Spares {
             target: affordable.min(logs * limits::SPARES_PER_LOG),
             state: Mutex::new(state),
             wanted: Condvar::new(),
-            log_bytes: AtomicU64::new(0),
+            begun_writes: AtomicU64::new(0),
+            small_bytes: AtomicU64::new(0),
             log_writes: AtomicUsize::new(0),
             provided_ready: AtomicU64::new(0),
             provided_cold: AtomicU64::new(0),
@@ -117,6 +123,27 @@ impl Spares {
     fn state(&self) -> MutexGuard<'_, State> {
         // A panic anywhere aborts the process, so the lock is never poisoned.
         self.state.lock().expect("the lock is not poisoned")
+    }
+
+    /// A log begins a write of `len` bytes. Call `write_ends` when it completes.
+    pub(super) fn write_begins(&self, len: usize) {
+        self.log_writes.fetch_add(1, Ordering::Relaxed);
+        self.begun_writes.fetch_add(1, Ordering::Relaxed);
+        if len < limits::ZERO_FOR_WRITES_BELOW {
+            self.small_bytes.fetch_add(len as u64, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn write_ends(&self) {
+        self.log_writes.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    fn activity(&self) -> Activity {
+        Activity {
+            writes: self.begun_writes.load(Ordering::Relaxed),
+            small_bytes: self.small_bytes.load(Ordering::Relaxed),
+            is_writing: self.log_writes.load(Ordering::Relaxed) > 0,
+        }
     }
 
     /// Files ready for use.
@@ -324,20 +351,29 @@ impl Spares {
     }
 }
 
+/// What the logs have written so far.
+#[derive(Clone, Copy, Debug, Default)]
+struct Activity {
+    writes: u64,
+    small_bytes: u64,
+    /// Whether a write is in flight.
+    is_writing: bool,
+}
+
 /// When the zeroing thread may write.
 struct Turns {
-    /// The value of `Spares::log_bytes` at the last check.
-    seen: u64,
-    /// When `seen` last changed.
+    /// The activity at the last check.
+    seen: Activity,
+    /// When a write was last seen.
     changed: Instant,
-    /// Zeroing credit in bytes, earned by log writes.
+    /// Zeroing credit in bytes, earned by small log writes.
     earned: u64,
 }
 
 impl Turns {
     fn new() -> Turns {
         Turns {
-            seen: 0,
+            seen: Activity::default(),
             changed: Instant::now(),
             earned: 0,
         }
@@ -346,26 +382,24 @@ impl Turns {
     /// Waits until zeroing disturbs the logs least. Returns how many bytes may be zeroed.
     fn wait(&mut self, spares: &Spares) -> usize {
         loop {
-            let written = spares.log_bytes.load(Ordering::Relaxed);
-            let is_free = spares.log_writes.load(Ordering::Relaxed) == 0;
-            if let Some(bytes) = self.look(written, is_free, Instant::now()) {
+            if let Some(bytes) = self.look(spares.activity(), Instant::now()) {
                 return bytes;
             }
-            std::thread::sleep(LOOK);
+            let has_credit = self.earned >= limits::ZERO_SLICE as u64;
+            std::thread::sleep(if has_credit { LOOK } else { LOOK_FOR_CREDIT });
         }
     }
 
-    /// Bytes that may be zeroed now, if any. `written`: bytes that the logs have written so far.
-    /// `is_free`: no log write is in flight.
-    fn look(&mut self, written: u64, is_free: bool, now: Instant) -> Option<usize> {
-        if written != self.seen {
-            // Cap the credit, or old credit would cause a burst.
-            let earned = self.earned + limits::ZERO_SHARE * (written - self.seen);
-            self.earned = earned.min(SLICE as u64);
-            (self.seen, self.changed) = (written, now);
+    /// Bytes that may be zeroed now, if any.
+    fn look(&mut self, logs: Activity, now: Instant) -> Option<usize> {
+        if logs.writes != self.seen.writes {
+            self.changed = now;
         }
+        // Cap the credit, or old credit would cause a burst.
+        let earned = self.earned + limits::ZERO_SHARE * (logs.small_bytes - self.seen.small_bytes);
+        (self.earned, self.seen) = (earned.min(SLICE as u64), logs);
         let slice = limits::ZERO_SLICE as u64;
-        if !is_free {
+        if logs.is_writing {
             None
         } else if now.duration_since(self.changed) >= QUIET {
             Some(SLICE)

@@ -125,26 +125,40 @@ fn a_file_with_a_hard_link_is_never_used_again() {
     }
 }
 
-/// While logs are writing, spares are zeroed in small slices between the writes, in proportion to
-/// the bytes written. On an idle disk they are zeroed at full speed.
+/// While logs are writing, spares are zeroed in slices between the writes, in proportion to the
+/// bytes of small writes. On an idle disk they are zeroed at full speed.
 #[test]
 fn zeroing_gives_way_to_the_logs() {
+    let place = Place::new();
+    let spares = place.spares();
     let mut turns = Turns::new();
     let start = turns.changed;
-    let at = |ms: u64| start + Duration::from_millis(ms);
+    let mut look = |ms| turns.look(spares.activity(), start + Duration::from_millis(ms));
+    let write = |count, len| {
+        for _ in 0..count {
+            spares.write_begins(len);
+            spares.write_ends();
+        }
+    };
     let slice = limits::ZERO_SLICE;
-    assert_eq!(turns.look(0, true, at(1)), None);
-    assert_eq!(turns.look(0, true, at(200)), Some(SLICE));
-    // The zeroing budget grows with the bytes written, up to one megabyte.
-    let written = slice as u64;
-    assert_eq!(turns.look(written, false, at(201)), None);
-    assert_eq!(turns.look(written, true, at(202)), Some(slice));
-    assert_eq!(turns.look(written, true, at(203)), Some(slice));
-    assert_eq!(turns.look(written, true, at(204)), None);
-    let much = 1 << 40;
-    assert_eq!(turns.look(much, true, at(205)), Some(slice));
-    assert!(turns.earned < SLICE as u64);
+    assert_eq!(look(1), None);
+    assert_eq!(look(200), Some(SLICE));
+    // Large writes earn nothing, and keep the disk from counting as idle.
+    for ms in [201, 400] {
+        write(100, limits::ZERO_FOR_WRITES_BELOW);
+        assert_eq!(look(ms), None);
+    }
+    // Each byte of small writes earns two, up to one megabyte.
+    write(slice / 4096, 4096);
+    assert_eq!(
+        [401, 402, 403].map(&mut look),
+        [Some(slice), Some(slice), None]
+    );
+    write(10_000, 4096);
+    assert_eq!(std::iter::from_fn(|| look(404)).sum::<usize>(), SLICE);
     // Nothing is zeroed while a log write is in flight, however long that lasts.
-    assert_eq!(turns.look(much, false, at(900)), None);
-    assert_eq!(turns.look(much, true, at(901)), Some(SLICE));
+    spares.write_begins(4096);
+    assert_eq!([405, 900].map(&mut look), [None, None]);
+    spares.write_ends();
+    assert_eq!(look(901), Some(SLICE));
 }
