@@ -11,9 +11,9 @@
 //! records per second of executor CPU time, and estimates the ratio on dedicated CPUs.
 //!
 //! An executor does not yield while it is measured: nothing here comes through its reactor, and an
-//! executor that yields can park with work to do (see `runtime/metronome.rs`). So sockets, rings
-//! and wake-ups are not part of the figure. The second figure is a sum over executors: it shows
-//! their contention for caches and memory, not whether the machine gave each its CPU.
+//! executor that yields can park with work to do. So sockets, rings and wake-ups are not part of
+//! the figure. The second figure is a sum over executors: it shows their contention for caches and
+//! memory, not whether the machine gave each its CPU.
 
 use glommio::{LocalExecutorBuilder, Placement};
 use millrace::buffers::Buffers;

@@ -66,6 +66,8 @@ pub(super) struct Core {
     work: Signal,
     deadline: Cell<Option<Time>>,
     deadline_moved: Signal,
+    /// Signalled when the shards' timer fires.
+    pub(super) timer_fired: Signal,
     pub(super) stopping: Cell<bool>,
     pub(super) stopped: Signal,
     /// Data connections that shards asked for.
@@ -128,6 +130,7 @@ impl Core {
             work: Signal::default(),
             deadline: Cell::new(None),
             deadline_moved: Signal::default(),
+            timer_fired: Signal::default(),
             stopping: Cell::new(false),
             stopped: Signal::default(),
             dials: Dials::default(),
@@ -674,6 +677,7 @@ impl Core {
             }
             // Nothing was due: the deadline has moved on since the timer was armed.
             self.note_deadline();
+            self.timer_fired.notify();
             yield_if_needed().await;
         }
     }

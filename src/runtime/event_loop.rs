@@ -51,6 +51,7 @@ pub(super) fn run<T: 'static>(
         }
         ring.borrow_mut().enter(sleeps);
         bell.answer();
+        timer::fire(Instant::now());
     }
 }
 

@@ -1,9 +1,9 @@
 //! The io_uring of one core. All waiting happens here: for the disk, for sockets and for the clock.
 //!
-//! A *transfer* reads or writes a file at an address; `disk.rs` keeps buffer and file alive until it
-//! completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at a given
-//! time. Operations are only queued, and [`Ring::enter`] submits them all with one system call.
-//! Read `event_loop.rs` next.
+//! A *transfer* reads or writes a file at an address; `disk.rs` keeps buffer and file alive until
+//! it completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at a
+//! given time. Operations are only queued, and [`Ring::enter`] submits them all with one system
+//! call. Read `event_loop.rs` next.
 
 use io_uring::types::Timespec;
 use io_uring::{EnterFlags, IoUring, opcode, squeue, types};
@@ -86,9 +86,9 @@ pub(super) enum Transfer {
 
 impl Ring {
     /// Creates a ring for `depth` transfers at once. Kernel workers may run on any of `cpus`; by
-    /// default they would share the executor's CPU. The ring keeps `lock`, the data directory's lock
-    /// file, open until the last operation completes. So even after a kill, no new process can use
-    /// the directory while writes are in flight.
+    /// default they would share the executor's CPU. The ring keeps `lock`, the data directory's
+    /// lock file, open until the last operation completes. So even after a kill, no new process can
+    /// use the directory while writes are in flight.
     pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<Ring> {
         // Completions should not interrupt a running core. Linux 6.1 can hold them until `enter`,
         // and Linux 5.19 until the next system call.

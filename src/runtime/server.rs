@@ -17,15 +17,17 @@ use crate::types::{LogId, Time};
 use crate::wire::body::{Body, Channel};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
-use futures_lite::future::yield_now;
+use futures_lite::future::{or, yield_now};
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-const WATCH: Duration = Duration::from_millis(100);
+/// Shortest and longest time between two rounds of `watch`. The heartbeat interval lies between.
+const WATCH_EARLIEST: Duration = Duration::from_millis(90);
+const WATCH_LATEST: Duration = Duration::from_millis(110);
 /// Time between two lines about connections that are turned away, microseconds.
 const FULL_TOLD_US: u64 = 10_000_000;
 /// Interval and number of waits for a closing connection to free its slot.
@@ -239,7 +241,7 @@ pub(super) async fn watch(core: Rc<Core>) {
     let mut view = Default::default();
     let mut trim_at = core.clock.now();
     loop {
-        sleep(WATCH).await;
+        next_round(&core).await;
         let now = core.clock.now();
         let overdue: Vec<Rc<Connection>> = {
             let connections = core.connections.borrow();
@@ -259,4 +261,16 @@ pub(super) async fn watch(core: Rc<Core>) {
         star::share_view(&core, &mut view);
         star::take_orders(&core);
     }
+}
+
+/// Waits for the next round of `watch`. It joins the shards' heartbeat timer if it can, because
+/// waking up costs an idle core more than the work itself.
+async fn next_round(core: &Core) {
+    let earliest = Instant::now() + WATCH_EARLIEST;
+    let with_shards = async {
+        while Instant::now() < earliest {
+            core.timer_fired.wait().await;
+        }
+    };
+    or(sleep(WATCH_LATEST), with_shards).await;
 }
