@@ -57,7 +57,7 @@ enum Command {
     Wait(WaitArgs),
     /// Run the benchmark cases, each on a fresh cluster of three nodes
     Bench(Box<BenchArgs>),
-    /// Try every combination of some settings, each on a fresh cluster
+    /// Find the fastest combination of some settings, each tried on a fresh cluster
     Sweep(Box<SweepArgs>),
     /// Suspend a follower under load and measure the cost to the leader
     Stall(StallArgs),

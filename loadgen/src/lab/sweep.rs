@@ -1,32 +1,64 @@
-//! `loadgen sweep`: a grid of settings, a fresh cluster and a short load for each point of it.
+//! `loadgen sweep`: a grid of settings, a fresh cluster and a short load for each run of a point.
 //!
-//! Settings that the nodes refuse are shown as refused. The result is the fastest point whose p99
-//! latency is within the bound. A grid that would exceed the time limit is refused before it
-//! starts. Use `bench.rs` to compare machines.
+//! The result is the fastest point whose p99 latency is within the bound, and its lines for the
+//! configuration file. A sweep runs every point, or searches with a quarter as many runs, or does
+//! both and compares the results. Settings that the nodes refuse are shown as refused. A sweep that
+//! would exceed the time limit is refused before it starts. Read `sweep_search.rs` next.
+
+#[path = "sweep_search.rs"]
+mod search;
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use millrace::types::whole;
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Setup};
-use super::{Load, Place, say, space, write_json};
+use super::{Load, Place, median, say, space, write_json};
 use crate::Failure;
 use crate::report::{Report, grouped};
 use crate::run::catch_signals;
+use search::{Figures, Search};
 
 /// Seconds that a point takes besides its load: start, leaders, settling, stop.
 const AROUND_S: f64 = 8.0;
 
-/// Flags of `sweep`. Lists are separated by commas; what is not named stays as it is.
+/// A search takes one run for so many points of the grid.
+const POINTS_PER_RUN: usize = 4;
+
+/// Fewer runs say too little for a search.
+const LEAST_RUNS: usize = 4;
+
+/// The share of the rate of the grid's fastest point that the search's choice must reach.
+const GOAL: f64 = 0.95;
+
+/// Which points a sweep runs.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum Mode {
+    /// Every point. Settings without a list keep their defaults
+    Grid,
+    /// A quarter as many runs. Settings without a list get a built-in one
+    Search,
+    /// The search, then its whole grid, then both results in turns
+    Compare,
+}
+
+/// Flags of `sweep`. Lists are separated by commas.
 #[derive(Args, Clone, Debug)]
 pub struct SweepArgs {
     #[command(flatten)]
     place: Place,
+    /// Which points to run
+    #[arg(long, value_enum, default_value_t = Mode::Grid)]
+    mode: Mode,
+    /// Fresh runs of each of the two results in a comparison
+    #[arg(long, default_value_t = 8, value_parser = whole(1_u16, 1000))]
+    rounds: u16,
     /// Cores of each node (cores.count)
     #[arg(long, value_delimiter = ',', value_parser = whole(0, u16::MAX))]
     cores: Vec<u16>,
@@ -69,9 +101,9 @@ pub struct SweepArgs {
     /// Highest p99 latency that the fastest point may have, milliseconds
     #[arg(long, default_value_t = 50.0)]
     p99_ms: f64,
-    /// Time limit of the whole sweep, seconds
-    #[arg(long, default_value_t = 900, value_parser = whole(0, u64::MAX))]
-    limit_s: u64,
+    /// Time limit of the whole sweep, seconds [default: 900, or 3600 for a comparison]
+    #[arg(long, value_parser = whole(0, u64::MAX))]
+    limit_s: Option<u64>,
     /// Where to write all figures
     #[arg(long)]
     json: Option<PathBuf>,
@@ -97,28 +129,45 @@ struct Row {
     refused: String,
 }
 
-impl Row {
-    fn p99_ms(&self) -> Option<f64> {
-        let report = self.report.as_ref()?;
-        Some(report.latency_ms(|latency| latency.p99))
-    }
+/// The values of each setting, in the order of the fields of [`Point`]. Empty: the default stays.
+type Lists = [Vec<u64>; 5];
+
+/// Runs a point; none once the time limit is reached.
+type Measure<'a> = dyn FnMut(Point) -> Result<Option<Row>, Failure> + 'a;
+
+/// The runs of a grid or a search, and the index of the chosen one.
+struct Found {
+    rows: Vec<Row>,
+    best: Option<usize>,
 }
 
-/// Runs the grid; whether a point within the bound was found.
+/// What a sweep prints and writes, and whether it succeeded.
+struct Outcome {
+    text: String,
+    json: Value,
+    is_success: bool,
+}
+
+/// Runs the sweep; whether a point within the bound was found, and passed the comparison if any.
 pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
-    let grid = grid(args);
+    let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64);
+    let lists = lists(args, cpus);
     let lasts = args.seconds + args.warmup;
     let valid = |seconds: f64| (0.0..=3600.0).contains(&seconds);
     if !valid(args.seconds) || !valid(args.warmup) || args.seconds <= 0.0 {
         let text = "--seconds, --warmup: at most 3600; --seconds above 0";
         return Err(Failure::BadInput(text.to_owned()));
     }
-    let whole = grid.len() as f64 * (lasts + AROUND_S);
-    if whole > args.limit_s as f64 {
+    let runs = planned_runs(args, &lists)?;
+    let is_comparison = args.mode == Mode::Compare;
+    let limit_s = args
+        .limit_s
+        .unwrap_or(if is_comparison { 3600 } else { 900 });
+    let whole = runs as f64 * (lasts + AROUND_S);
+    if whole > limit_s as f64 {
         return Err(Failure::BadInput(format!(
-            "--limit-s {}: {} points take about {whole:.0} s; raise it, or name fewer values",
-            args.limit_s,
-            grid.len()
+            "--limit-s {limit_s}: {runs} points take about {whole:.0} s; raise it, or name fewer \
+             values"
         )));
     }
     let place = args.place.checked()?;
@@ -130,47 +179,96 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
     let written = space::written(nodes, args.record_bytes, rate, lasts);
     space::check(&place.work, nodes, written)?;
     catch_signals();
-    let until = Instant::now() + Duration::from_secs(args.limit_s);
-    let mut rows = Vec::new();
-    for (index, point) in grid.iter().enumerate() {
-        if Instant::now() >= until {
+    let (start, mut number) = (Instant::now(), 0);
+    let outcome = run_mode(args, &lists, &mut |point| {
+        if start.elapsed() >= Duration::from_secs(limit_s) {
             say(&format!(
-                "time limit of {} s reached: skipping the remaining points",
-                args.limit_s
+                "time limit of {limit_s} s reached: skipping the remaining points"
             ));
-            break;
+            return Ok(None);
         }
-        say(&format!(
-            "{} of {}: {}",
-            index + 1,
-            grid.len(),
-            point.text()
-        ));
-        let row = measure(args, &place, *point)?;
+        number += 1;
+        say(&format!("{number} of {runs}: {}", point.text()));
+        let row = measure(args, &place, point)?;
         say(&format!("  {}", row.text()));
-        rows.push(row);
-    }
-    let best = fastest(&rows, args.p99_ms);
-    show(&rows, best, args)?;
+        Ok(Some(row))
+    })?;
+    let shown = io::stdout().write_all(outcome.text.as_bytes());
+    shown.map_err(Failure::failed)?;
     if let Some(path) = &args.json {
-        let all = serde_json::json!({
-            "rows": rows,
-            "p99_bound_ms": args.p99_ms,
-            "fastest": best.map(|index| &rows[index]),
-        });
-        write_json(path, &all)?;
+        write_json(path, &outcome.json)?;
     }
-    Ok(best.is_some())
+    Ok(outcome.is_success)
 }
 
-/// Every combination of the values named.
-fn grid(args: &SweepArgs) -> Vec<Point> {
-    let mut grid = vec![Point::default()];
-    let cores: Vec<u64> = args.cores.iter().map(|cores| u64::from(*cores)).collect();
-    let mut cross = |values: &[u64], set: fn(&mut Point, u64)| {
-        if values.is_empty() {
-            return;
+/// The values named. A search sorts them, and has its own for a setting that no flag names.
+fn lists(args: &SweepArgs, cpus: u64) -> Lists {
+    let mut lists = [
+        args.cores.iter().map(|cores| u64::from(*cores)).collect(),
+        args.batch_records.clone(),
+        args.batch_bytes.clone(),
+        args.batch_timeout.clone(),
+        args.write_depth.clone(),
+    ];
+    if args.mode == Mode::Grid {
+        return lists;
+    }
+    // A core without a shard has nothing to do.
+    let cores = cpus.min(args.shards.unwrap_or(args.nodes).into()).max(1);
+    // The largest batch fills at most half of a default block.
+    let records = ((512 << 10) / args.record_bytes.max(1)).clamp(1, 1000);
+    let own: [(&[&str], Vec<u64>); 5] = [
+        (
+            &["cores.count", "cores.cpus"],
+            vec![1, cores.div_ceil(2), cores],
+        ),
+        (
+            &[],
+            vec![records.div_ceil(10), records.div_ceil(3), records],
+        ),
+        (&["log.max_block_bytes"], vec![256 << 10, 1 << 20, 4 << 20]),
+        (&["log.batch_timeout_ms"], vec![1, 10]),
+        (&["log.write_depth"], vec![2, 8, 32]),
+    ];
+    for (list, (keys, values)) in lists.iter_mut().zip(own) {
+        let mut settings = args.set.iter().filter_map(|set| set.split_once('='));
+        if list.is_empty() && !settings.any(|(key, _)| keys.contains(&key)) {
+            *list = values;
         }
+        list.sort_unstable();
+        list.dedup();
+    }
+    lists
+}
+
+/// The most runs that the sweep takes.
+fn planned_runs(args: &SweepArgs, lists: &Lists) -> Result<usize, Failure> {
+    let sizes = lists.iter().map(|list| list.len().max(1));
+    let points = sizes.fold(1, usize::saturating_mul);
+    let searched = points / POINTS_PER_RUN;
+    match args.mode {
+        Mode::Grid => Ok(points),
+        _ if searched < LEAST_RUNS => Err(Failure::BadInput(format!(
+            "--mode: a search needs a grid of at least {} points, not {points}; name more values, \
+             or use --mode grid",
+            LEAST_RUNS * POINTS_PER_RUN
+        ))),
+        Mode::Search => Ok(searched),
+        Mode::Compare => Ok(points.saturating_add(searched + 2 * usize::from(args.rounds))),
+    }
+}
+
+/// Every combination of the values. The last setting changes fastest.
+fn grid(lists: &Lists) -> Vec<Point> {
+    let mut grid = vec![Point::default()];
+    let setters: [fn(&mut Point, u64); 5] = [
+        |point, value| point.cores = Some(value),
+        |point, value| point.batch_records = Some(value),
+        |point, value| point.batch_bytes = Some(value),
+        |point, value| point.batch_timeout_ms = Some(value),
+        |point, value| point.write_depth = Some(value),
+    ];
+    for (values, set) in lists.iter().zip(setters) {
         let with = |point: &Point| {
             let point = *point;
             values.iter().map(move |value| {
@@ -179,34 +277,133 @@ fn grid(args: &SweepArgs) -> Vec<Point> {
                 point
             })
         };
-        grid = grid.iter().flat_map(with).collect();
-    };
-    cross(&cores, |point, value| point.cores = Some(value));
-    cross(&args.batch_records, |point, value| {
-        point.batch_records = Some(value)
-    });
-    cross(&args.batch_bytes, |point, value| {
-        point.batch_bytes = Some(value)
-    });
-    cross(&args.batch_timeout, |point, value| {
-        point.batch_timeout_ms = Some(value)
-    });
-    cross(&args.write_depth, |point, value| {
-        point.write_depth = Some(value)
-    });
+        if !values.is_empty() {
+            grid = grid.iter().flat_map(with).collect();
+        }
+    }
     grid
+}
+
+fn run_mode(args: &SweepArgs, lists: &Lists, measure: &mut Measure) -> Result<Outcome, Failure> {
+    let bound = args.p99_ms;
+    let found = match args.mode {
+        Mode::Grid => run_grid(lists, bound, measure)?,
+        Mode::Search | Mode::Compare => run_search(lists, bound, measure)?,
+    };
+    let mut outcome = Outcome {
+        text: found.text(bound),
+        json: found.json(bound),
+        is_success: found.best.is_some(),
+    };
+    if args.mode == Mode::Compare {
+        let full = run_grid(lists, bound, measure)?;
+        outcome.text = format!("== search\n{}== grid\n{}", outcome.text, full.text(bound));
+        outcome.json["grid"] = full.json(bound);
+        compare([&found, &full], args.rounds, measure, &mut outcome)?;
+    }
+    if let Some(row) = found.chosen() {
+        let configuration = row.point.configuration();
+        outcome.text.push_str(&configuration);
+        outcome.json["configuration"] = configuration.into();
+    }
+    Ok(outcome)
+}
+
+/// Runs the points in order, until the time limit.
+fn run_all(points: &[Point], measure: &mut Measure) -> Result<Vec<Row>, Failure> {
+    let rows = points.iter().map_while(|point| measure(*point).transpose());
+    rows.collect()
+}
+
+fn run_grid(lists: &Lists, p99_ms: f64, measure: &mut Measure) -> Result<Found, Failure> {
+    let rows = run_all(&grid(lists), measure)?;
+    let best = fastest(&rows, p99_ms);
+    Ok(Found { rows, best })
+}
+
+fn run_search(lists: &Lists, p99_ms: f64, measure: &mut Measure) -> Result<Found, Failure> {
+    let grid = grid(lists);
+    let search = Search::new(&lists.each_ref().map(|list| list.len().max(1)), p99_ms);
+    let (mut runs, mut rows) = (Vec::new(), Vec::new());
+    while runs.len() < grid.len() / POINTS_PER_RUN
+        && let Some(index) = search.next(&runs)
+        && let Some(row) = measure(grid[index])?
+    {
+        runs.push((index, row.figures()));
+        rows.push(row);
+    }
+    // The choice may have run several times. Its median run within the bound represents it.
+    let choice = search.choice(&runs).map(|index| grid[index]);
+    let is_chosen = |row: &usize| Some(rows[*row].point) == choice && rows[*row].is_within(p99_ms);
+    let mut chosen: Vec<usize> = (0..rows.len()).filter(is_chosen).collect();
+    chosen.sort_by(|one, two| rows[*one].rate().total_cmp(&rows[*two].rate()));
+    let best = chosen.get(chosen.len() / 2).copied();
+    Ok(Found { rows, best })
+}
+
+/// Adds the comparison of the search's choice with the grid's to `outcome`. It needs fresh runs:
+/// the fastest run of a grid is also its luckiest.
+fn compare(
+    [search, full]: [&Found; 2],
+    rounds: u16,
+    measure: &mut Measure,
+    outcome: &mut Outcome,
+) -> Result<(), Failure> {
+    let out = &mut outcome.text;
+    let runs = [search.rows.len(), full.rows.len()];
+    let _ = writeln!(
+        out,
+        "== comparison\nthe search took {} runs, the grid {}",
+        runs[0], runs[1]
+    );
+    outcome.is_success = false;
+    let (Some(ours), Some(theirs)) = (search.chosen(), full.chosen()) else {
+        out.push_str("no comparison: both need a point within the bound; raise --p99-ms\n");
+        return Ok(());
+    };
+    // The order A B B A cancels a steady drift of the machine.
+    let turns = [ours, theirs, theirs, ours].map(|row| row.point);
+    let turns = turns.into_iter().cycle().take(2 * usize::from(rounds));
+    let turns: Vec<Point> = turns.collect();
+    let rows = run_all(&turns, measure)?;
+    if rows.len() < turns.len() {
+        out.push_str("no comparison: the time limit was reached; raise --limit-s\n");
+        return Ok(());
+    }
+    // If both chose one point, all runs count for both, and the share is 1.
+    let [ours, theirs] = [("search", ours), ("grid", theirs)].map(|(name, chosen)| {
+        let own = || rows.iter().filter(|row| row.point == chosen.point);
+        let rates: Vec<f64> = own().map(Row::rate).collect();
+        let p99s: Vec<f64> = own().filter_map(Row::p99_ms).collect();
+        let whole = |rate: f64| grouped(rate.round() as u64);
+        let _ = writeln!(
+            out,
+            "{name:<6}  {}\n        median of {} fresh runs: {} records/s ({} to {})  p99 {:.1} ms",
+            chosen.point.text(),
+            rates.len(),
+            whole(median(&rates)),
+            whole(rates.iter().copied().fold(f64::MAX, f64::min)),
+            whole(rates.iter().copied().fold(0.0, f64::max)),
+            median(&p99s)
+        );
+        median(&rates)
+    });
+    let share = ours / theirs;
+    let _ = writeln!(
+        out,
+        "the search's choice has {:.1} percent of the rate of the grid's; the goal is {:.0}",
+        100.0 * share,
+        100.0 * GOAL
+    );
+    outcome.json["comparison"] = json!({ "rows": rows, "share": share });
+    outcome.is_success = share >= GOAL;
+    Ok(())
 }
 
 /// One point on a cluster of its own.
 fn measure(args: &SweepArgs, place: &Place, point: Point) -> Result<Row, Failure> {
-    let keys = [
-        ("log.max_block_bytes", point.batch_bytes),
-        ("log.batch_timeout_ms", point.batch_timeout_ms),
-        ("log.write_depth", point.write_depth),
-    ];
-    let named = keys
-        .iter()
-        .filter_map(|(key, value)| Some(format!("{key}={}", (*value)?)));
+    let keys = point.log_keys();
+    let named = keys.map(|(key, value)| format!("log.{key}={value}"));
     let setup = Setup {
         is_star: false,
         nodes: args.nodes,
@@ -245,10 +442,9 @@ fn measure(args: &SweepArgs, place: &Place, point: Point) -> Result<Row, Failure
 
 /// The row with the most records a second among those within the bound.
 fn fastest(rows: &[Row], p99_ms: f64) -> Option<usize> {
-    let within = |row: &Row| row.p99_ms().is_some_and(|p99| p99 <= p99_ms);
-    let rate = |row: &Row| row.report.as_ref().map_or(0.0, |report| report.rates()[0]);
-    let rows = rows.iter().enumerate().filter(|(_, row)| within(row));
-    let best = rows.max_by(|(_, one), (_, two)| rate(one).total_cmp(&rate(two)));
+    let rows = rows.iter().enumerate();
+    let within = rows.filter(|(_, row)| row.is_within(p99_ms));
+    let best = within.max_by(|(_, one), (_, two)| one.rate().total_cmp(&two.rate()));
     best.map(|(index, _)| index)
 }
 
@@ -261,6 +457,36 @@ impl Point {
             ("batch-timeout", self.batch_timeout_ms),
             ("write-depth", self.write_depth),
         ]
+    }
+
+    /// The keys that it sets in the section `log`.
+    fn log_keys(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        let keys = [
+            ("max_block_bytes", self.batch_bytes),
+            ("batch_timeout_ms", self.batch_timeout_ms),
+            ("write_depth", self.write_depth),
+        ];
+        keys.into_iter()
+            .filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    /// Its settings as TOML, after an empty line. The clients' batch size is a comment.
+    fn configuration(&self) -> String {
+        let mut out = String::new();
+        if let Some(cores) = self.cores {
+            let _ = writeln!(out, "[cores]\ncount = {cores}");
+        }
+        for (index, (key, value)) in self.log_keys().enumerate() {
+            let section = if index == 0 { "[log]\n" } else { "" };
+            let _ = writeln!(out, "{section}{key} = {value}");
+        }
+        if !out.is_empty() {
+            out.insert_str(0, "\n# For the configuration file of every node:\n");
+        }
+        if let Some(records) = self.batch_records {
+            let _ = writeln!(out, "\n# Clients: send batches of {records} records.");
+        }
+        out
     }
 
     fn text(&self) -> String {
@@ -276,6 +502,25 @@ impl Point {
 }
 
 impl Row {
+    fn rate(&self) -> f64 {
+        self.report.as_ref().map_or(0.0, |report| report.rates()[0])
+    }
+
+    fn p99_ms(&self) -> Option<f64> {
+        let report = self.report.as_ref()?;
+        Some(report.latency_ms(|latency| latency.p99))
+    }
+
+    fn is_within(&self, p99_ms: f64) -> bool {
+        self.p99_ms().is_some_and(|p99| p99 <= p99_ms)
+    }
+
+    /// None if the point was refused, or nothing was acknowledged.
+    fn figures(&self) -> Option<Figures> {
+        let (rate, p99_ms) = (self.rate(), self.p99_ms()?);
+        (rate > 0.0 && p99_ms > 0.0).then_some(Figures { rate, p99_ms })
+    }
+
     fn text(&self) -> String {
         let Some(report) = &self.report else {
             return format!("refused: {}", self.refused);
@@ -290,37 +535,44 @@ impl Row {
     }
 }
 
-fn show(rows: &[Row], best: Option<usize>, args: &SweepArgs) -> Result<(), Failure> {
-    let mut out = String::new();
-    for (name, _) in Point::default().fields() {
-        let _ = write!(out, "{name:>14}");
+impl Found {
+    fn chosen(&self) -> Option<&Row> {
+        self.best.map(|index| &self.rows[index])
     }
-    out.push_str("  result\n");
-    for (index, row) in rows.iter().enumerate() {
-        for (_, value) in row.point.fields() {
-            let value = value.map_or("-".to_owned(), |value| value.to_string());
-            let _ = write!(out, "{value:>14}");
+
+    fn json(&self, bound: f64) -> Value {
+        json!({ "rows": self.rows, "p99_bound_ms": bound, "fastest": self.chosen() })
+    }
+
+    fn text(&self, bound: f64) -> String {
+        let mut out = String::new();
+        for (name, _) in Point::default().fields() {
+            let _ = write!(out, "{name:>14}");
         }
-        let mark = if best == Some(index) {
-            "  <- fastest"
-        } else {
-            ""
+        out.push_str("  result\n");
+        for (index, row) in self.rows.iter().enumerate() {
+            for (_, value) in row.point.fields() {
+                let value = value.map_or("-".to_owned(), |value| value.to_string());
+                let _ = write!(out, "{value:>14}");
+            }
+            let mark = if self.best == Some(index) {
+                "  <- fastest"
+            } else {
+                ""
+            };
+            let _ = writeln!(out, "  {}{mark}", row.text());
+        }
+        let _ = match self.chosen() {
+            Some(row) => writeln!(
+                out,
+                "fastest within a p99 of {bound} ms: {}: {}",
+                row.point.text(),
+                row.text()
+            ),
+            None => writeln!(out, "no point has a p99 within {bound} ms"),
         };
-        let _ = writeln!(out, "  {}{mark}", row.text());
+        out
     }
-    let bound = args.p99_ms;
-    let _ = match best {
-        Some(index) => writeln!(
-            out,
-            "fastest within a p99 of {bound} ms: {}: {}",
-            rows[index].point.text(),
-            rows[index].text()
-        ),
-        None => writeln!(out, "no point has a p99 within {bound} ms"),
-    };
-    io::stdout()
-        .write_all(out.as_bytes())
-        .map_err(Failure::failed)
 }
 
 #[cfg(test)]
