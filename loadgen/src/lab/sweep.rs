@@ -224,7 +224,7 @@ fn lists(args: &SweepArgs, cpus: u64) -> Lists {
         ),
         (
             &[],
-            vec![records.div_ceil(10), records.div_ceil(3), records],
+            vec![records.div_ceil(25), records.div_ceil(5), records],
         ),
         (&["log.max_block_bytes"], vec![256 << 10, 1 << 20, 4 << 20]),
         (&["log.batch_timeout_ms"], vec![1, 10]),
@@ -337,7 +337,7 @@ fn run_search(lists: &Lists, p99_ms: f64, measure: &mut Measure) -> Result<Found
     let is_chosen = |row: &usize| Some(rows[*row].point) == choice && rows[*row].is_within(p99_ms);
     let mut chosen: Vec<usize> = (0..rows.len()).filter(is_chosen).collect();
     chosen.sort_by(|one, two| rows[*one].rate().total_cmp(&rows[*two].rate()));
-    let best = chosen.get(chosen.len() / 2).copied();
+    let best = chosen.get(chosen.len().saturating_sub(1) / 2).copied();
     Ok(Found { rows, best })
 }
 

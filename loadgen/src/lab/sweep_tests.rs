@@ -99,7 +99,7 @@ fn a_search_has_its_own_lists_for_settings_that_no_flag_names() {
     assert_eq!(of(&[], 1)[0], [1]);
     assert_eq!(of(&[], 64)[0], [1, 2, 3]);
     assert_eq!(of(&["--shards", "16"], 64)[0], [1, 8, 16]);
-    assert_eq!(of(&["--record-bytes", "16384"], 2)[1], [4, 11, 32]);
+    assert_eq!(of(&["--record-bytes", "16384"], 2)[1], [2, 7, 32]);
     assert_eq!(of(&["--record-bytes", "600000"], 2)[1], [1]);
     assert_eq!(of(&["--write-depth", "8,1,8"], 2)[4], [1, 8]);
     assert!(of(&["--set", "log.write_depth=4"], 2)[4].is_empty());
@@ -117,7 +117,7 @@ fn a_search_of_a_tiny_grid_is_refused() {
 
 /// The rate of a made-up machine. It is highest for the point in `BEST`.
 fn hill(point: Point) -> f64 {
-    let fields = point.fields().into_iter().zip([2, 334, 4 << 20, 1, 8]);
+    let fields = point.fields().into_iter().zip([2, 200, 4 << 20, 1, 8]);
     let misses = fields.filter(|((_, value), best)| *value != Some(*best));
     1e6 * 0.8_f64.powi(misses.count() as i32)
 }
@@ -131,7 +131,7 @@ max_block_bytes = 4194304
 batch_timeout_ms = 1
 write_depth = 8
 
-# Clients: send batches of 334 records.
+# Clients: send batches of 200 records.
 ";
 
 /// Runs a mode on two CPUs. `rate` gets the number of earlier runs; none means the time is up.
