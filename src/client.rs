@@ -16,6 +16,8 @@ mod hub;
 mod lane;
 pub mod merge;
 mod outbox;
+#[cfg(feature = "client")]
+mod packer;
 mod pauses;
 mod producing;
 mod reading;

@@ -10,6 +10,7 @@ mod bucket;
 pub mod health;
 
 pub use crate::shard::status::{Counters, Following, LinkStatus, LinkView, LogStatus, Role};
+use crate::wire::capability::Capabilities;
 pub use behind::Behind;
 pub use bucket::{
     BUCKET_THREADS, BucketAnswer, BucketDesk, BucketOrder, BucketReport, BucketWish, TaskReport,
@@ -37,9 +38,9 @@ pub trait Board: Send + Sync {
     /// The mailbox for changes of the star.
     fn star_orders(&self) -> &Mailbox<StarOrder>;
 
-    /// Makes all of this node's capabilities mandatory for its peers. Returns the result, or the
-    /// error and its fix. Writes to the disk.
-    fn finalize(&self) -> Result<String, String>;
+    /// Makes this node's capabilities mandatory for its peers; of the opt-in ones only those
+    /// `named`. Returns the result, or the error and its fix. Writes to the disk.
+    fn finalize(&self, named: Capabilities) -> Result<String, String>;
 
     /// The bucket's published status, and its queue of orders.
     fn bucket(&self) -> &BucketDesk;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use millrace::limits::FRAME_HEADER;
 use millrace::types::{LogId, NodeId, ShardId};
 use millrace::wire::body::{Body, Metadata, MetadataOk, PROTOCOL, Status};
+use millrace::wire::capability::{Capabilities, Capability};
 use millrace::wire::code::Code;
 use millrace::wire::frame;
 
@@ -90,6 +91,12 @@ pub fn metadata(stream: &mut TcpStream) -> io::Result<MetadataOk> {
         ))),
         other => Err(broken(other.name())),
     }
+}
+
+/// Asks whether the operator has switched on compact batches.
+pub fn is_compact(stream: &mut TcpStream) -> io::Result<bool> {
+    let (_, payload) = request(stream, &Metadata { protocol: PROTOCOL }.into())?;
+    Ok(Capabilities::from_payload(&payload).has(Capability::CompactRecords))
 }
 
 /// Asks the nodes in turn who is here; the last one's error if none answers.

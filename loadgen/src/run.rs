@@ -115,6 +115,8 @@ pub enum CodecName {
     None,
     /// zstd; a batch that does not shrink is sent uncompressed
     Zstd,
+    /// zstd at a faster setting, and only while batches shrink enough
+    Auto,
 }
 
 impl CodecName {
@@ -122,6 +124,7 @@ impl CodecName {
         match self {
             CodecName::None => Codec::None,
             CodecName::Zstd => Codec::Zstd,
+            CodecName::Auto => Codec::Auto,
         }
     }
 
@@ -129,6 +132,7 @@ impl CodecName {
         match self {
             CodecName::None => "none",
             CodecName::Zstd => "zstd",
+            CodecName::Auto => "auto",
         }
     }
 }

@@ -131,7 +131,7 @@ impl Visitor for Candidates {
             let next = batches.get(index + 1).map(|(_, next)| next);
             let packed = |start: usize, prefix: &BatchPrefix| {
                 let half = batch::client_half(&bytes[start..start + prefix.total_len()]);
-                half.flags & batch::CODEC_MASK != 0
+                half.flags & batch::FLAG_ZSTD != 0
             };
             let behind = batches.get(index + 1);
             if !self.fits(prefix, next)
@@ -156,7 +156,7 @@ impl Visitor for Candidates {
                     producer: half.producer_id as u32,
                     sequence: half.base_sequence.wrapping_add(record as u32),
                 };
-                let (from, len) = value_of(&batch[BATCH_HEADER..], record);
+                let (from, len) = value_of(batch, record);
                 target.value_at += from as u64;
                 target.value_len = len as u64;
                 self.target = Some(target);
@@ -184,20 +184,19 @@ impl Candidates {
     }
 }
 
-/// Where the value of a record begins in a body, and its length.
-fn value_of(body: &[u8], record: usize) -> (usize, usize) {
-    let mut rest = body;
-    for index in 0.. {
-        let Ok((found, after)) = record::read(rest) else {
-            break;
-        };
-        if index == record {
-            let end = body.len() - after.len();
-            return (end - found.value.len(), found.value.len());
-        }
-        rest = after;
-    }
-    (0, 0)
+/// The records of an uncompressed batch.
+fn records_of(batch: &[u8]) -> record::Records<'_> {
+    record::read_body(&batch::client_half(batch), &batch[BATCH_HEADER..])
+}
+
+/// Where the value of a record begins in a batch's body, and its length.
+fn value_of(batch: &[u8], record: usize) -> (usize, usize) {
+    let mut records = records_of(batch);
+    let Some(Ok(found)) = records.nth(record) else {
+        return (0, 0);
+    };
+    let end = batch.len() - BATCH_HEADER - records.rest().len();
+    (end - found.value.len(), found.value.len())
 }
 
 fn flip(target: &Target) -> io::Result<()> {
@@ -327,7 +326,7 @@ impl Rewriter<'_> {
                 close_batch(two, 1);
             }
             (Change::Remove | Change::Swap, false) => {
-                let mut records = split(&batches[index][BATCH_HEADER..]);
+                let mut records = split(&batches[index]);
                 if self.change == Change::Remove {
                     records.remove(record);
                     self.removed = 1;
@@ -345,14 +344,15 @@ impl Rewriter<'_> {
     }
 }
 
-/// The records of a body, each as encoded.
-fn split(body: &[u8]) -> Vec<Vec<u8>> {
-    let (mut rest, mut records) = (body, Vec::new());
-    while let Ok((_, after)) = record::read(rest) {
-        records.push(rest[..rest.len() - after.len()].to_vec());
-        rest = after;
+/// The records of a batch, each as encoded.
+fn split(batch: &[u8]) -> Vec<Vec<u8>> {
+    let (mut records, mut parts) = (records_of(batch), Vec::new());
+    let mut rest = records.rest();
+    while let Some(Ok(_)) = records.next() {
+        parts.push(rest[..rest.len() - records.rest().len()].to_vec());
+        rest = records.rest();
     }
-    records
+    parts
 }
 
 /// Makes the client's half of a batch fit its changed body; the leader's half stays as it was.

@@ -345,14 +345,34 @@ fn flip(path: &Path, at: u64) {
 }
 
 #[test]
+fn changes_to_compact_batches_are_found() {
+    for (change, expected) in [
+        ("--remove", [1, 0, 0, 0]),
+        ("--swap", [0, 0, 1, 0]),
+        ("--flip", [0, 0, 0, 1]),
+    ] {
+        let cluster = Cluster::of(Look {
+            compact: true,
+            ..Look::default()
+        });
+        let said = cluster.tamper(2, change);
+        let sequence = said.sequence - if change == "--swap" { 1 } else { 0 };
+        let record = format!("producer {} sequence {sequence}", said.producer);
+        expect(&cluster.verify(), 1, &["differing: ", &record]);
+        assert_eq!(counts(&cluster), expected, "{change}");
+    }
+}
+
+#[test]
 fn every_payload_key_and_codec_is_verified() {
     for payload in Payload::ALL {
-        for codec in [Codec::None, Codec::Zstd] {
-            for key_count in [0, 100] {
+        for codec in [Codec::None, Codec::Zstd, Codec::Auto] {
+            for (key_count, compact) in [(0, false), (100, false), (0, true), (100, true)] {
                 let cluster = Cluster::of(Look {
                     payload,
                     key_count,
                     codec,
+                    compact,
                     ..Look::default()
                 });
                 expect(&cluster.verify(), 0, &["verdict     holds"]);

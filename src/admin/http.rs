@@ -9,6 +9,7 @@ use super::listen::{self, Limits};
 use super::{Admin, bucket, metrics, page, star};
 use crate::snapshot::{Board, Order, Role, Wish, health};
 use crate::types::{LogId, NodeId, ShardId};
+use crate::wire::capability::{Capabilities, Capability};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
@@ -59,6 +60,7 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .route("/catch-up/{bytes_per_s}", post(catch_up))
         .route("/scrub/{action}", post(scrub))
         .route("/finalize", post(finalize))
+        .route("/finalize/compact-records", post(finalize_compact))
         .route("/star/apply", post(star::apply))
         .route("/star/switch/{cluster}", post(star::switch))
         .route("/star/force", post(star::force))
@@ -125,9 +127,9 @@ async fn metrics_page(State(desk): State<Desk>) -> Response {
 async fn nothing() -> Response {
     let text = "no such page; there are /, /livez, /readyz, /healthz, /status, /metrics and, by \
                 POST, /links/PEER/pause, /links/PEER/resume, /shards/SHARD/promote/NODE, \
-                /catch-up/BYTES, /scrub/now, /scrub/repair, /finalize, /star/apply, \
-                /star/switch/CLUSTER, /star/force and, for the tasks of a \
-                bucket, /forward/TASK/ORDER";
+                /catch-up/BYTES, /scrub/now, /scrub/repair, /finalize, \
+                /finalize/compact-records, /star/apply, /star/switch/CLUSTER, /star/force and, \
+                for the tasks of a bucket, /forward/TASK/ORDER";
     refuse(StatusCode::NOT_FOUND, text.to_owned())
 }
 
@@ -269,10 +271,19 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
 
 /// Finalizes an upgrade on this node: it then refuses peers that lack one of its capabilities.
 async fn finalize(State(desk): State<Desk>) -> Response {
+    finalize_with(&desk, Capabilities::NONE)
+}
+
+/// Like `finalize`, and also tells producers to write compact batches.
+async fn finalize_compact(State(desk): State<Desk>) -> Response {
+    finalize_with(&desk, Capability::CompactRecords.into())
+}
+
+fn finalize_with(desk: &Desk, named: Capabilities) -> Response {
     if !desk.control {
         return refuse(StatusCode::FORBIDDEN, ONLY_SHOWS.to_owned());
     }
-    match desk.board.finalize() {
+    match desk.board.finalize(named) {
         Ok(text) => json_page(StatusCode::OK, &json!({ "text": text })),
         Err(why) => refuse(StatusCode::CONFLICT, why),
     }

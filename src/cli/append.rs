@@ -82,6 +82,8 @@ enum Stored {
     None,
     /// Compressed.
     Zstd,
+    /// Compressed with a faster setting, and only while the records shrink enough.
+    Auto,
 }
 
 /// Outcome counts of all records.
@@ -226,6 +228,7 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
         .codec(match arguments.codec {
             Stored::None => Codec::None,
             Stored::Zstd => Codec::Zstd,
+            Stored::Auto => Codec::Auto,
         })
         .stop_at_failure();
     let Some(name) = arguments.level.as_deref() else {

@@ -5,12 +5,15 @@
 //! all nodes answer and have the same capabilities. Each node checks that condition again. An
 //! interrupted run can be repeated. Afterwards the nodes refuse peers that lack one of these
 //! capabilities; this cannot be undone.
+//!
+//! Older clients cannot read compact records, so that capability is left out unless it is named.
 
 use super::link::{admin_port, order};
 use super::nodes::{Nodes, status};
 use super::table::{cell, table};
 use super::{Failure, say};
 use clap::Args;
+use millrace::wire::capability::Capability;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -23,7 +26,14 @@ pub(super) struct Arguments {
     /// Finalize now; this cannot be undone. Each node needs node.admin and node.admin_control.
     #[arg(long)]
     yes: bool,
+    /// Also switch producers to the compact record encoding. Upgrade every reader first: older
+    /// readers stop with an error at the first compact batch.
+    #[arg(long)]
+    compact_records: bool,
 }
+
+const READERS_FIRST: &str = "upgrade every program that reads this cluster first, and all clusters \
+    of its star. Older readers stop with an error at the first compact batch";
 
 /// One configured node, and what it says of itself.
 struct Member {
@@ -50,13 +60,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     let members: Vec<Member> = listed.iter().map(member).collect();
     show(&members)?;
-    let able: BTreeSet<String> = members
-        .iter()
-        .flat_map(|one| names(one, "capabilities"))
-        .collect();
+    let able = wanted(&members, arguments.compact_records);
     let all = able.iter().cloned().collect::<Vec<_>>().join(" ");
-    let done = |one: &Member| names(one, "finalized") == able;
+    let done = |one: &Member| names(one, "finalized").is_superset(&able);
     say(format_args!(""))?;
+    if let Some(note) = compact_note(&members, arguments.compact_records) {
+        say(format_args!("{note}"))?;
+    }
     if members.iter().all(done) {
         say(format_args!("finalized with {all}: nothing is left to do"))?;
         return Ok(ExitCode::SUCCESS);
@@ -70,13 +80,51 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
              then refuse any peer that lacks them, and older versions will not start on this \
              cluster's data"
         ))?,
-        (None, true) => give(&members)?,
+        (None, true) => give(&members, arguments.compact_records)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// The capabilities to finalize: all that any node has, but compact records only on request.
+fn wanted(members: &[Member], with_compact: bool) -> BTreeSet<String> {
+    let all = members.iter().flat_map(|one| names(one, "capabilities"));
+    let mut wanted: BTreeSet<String> = all.collect();
+    let compact = Capability::CompactRecords.name();
+    if with_compact {
+        wanted.insert(compact.to_owned());
+    } else {
+        wanted.remove(compact);
+    }
+    wanted
+}
+
+/// What the operator must know about compact records; none if no node has that capability.
+fn compact_note(members: &[Member], with_compact: bool) -> Option<String> {
+    let name = Capability::CompactRecords.name();
+    let count = |key| {
+        let has = |one: &&Member| names(one, key).contains(name);
+        members.iter().filter(has).count()
+    };
+    let (on, all) = (count("finalized"), members.len());
+    if count("capabilities") == 0 {
+        None
+    } else if on == all {
+        Some(format!("{name} is on: producers write compact batches"))
+    } else if with_compact {
+        Some(format!("warning: for {name}, {READERS_FIRST}"))
+    } else if on > 0 {
+        Some(format!(
+            "{name} is on at {on} of {all} nodes; fix: add --compact-records"
+        ))
+    } else {
+        Some(format!(
+            "{name} stays off: add --compact-records once all readers are upgraded"
+        ))
+    }
+}
+
 /// Sends the finalize request to all nodes, after checking that every node accepts admin requests.
-fn give(members: &[Member]) -> Result<(), Failure> {
+fn give(members: &[Member], with_compact: bool) -> Result<(), Failure> {
     let mut ports = Vec::new();
     for member in members {
         let node = cell(&member.node);
@@ -89,8 +137,13 @@ fn give(members: &[Member]) -> Result<(), Failure> {
         }
         ports.push((node, port));
     }
+    let path = if with_compact {
+        "/finalize/compact-records"
+    } else {
+        "/finalize"
+    };
     for (node, port) in ports {
-        order(&port, "/finalize").map_err(|why| named(&node, why))?;
+        order(&port, path).map_err(|why| named(&node, why))?;
     }
     Ok(())
 }

@@ -65,7 +65,7 @@ impl NewRecord {
         self
     }
 
-    /// The record's encoded size in a batch, bytes.
+    /// The record's encoded size in a batch, bytes. In a compact batch it takes at most as many.
     pub fn encoded_len(&self) -> usize {
         let labels = self.labels.iter();
         let labels: usize = labels
@@ -137,8 +137,11 @@ pub(super) enum What {
 }
 
 impl<T> Open<T> {
-    pub(super) fn new(now: Time, generation: u64, what: What) -> Open<T> {
+    pub(super) fn new(now: Time, generation: u64, what: What, is_compact: bool) -> Open<T> {
         let mut builder = BatchBuilder::new();
+        if is_compact {
+            builder.compact();
+        }
         if what == What::Updates {
             builder.update();
         }

@@ -2,19 +2,16 @@
 //!
 //! Only clients do this; a node stores and replicates the body as it is. A body that does not
 //! shrink stays uncompressed. Input is not trusted: it must decompress to exactly the length in its
-//! header. Read `wire/record.rs` for the contents of a body.
+//! header. `packer.rs` compresses. Read `wire/record.rs` for the contents of a body.
 
 use std::borrow::Cow;
 use std::fmt;
 
 #[cfg(feature = "client")]
-use crate::limits::BATCH_HEADER;
+pub use super::packer::Packer;
+use crate::types::ShardId;
 use crate::wire::batch::{self, ClientHalf};
 use crate::wire::record::BATCH_MAX;
-
-/// The fastest of zstd's usual levels, because time spent compressing delays sending.
-#[cfg(feature = "client")]
-const ZSTD_LEVEL: i32 = 1;
 
 /// How a batch's body is compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +22,27 @@ pub enum Codec {
     /// zstd.
     #[cfg(feature = "client")]
     Zstd,
+    /// zstd at a faster setting, and only while a shard's batches shrink by an eighth or more.
+    #[cfg(feature = "client")]
+    Auto,
+}
+
+/// Without the feature `client`, the only codec is [`Codec::None`].
+#[cfg(not(feature = "client"))]
+#[derive(Debug)]
+pub struct Packer;
+
+#[cfg(not(feature = "client"))]
+impl Packer {
+    /// A packer that compresses nothing.
+    pub fn new(_: Codec) -> Packer {
+        Packer
+    }
+
+    /// Returns the batch unchanged.
+    pub fn pack(&mut self, batch: Vec<u8>, _: ShardId) -> Vec<u8> {
+        batch
+    }
 }
 
 /// Why a body cannot be unpacked.
@@ -53,38 +71,28 @@ impl fmt::Display for CodecError {
 impl std::error::Error for CodecError {}
 
 /// Compresses the body of a batch from `BatchBuilder::finish` and updates its header. Returns the
-/// batch unchanged if compression does not shrink it.
+/// batch unchanged if compression does not shrink it. For many batches, keep a [`Packer`].
 pub fn pack(batch: Vec<u8>, codec: Codec) -> Vec<u8> {
-    match codec {
-        Codec::None => batch,
-        #[cfg(feature = "client")]
-        Codec::Zstd => zstd_packed(batch),
-    }
+    Packer::new(codec).pack(batch, ShardId(0))
 }
 
-#[cfg(feature = "client")]
-fn zstd_packed(batch: Vec<u8>) -> Vec<u8> {
-    let mut half = batch::client_half(&batch);
-    if half.flags & batch::CODEC_MASK != 0 {
-        return batch;
-    }
-    let body = &batch[BATCH_HEADER..];
-    let mut packed = vec![0; batch.len()];
-    // Output larger than the input does not fit the buffer. The batch is then sent uncompressed.
-    let stored = zstd::bulk::compress_to_buffer(body, &mut packed[BATCH_HEADER..], ZSTD_LEVEL);
-    let Some(stored) = stored.ok().filter(|stored| *stored < body.len()) else {
-        return batch;
-    };
-    packed.truncate(BATCH_HEADER + stored);
-    half.stored_len = stored as u32;
-    half.flags |= batch::FLAG_ZSTD;
-    batch::write_client_half(&mut packed, &half);
-    packed
-}
-
-/// Decompresses a stored body. `half` is the part of the batch header that the producer wrote.
+/// Like [`decompress`], but for `record::read_all`, which would misread a compact body. So a
+/// compact batch is refused as [`CodecError::Unknown`].
 pub fn unpack<'a>(half: &ClientHalf, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, CodecError> {
-    match half.flags & batch::CODEC_MASK {
+    if half.flags & batch::FLAG_COMPACT != 0 {
+        return Err(CodecError::Unknown(half.flags & batch::CODEC_MASK));
+    }
+    decompress(half, stored)
+}
+
+/// Decompresses a stored body for `record::read_body`. `half` is the part of the batch header that
+/// the producer wrote.
+pub fn decompress<'a>(half: &ClientHalf, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, CodecError> {
+    // All codec numbers are taken. A later encoding is a compact batch with a further flag.
+    if half.flags & batch::FLAG_COMPACT != 0 && half.flags & !batch::KNOWN_FLAGS != 0 {
+        return Err(CodecError::Unknown(half.flags));
+    }
+    match half.flags & batch::FLAG_ZSTD {
         0 => Ok(Cow::Borrowed(stored)),
         #[cfg(feature = "client")]
         batch::FLAG_ZSTD => {
@@ -102,4 +110,4 @@ pub fn unpack<'a>(half: &ClientHalf, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, 
 
 #[cfg(all(test, feature = "client"))]
 #[path = "codec_tests.rs"]
-mod tests;
+pub(super) mod tests;

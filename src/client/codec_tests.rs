@@ -1,9 +1,10 @@
 //! Tests of the codec: what was packed comes back, nothing grows, damage is refused.
 
 use super::*;
+use crate::limits::BATCH_HEADER;
 use crate::wire::record::{self, BatchBuilder, Record};
 
-fn batch(values: &[Vec<u8>]) -> Vec<u8> {
+pub(in crate::client) fn batch(values: &[Vec<u8>]) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     builder.producer(7, 1, 40);
     for value in values {
@@ -12,12 +13,12 @@ fn batch(values: &[Vec<u8>]) -> Vec<u8> {
     builder.finish()
 }
 
-fn texts() -> Vec<Vec<u8>> {
+pub(in crate::client) fn texts() -> Vec<Vec<u8>> {
     let text = |n: u32| format!("pump {n} reads {} bar in hall A; ", n * 37 % 991).repeat(4);
     (0..50).map(|n| text(n).into_bytes()).collect()
 }
 
-fn noise() -> Vec<Vec<u8>> {
+pub(in crate::client) fn noise(bytes: usize) -> Vec<Vec<u8>> {
     let mut state = 1_u64;
     let mut byte = || {
         state = state
@@ -25,7 +26,7 @@ fn noise() -> Vec<Vec<u8>> {
             .wrapping_add(1);
         (state >> 56) as u8
     };
-    vec![(0..4096).map(|_| byte()).collect()]
+    vec![(0..bytes).map(|_| byte()).collect()]
 }
 
 #[test]
@@ -53,7 +54,7 @@ fn a_packed_batch_is_smaller_sound_and_unpacks_to_the_same_records() {
 
 #[test]
 fn what_does_not_get_smaller_stays_as_it_is() {
-    let plain = batch(&noise());
+    let plain = batch(&noise(4096));
     assert_eq!(pack(plain.clone(), Codec::Zstd), plain);
     let small = batch(&[b"x".to_vec()]);
     assert_eq!(pack(small.clone(), Codec::Zstd), small);
@@ -61,6 +62,28 @@ fn what_does_not_get_smaller_stays_as_it_is() {
     let half = batch::client_half(&plain);
     let body = unpack(&half, &plain[BATCH_HEADER..]).expect("not packed");
     assert_eq!(&*body, &plain[BATCH_HEADER..]);
+}
+
+#[test]
+fn a_compact_batch_is_read_with_every_codec_but_never_as_a_fixed_one() {
+    let mut builder = BatchBuilder::new();
+    builder.compact();
+    for (time, value) in (5..).zip(texts()) {
+        builder.push(&Record::new(time, &value));
+    }
+    for (codec, number) in [(Codec::None, 2), (Codec::Zstd, 3), (Codec::Auto, 3)] {
+        let packed = pack(builder.clone().finish(), codec);
+        let half = batch::check_from_client(&packed).expect("sound");
+        let stored = &packed[BATCH_HEADER..];
+        assert_eq!(unpack(&half, stored), Err(CodecError::Unknown(number)));
+        let body = decompress(&half, stored).expect("it unpacks");
+        let found = record::read_body(&half, &body).map(|record| record.expect("a record"));
+        let found = found.map(|record| (record.timestamp, record.value.to_vec()));
+        assert!(found.eq((5..).zip(texts())));
+        let flags = half.flags | 1 << 5;
+        let later = ClientHalf { flags, ..half };
+        assert_eq!(decompress(&later, stored), Err(CodecError::Unknown(flags)));
+    }
 }
 
 #[test]

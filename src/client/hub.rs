@@ -16,6 +16,7 @@ use super::routes::{Refusal, Routes};
 use super::scouts::{Moves, Scouts};
 use crate::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
 use crate::wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Star};
+use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::{Code, Retry};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -99,6 +100,8 @@ pub(super) struct Hub {
     pub(super) routes: Routes,
     pub(super) fatal: Option<Failure>,
     pub(super) problem: String,
+    /// The opt-in capabilities in the latest metadata of the session's cluster.
+    switched_on: Capabilities,
     seeds: Vec<String>,
     /// After the session moved to another cluster: that cluster's addresses, from the topology.
     entrances: Vec<String>,
@@ -124,6 +127,7 @@ impl Hub {
             routes: Routes::default(),
             fatal: None,
             problem: String::new(),
+            switched_on: Capabilities::NONE,
             seeds,
             entrances: Vec::new(),
             next_place: 0,
@@ -164,6 +168,11 @@ impl Hub {
     /// Whether the session's cluster is known to be part of a star.
     pub(super) fn is_in_star(&self) -> bool {
         self.scouts.lists(self.home())
+    }
+
+    /// Whether the cluster's operator has switched on compact batches.
+    pub(super) fn is_compact(&self) -> bool {
+        self.switched_on.has(Capability::CompactRecords)
     }
 
     /// The connection to the leader of a shard. Starts searching or connecting if there is none.
@@ -426,7 +435,7 @@ impl Hub {
         payload: Bytes,
     ) -> News {
         let Some(link) = self.links.get_mut(&connection) else {
-            return self.scout_frame(now, connection, body);
+            return self.scout_frame(now, connection, body, &payload);
         };
         link.heard = now;
         if link.state == State::Ready {
@@ -460,7 +469,7 @@ impl Hub {
             self.refreshes = 0;
         }
         match (asked.shard, body) {
-            (None, Body::MetadataOk(known)) => self.learn(now, connection, &known),
+            (None, Body::MetadataOk(known)) => self.learn(now, connection, &known, &payload),
             (None, Body::Error(error)) => {
                 let why = self.refuse(connection, None, &error);
                 News::Lost(self.close(now, connection, &why))
@@ -483,7 +492,13 @@ impl Hub {
 
     /// Handles a frame on a scout, a connection to another cluster. If `scouts.rs` decides so, the
     /// session moves to that cluster. Requests in flight then count as lost and are retried there.
-    fn scout_frame(&mut self, now: Time, connection: ConnectionId, body: Body) -> News {
+    fn scout_frame(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        body: Body,
+        payload: &[u8],
+    ) -> News {
         let home = self.routes.cluster();
         let found = home.and_then(|home| self.scouts.frame(now, connection, body, home));
         let Some((address, known)) = found else {
@@ -499,7 +514,7 @@ impl Hub {
         self.failed.clear();
         self.problem.clear();
         self.links.insert(connection, Link::new(now, address));
-        self.learn(now, connection, &known);
+        self.learn(now, connection, &known, payload);
         News::Lost(lost)
     }
 
@@ -520,7 +535,13 @@ impl Hub {
         why
     }
 
-    fn learn(&mut self, now: Time, connection: ConnectionId, known: &MetadataOk) -> News {
+    fn learn(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        known: &MetadataOk,
+        payload: &[u8],
+    ) -> News {
         let is_home = self.routes.learn(known);
         let address = &self.links[&connection].address;
         if self.seeds.contains(address) && known.origin == self.routes.log(ShardId(0)).origin {
@@ -529,6 +550,7 @@ impl Hub {
         if !is_home {
             return self.leave_foreign(now, connection, known.cluster);
         }
+        self.switched_on = Capabilities::from_payload(payload);
         self.scouts.heard_home();
         self.ask_topology(now, connection);
         let link = self

@@ -10,7 +10,7 @@
 //! `producing.rs` decides when there is room to send.
 
 use super::batching::Open;
-use super::codec::{self, Codec};
+use super::codec::Packer;
 use super::event::Failure;
 use super::pauses::pause_us;
 use super::routes::Refusal;
@@ -98,7 +98,7 @@ impl<T> Lane<T> {
     }
 
     /// Seals, numbers and queues the open batch. Returns the bytes saved by compression.
-    pub(super) fn seal(&mut self, codec: Codec, timeout_us: u64) -> usize {
+    pub(super) fn seal(&mut self, packer: &mut Packer, timeout_us: u64) -> usize {
         let Some(mut open) = self.open.take() else {
             return 0;
         };
@@ -112,7 +112,7 @@ impl<T> Lane<T> {
         open.builder
             .producer(self.producer_id, self.epoch, self.next_sequence);
         self.next_sequence += records;
-        let bytes = Bytes::from(codec::pack(open.builder.finish(), codec));
+        let bytes = Bytes::from(packer.pack(open.builder.finish(), self.shard));
         let held = bytes.len();
         let serial = self.next_serial;
         self.next_serial += 1;

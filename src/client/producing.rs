@@ -6,7 +6,7 @@
 //! connections.
 
 use super::batching::{Most, NewRecord, Open, What, shard_of_key};
-use super::codec::Codec;
+use super::codec::{Codec, Packer};
 use super::event::{Action, Event, Failure, Session};
 use super::hub::{Answer, Hub, News};
 use super::lane::{Done, Lane};
@@ -71,6 +71,7 @@ impl ProducerOptions {
 pub struct Producing<T> {
     hub: Hub,
     options: ProducerOptions,
+    packer: Packer,
     lanes: Vec<Lane<T>>,
     /// The shard of each append in flight, by correlation id.
     appends: BTreeMap<u64, ShardId>,
@@ -96,6 +97,7 @@ impl<T> Producing<T> {
         assert!(options.producer_id != 0, "0 names no producer");
         Producing {
             hub: Hub::new(seeds, Moves::ToPrimary),
+            packer: Packer::new(options.codec),
             options,
             lanes: Vec::new(),
             appends: BTreeMap::new(),
@@ -181,11 +183,12 @@ impl<T> Producing<T> {
             self.seal(place);
         }
         let timestamp = self.timestamp(now, record);
+        let is_compact = self.hub.is_compact();
         let lane = &mut self.lanes[place];
         let before = lane.open.as_ref().map_or(0, |open| open.builder.len());
         let open = lane
             .open
-            .get_or_insert_with(|| Open::new(now, self.generation, what));
+            .get_or_insert_with(|| Open::new(now, self.generation, what, is_compact));
         open.push(timestamp, record);
         open.tokens.push(token);
         let full = open.builder.record_count() >= records;
@@ -265,7 +268,7 @@ impl<T> Producing<T> {
         let place = usize::from(shard.0);
         // Earlier records go first, in a batch of their own.
         self.seal(place);
-        let mut open = Open::new(now, self.generation, What::Records);
+        let mut open = Open::new(now, self.generation, What::Records, self.hub.is_compact());
         for record in records {
             open.push(self.timestamp(now, record), record);
         }
@@ -279,7 +282,7 @@ impl<T> Producing<T> {
 
     fn seal(&mut self, place: usize) {
         let lane = &mut self.lanes[place];
-        self.held -= lane.seal(self.options.codec, self.options.timeout_us);
+        self.held -= lane.seal(&mut self.packer, self.options.timeout_us);
         if place == self.turn {
             self.turn = (place + 1) % self.lanes.len();
         }

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::client::test_kit::{FORCED, Faults, World, star};
+use crate::wire::batch;
+use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use proptest::prelude::*;
 
@@ -142,7 +144,11 @@ fn chaos(seed: u64, faults: Faults, timeout_us: u64) -> Run {
 }
 
 fn chaos_with(seed: u64, faults: Faults, options: ProducerOptions) -> Run {
-    let mut run = Run::new(2, seed, options);
+    let mut world = World::new(2, seed);
+    if seed % 2 == 1 {
+        world.finalized[0] = Capabilities::OPT_IN;
+    }
+    let mut run = Run::at(world, SEEDS, options);
     run.world.faults = faults;
     for _ in 0..60 {
         if run.session.stopped.is_some() {
@@ -647,6 +653,59 @@ fn a_producer_waits_at_the_new_primary_during_a_switch() {
     run.check();
     assert_eq!((run.acked(), run.world.last_site), (9, 1));
     assert!(run.world.now.since_us(opened) <= 100_000);
+}
+
+/// Whether each batch of shard 0 is compact.
+fn compact_batches(run: &Run) -> Vec<bool> {
+    let halves = run.world.logs[0]
+        .batches
+        .iter()
+        .map(|it| batch::client_half(it));
+    halves
+        .map(|half| half.flags & batch::FLAG_COMPACT != 0)
+        .collect()
+}
+
+#[test]
+fn batches_are_compact_once_a_node_says_so_and_a_resent_one_keeps_its_bytes() {
+    let mut run = Run::new(1, 1, options());
+    run.world.finalized[0] = Capabilities::HERE.without(Capabilities::OPT_IN);
+    run.append(1);
+    run.world.links_break(&mut run.session);
+    run.append(1);
+    run.push(0);
+    run.session.flush(run.world.now);
+    run.until(|run| run.world.logs[0].end == 3);
+    run.world.finalized[0] = Capabilities::HERE;
+    // The ack is lost. The log accepts the retry only if it has the same header.
+    run.world.links_break(&mut run.session);
+    assert_eq!(run.outcomes.len(), 2);
+    run.finish();
+    run.append(2);
+    run.check();
+    assert_eq!(run.acked(), 5);
+    let records = [NewRecord::new("5")];
+    run.pushed.push(ShardId(0));
+    let pushed = run
+        .session
+        .push_transaction(run.world.now, ShardId(0), &records, 5);
+    assert_eq!(pushed, Ok(()));
+    run.finish();
+    assert_eq!(compact_batches(&run), [false, false, false, true, true]);
+}
+
+#[test]
+fn new_batches_have_the_encoding_of_the_current_primary() {
+    let mut run = Run::in_star(1, SEEDS);
+    run.world.finalized[1] = Capabilities::HERE;
+    for (version, primary) in [(2, 1), (3, 2)] {
+        run.world.topologies.fill(Some(star(version, primary)));
+        // The first batch is sealed before the producer learns of the switch.
+        run.append(1);
+        run.append(1);
+    }
+    run.check();
+    assert_eq!(compact_batches(&run), [false, false, true, true, false]);
 }
 
 /// Guards against the bug of Redis issue 6062: a planned failover lost acknowledged writes.

@@ -477,7 +477,7 @@ impl Reading {
         }
         let half = batch::client_half(whole);
         let body = whole.slice(usize::from(prefix.header_len)..);
-        let body = match codec::unpack(&half, &body) {
+        let body = match codec::decompress(&half, &body) {
             Ok(Cow::Borrowed(_)) => body,
             Ok(Cow::Owned(raw)) => raw.into(),
             Err(CodecError::Unknown(_)) => return Err(damaged("its codec is not known here")),
@@ -487,7 +487,7 @@ impl Reading {
             Err(CodecError::Damaged) => return Err(damaged("its body does not unpack")),
         };
         let (mut count, mut first) = (0, None);
-        for record in record::read_all(&body) {
+        for record in record::read_body(&half, &body) {
             let record = record.map_err(|_| damaged("it holds a malformed record"))?;
             let here = Offset(offset + count);
             let late = not_before.is_none_or(|time| record.timestamp >= time);
@@ -510,7 +510,7 @@ impl Reading {
             base_offset: prefix.base_offset,
             first,
             end: prefix.end_offset(),
-            is_update: half.flags & batch::FLAG_UPDATE != 0,
+            half,
             body,
         }))
     }

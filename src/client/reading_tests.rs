@@ -451,3 +451,29 @@ fn a_reader_of_one_node_never_changes_its_cluster() {
         assert!(run.world.dialed.keys().all(|it| it.starts_with("host")));
     }
 }
+
+#[test]
+fn a_time_is_found_inside_a_compact_batch_between_fixed_ones() {
+    let mut run = Run::new(ReaderOptions {
+        start: Start::Time(300),
+        ..committed()
+    });
+    run.add(&[(10, "a")]);
+    let mut builder = BatchBuilder::new();
+    builder.compact().update();
+    for (timestamp, value) in [(200, b"b"), (100, b"c"), (300, b"d"), (250, b"e")] {
+        builder.push(&Record::new(timestamp, value));
+    }
+    run.world.logs[0].push(ShardId(0), &builder.finish().into());
+    run.add(&[(400, "f")]);
+    let Next::Batch(batch) = run.next() else {
+        panic!("no batch");
+    };
+    assert!(batch.is_update());
+    assert!(batch.records().map(|(_, it)| it.timestamp).eq([300, 250]));
+    while run.next() != Next::End {}
+    assert_eq!(
+        run.seen,
+        [(3, "d"), (4, "e"), (5, "f")].map(|(at, it)| (at, it.to_owned()))
+    );
+}

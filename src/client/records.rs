@@ -3,6 +3,7 @@
 //! `reading.rs` builds them from a node's responses.
 
 use crate::types::{Epoch, Offset, ShardId, Tick};
+use crate::wire::batch::{self, ClientHalf};
 use crate::wire::record::{self, Record};
 use bytes::Bytes;
 
@@ -19,14 +20,14 @@ pub struct RecordBatch {
     /// The application sees offsets `first..end`. A read may start in the middle of a batch.
     pub(super) first: Offset,
     pub(super) end: Offset,
-    pub(super) is_update: bool,
+    pub(super) half: ClientHalf,
     pub(super) body: Bytes,
 }
 
 impl RecordBatch {
     /// The records with their offsets. Records before the reader's start position are skipped.
     pub fn records(&self) -> impl Iterator<Item = (Offset, Record<'_>)> {
-        let records = (self.base_offset.0..).zip(record::read_all(&self.body));
+        let records = (self.base_offset.0..).zip(record::read_body(&self.half, &self.body));
         let records = records.map(|(offset, record)| (Offset(offset), record));
         let wanted = records.filter(|(offset, _)| *offset >= self.first);
         wanted.map(|(offset, record)| (offset, record.expect("read when it came")))
@@ -45,6 +46,6 @@ impl RecordBatch {
     /// Whether the batch holds label updates instead of records. Each update has the key and time
     /// of an earlier record, and only the changed labels. An empty value removes a label.
     pub fn is_update(&self) -> bool {
-        self.is_update
+        self.half.flags & batch::FLAG_UPDATE != 0
     }
 }

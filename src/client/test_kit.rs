@@ -12,6 +12,7 @@ use crate::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use crate::wire::body::{
     AppendOk, Body, Error, FindOk, MetadataOk, NodeAddress, PROTOCOL, Read, ReadOk, StarOk,
 };
+use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use crate::wire::frame;
 use crate::wire::record;
@@ -52,8 +53,9 @@ pub(super) struct Log {
 impl Log {
     /// The values of all records, in order.
     pub(super) fn values(&self) -> Vec<Vec<u8>> {
-        let bodies = self.batches.iter().map(|batch| &batch[BATCH_HEADER..]);
-        let records = bodies.flat_map(record::read_all);
+        let records = self.batches.iter().flat_map(|bytes| {
+            record::read_body(&batch::client_half(bytes), &bytes[BATCH_HEADER..])
+        });
         records
             .map(|record| record.unwrap().value.to_vec())
             .collect()
@@ -188,6 +190,8 @@ pub(super) struct World {
     pub(super) refuse_next: Option<Code>,
     /// The topology that each of the `SITES` knows.
     pub(super) topologies: [Option<Topology>; 3],
+    /// The capabilities that each of the `SITES` has finalized.
+    pub(super) finalized: [Capabilities; 3],
     /// The primary has not elected its leaders yet.
     pub(super) is_opening: bool,
     /// A site whose nodes answer nothing.
@@ -253,6 +257,7 @@ impl World {
             hung: Vec::new(),
             refuse_next: None,
             topologies: Default::default(),
+            finalized: Default::default(),
             is_opening: false,
             hung_site: None,
             last_site: 0,
@@ -485,7 +490,8 @@ impl World {
         payload: &Bytes,
     ) -> (Body, Bytes) {
         if let Body::Metadata(_) = body {
-            return (self.metadata(site, node).into(), Bytes::new());
+            let payload = self.finalized[site].to_payload();
+            return (self.metadata(site, node).into(), payload.into());
         }
         if let Body::Star(_) = body {
             if let Some(count) = &mut self.unsupported {

@@ -91,7 +91,11 @@ async fn handle(
             let versions = [u64::from(PROTOCOL), u64::from(body.protocol)];
             connection.refuse(Code::WrongVersion, versions, correlation, log);
         }
-        Some(Ok(Body::Metadata(_))) => connection.send_body(metadata(core), correlation, log),
+        Some(Ok(Body::Metadata(_))) => {
+            let payload = core.node.members.finalized().to_payload();
+            let head = Body::from(metadata(core)).encode(correlation, log, payload.len());
+            connection.send([head, payload].concat());
+        }
         Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
         Some(Ok(Body::Status(_))) => {
             core.publish();

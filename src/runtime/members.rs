@@ -274,12 +274,13 @@ impl Members {
         })
     }
 
-    /// Finalizes all of this node's capabilities, on this node. Returns the outcome or the reason
-    /// for refusing.
-    pub(super) fn finalize(&self, config: &Config) -> Result<String, String> {
-        let (node, all) = (config.node.id, Capabilities::HERE);
+    /// Finalizes this node's capabilities, on this node; of the opt-in ones only those `named`.
+    /// Returns the outcome or the reason for refusing.
+    pub(super) fn finalize(&self, config: &Config, named: Capabilities) -> Result<String, String> {
+        let (node, before) = (config.node.id, self.finalized());
+        let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
+        let all = before.with(usual).with(named);
         let names = all.names().join(" ");
-        let before = self.finalized();
         if before == all {
             return Ok(format!("node {node} was finalized with {names} before"));
         }

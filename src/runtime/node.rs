@@ -12,6 +12,7 @@ use crate::config::Config;
 use crate::shard::LogStatus;
 use crate::snapshot::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
 use crate::types::NodeId;
+use crate::wire::capability::Capabilities;
 use crate::wire::trust::Secrets;
 use std::fs::File;
 use std::sync::Arc;
@@ -106,8 +107,8 @@ impl Board for Node {
         &self.bucket
     }
 
-    fn finalize(&self) -> Result<String, String> {
-        self.members.finalize(&self.config)
+    fn finalize(&self, named: Capabilities) -> Result<String, String> {
+        self.members.finalize(&self.config, named)
     }
 
     fn why_no_hand_over(&self, to: NodeId) -> Option<String> {

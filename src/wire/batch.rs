@@ -52,8 +52,11 @@ const CLIENT_CRC: usize = 12;
 pub const CLIENT_HALF: usize = 64;
 const CLIENT_ZEROS: usize = 108;
 
-/// Flag: the body is compressed with zstd. The low two bits name the codec; 0 is none.
+/// Flag: the body is compressed with zstd.
 pub const FLAG_ZSTD: u16 = 1;
+/// Flag: records have compact heads. It is a bit of the codec, because older readers refuse an
+/// unknown codec but ignore other flags.
+pub const FLAG_COMPACT: u16 = 1 << 1;
 /// Flag: records carry keys.
 pub const FLAG_KEYED: u16 = 1 << 2;
 /// Flag: records carry labels.
@@ -61,7 +64,9 @@ pub const FLAG_LABELS: u16 = 1 << 3;
 /// Flag: records update labels of earlier records.
 pub const FLAG_UPDATE: u16 = 1 << 4;
 /// Bits of `flags` that name the codec.
-pub const CODEC_MASK: u16 = 3;
+pub const CODEC_MASK: u16 = FLAG_ZSTD | FLAG_COMPACT;
+/// All flags that this version knows.
+pub const KNOWN_FLAGS: u16 = CODEC_MASK | FLAG_KEYED | FLAG_LABELS | FLAG_UPDATE;
 
 /// What a batch is for. Numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

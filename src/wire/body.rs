@@ -18,7 +18,7 @@
 //! | 0x0E | Pong | replica -> leader, control connection | | |
 //! | 0x0F | Sealed | leader -> replica, control connection | | |
 //! | 0x10 | Metadata | client -> node | MetadataOk, Error | |
-//! | 0x11 | MetadataOk | node -> client | | |
+//! | 0x11 | MetadataOk | node -> client | | opt-in capabilities, if any |
 //! | 0x12 | Append | client -> node | AppendOk, Error | one batch |
 //! | 0x13 | AppendOk | node -> client | | |
 //! | 0x14 | Read | client -> node | ReadOk, Error | |

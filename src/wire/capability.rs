@@ -54,6 +54,8 @@ capabilities! {
         "the node understands Stopped: it learns when its leader stops sending blocks";
     Star "star" bit 5 since "0.1.0"
         "the node understands topologies and mirrors: its cluster can be part of a star";
+    CompactRecords "compact_records" bit 6 since "0.1.0"
+        "the node's bucket reads compact batches; once finalized, producers write them";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -77,6 +79,25 @@ impl Capabilities {
         Capabilities(bits)
     };
 
+    /// The capabilities that older clients must be upgraded for. They are finalized only if the
+    /// operator names them, and nodes then announce them to clients.
+    pub const OPT_IN: Capabilities = Capabilities(1 << Capability::CompactRecords.bit());
+
+    /// Reads the payload of a `MetadataOk`. Ignores bytes that a later version may add.
+    pub fn from_payload(payload: &[u8]) -> Capabilities {
+        let bits = payload.first_chunk().copied();
+        Capabilities::from_bits(bits.map_or(0, u64::from_le_bytes))
+    }
+
+    /// The payload of a `MetadataOk` from a node that has finalized this set: its opt-in
+    /// capabilities as a u64, or nothing if there are none.
+    pub fn to_payload(self) -> Vec<u8> {
+        match self.0 & Capabilities::OPT_IN.0 {
+            0 => Vec::new(),
+            bits => bits.to_le_bytes().into(),
+        }
+    }
+
     /// Decodes the `capabilities` field of a Hello.
     pub fn from_bits(bits: u64) -> Capabilities {
         Capabilities(bits & !RESERVED)
@@ -95,6 +116,11 @@ impl Capabilities {
     /// Whether it holds nothing.
     pub fn is_empty(self) -> bool {
         self.0 == 0
+    }
+
+    /// The capabilities of both sets.
+    pub fn with(self, other: Capabilities) -> Capabilities {
+        Capabilities(self.0 | other.0)
     }
 
     /// The capabilities in `self` that are not in `other`.
@@ -122,6 +148,12 @@ impl Capabilities {
             bits |= 1 << known.ok_or(name)?.bit();
         }
         Ok(Capabilities(bits))
+    }
+}
+
+impl From<Capability> for Capabilities {
+    fn from(one: Capability) -> Capabilities {
+        Capabilities(1 << one.bit())
     }
 }
 

@@ -17,9 +17,10 @@ fn published_bits_keep_their_names() {
         (3, "disk_numbers", "0.1.0"),
         (4, "stopped_links", "0.1.0"),
         (5, "star", "0.1.0"),
+        (6, "compact_records", "0.1.0"),
     ];
     assert_eq!(rows, published);
-    assert_eq!(Capabilities::HERE.bits(), 0b11_1110);
+    assert_eq!(Capabilities::HERE.bits(), 0b111_1110);
 }
 
 #[test]
@@ -53,9 +54,24 @@ fn a_set_holds_what_it_was_given() {
             "sealed_bytes",
             "disk_numbers",
             "stopped_links",
-            "star"
+            "star",
+            "compact_records"
         ]),
         Ok(Capabilities::HERE)
     );
     assert_eq!(Capabilities::from_names(["take_over", "warp"]), Err("warp"));
+}
+
+#[test]
+fn clients_are_told_only_of_opt_in_capabilities() {
+    let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
+    assert!(usual.to_payload().is_empty());
+    let payload = usual.with(Capabilities::OPT_IN).to_payload();
+    assert_eq!(payload, [0x40, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(Capabilities::from_payload(&payload), Capabilities::OPT_IN);
+    let longer = [&payload[..], b"more"].concat();
+    assert_eq!(Capabilities::from_payload(&longer), Capabilities::OPT_IN);
+    for len in 0..payload.len() {
+        assert!(Capabilities::from_payload(&payload[..len]).is_empty());
+    }
 }

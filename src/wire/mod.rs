@@ -21,6 +21,7 @@ pub mod topology;
 pub mod trust;
 
 mod bytes;
+mod compact;
 mod field;
 #[cfg(test)]
 mod golden;

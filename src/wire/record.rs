@@ -10,16 +10,20 @@
 //!     20      key, then per label: name_len u16, value_len u16, name, value; then the value
 //! ```
 //!
-//! Records follow one another without gaps. Each can be decoded alone and without allocation. The
-//! encoder refuses a value that does not fit its field, and never shortens it. The encoder also
-//! counts the records it encodes, so tests can check that a node encodes none (H-2, H-64).
+//! That is the *fixed* encoding. In a *compact* batch, the shorter head of `compact.rs` replaces
+//! the first 20 bytes. [`read_body`] reads both, without allocation.
+//!
+//! Records follow one another without gaps. The encoder refuses a value that does not fit its
+//! field, and never shortens it. The encoder also counts the records it encodes, so tests can check
+//! that a node encodes none (H-2, H-64).
 
 use super::batch::{self, ClientHalf};
 use super::bytes::{put, u16_at, u32_at, u64_at};
+use super::compact::Head;
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER, WRITE_WINDOW};
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes of a record before its key.
+/// Bytes of a record before its key: exactly in the fixed encoding, at most in the compact one.
 pub const HEADER: usize = 20;
 
 /// Maximum bytes of a key, label name or label value, and maximum labels per record.
@@ -102,7 +106,18 @@ fn take_label(bytes: &[u8]) -> Option<(Label<'_>, &[u8])> {
     Some(((name, value), rest))
 }
 
-/// Reads the record at the start of `bytes`; returns it and what follows.
+/// Splits `count` labels off the front of `bytes`.
+#[inline]
+fn take_labels(bytes: &[u8], count: u16) -> Option<(Labels<'_>, &[u8])> {
+    let mut rest = bytes;
+    for _ in 0..count {
+        rest = take_label(rest)?.1;
+    }
+    let bytes = &bytes[..bytes.len() - rest.len()];
+    Some((Labels { count, bytes }, rest))
+}
+
+/// Reads the record at the start of `bytes`, in the fixed encoding; returns it and what follows.
 pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
     if bytes.len() < HEADER {
         return Err(RecordError);
@@ -118,19 +133,10 @@ pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
     let (key, tail) = body[HEADER - 4..]
         .split_at_checked(key_len)
         .ok_or(RecordError)?;
-    let labels_len = tail.len().checked_sub(value_len).ok_or(RecordError)?;
-    let (labels, value) = tail.split_at(labels_len);
-    let mut left = labels;
-    for _ in 0..count {
-        left = take_label(left).ok_or(RecordError)?.1;
-    }
-    if !left.is_empty() {
+    let (labels, value) = take_labels(tail, count).ok_or(RecordError)?;
+    if value.len() != value_len {
         return Err(RecordError);
     }
-    let labels = Labels {
-        count,
-        bytes: labels,
-    };
     Ok((
         Record {
             timestamp: u64_at(body, 0),
@@ -142,23 +148,70 @@ pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
     ))
 }
 
-/// The records of an uncompressed body, in order; ends after the first that does not parse.
-pub fn read_all(mut body: &[u8]) -> impl Iterator<Item = Result<Record<'_>, RecordError>> {
-    core::iter::from_fn(move || {
-        if body.is_empty() {
+/// Like [`read`], for a compact record that follows a record of time `previous_us`.
+#[inline]
+fn read_compact(mut bytes: &[u8], previous_us: u64) -> Option<(Record<'_>, &[u8])> {
+    let head = Head::take(&mut bytes)?;
+    let (key, rest) = bytes.split_at_checked(head.key_len.into())?;
+    let (labels, rest) = take_labels(rest, head.label_count)?;
+    let (value, rest) = rest.split_at_checked(head.value_len as usize)?;
+    let record = Record {
+        timestamp: previous_us.wrapping_add(head.step_us),
+        key,
+        labels,
+        value,
+    };
+    Some((record, rest))
+}
+
+/// Like [`read_body`], for a body that is known to have the fixed encoding.
+pub fn read_all(body: &[u8]) -> impl Iterator<Item = Result<Record<'_>, RecordError>> {
+    read_body(&ClientHalf::default(), body)
+}
+
+/// The records of an uncompressed body, in the encoding that its batch's header names.
+pub fn read_body<'a>(half: &ClientHalf, body: &'a [u8]) -> Records<'a> {
+    Records {
+        rest: body,
+        is_compact: half.flags & batch::FLAG_COMPACT != 0,
+        previous_us: half.base_timestamp,
+    }
+}
+
+/// The records of a body, in order. Ends after the first that does not parse.
+#[derive(Clone, Debug)]
+pub struct Records<'a> {
+    rest: &'a [u8],
+    is_compact: bool,
+    previous_us: u64,
+}
+
+impl<'a> Records<'a> {
+    /// The bytes that are not read yet.
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Result<Record<'a>, RecordError>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let bytes = core::mem::take(&mut self.rest);
+        if bytes.is_empty() {
             return None;
         }
-        match read(body) {
-            Ok((record, rest)) => {
-                body = rest;
-                Some(Ok(record))
-            }
-            Err(error) => {
-                body = &[];
-                Some(Err(error))
-            }
-        }
-    })
+        let found = if self.is_compact {
+            read_compact(bytes, self.previous_us).ok_or(RecordError)
+        } else {
+            read(bytes)
+        };
+        Some(found.map(|(record, rest)| {
+            (self.rest, self.previous_us) = (rest, record.timestamp);
+            record
+        }))
+    }
 }
 
 /// Makes one batch out of records: the only place where records are ever encoded.
@@ -166,6 +219,8 @@ pub fn read_all(mut body: &[u8]) -> impl Iterator<Item = Result<Record<'_>, Reco
 pub struct BatchBuilder {
     bytes: Vec<u8>,
     half: ClientHalf,
+    /// Time of the last record.
+    previous_us: u64,
 }
 
 impl Default for BatchBuilder {
@@ -180,6 +235,7 @@ impl BatchBuilder {
         BatchBuilder {
             bytes: vec![0; BATCH_HEADER],
             half: ClientHalf::default(),
+            previous_us: 0,
         }
     }
 
@@ -204,6 +260,14 @@ impl BatchBuilder {
     /// time, and carries the labels to change.
     pub fn update(&mut self) -> &mut BatchBuilder {
         self.half.flags |= batch::FLAG_UPDATE;
+        self
+    }
+
+    /// Makes this a compact batch. Older readers cannot read one, so use it only for a cluster that
+    /// has finalized `Capability::CompactRecords`. Panics if the batch already has records.
+    pub fn compact(&mut self) -> &mut BatchBuilder {
+        assert!(self.is_empty(), "a batch has one encoding");
+        self.half.flags |= batch::FLAG_COMPACT;
         self
     }
 
@@ -239,21 +303,43 @@ impl BatchBuilder {
         if self.bytes.len() + 4 + len > BATCH_MAX {
             return Err(RecordError);
         }
-        self.encode(record, labels, len);
+        if self.half.flags & batch::FLAG_COMPACT == 0 {
+            self.put_header(record, labels.len(), len);
+        } else {
+            self.put_compact_head(record, labels.len());
+        }
+        self.put_contents(record, labels);
         self.count(record, !labels.is_empty());
         Ok(())
     }
 
-    /// The casts are safe: `try_push` has tested every length.
-    fn encode(&mut self, record: &Record<'_>, labels: &[(&[u8], &[u8])], len: usize) {
+    /// The casts here and below are safe: `try_push` has tested every length.
+    fn put_header(&mut self, record: &Record<'_>, label_count: usize, len: usize) {
         let start = self.bytes.len();
         self.bytes.resize(start + HEADER, 0);
         let header = &mut self.bytes[start..];
         put(header, 0, &(len as u32).to_le_bytes());
         put(header, 4, &record.timestamp.to_le_bytes());
         put(header, 12, &(record.key.len() as u16).to_le_bytes());
-        put(header, 14, &(labels.len() as u16).to_le_bytes());
+        put(header, 14, &(label_count as u16).to_le_bytes());
         put(header, 16, &(record.value.len() as u32).to_le_bytes());
+    }
+
+    fn put_compact_head(&mut self, record: &Record<'_>, label_count: usize) {
+        if self.is_empty() {
+            self.previous_us = record.timestamp;
+        }
+        let head = Head {
+            value_len: record.value.len() as u32,
+            step_us: record.timestamp.wrapping_sub(self.previous_us),
+            key_len: record.key.len() as u16,
+            label_count: label_count as u16,
+        };
+        head.put(&mut self.bytes);
+        self.previous_us = record.timestamp;
+    }
+
+    fn put_contents(&mut self, record: &Record<'_>, labels: &[(&[u8], &[u8])]) {
         self.bytes.extend_from_slice(record.key);
         for (name, value) in labels {
             self.bytes
@@ -308,4 +394,4 @@ impl BatchBuilder {
 
 #[cfg(test)]
 #[path = "record_tests.rs"]
-mod tests;
+pub(super) mod tests;

@@ -21,9 +21,9 @@ fn golden_records() -> [Record<'static>; 2] {
 }
 
 /// A record as plain values: timestamp, key, labels, value.
-type Plain = (u64, Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>, Vec<u8>);
+pub(in crate::wire) type Plain = (u64, Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>, Vec<u8>);
 
-fn plain(record: &Record<'_>) -> Plain {
+pub(in crate::wire) fn plain(record: &Record<'_>) -> Plain {
     let labels = record
         .labels()
         .map(|(name, value)| (name.to_vec(), value.to_vec()));
@@ -35,12 +35,16 @@ fn read_plain(body: &[u8]) -> Option<Vec<Plain>> {
     read_all(body).map(|one| Some(plain(&one.ok()?))).collect()
 }
 
-fn builder_with(records: &[Plain]) -> BatchBuilder {
-    let mut builder = BatchBuilder::new();
+pub(in crate::wire) fn push_all(builder: &mut BatchBuilder, records: &[Plain]) {
     for (timestamp, key, labels, value) in records {
         let labels: Vec<_> = labels.iter().map(|(n, v)| (&n[..], &v[..])).collect();
         builder.push_labelled(&Record::new(*timestamp, value).with_key(key), &labels);
     }
+}
+
+fn builder_with(records: &[Plain]) -> BatchBuilder {
+    let mut builder = BatchBuilder::new();
+    push_all(&mut builder, records);
     builder
 }
 
@@ -178,11 +182,11 @@ fn encoding_is_counted() {
     assert!(records_encoded() >= before + 2);
 }
 
-fn bytes_up_to(len: usize) -> impl Strategy<Value = Vec<u8>> {
+pub(in crate::wire) fn bytes_up_to(len: usize) -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(any::<u8>(), 0..len)
 }
 
-fn records() -> impl Strategy<Value = Vec<Plain>> {
+pub(in crate::wire) fn records() -> impl Strategy<Value = Vec<Plain>> {
     let labels = prop::collection::vec((bytes_up_to(9), bytes_up_to(9)), 0..4);
     let record = (any::<u64>(), bytes_up_to(20), labels, bytes_up_to(50));
     prop::collection::vec(record, 1..8)

@@ -11,26 +11,31 @@ use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use millrace::client::driver::blocking::Client;
 use millrace::limits;
+use millrace::types::{BlockNo, LogId, ShardId};
 use millrace::wire::message::Message;
+use millrace::wire::{batch, block};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, wait_until};
+use crate::load::{self, Load};
 use crate::node::{PATIENCE, finish, millrace, refuses, text};
 use crate::older::Older;
-use crate::{append, assert_appended, digests, lines};
+use crate::{append, assert_appended, digests, lines, read};
 
 /// The number of the frame `TakeOver`.
 const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 5] = [
+const ALL: [&str; 6] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
     "stopped_links",
     "star",
+    "compact_records",
 ];
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
@@ -190,6 +195,15 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
         "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star",
     );
 
+    let refused = finalize(&cluster, &["--yes", "--compact-records"]);
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(said(&refused).contains("node 3 lacks compact_records"));
+    let page = http(&cluster, 1, "POST /finalize/compact-records");
+    assert!(
+        page.contains(" 409 ") && page.contains("compact_records"),
+        "{page}"
+    );
+
     // The upgrade of node 3: from here on it announces its capabilities, and gets its shard back.
     cluster.stop(3);
     older.set(false);
@@ -254,7 +268,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     cluster.wait_until_led(PATIENCE);
     for node in cluster.ids() {
         let status = cluster.status(node).expect("it answers");
-        assert_eq!(status["finalized"], json!(ALL), "after a restart");
+        assert_eq!(status["finalized"], json!(ALL[..5]), "after a restart");
     }
     let page = http(&cluster, 2, "GET /metrics");
     let row = "millrace_capability_finalized{capability=\"take_over\"} 1";
@@ -311,6 +325,75 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     cluster.wait_until_led(PATIENCE);
     append_everywhere(&mut cluster);
     cluster.stop_all();
+}
+
+/// The codec numbers of shard 0's committed batches, without repeats in a row.
+fn codecs(cluster: &Cluster) -> Vec<u16> {
+    let mut client = Client::connect(cluster.address(1)).expect("it answers");
+    let log = LogId {
+        origin: client.cluster().origin,
+        shard: ShardId(0),
+    };
+    let (mut next, mut codecs) = (0, Vec::new());
+    loop {
+        let (_, bytes) = client.blocks(log, BlockNo(next), 1).expect("a block");
+        let Ok(header) = block::read_header(&bytes) else {
+            codecs.dedup();
+            return codecs;
+        };
+        let batches = block::walk(&bytes, &header).filter(|it| it.1.record_count > 0);
+        codecs.extend(batches.map(|it| batch::client_half(it.0).flags & batch::CODEC_MASK));
+        next += 1;
+    }
+}
+
+/// Producers write compact batches only after the operator has asked for them by name. Readers get
+/// the records of both encodings.
+#[test]
+fn compact_records_are_switched_on_only_by_name() {
+    let (mut cluster, _) = start(false);
+    wait_until_known(&cluster, &json!(ALL));
+    let add = |cluster: &Cluster, codec: &str| {
+        let flags = ["--codec", codec, "--linger-ms", "1000"];
+        assert_appended(&append(cluster.address(1), 0, lines(0, 500), &flags));
+    };
+    let tells = |cluster: &Cluster, flags: &[&str], words: &str| {
+        let output = finalize(cluster, flags);
+        let told = said(&output);
+        assert!(output.status.success() && told.contains(words), "{told}");
+    };
+    add(&cluster, "none");
+    tells(&cluster, &["--yes"], "compact_records stays off");
+    tells(
+        &cluster,
+        &["--compact-records"],
+        "upgrade every program that reads",
+    );
+    add(&cluster, "auto");
+    tells(
+        &cluster,
+        &["--yes", "--compact-records"],
+        "star compact_records",
+    );
+    cluster.stop_all();
+    cluster.ids().for_each(|node| cluster.start_node(node));
+    cluster.wait_until_led(PATIENCE);
+    // A plain request does not take it back.
+    assert!(http(&cluster, 1, "POST /finalize").contains("compact_records before"));
+    tells(&cluster, &["--yes"], "compact_records is on: ");
+    add(&cluster, "zstd");
+    add(&cluster, "none");
+    assert_eq!(read(cluster.address(1), 0, 2000), lines(0, 500).repeat(4));
+    assert_eq!(codecs(&cluster), [0, 1, 3, 2]);
+
+    let flags = ["--codec", "auto", "--payload", "constant"];
+    let load = Load::start_with(&cluster, "load", 3000, &flags);
+    load.wait_until_acks(1000, PATIENCE);
+    let run = load.finish();
+    cluster.wait_until_equal(PATIENCE);
+    assert_eq!(codecs(&cluster), [0, 1, 3, 2, 3]);
+    cluster.stop_all();
+    load::verify(&cluster, &run);
 }
 
 /// Runs of blocks delayed beyond the election timeout hold up nothing else. Heartbeats have their

@@ -9,7 +9,6 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use millrace::client::codec;
 use millrace::limits::BATCH_HEADER;
 use millrace::types::LogId;
 use millrace::wire::body::{Append, Body};
@@ -40,7 +39,10 @@ pub(super) async fn run(run: Rc<Run>, index: u32) {
     let mut backoff = BACKOFF_FIRST;
     while !lane.over() {
         let worked = match lane.connect().await {
-            Ok(stream) => lane.session(stream).await,
+            Ok((stream, is_compact)) => {
+                lane.is_compact = is_compact;
+                lane.session(stream).await
+            }
             Err(error) => {
                 run.complaints.borrow_mut().connection(lane.log, &error);
                 false
@@ -68,6 +70,8 @@ struct Lane {
     /// The keys of its shard, if records get any, and what chooses among them.
     keys: Option<Keys>,
     random: Random,
+    /// Whether the leader has asked for compact batches.
+    is_compact: bool,
     producer: u32,
     next: u32,
     out: Vec<u8>,
@@ -104,6 +108,7 @@ impl Lane {
             maker,
             keys,
             random: Random::new(!seed),
+            is_compact: false,
             producer: 0,
             next: 0,
             out: Vec::with_capacity(OUT_BYTES),
@@ -125,14 +130,17 @@ impl Lane {
         self.maker.producer(self.producer);
     }
 
-    async fn connect(&self) -> io::Result<std::net::TcpStream> {
+    async fn connect(&self) -> io::Result<(std::net::TcpStream, bool)> {
         let (plan, log) = (&self.run.plan, self.log);
         let mut nodes = plan.nodes[self.index as usize % plan.logs.len()].clone();
         // Any node can say who leads: spread the asking.
         let from = self.index as usize % nodes.len();
         nodes.rotate_left(from);
         let connecting = move || {
-            let result = std::panic::catch_unwind(|| exchange::to_leader(&nodes, log));
+            let result = std::panic::catch_unwind(|| {
+                let mut stream = exchange::to_leader(&nodes, log)?;
+                exchange::is_compact(&mut stream).map(|is_compact| (stream, is_compact))
+            });
             result.unwrap_or_else(|_| Err(io::Error::other("connecting panicked")))
         };
         glommio::executor().spawn_blocking(connecting).await
@@ -239,6 +247,9 @@ impl Lane {
         let record = record::HEADER + KEY_BYTES + plan.record_bytes;
         let bytes = BATCH_HEADER + count as usize * record;
         let mut builder = BatchBuilder::with_capacity(bytes);
+        if self.is_compact {
+            builder.compact();
+        }
         let producer = Ledger::producer_id(plan.run, self.producer);
         builder.producer(producer, 0, self.next);
         let mut timestamp = wall_us();
@@ -252,7 +263,8 @@ impl Lane {
             builder.push(&Record::new(timestamp, self.maker.make(sequence, key)).with_key(key));
         }
         let raw = builder.len();
-        let batch = codec::pack(builder.finish(), plan.codec);
+        let packer = &self.run.packer;
+        let batch = packer.borrow_mut().pack(builder.finish(), self.log.shard);
         self.next += count;
         self.schedule.advance();
         let mut stats = self.run.stats.borrow_mut();

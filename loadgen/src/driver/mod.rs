@@ -20,7 +20,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use glommio::{LocalExecutorBuilder, Placement, PoolPlacement};
-use millrace::client::codec::Codec;
+use millrace::client::codec::{Codec, Packer};
 use millrace::types::{Level, LogId};
 
 use crate::keys::Keys;
@@ -113,6 +113,7 @@ pub fn drive(plan: Plan) -> io::Result<Outcome> {
 pub(crate) struct Run {
     plan: Plan,
     texts: Texts,
+    packer: RefCell<Packer>,
     start: Instant,
     end_ns: u64,
     stats: RefCell<Stats>,
@@ -135,6 +136,7 @@ impl Run {
         let places = plan.logs.iter().copied().zip(0..).collect();
         Run {
             texts: Texts::new(plan.seed, plan.record_bytes),
+            packer: RefCell::new(Packer::new(plan.codec)),
             start: Instant::now(),
             end_ns: from_ns + plan.seconds.as_nanos() as u64,
             stats: RefCell::new(Stats::new(from_ns, plan.logs.len())),

@@ -213,7 +213,7 @@ fn describe(path: &Path, position: u64, progress: &Progress) -> io::Result<Place
         let batch = &bytes[start..bytes.len().min(start + prefix.total_len())];
         let half = batch::client_half(batch);
         let index = record_at(
-            &batch[BATCH_HEADER..],
+            record::read_body(&half, &batch[BATCH_HEADER..]),
             (target - start).checked_sub(BATCH_HEADER),
         );
         let sequence = half.base_sequence.wrapping_add(index);
@@ -224,13 +224,12 @@ fn describe(path: &Path, position: u64, progress: &Progress) -> io::Result<Place
 }
 
 /// Which record of a body holds this byte; the first if it lies in the batch's header.
-fn record_at(body: &[u8], target: Option<usize>) -> u32 {
-    let (mut rest, mut index) = (body, 0);
-    while let Ok((_, after)) = record::read(rest) {
-        if target.is_none_or(|target| body.len() - after.len() > target) {
+fn record_at(mut records: record::Records<'_>, target: Option<usize>) -> u32 {
+    let (len, mut index) = (records.rest().len(), 0);
+    while let Some(Ok(_)) = records.next() {
+        if target.is_none_or(|target| len - records.rest().len() > target) {
             break;
         }
-        rest = after;
         index += 1;
     }
     index

@@ -245,8 +245,8 @@ impl<'a> Content<'a> {
         let body = &bytes[BATCH_HEADER..];
         let mut place = at.place().offset(prefix.base_offset.0);
         let mut text = "the batch does not match its client's CRC".to_owned();
-        let packed = half.flags & batch::CODEC_MASK != 0;
-        let bad = records::first_bad(self.ledger.payload, body);
+        let packed = half.flags & batch::FLAG_ZSTD != 0;
+        let bad = records::first_bad(self.ledger.payload, record::read_body(&half, body));
         if let Some(bad) = bad.filter(|_| !packed) {
             let index = bad.index as u32;
             let offset = prefix.base_offset.0 + u64::from(index);
@@ -296,8 +296,11 @@ impl<'a> Content<'a> {
         };
         let entry = &ledger.entries[index];
         let in_order = self.in_order(entry, place);
-        let whole = match codec::unpack(&half, &bytes[BATCH_HEADER..]) {
-            Ok(body) => records::check(ledger, entry, &mut self.findings, place(), &body),
+        let whole = match codec::decompress(&half, &bytes[BATCH_HEADER..]) {
+            Ok(body) => {
+                let body = record::read_body(&half, &body);
+                records::check(ledger, entry, &mut self.findings, place(), body)
+            }
             Err(error) => {
                 let text = format!("cannot decompress the batch: {error}");
                 self.findings.add(Kind::Corrupt, 1, place(), text);
@@ -310,12 +313,13 @@ impl<'a> Content<'a> {
 
     /// Judges each record of a batch as a batch of its own; see [`Ledger::by_record`].
     fn single_records(&mut self, at: &At<'_>, prefix: &BatchPrefix, bytes: &[u8]) {
-        let Ok(body) = codec::unpack(&batch::client_half(bytes), &bytes[BATCH_HEADER..]) else {
+        let half = batch::client_half(bytes);
+        let Ok(body) = codec::decompress(&half, &bytes[BATCH_HEADER..]) else {
             let text = "cannot decompress the batch";
             return self.findings.add(Kind::Corrupt, 1, at.place(), text);
         };
         let ledger = self.ledger;
-        for (record, offset) in record::read_all(&body).zip(prefix.base_offset.0..) {
+        for (record, offset) in record::read_body(&half, &body).zip(prefix.base_offset.0..) {
             let stamp = record
                 .ok()
                 .and_then(|it| ledger.payload.read(it.key, it.value).ok());

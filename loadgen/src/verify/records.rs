@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use millrace::types::ShardId;
-use millrace::wire::record::{self, Record};
+use millrace::wire::record::{Record, Records};
 
 use super::finding::{Findings, Kind, Place};
 use crate::keys;
@@ -25,18 +25,15 @@ pub struct Bad {
 }
 
 /// The first record of a body that does not parse or whose payload does not fit its CRC.
-pub fn first_bad(payload: Payload, body: &[u8]) -> Option<Bad> {
-    let mut rest = body;
-    let mut index = 0;
-    while !rest.is_empty() {
-        let start = body.len() - rest.len();
-        match record::read(rest) {
-            Ok((record, after)) if payload.read(record.key, record.value).is_ok() => rest = after,
+pub fn first_bad(payload: Payload, mut records: Records<'_>) -> Option<Bad> {
+    let (len, mut index) = (records.rest().len(), 0);
+    loop {
+        let start = len - records.rest().len();
+        match records.next()? {
+            Ok(record) if payload.read(record.key, record.value).is_ok() => index += 1,
             _ => return Some(Bad { index, start }),
         }
-        index += 1;
     }
-    None
 }
 
 /// Whether the body contains exactly the records of `entry`, in order. Adds each problem to
@@ -46,9 +43,9 @@ pub fn check(
     entry: &Entry,
     findings: &mut Findings,
     place: Place,
-    body: &[u8],
+    body: Records<'_>,
 ) -> bool {
-    if all_right(ledger, entry, body) {
+    if all_right(ledger, entry, body.clone()) {
         return true;
     }
     let mut sight = Sight {
@@ -60,16 +57,16 @@ pub fn check(
         behind: 0,
         strangers: 0,
     };
-    for (index, record) in record::read_all(body).enumerate() {
+    for (index, record) in body.enumerate() {
         sight.record(index as u64, record.ok());
     }
     sight.missing();
     false
 }
 
-fn all_right(ledger: &Ledger, entry: &Entry, body: &[u8]) -> bool {
+fn all_right(ledger: &Ledger, entry: &Entry, body: Records<'_>) -> bool {
     let mut sequence = entry.first;
-    for record in record::read_all(body) {
+    for record in body {
         let expected = Stamp {
             run: ledger.run,
             producer: entry.producer,

@@ -52,6 +52,7 @@ pub struct Look {
     pub key_count: u32,
     pub stray_key: bool,
     pub codec: Codec,
+    pub compact: bool,
 }
 
 impl Default for Look {
@@ -62,6 +63,7 @@ impl Default for Look {
             key_count: 0,
             stray_key: false,
             codec: Codec::None,
+            compact: false,
         }
     }
 }
@@ -330,6 +332,9 @@ fn made(shard: u32, look: Look) -> Vec<Batch> {
         let (producer, first) = (10 * (shard + 1) + index % 3, index / 3 * records);
         maker.producer(producer);
         let mut builder = BatchBuilder::new();
+        if look.compact {
+            builder.compact();
+        }
         builder.producer(Ledger::producer_id(RUN, producer), 0, first);
         for sequence in first..first + records {
             let time = 1_000 + u64::from(index);

@@ -184,8 +184,8 @@ fn dump(header: &BlockHeader, bytes: &[u8], out: &mut dyn Write) -> io::Result<(
         };
         let half = batch::client_half(bytes);
         let stored = &bytes[usize::from(prefix.header_len)..prefix.total_len()];
-        let body = codec::unpack(&half, stored).map_err(|_| unreadable())?;
-        for (offset, record) in (prefix.base_offset.0..).zip(record::read_all(&body)) {
+        let body = codec::decompress(&half, stored).map_err(|_| unreadable())?;
+        for (offset, record) in (prefix.base_offset.0..).zip(record::read_body(&half, &body)) {
             let record = record.map_err(|_| unreadable())?;
             let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
             line["shard"] = header.log.shard.0.into();

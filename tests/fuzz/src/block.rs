@@ -29,7 +29,13 @@ pub fn play(bytes: &[u8]) {
     assert!(take(&whole), "a fixed block is whole: {whole:?}");
     client_batch(bytes);
     client_batch(&checksums::client_batch(bytes));
-    records(bytes);
+    for flags in [0, batch::FLAG_COMPACT] {
+        let half = ClientHalf {
+            flags,
+            ..ClientHalf::default()
+        };
+        records(&half, bytes);
+    }
     unpack(bytes);
     producers(bytes);
     let mut snapshot = bytes.to_vec();
@@ -112,11 +118,11 @@ fn client_batch(bytes: &[u8]) {
 
 /// A stored body with what its header says of it.
 fn body(half: &ClientHalf, stored: &[u8]) {
-    if let Ok(raw) = codec::unpack(half, stored) {
-        let packed = half.flags & batch::CODEC_MASK != 0;
+    if let Ok(raw) = codec::decompress(half, stored) {
+        let packed = half.flags & batch::FLAG_ZSTD != 0;
         assert!(!packed || raw.len() == half.raw_len as usize);
         assert!(!packed || raw.len() <= BATCH_MAX, "{} bytes", raw.len());
-        records(&raw);
+        records(half, &raw);
     }
 }
 
@@ -137,26 +143,41 @@ fn unpack(bytes: &[u8]) {
 }
 
 /// Records that parse must round-trip, compressed or not.
-fn records(bytes: &[u8]) {
-    let all: Result<Vec<_>, _> = record::read_all(bytes).collect();
+fn records(half: &ClientHalf, bytes: &[u8]) {
+    let all: Result<Vec<_>, _> = record::read_body(half, bytes).collect();
     let Ok(all) = all else {
         return;
     };
     let mut builder = BatchBuilder::new();
+    let is_compact = half.flags & batch::FLAG_COMPACT != 0;
+    if is_compact {
+        builder.compact();
+    }
     for record in &all {
         let labels: Vec<_> = record.labels().collect();
         if builder.try_push(record, &labels).is_err() {
-            assert!(bytes.len() + BATCH_HEADER > BATCH_MAX, "{record:?} fits");
+            let most = bytes.len() + BATCH_HEADER + record::HEADER;
+            assert!(most > BATCH_MAX, "{record:?} fits");
             return;
         }
     }
     let built = builder.finish();
-    assert_eq!(&built[BATCH_HEADER..], bytes);
-    let packed = codec::pack(built, Codec::Zstd);
-    let half = batch::client_half(&packed);
-    assert!(half.record_count as usize == all.len());
-    let raw = codec::unpack(&half, &packed[BATCH_HEADER..]);
-    assert_eq!(raw.as_deref(), Ok(bytes));
+    // The builder starts a compact body with a step of 0; readers accept any step there.
+    if !is_compact
+        || all
+            .first()
+            .is_none_or(|it| it.timestamp == half.base_timestamp)
+    {
+        assert_eq!(&built[BATCH_HEADER..], bytes);
+    }
+    for codec in [Codec::Zstd, Codec::Auto] {
+        let packed = codec::pack(built.clone(), codec);
+        let half = batch::client_half(&packed);
+        assert!(half.record_count as usize == all.len());
+        let raw = codec::decompress(&half, &packed[BATCH_HEADER..]).expect("it unpacks");
+        assert_eq!(*raw, built[BATCH_HEADER..]);
+        assert!(record::read_body(&half, &raw).eq(all.iter().copied().map(Ok)));
+    }
 }
 
 fn producers(bytes: &[u8]) {
