@@ -262,14 +262,15 @@ fn connections_that_find_no_descriptor_are_told_and_counted() {
     let node = Node::spawn(command, &place.address());
     is_served(&node, 0);
     let connect = |_| TcpStream::connect(&node.address).expect("the kernel takes it");
+    let usual = node.limit_files(3);
     let many: Vec<_> = (0..120).map(connect).collect();
     let until = Instant::now() + PATIENCE;
-    let full = |said: String| said.contains("NotAccepted") || said.contains("ConnectionsFull");
-    let told = || fs::read_to_string(&said).is_ok_and(full);
+    let told = || fs::read_to_string(&said).is_ok_and(|said| said.contains("NotAccepted"));
     while !told() {
         assert!(Instant::now() < until, "nothing was said");
         std::thread::sleep(Duration::from_millis(20));
     }
+    node.limit_files(usual);
     let lines = "x".repeat(900_000) + "\n";
     let mut append = node::millrace();
     append.args(["append", "--node", &node.address, "--shard", "0"]);

@@ -464,25 +464,6 @@ fn a_full_btrfs_takes_records_into_its_segments() {
     node.kill();
 }
 
-/// Sets how many files a process may have open; how many it was before.
-fn limit_files(pid: i32, most: u64) -> u64 {
-    let mut before = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the process is the test's own, and the call fills in the struct that it is given.
-    let read = || unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, std::ptr::null(), &mut before) };
-    assert_eq!({ read }(), 0);
-    let limit = libc::rlimit {
-        rlim_cur: most,
-        ..before
-    };
-    // SAFETY: as above; the call reads the struct.
-    let set = unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, std::ptr::null_mut()) };
-    assert_eq!(set, 0);
-    before.rlim_cur
-}
-
 /// Without a descriptor for the next segment the log waits, as on a full disk.
 #[test]
 fn a_log_without_descriptors_goes_on_when_there_are_some() {
@@ -505,7 +486,7 @@ fn a_log_without_descriptors_goes_on_when_there_are_some() {
     let first_free = (0..)
         .find(|number| !is_open(number))
         .expect("numbers do not end");
-    let before = limit_files(node.pid(), first_free);
+    let before = node.limit_files(first_free);
     let records = std::thread::spawn(move || {
         for number in 1..20 {
             stdin.write_all(&record(number)).expect("the command reads");
@@ -519,7 +500,7 @@ fn a_log_without_descriptors_goes_on_when_there_are_some() {
         assert!(Instant::now() < until, "the log needs no file");
         std::thread::sleep(Duration::from_millis(20));
     }
-    limit_files(node.pid(), before);
+    node.limit_files(before);
     records.join().expect("all are written");
     let ended = child.wait().expect("it ends");
     let said = fs::read_to_string(&said).expect("readable");

@@ -114,6 +114,25 @@ impl Node {
         self.child.id() as i32
     }
 
+    /// Sets how many files the node may have open. Returns the previous limit.
+    pub fn limit_files(&self, most: u64) -> u64 {
+        let (pid, files) = (self.pid(), libc::RLIMIT_NOFILE);
+        let mut before = libc::rlimit {
+            rlim_cur: 0,
+            rlim_max: 0,
+        };
+        // SAFETY: the process is the test's own, and the call fills in the struct that it is given.
+        let read = unsafe { libc::prlimit(pid, files, std::ptr::null(), &mut before) };
+        let limit = libc::rlimit {
+            rlim_cur: most,
+            ..before
+        };
+        // SAFETY: as above; the call reads the struct.
+        let set = unsafe { libc::prlimit(pid, files, &limit, std::ptr::null_mut()) };
+        assert_eq!((read, set), (0, 0));
+        before.rlim_cur
+    }
+
     /// Kills the node. Returns when its port is closed, which takes the kernel a little longer than
     /// to end the process.
     pub fn kill(mut self) {
