@@ -2,7 +2,8 @@
 //!
 //! Each writer keeps eight direct, durable writes of 1 MiB in flight to its own prewritten file.
 //! Three replicas on this disk write each record three times, so their append rate can reach a
-//! third of the measured total. The files are removed afterwards.
+//! third of the measured total. The bytes are random, because a virtual disk may skip zeros. The
+//! files are removed afterwards.
 
 use super::files::{AlignedBytes, allocate, open_direct};
 use io_uring::{IoUring, opcode, types};
@@ -93,12 +94,18 @@ impl Drop for Temporary {
     }
 }
 
+fn random_bytes() -> io::Result<AlignedBytes> {
+    let mut bytes = AlignedBytes::zeroed(WRITE_BYTES);
+    getrandom::fill(bytes.bytes_mut()).map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(bytes)
+}
+
 fn written_file(path: &Path) -> io::Result<File> {
     let file = open_direct(path, true, false)?;
     allocate(&file, FILE_BYTES)?;
-    let zeros = AlignedBytes::zeroed(WRITE_BYTES);
+    let bytes = random_bytes()?;
     for position in (0..FILE_BYTES).step_by(WRITE_BYTES) {
-        file.write_all_at(zeros.bytes(), position)?;
+        file.write_all_at(bytes.bytes(), position)?;
     }
     file.sync_all()?;
     drop(file);
@@ -108,9 +115,9 @@ fn written_file(path: &Path) -> io::Result<File> {
 /// Bytes per second of one writer.
 fn write(file: &File, start: &Barrier, length: Duration) -> io::Result<f64> {
     let ring = IoUring::new(DEPTH as u32);
-    let bytes = AlignedBytes::zeroed(WRITE_BYTES);
+    let bytes = random_bytes();
     start.wait();
-    let mut ring = ring?;
+    let (mut ring, bytes) = (ring?, bytes?);
     let began = Instant::now();
     let (mut next, mut done, mut in_flight) = (0_u64, 0_u64, 0);
     loop {

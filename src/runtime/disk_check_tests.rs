@@ -1,4 +1,4 @@
-//! Tests the detection of in-memory file systems.
+//! Tests the detection of in-memory file systems, and the bytes that the check writes.
 
 use super::*;
 
@@ -10,4 +10,11 @@ fn memory_is_no_disk() {
     let disk = Path::new(env!("CARGO_MANIFEST_DIR"));
     assert_eq!(memory_file_system(disk).unwrap(), None);
     assert!(memory_file_system(Path::new("/no/such/directory")).is_err());
+}
+
+#[test]
+fn the_bytes_written_do_not_compress() {
+    let bytes = random_bytes().unwrap();
+    let packed = zstd::bulk::compress(bytes.bytes(), 1).unwrap();
+    assert!(packed.len() >= WRITE_BYTES, "{}", packed.len());
 }
