@@ -64,10 +64,15 @@ pub enum Fault {
     FeedWhileStale,
     /// Keep a forced promotion in memory only.
     ForgetOrder,
+    /// Use 5 percent more CPU time for the same work.
+    Slow5,
 }
 
 impl Fault {
-    /// Every fault with its name in `MILLRACE_FAULT`.
+    /// The positive control of `scripts/bench --compare`. It breaks no rule, so it is no mutant.
+    pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
+
+    /// Every mutant with its name in `MILLRACE_FAULT`.
     pub const ALL: [(Fault, &'static str); 29] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
@@ -115,7 +120,8 @@ pub fn active(fault: Fault) -> bool {
     static CHOSEN: OnceLock<Option<Fault>> = OnceLock::new();
     let chosen = CHOSEN.get_or_init(|| {
         let name = std::env::var("MILLRACE_FAULT").ok()?;
-        let found = Fault::ALL.iter().find(|(_, known)| *known == name);
+        let mut all = Fault::ALL.iter().chain([&Fault::CONTROL]);
+        let found = all.find(|(_, known)| *known == name);
         assert!(found.is_some(), "MILLRACE_FAULT={name} is no known fault");
         found.map(|(fault, _)| *fault)
     });

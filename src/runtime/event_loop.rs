@@ -7,7 +7,8 @@
 
 use super::bell::Bell;
 use super::ring::{PollId, Ring};
-use super::{tasks, timer};
+use super::{tasks, timer, usage};
+use crate::faults::{self, Fault};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
@@ -39,6 +40,9 @@ pub(super) fn run<T: 'static>(
         if let Some(result) = result.take() {
             tasks::forget_all();
             return result;
+        }
+        if faults::active(Fault::Slow5) {
+            usage::waste_5_percent();
         }
         let now = Instant::now();
         if has_worked {

@@ -57,7 +57,7 @@ fn imports_red_for_each_row() {
         ("src/shard.rs", "use crate::runtime::X;"),
         ("src/config.rs", "use crate::wire::X;"),
         ("src/runtime/driver.rs", "use crate::replica::X;"),
-        ("src/runtime/driver.rs", "use crate::faults::X;"),
+        ("src/admin/page.rs", "use crate::faults::X;"),
         ("src/admin/http.rs", "use crate::shard::X;"),
         ("src/main.rs", "use millrace::shard::X;"),
         ("src/cli/serve.rs", "use millrace::wal::X;"),

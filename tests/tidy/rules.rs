@@ -68,6 +68,7 @@ const ROWS: &[Row] = &[
         "runtime",
         &[
             "types", "limits", "buffers", "wire", "wal", "shard", "config", "snapshot", "star",
+            "faults",
         ],
     ),
     shell("snapshot", &["types", "wire", "shard", "link", "star"]),
