@@ -27,7 +27,9 @@ pub mod schedule;
 pub mod stats;
 pub mod summary;
 pub mod tamper;
+pub mod timeline;
 pub mod verify;
+pub mod window;
 pub mod writelog;
 
 /// Why a command ends without a verdict.

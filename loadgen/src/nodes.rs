@@ -37,11 +37,9 @@ impl Process {
             let path = format!("/proc/{pid}/{name}");
             fs::read_to_string(&path).map_err(|error| io::Error::other(format!("{path}: {error}")))
         };
-        let (stat, io, status) = (file("stat")?, file("io")?, file("status")?);
-        // SAFETY: sysconf reads a constant of the system.
-        let ticks_per_s = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1);
+        let (io, status) = (file("io")?, file("status")?);
         Ok(Process {
-            cpu_s: cpu_ticks(&stat) as f64 / ticks_per_s as f64,
+            cpu_s: cpu_time(pid)?.as_secs_f64(),
             write_bytes: number_after(&io, "write_bytes:"),
             rss: number_after(&status, "VmRSS:") * 1024,
             rss_max: number_after(&status, "VmHWM:") * 1024,
@@ -49,13 +47,23 @@ impl Process {
     }
 }
 
-/// User and system time in a `stat` line. The command's name may hold blanks and brackets, so the
-/// fields are counted from the last bracket on.
-fn cpu_ticks(stat: &str) -> u64 {
-    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let mut fields = fields.split_whitespace().skip(11);
-    let mut ticks = || fields.next().and_then(|field| field.parse::<u64>().ok());
-    ticks().unwrap_or(0) + ticks().unwrap_or(0)
+/// The scheduler's account of a process, in nanoseconds: the sum of its threads' `schedstat`,
+/// including threads that have ended. The ticks of `stat` are too coarse for an idle node.
+fn cpu_time(pid: u32) -> io::Result<Duration> {
+    let mut clock = 0;
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: each call writes only to the variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid as libc::pid_t, &mut clock) == 0
+            && libc::clock_gettime(clock, &mut time) == 0
+    };
+    if !is_read {
+        return Err(io::Error::other(format!("process {pid} has ended")));
+    }
+    Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
 fn number_after(text: &str, key: &str) -> u64 {

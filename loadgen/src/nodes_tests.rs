@@ -5,9 +5,15 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn cpu_time_is_read_past_any_name() {
-    let stat = "71 (a ) b) S 1 71 71 0 -1 4194560 100 0 0 0 250 50 7 7 20 0 4 0 100 0 0";
-    assert_eq!(cpu_ticks(stat), 300);
+fn cpu_time_includes_threads_that_have_ended() {
+    let now = || cpu_time(std::process::id()).expect("read");
+    let work = move || {
+        let began = now();
+        while now() == began {}
+        now()
+    };
+    let seen_by_thread = thread::spawn(work).join().expect("no panic");
+    assert!(now() >= seen_by_thread);
 }
 
 #[test]

@@ -11,12 +11,15 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use hdrhistogram::Histogram;
 use millrace::types::LogId;
 use serde::{Deserialize, Serialize};
 
 use crate::payload::Payload;
 use crate::stats::{Counts, Stats};
+use crate::timeline::Slice;
 use crate::verify::Verdict;
+use crate::window::Window;
 
 /// Measured seconds below which a rate says nothing.
 pub const SECONDS_LEAST: f64 = 0.1;
@@ -31,6 +34,27 @@ pub struct Latency {
     pub p999: u64,
     pub p9999: u64,
     pub max: u64,
+}
+
+impl From<&Histogram<u64>> for Latency {
+    fn from(histogram: &Histogram<u64>) -> Latency {
+        Latency {
+            p50: histogram.value_at_quantile(0.5),
+            p90: histogram.value_at_quantile(0.9),
+            p99: histogram.value_at_quantile(0.99),
+            p999: histogram.value_at_quantile(0.999),
+            p9999: histogram.value_at_quantile(0.9999),
+            max: histogram.max(),
+        }
+    }
+}
+
+/// Quantiles in even steps of nines (0.9 is one, 0.99 two), as far as there are samples for them.
+fn curve(histogram: &Histogram<u64>) -> Vec<(f64, u64)> {
+    let tails = (0..=50).map(|step| 10_f64.powf(-f64::from(step) / 10.0));
+    let known = tails.take_while(|tail| tail * histogram.len() as f64 >= 1.0);
+    let point = |tail| (1.0 - tail, histogram.value_at_quantile(1.0 - tail));
+    known.map(point).collect()
 }
 
 /// Replication lag in microseconds, of the slowest link.
@@ -161,6 +185,18 @@ pub struct Report {
     pub rate: String,
     /// Latency of the measured batches.
     pub latency_us: Option<Latency>,
+    /// The part of the latency before a batch was sent: a late timer, or no room in flight.
+    #[serde(default)]
+    pub late_us: Option<Latency>,
+    /// Quantiles of the latency, each with its microseconds.
+    #[serde(default)]
+    pub latency_curve: Vec<(f64, u64)>,
+    /// Rate and latency over the measured time.
+    #[serde(default)]
+    pub timeline: Vec<Slice>,
+    /// What the nodes and the machine used in the measured time; only with `--window`.
+    #[serde(default)]
+    pub window: Option<Window>,
     /// Lag as the leaders saw it since their start.
     pub lag_us: Lag,
     /// Node by node.
@@ -217,15 +253,9 @@ impl Report {
         self.measured = stats.measured.into();
         self.unsent = stats.unsent;
         [self.raw_bytes, self.stored_bytes] = stats.batch_bytes;
-        let quantile = |quantile: f64| stats.latency_us.value_at_quantile(quantile);
-        self.latency_us = per_s.map(|_| Latency {
-            p50: quantile(0.5),
-            p90: quantile(0.9),
-            p99: quantile(0.99),
-            p999: quantile(0.999),
-            p9999: quantile(0.9999),
-            max: stats.latency_us.max(),
-        });
+        self.latency_us = per_s.map(|_| Latency::from(&stats.latency_us));
+        self.late_us = per_s.map(|_| Latency::from(&stats.late_us));
+        self.latency_curve = curve(&stats.latency_us);
         let report = |(index, log): (usize, &LogId)| ShardReport {
             origin: u64::from(log.origin.0),
             shard: usize::from(log.shard.0),
@@ -329,6 +359,13 @@ impl Report {
                 let _ = writeln!(out, "latency     {name:<7} {:>10.3} ms", ms(us));
             }
         }
+        if let Some(late) = self.late_us.filter(|_| self.rate != "max") {
+            let (p50, p99) = (ms(late.p50), ms(late.p99));
+            let _ = writeln!(
+                out,
+                "sent late   p50 {p50:.3} ms  p99 {p99:.3} ms  (part of the latency)"
+            );
+        }
         let lag = self.lag_us;
         if lag.blocks == 0 {
             out.push_str("lag         not measured: no link carried a block\n");
@@ -366,6 +403,9 @@ impl Report {
                 "node {:<6} {process}  encoded {}  CRC failures {}",
                 node.id, node.records_encoded, node.crc_failures
             );
+        }
+        if let Some(window) = &self.window {
+            let _ = writeln!(out, "window      {}", window.text(self.record_bytes));
         }
         for (node, link) in self.links() {
             let _ = writeln!(

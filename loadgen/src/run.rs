@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -26,6 +27,7 @@ use crate::nodes::{self, NodeStatus, Process};
 use crate::payload::Payload;
 use crate::report::{Lag, LinkReport, NodeReport, Report, SECONDS_LEAST};
 use crate::schedule::Rate;
+use crate::window::Meter;
 
 /// Flags of `run`.
 #[derive(Args, Clone, Debug)]
@@ -105,6 +107,13 @@ pub struct RunArgs {
     /// Processes of the nodes, id=pid separated by commas, for CPU time, memory and bytes written
     #[arg(long, value_delimiter = ',', value_parser = parse_pid)]
     pub pids: Vec<(u64, u32)>,
+    /// Also report what the nodes and the machine use in the measured time alone
+    #[arg(long, requires = "pids")]
+    pub window: bool,
+    /// Take turns of 30 ms with another closed loop that names the same folder. The time of the
+    /// window is then only that of this load's turns
+    #[arg(long, requires = "window", value_name = "FOLDER")]
+    pub turns: Option<PathBuf>,
 }
 
 /// A codec by its name.
@@ -168,8 +177,14 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
         let _ = writeln!(io::stderr(), "loadgen: {text}");
     }
     catch_signals();
-    let outcome = driver::drive(plan.clone()).map_err(Failure::failed)?;
+    let progress = Arc::default();
+    let pids = args.pids.iter().map(|(_, pid)| *pid).collect();
+    let start = || Meter::start(&plan, Arc::clone(&progress), pids, addresses.clone());
+    let meter = args.window.then(start);
+    let outcome = driver::drive(plan.clone(), progress).map_err(Failure::failed)?;
     let mut report = describe(args, &plan);
+    report.window = meter.and_then(Meter::finish);
+    report.timeline = outcome.timeline;
     report.count(&outcome.stats, &plan.logs);
     report.lag_us = slowest(&statuses(&addresses));
     let interrupted = INTERRUPTED.load(Ordering::Relaxed);
@@ -274,10 +289,15 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
         cpu: args.cpu,
         acks: args.acks.clone(),
         disk: args.disk.clone(),
+        turns: args.turns.clone(),
     })
 }
 
 fn times(args: &RunArgs) -> Result<(), Failure> {
+    if args.turns.is_some() && args.rate != Rate::Max {
+        let text = "--turns: a timetable cannot pause; use --rate max";
+        return Err(Failure::BadInput(text.to_owned()));
+    }
     let valid = |seconds: f64| (0.0..1e6).contains(&seconds);
     if valid(args.warmup) && valid(args.seconds) && args.seconds >= SECONDS_LEAST {
         return Ok(());

@@ -13,6 +13,11 @@ use crate::ledger::State;
 /// Longest latency told apart, microseconds; longer ones count as this long.
 const LONGEST_US: u64 = 600_000_000;
 
+/// An empty histogram of microseconds.
+pub fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LONGEST_US, 3).expect("fixed bounds")
+}
+
 /// Records by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -27,6 +32,11 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Whether every record that was sent has an outcome.
+    pub fn is_settled(&self) -> bool {
+        self.appended == self.acked + self.failed + self.unknown
+    }
+
     fn end(&mut self, state: State, records: u64) {
         match state {
             State::Acked(_) => self.acked += records,
@@ -45,6 +55,8 @@ pub struct Stats {
     pub measured: Counts,
     /// Of what was measured, microseconds.
     pub latency_us: Histogram<u64>,
+    /// How long after its due time each measured batch was sent, microseconds.
+    pub late_us: Histogram<u64>,
     /// Of the current second of progress, microseconds.
     pub second_us: Histogram<u64>,
     /// Time of the last ack of a measured batch.
@@ -66,11 +78,11 @@ pub struct Stats {
 impl Stats {
     /// Nothing counted yet; what is due before `from_ns` is warm-up.
     pub fn new(from_ns: u64, logs: usize) -> Stats {
-        let histogram = || Histogram::new_with_bounds(1, LONGEST_US, 3).expect("fixed bounds");
         Stats {
             total: Counts::default(),
             measured: Counts::default(),
             latency_us: histogram(),
+            late_us: histogram(),
             second_us: histogram(),
             last_ack_ns: from_ns,
             acked_by_log: vec![0; logs],
@@ -94,6 +106,14 @@ impl Stats {
         self.total.appended += u64::from(records);
         if due_ns >= self.from_ns {
             self.measured.appended += u64::from(records);
+        }
+    }
+
+    /// A batch that was due at `due_ns` was sent at `sent_ns`.
+    pub fn note_lateness(&mut self, due_ns: u64, sent_ns: u64) {
+        if due_ns >= self.from_ns {
+            let late_us = sent_ns.saturating_sub(due_ns) / 1000;
+            self.late_us.saturating_record(late_us);
         }
     }
 

@@ -29,19 +29,36 @@ build() {
     (cd "$root" && cargo build --release --locked --workspace --bins)
 }
 
-# Builds a commit separately, into a folder that keeps only its binaries.
+# build_commit COMMIT [faults]: sets $programs to a folder with the binaries of a commit, with the
+# deliberate faults if asked for. Each is built only once, and kept in $target/commits. Call `build`
+# and `begin_work` first.
 build_commit() {
-    local commit="$1" tree="$2" programs="$3"
-    git -C "$root" worktree add --quiet --detach "$tree" "$commit"
-    (cd "$tree" && CARGO_TARGET_DIR="$programs/target" \
-        cargo build --release --locked --workspace --bins)
-    mv "$programs/target/release/millrace" "$programs/target/release/loadgen" "$programs"
-    rm -rf "$programs/target"
+    local hash features="${2:-}" tree="${work:?}/tree" from="$bin"
+    hash="$(git -C "$root" rev-parse "$1^{commit}")"
+    programs="$target/commits/$hash${features:+-$features}"
+    [[ ! -d "$programs" ]] || return 0
+    if [[ -n "$features" || "$hash" != "$(git -C "$root" rev-parse HEAD)" ||
+        -n "$(git -C "$root" status --porcelain)" ]]; then
+        from="$tree/target/release"
+        mkdir -p "$from/deps"
+        git -C "$root" archive "$hash" | tar -x -C "$tree"
+        # Reuse this tree's built dependencies, but nothing of its own two packages.
+        cp -a "$bin/build" "$bin/.fingerprint" "$from"
+        rm -rf "$from"/.fingerprint/{millrace,loadgen}-*
+        find "$bin/deps" -name '*.*' ! -name '*millrace*' ! -name '*loadgen*' \
+            -exec cp -a -t "$from/deps" {} +
+        (cd "$tree" && CARGO_TARGET_DIR="$tree/target" cargo build --release --locked \
+            --workspace --bins ${features:+--features "millrace/$features"})
+    fi
+    mkdir -p "$programs.$$"
+    cp "$from/millrace" "$from/loadgen" "$programs.$$"
+    mv -T "$programs.$$" "$programs"
+    rm -rf "$tree"
 }
 
+programs=''
 work=''
 child=''
-trees=()
 # Functions to be called at the end.
 at_end=()
 
@@ -56,7 +73,7 @@ begin_work() {
 }
 
 end_work() {
-    local status=$? marker tree
+    local status=$? marker
     trap - EXIT
     # Do not let a signal interrupt the cleanup.
     trap '' INT TERM HUP
@@ -71,9 +88,6 @@ end_work() {
     for marker in "$work"/*/cluster; do
         [[ -f "$marker" ]] || continue
         "$root/scripts/cluster" down --dir "${marker%/cluster}" || true
-    done
-    for tree in "${trees[@]}"; do
-        git -C "$root" worktree remove --force "$tree" || true
     done
     rm -rf "$work"
     exit "$status"

@@ -185,6 +185,8 @@ impl Lane {
             glommio::timer::sleep(LATER * (1 << doublings)).await;
             self.knocks += 1;
         }
+        let gate = &self.run.gate;
+        gate.until(|| !gate.is_closed.get()).await;
         if !session.usable() {
             return Ok(());
         }

@@ -8,6 +8,7 @@
 mod lane;
 mod metronome;
 mod session;
+mod turns;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,8 +30,11 @@ use crate::ledger::{Entry, State};
 use crate::payload::{Payload, Texts};
 use crate::schedule::Rate;
 use crate::stats::Stats;
+use crate::timeline::{Slice, Timeline};
+use crate::window::Progress;
 use metronome::Metronome;
 use session::Session;
+use turns::{Baton, Gate};
 
 /// Set by a signal: stop sending, keep what is known, write the ledger.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -77,6 +82,8 @@ pub struct Plan {
     pub acks: Option<PathBuf>,
     /// A directory on the nodes' disk: the load ends early when it is nearly full.
     pub disk: Option<PathBuf>,
+    /// The folder through which this load takes turns with another.
+    pub turns: Option<PathBuf>,
 }
 
 /// What came of it.
@@ -86,10 +93,13 @@ pub struct Outcome {
     pub stats: Stats,
     /// Every batch, in the order of their ends.
     pub entries: Vec<Entry>,
+    /// The measured time, slice by slice.
+    pub timeline: Vec<Slice>,
 }
 
 /// Carries out the plan; returns once every batch has an end.
-pub fn drive(plan: Plan) -> io::Result<Outcome> {
+pub fn drive(plan: Plan, progress: Arc<Progress>) -> io::Result<Outcome> {
+    let baton = plan.turns.as_deref().map(Baton::open).transpose()?;
     let metronome = Metronome::start()?;
     let run = move || {
         let placement = plan.cpu.map_or(Placement::Unbound, Placement::Fixed);
@@ -102,7 +112,7 @@ pub fn drive(plan: Plan) -> io::Result<Outcome> {
             .make()
             .map_err(|error| io::Error::other(format!("cannot start the executor: {error}")))?;
         metronome.starts_here();
-        Ok(executor.run(supervise(plan, metronome)))
+        Ok(executor.run(supervise(plan, progress, baton, metronome)))
     };
     let executor = thread::Builder::new().name("load".to_owned()).spawn(run)?;
     let failed = |_| Err(io::Error::other("the executor failed: see the panic above"));
@@ -117,6 +127,9 @@ pub(crate) struct Run {
     start: Instant,
     end_ns: u64,
     stats: RefCell<Stats>,
+    timeline: RefCell<Timeline>,
+    progress: Arc<Progress>,
+    gate: Gate,
     entries: RefCell<Vec<Entry>>,
     /// Each log's index in the plan.
     places: BTreeMap<LogId, usize>,
@@ -131,15 +144,18 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    fn new(plan: Plan) -> Run {
+    fn new(plan: Plan, progress: Arc<Progress>) -> Run {
         let from_ns = plan.warmup.as_nanos() as u64;
         let places = plan.logs.iter().copied().zip(0..).collect();
         Run {
             texts: Texts::new(plan.seed, plan.record_bytes),
             packer: RefCell::new(Packer::new(plan.codec)),
-            start: Instant::now(),
+            start: progress.begin(),
             end_ns: from_ns + plan.seconds.as_nanos() as u64,
             stats: RefCell::new(Stats::new(from_ns, plan.logs.len())),
+            timeline: RefCell::new(Timeline::new(plan.warmup, plan.seconds)),
+            progress,
+            gate: Gate::default(),
             entries: RefCell::default(),
             places,
             producers: Cell::new(0),
@@ -173,11 +189,20 @@ impl Run {
     }
 
     /// Enters the end of a batch.
-    fn ended(&self, entry: Entry, due_ns: u64) {
+    fn ended(&self, entry: Entry, due_ns: u64, sent_ns: u64) {
         let log = self.places[&entry.log];
         let now_ns = self.now_ns();
         let mut stats = self.stats.borrow_mut();
         stats.ended(entry.state, log, entry.count, due_ns, now_ns);
+        stats.note_lateness(due_ns, sent_ns);
+        if stats.total.is_settled() {
+            self.gate.wake();
+        }
+        if let State::Acked(_) = entry.state {
+            self.progress.set_acked(stats.total.acked);
+            let mut timeline = self.timeline.borrow_mut();
+            timeline.acked(entry.count, due_ns, now_ns);
+        }
         self.entries.borrow_mut().push(entry);
         if let State::Failed(code) | State::Unknown(code) = entry.state {
             self.complaints.borrow_mut().code(code);
@@ -225,9 +250,16 @@ fn say(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-async fn supervise(plan: Plan, metronome: Metronome) -> Outcome {
+async fn supervise(
+    plan: Plan,
+    progress: Arc<Progress>,
+    baton: Option<Baton>,
+    metronome: Metronome,
+) -> Outcome {
     glommio::spawn_local(metronome.listen()).detach();
-    let run = Rc::new(Run::new(plan));
+    let run = Rc::new(Run::new(plan, progress));
+    run.gate.is_closed.set(baton.is_some());
+    let turns = baton.map(|baton| glommio::spawn_local(turns::run(run.clone(), baton)).detach());
     let lanes: Vec<_> = (0..run.plan.connections)
         .map(|index| glommio::spawn_local(lane::run(run.clone(), index)).detach())
         .collect();
@@ -241,10 +273,14 @@ async fn supervise(plan: Plan, metronome: Metronome) -> Outcome {
     let over_ns = run.over_ns.get().unwrap_or(run.end_ns);
     let close = |stats: &mut Stats| stats.close(over_ns, run.end_ns.min(now_ns));
     close(&mut run.stats.borrow_mut());
+    if let Some(turns) = turns {
+        turns.await.expect("the turns are never cancelled");
+    }
     watch.await.expect("the watch is never cancelled");
     let run = Rc::into_inner(run).expect("every task has ended");
     Outcome {
         stats: run.stats.into_inner(),
         entries: run.entries.into_inner(),
+        timeline: run.timeline.into_inner().finish(over_ns),
     }
 }

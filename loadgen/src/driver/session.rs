@@ -224,7 +224,7 @@ impl Session {
             state,
             ..pending.entry
         };
-        run.ended(entry, pending.due_ns);
+        run.ended(entry, pending.due_ns, pending.sent_ns);
     }
 
     fn answer(&self, run: &Run, header: &FrameHeader, body: &[u8]) -> io::Result<()> {

@@ -1,16 +1,20 @@
 //! The cases of `bench`: what is run, and what it must reach.
 //!
-//! Three nodes with their defaults on one machine, level `quorum`, JSON values, no codec except in
-//! `1k-zstd`, which is `1k` with batches that the client compresses. A floor is the minimum rate of
-//! a closed loop. Where the disk is slower than the floor needs, the floor counts as met if the
-//! nodes use at least half of what the disk can do: every byte is written three times. A goal is
-//! the replication lag of an open loop (S-156; over an emulated WAN with a 30 ms round trip,
-//! S-157). The cases `fresh-*` run on fresh nodes and on nodes whose files are ready, in turns.
-//! `bench.rs` runs the cases.
+//! Three nodes with their defaults on one machine, level `quorum`. A case has a [`Goal`] for its
+//! rate or its replication lag (S-156; over an emulated WAN with a 30 ms round trip, S-157), or
+//! [`Bound`]s on its costs and its latency. A floor is the minimum rate of a closed loop. Where the
+//! disk is slower than the floor needs, the floor counts as met if the nodes use at least half of
+//! what the disk can do: every byte is written three times. `bench.rs` runs the cases, and
+//! `bench/checks.rs` judges the bounds.
 
 use serde::{Deserialize, Serialize};
 
+use crate::payload::Payload;
 use crate::report::{Report, grouped};
+use crate::window::Window;
+
+/// Nodes of every case.
+pub const NODES: u64 = 3;
 
 /// Share of the disk's limit from which on a missed floor counts as met.
 const DISK_SHARE: f64 = 0.5;
@@ -42,6 +46,48 @@ pub enum Goal {
     },
 }
 
+/// A limit on one figure of a case.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Bound {
+    /// Bytes that a node writes for an acknowledged value byte, at most.
+    Bytes(f64),
+    /// CPU seconds of all nodes for a million records, at most.
+    Cpu(f64),
+    /// Share of the disk's limit, at least; of the reference program if the CPU is the limit.
+    DiskShare(f64),
+    /// The p50 latency as a multiple of the machine's [`Floor`], at most.
+    FloorP50(f64),
+    /// The same of the p99 latency.
+    FloorP99(f64),
+    /// Percent of a core that an idle node uses, at most.
+    Idle(f64),
+    /// The p99.9 latency as a multiple of the p50, at most.
+    Tail(f64),
+    /// The p99.9 latency with background work as a multiple of that without, at most.
+    Background(f64),
+    /// The rate with `--codec auto` as a multiple of that without a codec, at least.
+    AutoRate(f64),
+    /// The share of the codec's ratio by which the bytes on disk shrink, at least.
+    AutoDisk(f64),
+    /// The same of the bytes on links.
+    AutoLinks(f64),
+}
+
+/// How a case is run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// One load.
+    Plain,
+    /// On nodes whose files are ready, then on fresh nodes.
+    Fresh,
+    /// Without a codec and with `--codec auto`, in short turns.
+    Auto,
+    /// At half of the highest rate: with the defaults, then with rolls, scrubs and retention.
+    Half,
+    /// One load, after which the nodes are left alone.
+    Idle,
+}
+
 /// One case.
 #[derive(Clone, Debug)]
 pub struct Case {
@@ -61,6 +107,14 @@ pub struct Case {
     pub delay_ms: u64,
     /// What it must reach.
     pub goal: Goal,
+    /// Further limits.
+    pub bounds: &'static [Bound],
+    /// How it is run.
+    pub kind: Kind,
+    /// What the values look like.
+    pub payload: Payload,
+    /// Whether records are in the compact encoding.
+    pub is_compact: bool,
 }
 
 const fn closed(name: &'static str, record_bytes: u64, batch_records: u64, goal: Goal) -> Case {
@@ -73,24 +127,39 @@ const fn closed(name: &'static str, record_bytes: u64, batch_records: u64, goal:
         settings: &[],
         delay_ms: 0,
         goal,
+        bounds: &[],
+        kind: Kind::Plain,
+        payload: Payload::Json,
+        is_compact: false,
     }
 }
 
 const fn open(name: &'static str, settings: &'static [&'static str], goal: Goal) -> Case {
     Case {
-        name,
-        record_bytes: 100,
-        batch_records: 100,
         rate: Some(50_000.0),
-        codec: None,
         settings,
-        delay_ms: 0,
-        goal,
+        ..closed(name, 100, 100, goal)
     }
 }
 
+const fn bounded(
+    name: &'static str,
+    record_bytes: u64,
+    batch_records: u64,
+    bounds: &'static [Bound],
+) -> Case {
+    Case {
+        bounds,
+        payload: Payload::Random,
+        is_compact: true,
+        ..closed(name, record_bytes, batch_records, Goal::Shown)
+    }
+}
+
+const AT_DISK_LIMIT: &[Bound] = &[Bound::DiskShare(0.9), Bound::Bytes(1.05)];
+
 /// Every case, in the order in which they run.
-pub const CASES: [Case; 10] = [
+pub const CASES: [Case; 19] = [
     closed("100b", 100, 100, Goal::Records(400_000.0)),
     closed("1k", 1024, 100, Goal::Records(120_000.0)),
     Case {
@@ -106,16 +175,20 @@ pub const CASES: [Case; 10] = [
         delay_ms: 15,
         ..open("wan", &["link.preset=wan"], Goal::Lag([50.0, 150.0, 300.0]))
     },
-    closed(
-        "fresh-1k",
-        1024,
-        100,
-        Goal::LikeReady {
-            rate: 0.9,
-            p99: f64::INFINITY,
-        },
-    ),
     Case {
+        kind: Kind::Fresh,
+        ..closed(
+            "fresh-1k",
+            1024,
+            100,
+            Goal::LikeReady {
+                rate: 0.9,
+                p99: f64::INFINITY,
+            },
+        )
+    },
+    Case {
+        kind: Kind::Fresh,
         rate: Some(1_000.0),
         ..closed(
             "fresh-one",
@@ -127,7 +200,69 @@ pub const CASES: [Case; 10] = [
             },
         )
     },
+    Case {
+        payload: Payload::Json,
+        ..bounded(
+            "100b-1000",
+            100,
+            1000,
+            &[Bound::Bytes(1.10), Bound::Cpu(0.22)],
+        )
+    },
+    bounded("1k-random", 1024, 100, AT_DISK_LIMIT),
+    bounded("16k-random", 16_384, 8, AT_DISK_LIMIT),
+    bounded("256k-random", 262_144, 1, AT_DISK_LIMIT),
+    Case {
+        kind: Kind::Auto,
+        payload: Payload::Json,
+        ..bounded(
+            "auto-json",
+            1024,
+            100,
+            &[
+                Bound::AutoRate(1.5),
+                Bound::AutoDisk(0.9),
+                Bound::AutoLinks(0.9),
+            ],
+        )
+    },
+    Case {
+        kind: Kind::Auto,
+        ..bounded("auto-random", 1024, 100, &[Bound::AutoRate(0.97)])
+    },
+    Case {
+        rate: Some(1_000.0),
+        ..bounded(
+            "1k-single",
+            1024,
+            1,
+            &[Bound::FloorP50(2.0), Bound::FloorP99(3.0)],
+        )
+    },
+    Case {
+        kind: Kind::Idle,
+        rate: Some(1_000.0),
+        ..bounded("idle", 1024, 1, &[Bound::Idle(0.5)])
+    },
+    Case {
+        kind: Kind::Half,
+        ..bounded(
+            "half",
+            1024,
+            100,
+            &[Bound::Tail(10.0), Bound::Background(2.0)],
+        )
+    },
 ];
+
+/// The least latency of a durable, replicated append on this machine, each at p50 and p99.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Floor {
+    /// A durable write of 4 KiB, with three writers.
+    pub write_us: [f64; 2],
+    /// A round trip over loopback.
+    pub round_trip_us: [f64; 2],
+}
 
 /// What came of a case once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -136,22 +271,18 @@ pub struct Run {
     pub report: Report,
     /// What the disk could do before and after, bytes a second.
     pub disk_bytes_per_s: [f64; 2],
-    /// Acked bytes x 3 as a share of the mean of the two.
+    /// Acked bytes x 3 as a share of the larger of the two.
     pub disk_share: f64,
     /// Seconds asked for.
     pub seconds: f64,
-}
-
-/// Compares two sides. `median` is the second side's rate divided by the first's. A ratio within
-/// `noise` of 1 counts as no difference; `noise` is fixed before the run.
-pub fn verdict(median: f64, noise: f64) -> &'static str {
-    if (median - 1.0).abs() <= noise {
-        "no difference"
-    } else if median > 1.0 {
-        "faster"
-    } else {
-        "slower"
-    }
+    /// Whether the nodes took the compact encoding.
+    pub is_compact: bool,
+    /// Acked bytes a second of the reference program, if it ran after this load.
+    pub reference_bytes_per_s: Option<f64>,
+    /// Measured before the load, if the case needs it.
+    pub floor: Option<Floor>,
+    /// Percent of a core that the busiest node used after the load, if the case needs it.
+    pub idle_percent: Option<f64>,
 }
 
 /// A run's result relative to its goal, best first.
@@ -164,6 +295,8 @@ pub enum Standing {
     Met,
     /// Not reached, but half of the disk's limit is.
     MetByDisk,
+    /// The measurement was too noisy, or a part of it is missing.
+    NotDecided,
     /// Not reached.
     Missed,
     /// The load did not last: the disk was full, or it was ended.
@@ -173,7 +306,7 @@ pub enum Standing {
 impl Standing {
     /// Whether the case counts as failed.
     pub fn fails(self) -> bool {
-        matches!(self, Standing::Missed | Standing::Cut)
+        self >= Standing::NotDecided
     }
 
     /// In the table.
@@ -182,6 +315,7 @@ impl Standing {
             Standing::Shown => "shown",
             Standing::Met => "met",
             Standing::MetByDisk => "met: half of the disk's limit is used",
+            Standing::NotDecided => "NOT DECIDED",
             Standing::Missed => "MISSED",
             Standing::Cut => "CUT SHORT: does not count",
         }
@@ -189,16 +323,53 @@ impl Standing {
 }
 
 impl Run {
-    /// A load between two measurements of the disk.
-    pub fn new(report: Report, disk_bytes_per_s: [f64; 2], nodes: u64, seconds: f64) -> Run {
-        let limit = f64::midpoint(disk_bytes_per_s[0], disk_bytes_per_s[1]);
-        let written = report.rates()[1] * 1e6 * nodes as f64;
+    /// A load that was to be measured for `seconds`.
+    pub fn new(report: Report, seconds: f64) -> Run {
         Run {
-            disk_share: if limit > 0.0 { written / limit } else { 0.0 },
             report,
-            disk_bytes_per_s,
+            disk_bytes_per_s: [0.0; 2],
+            disk_share: 0.0,
             seconds,
+            is_compact: false,
+            reference_bytes_per_s: None,
+            floor: None,
+            idle_percent: None,
         }
+    }
+
+    /// Enters the disk's limit before and after the load.
+    pub fn set_disk(&mut self, bytes_per_s: [f64; 2]) {
+        self.disk_bytes_per_s = bytes_per_s;
+        self.disk_share = self.share_of(self.disk_limit());
+    }
+
+    /// The larger of the disk's two measurements, bytes a second.
+    pub fn disk_limit(&self) -> f64 {
+        self.disk_bytes_per_s[0].max(self.disk_bytes_per_s[1])
+    }
+
+    /// The share of a limit that every acked value byte passes once for each node.
+    pub fn share_of(&self, bytes_per_s: f64) -> f64 {
+        self.rates()[1] * 1e6 * NODES as f64 / bytes_per_s
+    }
+
+    /// Records and MB a second. Those of the window are exact even for a short load; the report's
+    /// own omit the batches that were in flight when the warm-up ended.
+    pub fn rates(&self) -> [f64; 2] {
+        self.report.window.map_or(self.report.rates(), |window| {
+            let per_s = window.acked as f64 / window.seconds;
+            [per_s, per_s * self.report.record_bytes as f64 / 1e6]
+        })
+    }
+
+    /// A figure of the window; NaN if there is none.
+    pub fn of_window(&self, figure: impl Fn(&Window) -> f64) -> f64 {
+        self.report.window.as_ref().map_or(f64::NAN, figure)
+    }
+
+    /// Bytes that a node wrote for each acked value byte.
+    pub fn written_per_byte(&self) -> f64 {
+        self.of_window(|window| window.written_per_byte(self.report.record_bytes))
     }
 
     /// The result relative to the case's goal.
@@ -207,8 +378,10 @@ impl Run {
             return Standing::Cut;
         }
         let lag = self.report.lag_us;
-        let [records_per_s, mb_per_s] = self.report.rates();
-        let off = |rate: f64| (records_per_s - rate).abs() / rate;
+        let [records_per_s, mb_per_s] = self.rates();
+        // Each end of a short load may be off by a batch.
+        let slack = 2.0 * case.batch_records as f64 / self.seconds;
+        let keeps = |rate: f64| (records_per_s - rate).abs() <= slack.max(RATE_SHARE * rate);
         let (reached, by_disk) = match case.goal {
             // The second is for two sides: see `holds`.
             Goal::Shown | Goal::LikeReady { .. } => return Standing::Shown,
@@ -217,7 +390,7 @@ impl Run {
             Goal::Lag(goals_ms) => {
                 let seen = [lag.p50, lag.p95, lag.p99].map(|us| us as f64 / 1000.0);
                 let within = seen.iter().zip(goals_ms).all(|(seen, goal)| *seen <= goal);
-                let kept = case.rate.is_none_or(|rate| off(rate) <= RATE_SHARE);
+                let kept = case.rate.is_none_or(keeps);
                 (within && kept && lag.blocks > 0, false)
             }
         };

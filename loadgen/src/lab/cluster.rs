@@ -45,6 +45,10 @@ pub struct Setup {
     pub peer_ports: u16,
     /// Whether the nodes form two equal clusters. `peer_ports` then applies only between them.
     pub is_star: bool,
+    /// Whether the cluster takes batches in the compact record encoding.
+    pub is_compact: bool,
+    /// The deliberate fault of the nodes; only a build with the feature `faults` has any.
+    pub fault: Option<String>,
 }
 
 impl Default for Setup {
@@ -56,6 +60,8 @@ impl Default for Setup {
             settings: Vec::new(),
             peer_ports: 0,
             is_star: false,
+            is_compact: false,
+            fault: None,
         }
     }
 }
@@ -67,6 +73,7 @@ pub struct Cluster {
     addresses: Vec<String>,
     /// Nodes of one cluster; a star has twice as many.
     size: u16,
+    fault: Option<String>,
 }
 
 impl Setup {
@@ -113,6 +120,7 @@ impl Cluster {
         let size = setup.nodes / if setup.is_star { 2 } else { 1 };
         let cluster = Cluster {
             size,
+            fault: setup.fault.clone(),
             place: place.clone(),
             dir: place.work.join(format!("cluster-{number}")),
             addresses: (1..=setup.nodes)
@@ -121,6 +129,7 @@ impl Cluster {
         };
         let mut flags = vec!["up".to_owned(), size.to_string()];
         flags.extend(setup.is_star.then(|| "--star".to_owned()));
+        flags.extend(setup.is_compact.then(|| "--compact".to_owned()));
         let mut flag = |name: &str, value: String| flags.extend([name.to_owned(), value]);
         flag("--base-port", base_port.to_string());
         flag("--cores", setup.cores.to_string());
@@ -154,6 +163,7 @@ impl Cluster {
             .arg(&self.dir)
             .env("MILLRACE_BIN", self.place.bin.join("millrace"))
             .env("LOADGEN_BIN", self.place.bin.join("loadgen"));
+        command.envs(self.fault.iter().map(|fault| ("MILLRACE_FAULT", fault)));
         command
     }
 

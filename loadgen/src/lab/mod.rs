@@ -36,15 +36,12 @@ use crate::driver::INTERRUPTED;
 use crate::ledger::Ledger;
 use crate::report::Report;
 use crate::summary;
-use crate::verify::{self, reader::Progress};
+use crate::verify::{self, Verdict, reader::Progress};
 use child::Child;
 use cluster::Cluster;
 
 /// How long a load may take beyond its own time: connecting, settling, writing the ledger.
 const LOAD_GRACE: Duration = Duration::from_secs(120);
-
-/// Seconds of one measurement of the disk.
-const DISK_SECONDS: u64 = 3;
 
 /// Where an experiment finds its programs and puts its files.
 #[derive(Args, Clone, Debug)]
@@ -114,8 +111,13 @@ pub struct Running {
 impl Load {
     /// Starts it against a cluster.
     pub fn start(&self, cluster: &Cluster) -> Result<Running, Failure> {
+        self.start_from(&cluster.place().bin, cluster)
+    }
+
+    /// The same with the load generator of the folder `bin`.
+    pub fn start_from(&self, bin: &Path, cluster: &Cluster) -> Result<Running, Failure> {
         let json = cluster.dir().join("run.json");
-        let mut command = Command::new(cluster.place().bin.join("loadgen"));
+        let mut command = Command::new(bin.join("loadgen"));
         command
             .args(["run", "--nodes", &cluster.seeds().join(",")])
             .args(["--pids", &cluster.pids()?])
@@ -160,27 +162,16 @@ impl Running {
     }
 }
 
-/// What three writers reach together on the disk of `work`, bytes a second.
-pub fn disk_limit(place: &Place) -> Result<f64, Failure> {
-    let mut command = Command::new(place.bin.join("millrace"));
-    command
-        .args(["check", "--disk", "--json"])
-        .args(["--seconds", &DISK_SECONDS.to_string()])
-        .arg("--data-dir")
-        .arg(&place.work);
-    let limit = Duration::from_secs(DISK_SECONDS + 60);
-    let ended = Child::start(&mut command, &place.work, "disk", limit)?.wait()?;
-    let said: Option<Value> = serde_json::from_str(&ended.stdout).ok();
-    let total = said.and_then(|said| said["disk"]["total_bytes_per_s"].as_f64());
-    total.ok_or_else(|| Failure::Failed(format!("millrace check --disk: {}", ended.tail(5))))
-}
-
-/// Stops the nodes and holds their files against the ledger of the load; what is wrong is printed.
-pub fn prove(cluster: &Cluster, report: &Report) -> Result<bool, Failure> {
+/// Stops the nodes and holds their files against the ledger of the last load.
+pub fn verify_files(cluster: &Cluster) -> Result<Verdict, Failure> {
     cluster.stop()?;
     let ledger = Ledger::read(&cluster.ledger()).map_err(Failure::failed)?;
-    let verdict = verify::verify(&ledger, &cluster.data(), &Progress::default());
-    let verdict = verdict.map_err(Failure::failed)?;
+    verify::verify(&ledger, &cluster.data(), &Progress::default()).map_err(Failure::failed)
+}
+
+/// Whether [`verify_files`] proves the load of this report; what is wrong is printed.
+pub fn prove(cluster: &Cluster, report: &Report) -> Result<bool, Failure> {
+    let verdict = verify_files(cluster)?;
     let failures = summary::failures(report, &verdict);
     say(verdict.text().trim_end());
     failures.iter().for_each(|failure| say(failure));

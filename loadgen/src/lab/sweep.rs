@@ -208,12 +208,11 @@ fn measure(args: &SweepArgs, place: &Place, point: Point) -> Result<Row, Failure
         .iter()
         .filter_map(|(key, value)| Some(format!("{key}={}", (*value)?)));
     let setup = Setup {
-        is_star: false,
         nodes: args.nodes,
         shards: args.shards,
         cores: point.cores.unwrap_or(1) as u16,
         settings: named.chain(args.set.iter().cloned()).collect(),
-        peer_ports: 0,
+        ..Setup::default()
     };
     let load = Load {
         record_bytes: args.record_bytes,
