@@ -33,12 +33,14 @@ build() {
 # deliberate faults if asked for. Each is built only once, and kept in $target/commits. Call `build`
 # and `begin_work` first.
 build_commit() {
-    local hash features="${2:-}" tree="${work:?}/tree" from="$bin"
+    local hash features="${2:-}" from="$bin"
     hash="$(git -C "$root" rev-parse "$1^{commit}")"
     programs="$target/commits/$hash${features:+-$features}"
     [[ ! -d "$programs" ]] || return 0
     if [[ -n "$features" || "$hash" != "$(git -C "$root" rev-parse HEAD)" ||
         -n "$(git -C "$root" status --porcelain)" ]]; then
+        # Not in $work: the disk under test may be small, or forbid running build scripts.
+        tree="$target/commits/tree-$$"
         from="$tree/target/release"
         mkdir -p "$from/deps"
         git -C "$root" archive "$hash" | tar -x -C "$tree"
@@ -53,9 +55,10 @@ build_commit() {
     mkdir -p "$programs.$$"
     cp "$from/millrace" "$from/loadgen" "$programs.$$"
     mv -T "$programs.$$" "$programs"
-    rm -rf "$tree"
+    [[ -z "$tree" ]] || rm -rf "$tree"
 }
 
+tree=''
 programs=''
 work=''
 child=''
@@ -89,6 +92,7 @@ end_work() {
         [[ -f "$marker" ]] || continue
         "$root/scripts/cluster" down --dir "${marker%/cluster}" || true
     done
+    [[ -z "$tree" ]] || rm -rf "$tree"
     rm -rf "$work"
     exit "$status"
 }
