@@ -203,6 +203,23 @@ fn a_write_waits_for_room_and_goes_on() {
 }
 
 #[test]
+fn a_write_does_not_wait_for_a_half_closed_socket() {
+    on_loop(|ring, _| async move {
+        let (near, far) = pair(&ring).await;
+        far.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(read(&near, &mut [0; 8]).await, 0);
+        let bytes = vec![0; 1 << 20];
+        let pieces = [IoSlice::new(&bytes)];
+        let error = loop {
+            if let Err(error) = poll_fn(|context| near.poll_write(context, &pieces)).await {
+                break error;
+            }
+        };
+        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+    });
+}
+
+#[test]
 fn dropping_a_socket_that_is_polled_closes_it() {
     on_loop(|ring, _| async move {
         let (near, mut far) = pair(&ring).await;

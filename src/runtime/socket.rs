@@ -8,6 +8,8 @@
 use super::event_loop::{Readiness, SharedRing};
 use super::timer::sleep;
 use futures_lite::future::or;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 use rustix::net::{
     RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, SocketFlags, acceptfrom_with, recv,
     sendmsg, shutdown,
@@ -90,15 +92,24 @@ impl Socket {
         received
     }
 
-    /// Sends as much of `pieces` as the socket takes, with one system call.
+    /// Sends as much of `pieces` as the socket takes, with one system call. Fails instead of
+    /// waiting if the remote end has closed its half: many kernels then end every poll at once.
     pub(super) fn poll_write(
         &self,
         context: &Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let control = &mut SendAncillaryBuffer::default();
-        let send = || Ok(sendmsg(self, pieces, control, SendFlags::NOSIGNAL)?);
+        let send = || match sendmsg(self, pieces, control, SendFlags::NOSIGNAL) {
+            Err(Errno::AGAIN) if self.is_half_closed() => Err(Errno::PIPE.into()),
+            sent => Ok(sent?),
+        };
         self.writable.attempt(self.as_fd(), context, send)
+    }
+
+    fn is_half_closed(&self) -> bool {
+        let mut asked = [PollFd::new(self, PollFlags::RDHUP)];
+        poll(&mut asked, Some(&Timespec::default())) == Ok(1)
     }
 
     /// Ends one direction or both. Ending both wakes the tasks that wait for this socket.
