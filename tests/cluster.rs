@@ -163,6 +163,16 @@ fn the_list_of_nodes_is_the_scripts_own() {
     said.is(2, &["cluster.nodes", "up N and --base-port"]);
 }
 
+#[test]
+fn a_refused_up_leaves_the_configuration_as_it_was() {
+    let cluster = Cluster::new(1);
+    cluster.up(&["1"]).is(0, &[]);
+    cluster.script(&["down"]).is(0, &[]);
+    let said = cluster.up(&["1", "--set", "cores.spin_us=abc"]);
+    said.is(2, &["cores.spin_us"]);
+    cluster.script(&["start", "1"]).is(0, &[]);
+}
+
 /// Every node of a mesh takes load on its own logs, at the default ack level of a mesh. Every
 /// acknowledged record reaches all nodes.
 #[test]
