@@ -252,6 +252,9 @@ fn wrong_places_are_refused() {
     assert!(said.contains("is not a backup"), "{said}");
     let said = prints(&["backup", "--verify", path(&data)], 1);
     assert!(said.contains("is not a backup"), "{said}");
+    let to_file = ["backup", "--node", &node.address, "--to", path(&config)];
+    let said = prints(&to_file, 1);
+    assert!(said.contains("is not a directory; fix: "), "{said}");
     let backup = place.directory.path().join("backup");
     let nobody = format!("127.0.0.1:{}", ports::reserve(1));
     let said = prints(&["backup", "--node", &nobody, "--to", path(&backup)], 1);

@@ -68,7 +68,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         say(format_args!("{note}"))?;
     }
     if members.iter().all(done) {
-        say(format_args!("finalized with {all}: nothing is left to do"))?;
+        let has = names(&members[0], "finalized");
+        let has = has.into_iter().collect::<Vec<_>>().join(" ");
+        say(format_args!("finalized with {has}: nothing is left to do"))?;
         return Ok(ExitCode::SUCCESS);
     }
     let hindrance = members.iter().find_map(|one| hinders(one, &able));
@@ -181,6 +183,8 @@ fn hinders(member: &Member, able: &BTreeSet<String>) -> Option<String> {
     let node = cell(&member.node);
     if let Err(why) = &member.said {
         let address = &member.address;
+        let why = why.split("; fix: ").next().unwrap_or_default();
+        let why = why.trim_start_matches(&format!("{address}: "));
         return Some(format!(
             "node {node} ({address}) cannot be reached: {why}; fix: start it and try again"
         ));

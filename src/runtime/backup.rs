@@ -115,6 +115,11 @@ impl Backup {
                 );
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }
+            if directory.exists() && !directory.is_dir() {
+                let name = directory.display();
+                let text = format!("{name} is not a directory; fix: name an empty directory");
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
+            }
             create_directory(directory)?;
             for entry in fs::read_dir(directory)? {
                 let name = entry?.file_name();

@@ -92,7 +92,7 @@ fn parse(bytes: &[u8]) -> Result<Plan, String> {
         Some(_) => return Err("it has both `primary` and [[edges]]; fix: keep one".to_owned()),
         None if file.edges.is_empty() && file.clusters.len() > 1 => {
             return Err(
-                "the star has no centre; fix: start the file with `primary = ID`".to_owned(),
+                "the file names no primary; fix: start the file with `primary = ID`".to_owned(),
             );
         }
         None => file
