@@ -97,9 +97,14 @@ impl Api {
     /// exist has none.
     pub fn records(&self, bucket: &str, entry: &str) -> Vec<Stored> {
         let path = format!("b/{bucket}/{entry}");
-        let query = self.post(&format!("{path}/q"), &json!({"query_type": "QUERY"}));
-        if query.status == 404 && !self.entries(bucket).iter().any(|name| name == entry) {
-            return Vec::new();
+        let ask = || self.post(&format!("{path}/q"), &json!({"query_type": "QUERY"}));
+        let mut query = ask();
+        if query.status == 404 {
+            if !self.entries(bucket).iter().any(|name| name == entry) {
+                return Vec::new();
+            }
+            // The entry's first record may have arrived between the two requests.
+            query = ask();
         }
         let id = query.expect_success().json()["id"].to_string();
         let mut records = Vec::new();
