@@ -249,6 +249,11 @@ impl Ring {
         while let Some((name, result)) = self.next_completion() {
             self.complete(name, result);
         }
+        // A finished write lets the log seal its next block. Wake the sockets' tasks first, so that
+        // the appends that have already arrived are in that block.
+        if !self.transferred.is_empty() {
+            self.transfer_waker.iter().for_each(Waker::wake_by_ref);
+        }
     }
 
     fn next_completion(&mut self) -> Option<(u64, i32)> {
@@ -262,7 +267,6 @@ impl Ring {
                 self.in_flight -= 1;
                 self.let_transfer_in();
                 self.transferred.push_back((name, result));
-                self.transfer_waker.iter().for_each(Waker::wake_by_ref);
             }
             // The task's next system call on the descriptor reports any error.
             POLL => {
