@@ -28,6 +28,7 @@ mod links;
 mod local;
 mod meeting;
 mod members;
+mod memory;
 pub mod names;
 mod node;
 mod notify;

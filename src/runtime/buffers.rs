@@ -5,11 +5,10 @@
 //! may use only part of the budget, so they cannot take the memory that the logs need for writing
 //! blocks. Memory that stays free returns to the system. Read `driver.rs` next.
 
+use super::memory::Memory;
 use crate::buffers::Buffers;
 use crate::limits;
 use crate::types::BufferId;
-use glommio::io::DmaBuffer;
-use rustix::mm::{Advice, madvise};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::task::Waker;
@@ -36,13 +35,13 @@ pub(super) struct Pool {
 /// Free buffers of one size. Reuse is LIFO, so idle buffers collect at the front.
 #[derive(Debug, Default)]
 struct Free {
-    buffers: Vec<DmaBuffer>,
+    buffers: Vec<Memory>,
     /// The lowest number of free buffers since the last trim.
     least: usize,
 }
 
 impl Free {
-    fn pop(&mut self) -> Option<DmaBuffer> {
+    fn pop(&mut self) -> Option<Memory> {
         let buffer = self.buffers.pop();
         self.least = self.least.min(self.buffers.len());
         buffer
@@ -51,7 +50,7 @@ impl Free {
 
 #[derive(Debug, Default)]
 struct Slot {
-    buffer: Option<DmaBuffer>,
+    buffer: Option<Memory>,
     holds: u32,
     released: bool,
     append: bool,
@@ -117,24 +116,25 @@ impl Pool {
         Some(BufferId(id))
     }
 
-    fn allocate(&mut self, class: usize) -> Option<DmaBuffer> {
+    fn allocate(&mut self, class: usize) -> Option<Memory> {
         let size = LEAST << class;
         // Make room in the budget by deallocating free buffers of other sizes, largest first.
         for other in (0..CLASSES).rev() {
-            while self.allocated + size > self.budget
-                && let Some(buffer) = self.free[other].pop()
-            {
+            while self.allocated + size > self.budget && self.free[other].pop().is_some() {
                 self.allocated -= LEAST << other;
-                give_back(buffer);
             }
         }
         if self.allocated + size > self.budget {
             return None;
         }
         self.allocated += size;
-        let mut buffer = glommio::allocate_dma_buffer_global(size);
-        // Zero the buffer once, so that no byte is uninitialized. This also faults its pages in.
-        buffer.as_bytes_mut().fill(0);
+        let (buffer, other_half) = Memory::new(size);
+        if let Some(other_half) = other_half
+            && self.allocated + size <= self.budget
+        {
+            self.allocated += size;
+            self.free[class].buffers.push(other_half);
+        }
         Some(buffer)
     }
 
@@ -142,7 +142,7 @@ impl Pool {
     pub(super) fn trim(&mut self) {
         for (class, free) in self.free.iter_mut().enumerate() {
             self.allocated -= free.least * (LEAST << class);
-            free.buffers.drain(..free.least).for_each(give_back);
+            free.buffers.drain(..free.least);
             free.least = free.buffers.len();
         }
     }
@@ -222,7 +222,7 @@ impl Pool {
         &mut self.slots[id.0 as usize]
     }
 
-    fn buffer(&self, id: BufferId) -> &DmaBuffer {
+    fn buffer(&self, id: BufferId) -> &Memory {
         let buffer = self.slot(id).buffer.as_ref();
         buffer.unwrap_or_else(|| panic!("buffer {id} is not taken"))
     }
@@ -239,15 +239,14 @@ impl Buffers for Pool {
     }
 
     fn bytes(&self, id: BufferId) -> &[u8] {
-        self.buffer(id).as_bytes()
+        self.buffer(id)
     }
 
     fn bytes_mut(&mut self, id: BufferId) -> &mut [u8] {
         let slot = self.slot_mut(id);
         assert!(slot.holds == 0, "buffer {id} changed while in use");
         let buffer = slot.buffer.as_mut();
-        let buffer = buffer.unwrap_or_else(|| panic!("buffer {id} is not taken"));
-        buffer.as_bytes_mut()
+        buffer.unwrap_or_else(|| panic!("buffer {id} is not taken"))
     }
 
     fn copy(&mut self, from: BufferId, range: Range<usize>, to: BufferId, at: usize) {
@@ -257,39 +256,9 @@ impl Buffers for Pool {
         // Take the target out of its slot during the copy, so that both buffers can be borrowed.
         let mut buffer = target.buffer.take().expect("the target is taken");
         let source = &self.bytes(from)[range];
-        buffer.as_bytes_mut()[at..at + source.len()].copy_from_slice(source);
+        buffer[at..at + source.len()].copy_from_slice(source);
         self.slot_mut(to).buffer = Some(buffer);
     }
-}
-
-/// Frees a buffer's memory. The allocator may keep the address range, but pages used only by this
-/// buffer return to the kernel.
-fn give_back(mut buffer: DmaBuffer) {
-    let bytes = buffer.as_bytes_mut();
-    let page = rustix::param::page_size();
-    let whole = whole_pages(bytes.as_ptr() as usize, bytes.len(), page);
-    if whole.is_empty() {
-        return;
-    }
-    let bytes = &mut bytes[whole];
-    // SAFETY: the range consists of whole pages that belong only to this buffer. Nothing reads them
-    // before the buffer is dropped, so replacing them with zeros is harmless.
-    let result = unsafe {
-        madvise(
-            bytes.as_mut_ptr().cast(),
-            bytes.len(),
-            Advice::LinuxDontNeed,
-        )
-    };
-    debug_assert_eq!(result, Ok(()), "pages of our own can be given back");
-}
-
-/// The whole pages within `len` bytes at `address`. A page may be larger than a buffer and shared
-/// with other allocations.
-fn whole_pages(address: usize, len: usize, page: usize) -> Range<usize> {
-    let start = address.next_multiple_of(page) - address;
-    let end = ((address + len) / page * page).saturating_sub(address);
-    start..end.max(start)
 }
 
 fn class_of(len: usize) -> usize {

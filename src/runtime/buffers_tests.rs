@@ -107,15 +107,11 @@ fn resident(places: &[usize], len: usize) -> usize {
     places.iter().map(&mut count).sum()
 }
 
-/// On machines with pages of 16 or 64 KiB a buffer's first and last page may hold other things too.
 #[test]
-fn only_pages_of_a_buffer_alone_are_given_back() {
-    let buffer = (3 * 4 * KIB, 128 * KIB);
-    assert_eq!(whole_pages(buffer.0, buffer.1, 4 * KIB), 0..128 * KIB);
-    assert_eq!(
-        whole_pages(buffer.0, buffer.1, 64 * KIB),
-        52 * KIB..116 * KIB
-    );
-    assert!(whole_pages(4 * KIB, 8 * KIB, 64 * KIB).is_empty());
-    assert!(whole_pages(60 * KIB, 8 * KIB, 64 * KIB).is_empty());
+fn the_other_half_of_a_huge_page_counts_against_the_budget() {
+    for (budget, allocated) in [(1 << 20, 1 << 20), (3 << 20, 2 << 20)] {
+        let mut pool = Pool::new(budget);
+        pool.take(1 << 20).unwrap();
+        assert_eq!(pool.allocated(), allocated);
+    }
 }
