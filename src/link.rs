@@ -218,6 +218,11 @@ impl Link {
         }
     }
 
+    /// When the last frame arrived on any connection.
+    pub fn heard_at(&self) -> Time {
+        self.flow.heard_at
+    }
+
     /// When the last frame arrived on the data connection.
     pub fn data_heard_at(&self) -> Time {
         self.flow.data_heard_at

@@ -95,6 +95,12 @@ impl Time {
         Time(self.0.saturating_add(us))
     }
 
+    /// The first later time that is a multiple of `period_us`. Timers that repeat on such times
+    /// fire together, so an idle core wakes once for all its logs.
+    pub fn next_period(self, period_us: u64) -> Time {
+        self.plus_us(period_us - self.0 % period_us)
+    }
+
     /// Microseconds from `earlier` to `self`; 0 if `earlier` is the later time.
     pub fn since_us(self, earlier: Time) -> u64 {
         self.0.saturating_sub(earlier.0)

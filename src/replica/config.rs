@@ -67,6 +67,12 @@ impl Config {
         up_to_date || !self.electing
     }
 
+    /// How long an idle data connection may be silent before it gets a heartbeat. The answer then
+    /// has four fifths of the timeout to arrive.
+    pub(super) fn data_quiet_us(&self) -> u64 {
+        self.rpc_timeout_us / 5
+    }
+
     pub(super) fn majority(&self) -> usize {
         self.members.len() / 2 + 1
     }

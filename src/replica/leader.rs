@@ -273,7 +273,7 @@ impl Leader {
     }
 
     fn heartbeat(&mut self, state: &mut State, log: &dyn LogView) {
-        self.heartbeat_at = state.now().plus_us(state.config().heartbeat_us);
+        self.heartbeat_at = state.now().next_period(state.config().heartbeat_us);
         // Heartbeats suppress elections, so a candidate that may still lose sends none.
         if !self.leads(state) {
             return;
@@ -300,9 +300,10 @@ impl Leader {
     /// no such request, because every run is checked against the block before it.
     pub fn compare(&mut self, end: BlockNo, state: &mut State, log: &dyn LogView) {
         let (now, epoch) = (state.now(), self.epoch());
+        let longest_us = state.config().data_quiet_us() + 2 * state.config().heartbeat_us;
         for link in self.links_mut() {
             // A new frame would postpone the timeout of a connection that is already silent.
-            let alive = now.since_us(link.data_heard_at()) <= 2 * state.config().heartbeat_us;
+            let alive = now.since_us(link.data_heard_at()) <= longest_us;
             let idle = link.is_drained() && link.diverged_at().is_none() && link.matched() >= end;
             if alive
                 && idle

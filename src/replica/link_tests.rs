@@ -310,6 +310,34 @@ fn silence_disconnects_and_reconnects() {
     net.assert_converged();
 }
 
+#[test]
+fn an_idle_data_connection_gets_few_heartbeats_and_its_death_is_noticed() {
+    let mut net = Net::founded(2);
+    let data = net.data_to(2);
+    net.sent.clear();
+    net.advance(2 * TIMEOUT_US);
+    let pings = net.sent.iter().filter(|it| it.connection == data);
+    let pings = pings.filter(|it| matches!(it.body, Body::Ping(_))).count();
+    assert!((6..=10).contains(&pings), "{pings}");
+    net.dead.insert(data);
+    net.advance(TIMEOUT_US + BACKOFF_US + 200_000);
+    assert_ne!(net.data_to(2), data);
+}
+
+#[test]
+fn the_data_connection_stands_in_for_a_silent_control_connection() {
+    let mut net = Net::founded(2);
+    let data = net.data_to(2);
+    net.advance(1_000_000);
+    let control = net.sent.iter().rev().find(|it| it.connection != data);
+    net.dead.insert(control.unwrap().connection);
+    net.sent.clear();
+    net.advance(20 * HEARTBEAT_MS * 1000);
+    let pings = net.sent.iter().filter(|it| it.connection == data);
+    let pings = pings.filter(|it| matches!(it.body, Body::Ping(_))).count();
+    assert!(pings >= 9, "{pings}");
+}
+
 /// A follower also detects that its leader is silent, and waits for a new connection.
 ///
 /// S-128 S-129 S-130

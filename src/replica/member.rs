@@ -254,8 +254,14 @@ impl Member {
             return;
         };
         state.send(connection, ping.clone());
+        // The data connection gets a heartbeat to prove that it lives, or to stand in for a control
+        // connection that has left one unanswered.
+        let (now, config) = (state.now(), state.config());
+        let is_due = now.since_us(self.link.data_heard_at()) >= config.data_quiet_us()
+            || now.since_us(self.link.heard_at()) > config.heartbeat_us * 3 / 2;
         if let Some(data) = data.filter(|data| *data != connection)
             && self.link.needs_heartbeats()
+            && is_due
         {
             state.send(data, ping.clone());
         }

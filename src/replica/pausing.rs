@@ -61,7 +61,7 @@ impl Pausing {
         }
         let late = now.since_us(self.check_at) > timeout_us / LATE;
         self.late_checks = if late { self.late_checks + 1 } else { 0 };
-        self.check_at = now.plus_us(timeout_us / CHECKS);
+        self.check_at = now.next_period(timeout_us / CHECKS);
         let slow = oldest.is_some_and(|at| now.since_us(at) >= timeout_us / SLOW);
         self.reason = match self.reason {
             _ if state.has_failed() => return false,
