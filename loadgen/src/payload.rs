@@ -197,6 +197,9 @@ impl PayloadMaker {
             random: Random::new(seed),
             value: vec![CONSTANT; bytes],
         };
+        if payload == Payload::Random {
+            maker.value.fill_with(|| maker.random.below(256) as u8);
+        }
         if payload == Payload::Json {
             for (at, part) in [
                 (0, OPEN),
@@ -230,9 +233,14 @@ impl PayloadMaker {
                     .copy_from_slice(&self.texts.0[from..from + text_len]);
             }
             Payload::Random => {
-                for part in self.value[STAMP..].chunks_mut(8) {
-                    part.copy_from_slice(&self.random.number().to_le_bytes()[..part.len()]);
+                // A fresh mask over the last value costs one draw, and no codec finds a repeat.
+                let mask = self.random.number();
+                let (words, rest) = self.value[STAMP..].as_chunks_mut();
+                for word in words {
+                    *word = (u64::from_le_bytes(*word) ^ mask).to_le_bytes();
                 }
+                let rest = rest.iter_mut().zip(mask.to_le_bytes());
+                rest.for_each(|(byte, mask)| *byte ^= mask);
             }
             Payload::Constant => {}
         }

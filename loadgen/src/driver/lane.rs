@@ -9,6 +9,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use millrace::client::codec::Packer;
 use millrace::limits::BATCH_HEADER;
 use millrace::types::LogId;
 use millrace::wire::body::{Append, Body};
@@ -25,6 +26,9 @@ use crate::schedule::Schedule;
 
 /// Bytes gathered for one write to the socket; a single batch may be larger.
 const OUT_BYTES: usize = 256 << 10;
+
+/// Batches from this size on are compressed by other threads, as separate producers would do it.
+const APART_BYTES: usize = 32 << 10;
 
 const DAY_US: u64 = 86_400_000_000;
 
@@ -72,6 +76,10 @@ struct Lane {
     random: Random,
     /// Whether the leader has asked for compact batches.
     is_compact: bool,
+    /// `None` while another thread uses it.
+    packer: Option<Packer>,
+    /// Whether the last batch was compressed.
+    has_shrunk: bool,
     producer: u32,
     next: u32,
     out: Vec<u8>,
@@ -109,6 +117,8 @@ impl Lane {
             keys,
             random: Random::new(!seed),
             is_compact: false,
+            packer: Some(Packer::new(plan.codec)),
+            has_shrunk: false,
             producer: 0,
             next: 0,
             out: Vec::with_capacity(OUT_BYTES),
@@ -190,7 +200,7 @@ impl Lane {
         if !session.usable() {
             return Ok(());
         }
-        match self.gather(session) {
+        match self.gather(session).await {
             Gathered::Some => {}
             Gathered::Over => self.finished = true,
             Gathered::Until(due_ns) if self.out.is_empty() => {
@@ -217,8 +227,8 @@ impl Lane {
     }
 
     /// Encodes the batches that are due and have room.
-    fn gather(&mut self, session: &Session) -> Gathered {
-        while session.open() < self.window() && self.out.len() < OUT_BYTES {
+    async fn gather(&mut self, session: &Session) -> Gathered {
+        while session.usable() && session.open() < self.window() && self.out.len() < OUT_BYTES {
             let now_ns = self.run.now_ns();
             let due_ns = self.schedule.due_ns().unwrap_or(now_ns);
             if due_ns >= self.run.end_ns || self.run.over() {
@@ -227,12 +237,12 @@ impl Lane {
             if due_ns > now_ns {
                 return Gathered::Until(due_ns);
             }
-            self.batch(session, due_ns, now_ns);
+            self.batch(session, due_ns, now_ns).await;
         }
         Gathered::Some
     }
 
-    fn batch(&mut self, session: &Session, due_ns: u64, now_ns: u64) {
+    async fn batch(&mut self, session: &Session, due_ns: u64, now_ns: u64) {
         let plan = &self.run.plan;
         let count = plan.batch_records;
         if self.next.checked_add(count).is_none() {
@@ -265,14 +275,9 @@ impl Lane {
             builder.push(&Record::new(timestamp, self.maker.make(sequence, key)).with_key(key));
         }
         let raw = builder.len();
-        let packer = &self.run.packer;
-        let batch = packer.borrow_mut().pack(builder.finish(), self.log.shard);
         self.next += count;
         self.schedule.advance();
-        let mut stats = self.run.stats.borrow_mut();
-        stats.sent(count, due_ns);
-        stats.packed(raw, batch.len());
-        drop(stats);
+        self.run.stats.borrow_mut().sent(count, due_ns);
         let correlation = session.push(Pending {
             entry,
             due_ns,
@@ -282,9 +287,25 @@ impl Lane {
             level: plan.level.number(),
             timeout_ms: plan.timeout_ms,
         });
+        // The batch is in the session by now, so it gets its outcome if the connection ends here.
+        let batch = self.pack(builder.finish()).await;
+        self.run.stats.borrow_mut().packed(raw, batch.len());
         let head = append.encode(correlation, self.log, batch.len());
         self.out.extend_from_slice(&head);
         self.out.extend_from_slice(&batch);
+    }
+
+    async fn pack(&mut self, batch: Vec<u8>) -> Vec<u8> {
+        let mut packer = self.packer.take().expect("one batch at a time");
+        let (raw, shard) = (batch.len(), self.log.shard);
+        let pack = move || (packer.pack(batch, shard), packer);
+        let (batch, packer) = if self.has_shrunk && raw >= APART_BYTES {
+            glommio::executor().spawn_blocking(pack).await
+        } else {
+            pack()
+        };
+        (self.packer, self.has_shrunk) = (Some(packer), batch.len() < raw);
+        batch
     }
 }
 

@@ -1,9 +1,9 @@
 //! Drives the load: one executor, one lane per connection, one watchdog.
 //!
 //! Owns the only use of glommio in this program. Connecting may block, so `exchange.rs` opens the
-//! sockets and does the handshake. Everything here runs on one thread and shares a `Run`; nothing
-//! here may block it. A batch has exactly one outcome: acknowledged, refused or unknown, and is
-//! never sent a second time. Read `lane.rs` next, then `session.rs`.
+//! sockets and does the handshake. Everything but compression runs on one thread and shares a
+//! `Run`; nothing here may block it. A batch has exactly one outcome: acknowledged, refused or
+//! unknown, and is never sent a second time. Read `lane.rs` next, then `session.rs`.
 
 mod lane;
 mod metronome;
@@ -22,7 +22,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use glommio::{LocalExecutorBuilder, Placement, PoolPlacement};
-use millrace::client::codec::{Codec, Packer};
+use millrace::client::codec::Codec;
 use millrace::types::{Level, LogId};
 
 use crate::keys::Keys;
@@ -123,7 +123,6 @@ pub fn drive(plan: Plan, progress: Arc<Progress>) -> io::Result<Outcome> {
 pub(crate) struct Run {
     plan: Plan,
     texts: Texts,
-    packer: RefCell<Packer>,
     start: Instant,
     end_ns: u64,
     stats: RefCell<Stats>,
@@ -149,7 +148,6 @@ impl Run {
         let places = plan.logs.iter().copied().zip(0..).collect();
         Run {
             texts: Texts::new(plan.seed, plan.record_bytes),
-            packer: RefCell::new(Packer::new(plan.codec)),
             start: progress.begin(),
             end_ns: from_ns + plan.seconds.as_nanos() as u64,
             stats: RefCell::new(Stats::new(from_ns, plan.logs.len())),

@@ -66,6 +66,8 @@ pub enum Bound {
     /// The p99.9 latency with background work as a multiple of that without, at most.
     Background(f64),
     /// The rate with `--codec auto` as a multiple of that without a codec, at least.
+    AutoGain(f64),
+    /// The same, close to 1, so it is judged by the interval of many pairs.
     AutoRate(f64),
     /// The share of the codec's ratio by which the bytes on disk shrink, at least.
     AutoDisk(f64),
@@ -80,8 +82,10 @@ pub enum Kind {
     Plain,
     /// On nodes whose files are ready, then on fresh nodes.
     Fresh,
-    /// Without a codec and with `--codec auto`, in short turns.
+    /// Without a codec, then with `--codec auto`.
     Auto,
+    /// The same in short turns. They resolve a few percent, but do not fill a disk's cache.
+    AutoInTurns,
     /// At half of the highest rate: with the defaults, then with rolls, scrubs and retention.
     Half,
     /// One load, after which the nodes are left alone.
@@ -220,14 +224,14 @@ pub const CASES: [Case; 19] = [
             1024,
             100,
             &[
-                Bound::AutoRate(1.5),
+                Bound::AutoGain(1.5),
                 Bound::AutoDisk(0.9),
                 Bound::AutoLinks(0.9),
             ],
         )
     },
     Case {
-        kind: Kind::Auto,
+        kind: Kind::AutoInTurns,
         ..bounded("auto-random", 1024, 100, &[Bound::AutoRate(0.97)])
     },
     Case {

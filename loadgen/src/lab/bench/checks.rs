@@ -114,6 +114,10 @@ pub fn check(bound: Bound, first: &[Run], second: &[Run]) -> Check {
         }),
         Bound::Tail(most) => each(&|run, _| tail(run, most)),
         Bound::Background(most) => each(&|plain, busy| background(plain, busy, most)),
+        Bound::AutoGain(least) => each(&|none, auto| {
+            let gain = auto.rates()[0] / none.rates()[0];
+            Check::at_least("rate auto / none", gain, least)
+        }),
         Bound::AutoRate(least) => auto_rate(first, second, least),
         Bound::AutoDisk(least) => {
             let what = "disk saving / codec ratio";

@@ -121,7 +121,7 @@ impl<'a> Lab<'a> {
         };
         let mut all: Vec<Series> = sides.iter().map(empty).collect();
         let repeat = self.args.repeat;
-        let in_turns = matches!(case.kind, Kind::Plain | Kind::Auto) && sides.len() > 1;
+        let in_turns = matches!(case.kind, Kind::Plain | Kind::AutoInTurns) && sides.len() > 1;
         for round in 1..=repeat {
             let verifies = round == repeat && self.args.html.is_some();
             let before = self.disk_before()?;
@@ -303,11 +303,11 @@ fn sides_of(case: &Case, builds: &[Side]) -> Vec<Side> {
         Kind::Plain => return builds.to_vec(),
         Kind::Idle => return vec![last.clone()],
         Kind::Fresh => (named("ready"), named("fresh")),
-        Kind::Auto => (named("none"), named("auto")),
+        Kind::Auto | Kind::AutoInTurns => (named("none"), named("auto")),
         Kind::Half => (named("defaults"), named("background")),
     };
     first.is_ready = case.kind == Kind::Fresh;
-    second.codec = (case.kind == Kind::Auto).then_some("auto");
+    second.codec = matches!(case.kind, Kind::Auto | Kind::AutoInTurns).then_some("auto");
     if case.kind == Kind::Half {
         second.settings = BACKGROUND_SETTINGS;
     }
