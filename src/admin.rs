@@ -17,15 +17,17 @@
 //! | `POST /links/PEER/pause`, `.../resume` | the result per link; needs `node.admin_control` |
 //! | `POST /star/...` | changes the star (`admin/star.rs`); needs `node.admin_control` |
 //!
-//! `admin/bucket.rs` has the bucket's routes. `admin/caller.rs` refuses orders from web pages. Read
-//! `admin/http.rs` next, then `admin/metrics.rs`.
+//! `admin/bucket.rs` has the bucket's routes. `admin/caller.rs` refuses orders from web pages.
+//! `admin/gate.rs` applies the access rules. Read `admin/http.rs` next.
 
 mod bucket;
 mod caller;
+pub mod gate;
 mod http;
 pub(crate) mod listen;
 mod metrics;
 mod page;
+mod secured;
 mod star;
 
 use crate::config::{Config, ConfigError, open_port};

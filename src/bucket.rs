@@ -38,8 +38,10 @@ mod target;
 pub use crate::forward::ring::Operation;
 pub use index::{Place, Row};
 
+use crate::background::run_in_background;
 use crate::config::{Config, ConfigError, Mode};
 use crate::forward::filter::Filter;
+use crate::security::member;
 use crate::snapshot::{BUCKET_THREADS, Board};
 use follow::News;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -60,10 +62,6 @@ const NEWS: usize = 16;
 /// Senders get a tenth of a busy CPU. The indexer keeps normal priority, because HTTP reads wait
 /// for the index.
 const SENDER_NICENESS: i32 = 10;
-
-/// Time slice of a background thread. From Linux 6.12 on, a thread that wakes preempts a thread
-/// with a longer slice; older kernels ignore it.
-const BACKGROUND_SLICE_NS: u64 = 20_000_000;
 
 /// Whether a record key names an entry: parts of letters, digits, `_` and `-`, with `/` between
 /// them.
@@ -134,6 +132,7 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
         listen: named.listen.clone(),
         folder: config.node.data_dir.join(&named.name),
         node: local(&config.node.address),
+        credentials: member::credentials(board.security()),
         origin: config.cluster.origin_of(config.node.id),
         shards: config.cluster.shards,
         started_us: now_us(),
@@ -167,20 +166,6 @@ fn refused(error: std::io::Error) -> ConfigError {
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     let thread = thread::Builder::new().name(format!("{BUCKET_THREADS}{name}"));
     thread.spawn(work).map(|_| ())
-}
-
-/// Keeps this thread from delaying appends: it preempts no thread when it wakes (`SCHED_BATCH`),
-/// and cores and writers preempt it. If the kernel refuses, the thread runs as before.
-fn run_in_background(niceness: i32) {
-    // SAFETY: zeros are a valid `sched_attr`, and the kernel only reads it. Id 0 is this thread.
-    unsafe {
-        let mut attributes: libc::sched_attr = std::mem::zeroed();
-        attributes.size = size_of_val(&attributes) as u32;
-        attributes.sched_policy = libc::SCHED_BATCH as u32;
-        attributes.sched_nice = libc::getpriority(libc::PRIO_PROCESS, 0).max(niceness);
-        attributes.sched_runtime = BACKGROUND_SLICE_NS;
-        libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
-    }
 }
 
 /// Runs the indexer on a thread of its own, so that the readers do not inherit its scheduling.

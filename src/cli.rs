@@ -8,6 +8,7 @@ mod backup;
 mod check;
 mod cluster;
 mod committed;
+mod credentials;
 mod details;
 mod diverge;
 mod entry;
@@ -30,6 +31,7 @@ mod status;
 mod table;
 mod texts;
 mod time;
+mod token;
 
 use clap::{Args, Parser, Subcommand};
 use millrace::admin;
@@ -46,6 +48,8 @@ use std::process::ExitCode;
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    credentials: credentials::Flags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -80,6 +84,8 @@ enum Command {
     Backup(backup::Arguments),
     /// Restore a backup into the data directory of a new cluster's first node.
     Restore(restore::Arguments),
+    /// Make tokens, and show who may do what.
+    Token(token::Arguments),
     /// Check whether a node could start here, and measure its disk. Changes nothing.
     Check(check::Arguments),
     /// Print every configuration key with its value and source.
@@ -89,6 +95,18 @@ enum Command {
     /// Write the manual pages into a folder.
     #[command(hide = true)]
     Man(texts::Man),
+}
+
+impl Command {
+    /// Whether it connects to nodes as a client. `replace` connects as a node.
+    fn is_client(&self) -> bool {
+        use Command::*;
+        let of_node = matches!(
+            self,
+            Serve(_) | Replace(_) | Salvage(_) | Restore(_) | Check(_)
+        );
+        !of_node && !matches!(self, Token(_) | Config(_) | Completion(_) | Man(_))
+    }
 }
 
 /// Where configuration comes from.
@@ -244,6 +262,11 @@ pub fn run() -> ExitCode {
     // A log has one file per segment, so raise the open-file limit. A failure is ignored here: if
     // the limit is too low, opening a segment reports the error.
     let _ = preflight::raise_open_files();
+    if arguments.command.is_client()
+        && let Err(failure) = arguments.credentials.load()
+    {
+        return ended(Err(failure));
+    }
     let done = match arguments.command {
         Command::Serve(arguments) => serve(&arguments),
         Command::Append(arguments) => append::run(&arguments),
@@ -260,6 +283,7 @@ pub fn run() -> ExitCode {
         Command::Salvage(arguments) => salvage::run(&arguments),
         Command::Backup(arguments) => backup::run(&arguments),
         Command::Restore(arguments) => restore::run(&arguments),
+        Command::Token(arguments) => token::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Config(arguments) => print_config(&arguments),
         Command::Completion(arguments) => texts::complete(&arguments),

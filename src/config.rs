@@ -16,6 +16,7 @@ mod keys;
 mod layers;
 mod paths;
 pub mod presets;
+mod security;
 mod source;
 mod star;
 
@@ -28,6 +29,7 @@ pub use bucket::Bucket;
 pub use forward::{Forward, Mode};
 pub use keys::KEYS;
 pub use layers::{Overrides, list, load};
+pub use security::{Tls, TlsMode};
 pub use star::Star;
 
 /// A finished configuration: every value checked, alone and against the others.
@@ -45,6 +47,10 @@ pub struct Config {
     pub link: Link,
     /// How the cluster takes part in a star.
     pub star: Star,
+    /// What is encrypted.
+    pub tls: Tls,
+    /// The file of access rules; without one, every caller may do everything.
+    pub access_file: Option<PathBuf>,
     /// The bucket, if configured: this node's keyed records, grouped by key.
     pub bucket: Option<Bucket>,
     /// The tasks that send records of the bucket to other stores.

@@ -6,6 +6,8 @@
 #[cfg(feature = "node")]
 pub mod admin;
 #[cfg(feature = "node")]
+mod background;
+#[cfg(feature = "node")]
 pub mod bucket;
 pub mod buffers;
 pub mod client;
@@ -19,10 +21,14 @@ pub mod link;
 pub mod replica;
 #[cfg(feature = "node")]
 pub mod runtime;
+#[cfg(feature = "node")]
+pub mod security;
 pub mod shard;
 #[cfg(feature = "node")]
 pub mod snapshot;
 pub mod star;
+#[cfg(feature = "client")]
+pub mod transport;
 pub mod types;
 pub mod wal;
 pub mod wire;

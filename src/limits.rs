@@ -281,6 +281,23 @@ pub const SECRET_BYTES_MIN: usize = 32;
 /// See `SECRET_BYTES_MIN`.
 pub const SECRET_BYTES_MAX: usize = 4096;
 
+/// Largest file of certificates, keys or access rules. It holds about 10,000 tokens, and is read
+/// five times a second.
+pub const SECURITY_FILE_BYTES: usize = 1 << 20;
+
+/// Longest name in the access file. A name is a label of a metric.
+pub const NAME_BYTES: usize = 64;
+
+/// Longest token. It must fit an HTTP header.
+pub const TOKEN_BYTES: usize = 1024;
+
+/// Most bytes that a TLS connection takes from its socket at once: four records.
+pub const TLS_RECEIVE_BYTES: usize = 64 << 10;
+
+/// Most bytes that a TLS connection encrypts ahead of its socket. A client that stops reading holds
+/// this much memory.
+pub const TLS_SEND_BYTES: usize = 128 << 10;
+
 /// Timeout for a new connection's first frame, or between nodes for the whole handshake.
 pub const HANDSHAKE_MS: u64 = 5_000;
 

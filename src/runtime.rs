@@ -6,6 +6,7 @@
 //! records. Start with `runtime/executor.rs`. An append passes through `reader.rs`, `client.rs`,
 //! `driver.rs` and `disk.rs`.
 
+mod access;
 pub mod backup;
 mod bell;
 mod blocking;
@@ -21,6 +22,7 @@ mod executor;
 mod files;
 mod filesystem;
 mod handoff;
+mod handshake;
 pub mod identity;
 mod kernel;
 mod lane;
@@ -57,9 +59,9 @@ mod unreadable;
 mod usage;
 
 use crate::config::{Config, ConfigError};
+use crate::security::Security;
 use crate::snapshot::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use crate::wire::capability::Capabilities;
-use crate::wire::trust::Secrets;
 use bell::Bell;
 use blocking::Blocking;
 use executor::Prepared;
@@ -128,7 +130,7 @@ pub fn serve(
     kernel::warn_of_stalls();
     let (pinned, cpus) = preflight::cpus(&config)?;
     let addresses = preflight::addresses(&config)?;
-    let secrets = secret::read(&config)?;
+    let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     let finalized = identity::check(&config, true)?;
@@ -139,9 +141,10 @@ pub fn serve(
     let sockets = sockets?;
     let connections = preflight::descriptors(&config)?;
     preflight::warn(&config, &addresses);
+    security.follow_files().map_err(thread_refused)?;
     let found = Found {
         cpus,
-        secrets,
+        security,
         finalized,
         connections,
     };
@@ -172,7 +175,7 @@ fn thread_refused(error: std::io::Error) -> ConfigError {
 /// The node-wide results of the startup checks.
 struct Found {
     cpus: Vec<usize>,
-    secrets: Option<Secrets>,
+    security: Arc<Security>,
     finalized: Capabilities,
     connections: Connections,
 }
@@ -185,7 +188,7 @@ fn prepare_node(
 ) -> Result<Arc<Node>, ConfigError> {
     let Found {
         cpus,
-        secrets,
+        security,
         finalized,
         connections,
     } = found;
@@ -206,15 +209,25 @@ fn prepare_node(
         let fix = preflight::ring_fix(&error);
         ConfigError::new("eventfd", error, "each core needs one", fix)
     })?;
-    let start = |(core, bell)| Blocking::start(core, bell).map_err(thread_refused);
-    let blocking: Result<Vec<_>, _> = bells.iter().enumerate().map(start).collect();
+    let threads = |start: fn(usize, &Arc<Bell>) -> std::io::Result<Blocking>| {
+        let all = bells
+            .iter()
+            .enumerate()
+            .map(|(core, bell)| start(core, bell));
+        all.collect::<Result<Vec<_>, _>>().map_err(thread_refused)
+    };
+    let handshakes = config
+        .tls
+        .is_on()
+        .then(|| threads(Blocking::for_handshakes));
     Ok(Arc::new(Node {
         fingerprint: config.fingerprint(),
-        secrets,
+        security,
         members: Members::new(&config, finalized),
         lock,
         spares: Arc::new(spares),
-        blocking: blocking?,
+        blocking: threads(Blocking::for_files)?,
+        handshakes: handshakes.transpose()?.unwrap_or_default(),
         bells,
         must_stop: AtomicBool::new(false),
         published: (0..cores).map(|_| Slot::default()).collect(),

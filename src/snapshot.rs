@@ -16,6 +16,7 @@ pub use bucket::{
     BUCKET_THREADS, BucketAnswer, BucketDesk, BucketOrder, BucketReport, BucketWish, TaskReport,
 };
 
+use crate::security::Security;
 use crate::star::change;
 use crate::types::{Buckets, LogId, NodeId, ShardId};
 use crate::wire::topology::Version;
@@ -31,6 +32,9 @@ const ORDERS: usize = 16;
 pub trait Board: Send + Sync {
     /// The node's state as last published by its cores.
     fn snapshot(&self) -> Snapshot;
+
+    /// TLS and the access rules.
+    fn security(&self) -> &Arc<Security>;
 
     /// The mailbox of each core.
     fn mailboxes(&self) -> &[Mailbox];
@@ -90,6 +94,10 @@ pub struct CoreReport {
     pub cpu_ns: u64,
     /// Connections that are open.
     pub connections_open: usize,
+    /// Those of other nodes that have no TLS.
+    pub plain_nodes: usize,
+    /// Those of clients that have no TLS.
+    pub plain_clients: usize,
     /// Bytes of its buffers.
     pub buffer_bytes: usize,
     /// Resource usage of its shards and their links.

@@ -186,6 +186,7 @@ fn the_blocking_client_works_inside_a_runtime() {
 fn client_types_keep_their_auto_traits() {
     fn check<T: Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
     check::<(Client, Pending, Producer, Reader)>();
+    check::<(ProducerConfig, ReaderConfig)>();
     check::<(on_tokio::Producer, on_tokio::Reader)>();
 }
 

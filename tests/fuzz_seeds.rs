@@ -63,6 +63,30 @@ fn what_forwarding_reads() {
     play_all("forward", fuzz::forward::play);
 }
 
+#[cfg(feature = "node")]
+#[test]
+fn certificates_rules_and_tokens() {
+    play_all("security", fuzz::security::play);
+}
+
+/// The same inputs, each with a few bytes changed by a seeded generator.
+#[cfg(feature = "node")]
+#[test]
+fn damaged_certificates_rules_and_tokens() {
+    use proptest::prelude::Rng;
+    use proptest::test_runner::{RngAlgorithm, TestRng};
+    play_all("security", |bytes| {
+        let mut random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+        for round in 0..500 {
+            let mut damaged = bytes.to_vec();
+            for _ in 0..=round % 3 {
+                damaged[random.next_u32() as usize % bytes.len()] = random.next_u32() as u8;
+            }
+            fuzz::security::play(&damaged);
+        }
+    });
+}
+
 #[test]
 fn sessions_of_clients() {
     play_all("client", fuzz::client::play);

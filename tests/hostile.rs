@@ -15,6 +15,8 @@ mod clients;
 mod dialed;
 #[path = "hostile/frames.rs"]
 mod frames;
+#[path = "hostile/handshakes.rs"]
+mod handshakes;
 #[path = "hostile/led.rs"]
 mod led;
 #[path = "hostile/members.rs"]
@@ -254,6 +256,33 @@ fn clients_by_the_thousand() {
     assert_eq!(told.count(), 1, "one line for all of them");
     drop(crowd);
     witness.works();
+    nodes.stop();
+}
+
+/// The attacks of a client and of a member inside TLS, and attacks on the handshake itself.
+#[test]
+fn clients_and_members_with_tls() {
+    let start = std::time::Instant::now();
+    let nodes = Nodes::start_with_tls(3, 2, 4);
+    for shard in 0..2 {
+        nodes.wait_until_led(shard);
+    }
+    let held = Held::of(&nodes.data(0));
+    let before = nodes.end_offset(0);
+    let (mut tally, acked, unknown) = attack_port(&nodes, 0, 0, 0);
+    assert!((acked..=acked + unknown).contains(&(nodes.end_offset(0) - before)));
+    let mut witness = Witness::new(&nodes, 0);
+    handshakes::damaged(&nodes.address(0), &mut witness);
+    handshakes::stalled(&nodes, &mut witness);
+    handshakes::key_updates(&nodes, &mut witness);
+    clients::hoard(&nodes, &mut witness);
+    let mut dialing = Dialing::new(&nodes, 0, &mut witness);
+    dialing.hellos();
+    dialing.frames();
+    tally.add(dialing.tally);
+    held.assert_kept();
+    println!("with TLS, {:?}\n{tally}", start.elapsed());
+    assert_quiet(&nodes, 0, start.elapsed().as_secs());
     nodes.stop();
 }
 

@@ -21,6 +21,8 @@ use std::path::Path;
 use std::process::Command;
 
 const MANUAL: &str = include_str!("../docs/monitoring.md");
+/// Only a node with TLS and access rules serves these; `security.rs` checks them.
+const OF_SECURITY: [&str; 2] = ["tls_certificate_expiry_seconds", "access_denials"];
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
 
 #[test]
@@ -67,6 +69,7 @@ fn the_manual_lists_exactly_the_metrics(set: &Set) {
     let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     let listed: BTreeSet<String> = names.map(str::to_owned).collect();
     let mut served = bucket_metrics();
+    served.extend(OF_SECURITY.map(str::to_owned));
     // Some metrics appear only after a heartbeat or a first measurement.
     let until = std::time::Instant::now() + node::PATIENCE;
     while !listed.is_subset(&served) && std::time::Instant::now() < until {
@@ -161,7 +164,8 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
     // Only a star serves these; `admin/star.rs` compares them with the manual.
     let (_, star) = MANUAL.split_once("\n### Star").unwrap();
     let is_of_star = |name: &str| star.contains(&(name.replace("millrace_", "`") + "`"));
-    for metric in metrics_in(&alerts).filter(|name| !is_of_star(name)) {
+    let needs_tls = |name: &str| name.ends_with(OF_SECURITY[0]);
+    for metric in metrics_in(&alerts).filter(|name| !is_of_star(name) && !needs_tls(name)) {
         prometheus.wait_for_numbers(metric);
     }
 }

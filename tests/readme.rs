@@ -47,7 +47,7 @@ fn the_readme_says_what_is_not_promised() {
         "Reads are not linearizable",
         "causal order across nodes is not promised",
         "conflicts that do not commute are the application's to resolve",
-        "No access rules and no TLS",
+        "anyone who reaches a port may read and append",
     ] {
         assert!(text.contains(said), "the README does not say: {said}");
     }
@@ -132,7 +132,9 @@ fn every_key_that_the_pages_name_is_one() {
         .output()
         .expect("millrace runs");
     let printed = String::from_utf8_lossy(&printed.stdout).into_owned();
-    let sections = ["node.", "cluster.", "cores.", "log.", "link.", "bucket."];
+    let sections = [
+        "node.", "cluster.", "cores.", "log.", "link.", "tls.", "bucket.",
+    ];
     let mut seen = 0;
     for name in quoted(&all_pages()) {
         let key = name.split([' ', '=']).next().unwrap_or_default();

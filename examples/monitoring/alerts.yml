@@ -104,3 +104,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} leads shard {{ $labels.shard }} but refuses appends"
           description: "Its lease has expired, or a switch is stuck. See `millrace star show`."
+
+      - alert: MillraceCertificateExpires
+        expr: millrace_tls_certificate_expiry_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within 14 days"
+          description: "New connections will then fail. Replace the file; the node needs no restart."

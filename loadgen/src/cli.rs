@@ -14,6 +14,7 @@ use clap::{Args, Parser, Subcommand};
 use millrace::types::whole;
 
 use crate::Failure;
+use crate::credentials::Flags;
 use crate::lab;
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
@@ -24,6 +25,7 @@ use crate::lab::stall::{self, StallArgs};
 use crate::lab::star::{self, stall::StarStallArgs, switches::SwitchesArgs};
 use crate::lab::star::{tour::TourArgs, wan::WanArgs};
 use crate::lab::sweep::{self, SweepArgs};
+use crate::lab::tokens::{self, TokensArgs};
 use crate::ledger::Ledger;
 use crate::nodes;
 use crate::proxy::{Proxy, Route, Trouble};
@@ -48,13 +50,23 @@ struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Write to a cluster, measure, and keep a ledger of every batch
-    Run(Box<RunArgs>),
+    Run {
+        #[command(flatten)]
+        args: Box<RunArgs>,
+        #[command(flatten)]
+        credentials: Flags,
+    },
     /// Prove from the files of stopped nodes that a ledger's acked records are there
     Verify(VerifyArgs),
     /// Damage a copy of a node's directory, to see that verify notices
     Tamper(TamperArgs),
     /// Wait until every shard has a leader that takes appends
-    Wait(WaitArgs),
+    Wait {
+        #[command(flatten)]
+        args: WaitArgs,
+        #[command(flatten)]
+        credentials: Flags,
+    },
     /// Run the benchmark cases, each on a fresh cluster of three nodes
     Bench(Box<BenchArgs>),
     /// Find the fastest combination of some settings, each tried on a fresh cluster
@@ -67,6 +79,8 @@ enum Command {
     Rolling(RollingArgs),
     /// Erase a follower's disk repeatedly and measure how its catch-up slows live appends
     Catchup(CatchupArgs),
+    /// Flood a node with wrong tokens and measure the cost to its other clients
+    Tokens(TokensArgs),
     /// Inject faults into nodes in network namespaces and check every answer that clients got
     Chaos(ChaosArgs),
     /// Switch a star of two clusters there and back, kill its primary, and verify all files
@@ -191,10 +205,10 @@ struct SummaryArgs {
 /// Runs the command that the process was called with.
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
-        Command::Run(args) => run::run(&args),
+        Command::Run { args, credentials } => credentials.load().and_then(|()| run::run(&args)),
         Command::Verify(args) => verify(&args),
         Command::Tamper(args) => tamper(&args),
-        Command::Wait(args) => wait(&args),
+        Command::Wait { args, credentials } => credentials.load().and_then(|()| wait(&args)),
         Command::Bench(args) => bench::bench(&args),
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),
@@ -202,6 +216,7 @@ pub fn main() -> ExitCode {
         Command::Reconnect(args) => reconnect::reconnect(&args),
         Command::Rolling(args) => rolling::rolling(&args),
         Command::Catchup(args) => catchup::catchup(&args),
+        Command::Tokens(args) => tokens::tokens(&args),
         Command::Star(args) => star::tour::tour(&args),
         Command::StarSwitches(args) => star::switches::switches(&args),
         Command::StarWan(args) => star::wan::wan(&args),

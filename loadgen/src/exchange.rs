@@ -4,54 +4,40 @@
 //! returned from here has already exchanged `Metadata`. Read `driver/session.rs` next.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use millrace::limits::FRAME_HEADER;
+use millrace::transport::Stream;
 use millrace::types::{LogId, NodeId, ShardId};
 use millrace::wire::body::{Body, Metadata, MetadataOk, PROTOCOL, Status};
 use millrace::wire::capability::{Capabilities, Capability};
 use millrace::wire::code::Code;
 use millrace::wire::frame;
 
+use crate::credentials;
+
 /// How long a connect and any answer may take.
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Connects to `address` (`host:port`), `ports` above its port.
-pub fn connect(address: &str, ports: u16) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(
-        io::ErrorKind::NotFound,
-        format!("{address}: the name has no address"),
-    );
-    for mut address in address.to_socket_addrs()? {
-        let Some(port) = address.port().checked_add(ports) else {
-            return Err(io::Error::other(format!("{address}: no such port")));
-        };
-        address.set_port(port);
-        match open(&address) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = io::Error::new(error.kind(), format!("{address}: {error}")),
-        }
-    }
-    Err(last)
-}
-
-fn open(address: &SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(address, WAIT)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(WAIT))?;
-    stream.set_write_timeout(Some(WAIT))?;
-    Ok(stream)
+pub fn connect(address: &str, ports: u16) -> io::Result<Stream> {
+    let raised = address.rsplit_once(':').and_then(|(host, port)| {
+        let port = port.parse::<u16>().ok()?.checked_add(ports)?;
+        Some(format!("{host}:{port}"))
+    });
+    let address = raised.ok_or_else(|| io::Error::other(format!("{address}: no such port")))?;
+    let opened = credentials::current().open(&address, WAIT);
+    opened.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
 }
 
 /// Sends `body` and returns the answer with its payload.
-pub fn request(stream: &mut TcpStream, body: &Body) -> io::Result<(Body, Vec<u8>)> {
+pub fn request(stream: &mut Stream, body: &Body) -> io::Result<(Body, Vec<u8>)> {
     stream.write_all(&body.encode(0, LogId::default(), 0))?;
     answer(stream)
 }
 
 /// Reads the next frame with its payload. A refusal is an error.
-pub fn answer(stream: &mut TcpStream) -> io::Result<(Body, Vec<u8>)> {
+pub fn answer(stream: &mut Stream) -> io::Result<(Body, Vec<u8>)> {
     let mut head = [0; FRAME_HEADER];
     stream.read_exact(&mut head)?;
     if head.starts_with(b"HTTP/") {
@@ -64,12 +50,10 @@ pub fn answer(stream: &mut TcpStream) -> io::Result<(Body, Vec<u8>)> {
     frame::check(&header, &head, &rest).map_err(broken)?;
     match Body::decode(header.kind, &rest) {
         Some(Ok(Body::Error(error))) => {
-            let code = Code::from_number(error.code);
-            let text = code.map_or("an unknown code", Code::text);
-            Err(io::Error::other(format!(
-                "refused: {text} ({})",
-                error.code
-            )))
+            let details = [error.detail, error.detail_two];
+            let text = Code::from_number(error.code).map(|code| code.explain(details));
+            let text = text.unwrap_or_else(|| format!("unknown code {}", error.code));
+            Err(io::Error::other(format!("refused: {text}")))
         }
         Some(Ok(body)) => Ok((body, payload)),
         _ => Err(broken("an unknown frame")),
@@ -81,7 +65,7 @@ fn broken(what: impl std::fmt::Debug) -> io::Error {
 }
 
 /// Asks who is here and who leads what.
-pub fn metadata(stream: &mut TcpStream) -> io::Result<MetadataOk> {
+pub fn metadata(stream: &mut Stream) -> io::Result<MetadataOk> {
     let ask = Body::Metadata(Metadata { protocol: PROTOCOL });
     match request(stream, &ask)?.0 {
         Body::MetadataOk(answer) if answer.protocol == PROTOCOL => Ok(answer),
@@ -94,7 +78,7 @@ pub fn metadata(stream: &mut TcpStream) -> io::Result<MetadataOk> {
 }
 
 /// Asks whether the operator has switched on compact batches.
-pub fn is_compact(stream: &mut TcpStream) -> io::Result<bool> {
+pub fn is_compact(stream: &mut Stream) -> io::Result<bool> {
     let (_, payload) = request(stream, &Metadata { protocol: PROTOCOL }.into())?;
     Ok(Capabilities::from_payload(&payload).has(Capability::CompactRecords))
 }
@@ -120,7 +104,7 @@ pub fn status(address: &str) -> io::Result<serde_json::Value> {
 }
 
 /// A connection to the leader of `log`, at the port of the core that owns it, Metadata exchanged.
-pub fn to_leader(nodes: &[String], log: LogId) -> io::Result<TcpStream> {
+pub fn to_leader(nodes: &[String], log: LogId) -> io::Result<Stream> {
     let mut last = io::Error::other("no node address was given");
     for address in nodes {
         match to_leader_by(address, log) {
@@ -131,7 +115,7 @@ pub fn to_leader(nodes: &[String], log: LogId) -> io::Result<TcpStream> {
     Err(last)
 }
 
-fn to_leader_by(address: &str, log: LogId) -> io::Result<TcpStream> {
+fn to_leader_by(address: &str, log: LogId) -> io::Result<Stream> {
     let mut stream = connect(address, 0)?;
     let answer = metadata(&mut stream)?;
     let leader = leader_of(&answer, log)
@@ -144,7 +128,7 @@ fn to_leader_by(address: &str, log: LogId) -> io::Result<TcpStream> {
     at_core(stream, answer, address, log.shard)
 }
 
-fn at_its_core(mut stream: TcpStream, address: &str, log: LogId) -> io::Result<TcpStream> {
+fn at_its_core(mut stream: Stream, address: &str, log: LogId) -> io::Result<Stream> {
     let answer = metadata(&mut stream)?;
     if leader_of(&answer, log) != Some(answer.node) {
         let text = format!("{address} does not lead log {log} yet");
@@ -155,11 +139,11 @@ fn at_its_core(mut stream: TcpStream, address: &str, log: LogId) -> io::Result<T
 
 /// The leader itself says how many cores it listens with: the map outlives no connection.
 fn at_core(
-    stream: TcpStream,
+    stream: Stream,
     answer: MetadataOk,
     address: &str,
     shard: ShardId,
-) -> io::Result<TcpStream> {
+) -> io::Result<Stream> {
     let own = answer.nodes.iter().find(|node| node.node == answer.node);
     let cores = own.map_or(1, |node| node.cores.max(1));
     let core = shard.0 % cores;

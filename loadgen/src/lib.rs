@@ -12,6 +12,7 @@
 //! test. Read `cli.rs` next.
 
 pub mod cli;
+pub mod credentials;
 pub mod driver;
 pub mod exchange;
 pub mod keys;

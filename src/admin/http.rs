@@ -6,13 +6,14 @@
 
 use super::caller::Names;
 use super::listen::{self, Limits};
-use super::{Admin, bucket, metrics, page, star};
+use super::{Admin, bucket, gate, metrics, page, star};
+use crate::security::Need;
 use crate::snapshot::{Board, Order, Role, Wish, health};
 use crate::types::{LogId, NodeId, ShardId};
 use crate::wire::capability::{Capabilities, Capability};
 use axum::Router;
 use axum::extract::{Path, Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -48,6 +49,7 @@ pub(super) struct Desk {
 
 /// Serves the port for ever.
 pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
+    let security = board.security().clone();
     let desk = Desk {
         board,
         control: admin.control,
@@ -79,10 +81,35 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .route("/entry", get(bucket::entry))
         .merge(orders)
         .fallback(nothing)
+        .layer(from_fn_with_state(desk.clone(), with_right))
         .with_state(desk);
-    if let Err(error) = listen::serve(admin.listener, LIMITS, pages).await {
+    if let Err(error) = listen::serve(admin.listener, LIMITS, security, pages).await {
         tracing::error!(%error, "the HTTP port is closed; restart the node to open it again");
     }
+}
+
+/// Lets a request through if its caller has the right. The two probes need none.
+async fn with_right(State(desk): State<Desk>, request: Request, next: Next) -> Response {
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let need = match request.uri().path() {
+        _ if !reads => Some(Need::Control),
+        "/livez" | "/readyz" => None,
+        "/entry" => Some(Need::Read(None)),
+        _ => Some(Need::Status),
+    };
+    let security = desk.board.security();
+    let (headers, extensions) = (request.headers(), request.extensions());
+    let Err((status, text)) = gate::check(security, headers, extensions, need, false) else {
+        return next.run(request).await;
+    };
+    let status = StatusCode::from_u16(status).expect("a status of HTTP");
+    let mut response = refuse(status, text);
+    if status == StatusCode::UNAUTHORIZED {
+        // A browser then asks for a password.
+        let ask = HeaderValue::from_static("Basic realm=\"millrace\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, ask);
+    }
+    response
 }
 
 /// Lets an order through unless a web page sent it.

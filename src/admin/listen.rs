@@ -5,13 +5,16 @@
 //! connection has a deadline. At the connection limit, a new connection replaces the connection
 //! whose deadline is nearest, so idle clients cannot lock out other clients.
 
+use super::secured::Secured;
+use crate::security::{Security, Session};
 use axum::Router;
+use axum::extract::connect_info::Connected;
+use axum::serve::IncomingStream;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -37,9 +40,51 @@ pub(crate) struct Limits {
 pub(crate) async fn serve(
     port: std::net::TcpListener,
     limits: Limits,
+    security: Arc<Security>,
     router: Router,
 ) -> io::Result<()> {
-    axum::serve(Listener::new(TcpListener::from_std(port)?, limits), router).await
+    let listener = Listener::new(TcpListener::from_std(port)?, limits);
+    let router = router.into_make_service_with_connect_info::<Origin>();
+    axum::serve(Port { listener, security }, router).await
+}
+
+/// The connection that a request came on.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Origin(Arc<OnceLock<Session>>);
+
+impl Origin {
+    /// The other side of the TLS session; `None` on a plain connection.
+    pub(super) fn session(&self) -> Option<&Session> {
+        self.0.get()
+    }
+}
+
+impl Connected<IncomingStream<'_, Port>> for Origin {
+    fn connect_info(stream: IncomingStream<'_, Port>) -> Origin {
+        stream.remote_addr().clone()
+    }
+}
+
+struct Port {
+    listener: Listener,
+    security: Arc<Security>,
+}
+
+impl axum::serve::Listener for Port {
+    type Io = Secured;
+    type Addr = Origin;
+
+    async fn accept(&mut self) -> (Secured, Origin) {
+        let (tcp, origin) = (self.listener.accept().await, Origin::default());
+        (
+            Secured::new(tcp, self.security.clone(), origin.0.clone()),
+            origin,
+        )
+    }
+
+    fn local_addr(&self) -> io::Result<Origin> {
+        Ok(Origin::default())
+    }
 }
 
 /// When a connection's timeout last started: milliseconds since the port was opened.
@@ -85,19 +130,14 @@ impl Listener {
             evicted,
         }
     }
-}
 
-impl axum::serve::Listener for Listener {
-    type Io = Bounded;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Bounded, SocketAddr) {
+    async fn accept(&mut self) -> Bounded {
         loop {
             match self.inner.accept().await {
-                Ok((stream, address)) => {
+                Ok((stream, _)) => {
                     // A failure here only delays responses.
                     let _ = stream.set_nodelay(true);
-                    return (self.take_in(stream), address);
+                    return self.take_in(stream);
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept an HTTP connection");
@@ -105,10 +145,6 @@ impl axum::serve::Listener for Listener {
                 }
             }
         }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.inner.local_addr()
     }
 }
 

@@ -1,7 +1,6 @@
 //! At the connection limit, the connection that has been idle longest is closed.
 
 use super::*;
-use axum::serve::Listener as _;
 use std::future::poll_fn;
 use std::io::Write;
 use std::net::TcpStream as Client;
@@ -28,11 +27,11 @@ fn the_most_silent_connection_gives_way_to_the_newest() {
     runtime.expect("a runtime").block_on(async {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mut listener = Listener::new(port, LIMITS);
-        let address = listener.local_addr().expect("an address");
+        let address = listener.inner.local_addr().expect("an address");
         let (mut clients, mut served) = (Vec::new(), Vec::new());
         for _ in 0..LIMITS.connections {
             clients.push(Client::connect(address).expect("a connection"));
-            served.push(listener.accept().await.0);
+            served.push(listener.accept().await);
         }
         // Once the first connection sends something, the second has been idle longest.
         sleep(Duration::from_millis(20)).await;
@@ -41,7 +40,7 @@ fn the_most_silent_connection_gives_way_to_the_newest() {
             assert_eq!(byte(&mut served[place]).await.expect("a byte"), b'x');
         }
         clients.push(Client::connect(address).expect("a connection"));
-        served.push(listener.accept().await.0);
+        served.push(listener.accept().await);
         let error = byte(&mut served[1]).await.expect_err("closed");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         clients[0].write_all(b"y").expect("sent");

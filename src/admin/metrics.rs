@@ -6,6 +6,7 @@
 //! [`write`].
 
 mod bucket;
+mod security;
 mod star;
 
 use crate::snapshot::{LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot};
@@ -246,6 +247,7 @@ impl Collector for Look {
         shards(&mut page, &self.0)?;
         links(&mut page, &self.0)?;
         usage(&mut page, &self.0)?;
+        security::security(&mut page, &self.0)?;
         star::star(&mut page, &self.0)?;
         bucket::bucket(&mut page, &self.0)
     }

@@ -27,9 +27,11 @@ mod source;
 mod write;
 
 use super::{Bucket, target};
+use crate::admin::gate;
 use crate::admin::listen::{self, Limits};
 use crate::config::{Config, ConfigError, open_port};
 use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS};
+use crate::security::Need;
 use crate::snapshot::BUCKET_THREADS;
 use access::Access;
 use answer::{Refusal, done};
@@ -119,6 +121,10 @@ impl Api {
         }
         let source = Arc::new(Source::new(bucket));
         let server = Arc::new(Server {
+            is_public: !self
+                .listener
+                .local_addr()
+                .is_ok_and(|it| it.ip().is_loopback()),
             access: self.access,
             info: self.info,
             writer: Writer::new(source.clone(), self.max_batch_bytes),
@@ -131,8 +137,9 @@ impl Api {
 }
 
 async fn serve(listener: TcpListener, server: Arc<Server>) {
+    let security = server.source.base().board.security().clone();
     let router = Router::new().fallback(answer_to).with_state(server);
-    if let Err(error) = listen::serve(listener, LIMITS, router).await {
+    if let Err(error) = listen::serve(listener, LIMITS, security, router).await {
         tracing::error!(id = "BucketApi", %error,
             "the HTTP API of the bucket is closed; restart the node to open it again");
     }
@@ -140,6 +147,8 @@ async fn serve(listener: TcpListener, server: Arc<Server>) {
 
 /// Routes each request to its handler.
 struct Server {
+    /// Other machines can reach the port, so it serves nobody without a name.
+    is_public: bool,
     access: Access,
     source: Arc<Source>,
     info: Info,
@@ -164,10 +173,28 @@ impl Server {
     async fn carry_out(&self, head: &Parts, body: &mut Incoming) -> Result<Response, Refusal> {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let address = Address::read(head.uri.path());
-        if reads && address == Some(Address::Alive) {
+        let need = match &address {
+            Some(Address::Alive) if reads => None,
+            Some(Address::Entry(_, Part::Query)) => Some(Need::Read(None)),
+            // A sender asks whether the bucket exists before it writes.
+            Some(Address::Bucket(_)) if head.method == Method::HEAD => Some(Need::Any),
+            _ if reads => Some(Need::Read(None)),
+            _ => Some(Need::Append(None)),
+        };
+        let security = self.source.base().board.security();
+        let checked = gate::check(
+            security,
+            &head.headers,
+            &head.extensions,
+            need,
+            self.is_public,
+        );
+        let is_tls = checked.map_err(|(status, text)| Refusal::new(status, text))?;
+        if need.is_none() {
             return Ok(done());
         }
-        self.access.check(&head.headers)?;
+        let has_rules = security.rules_version().is_some();
+        self.access.check(&head.headers, has_rules, is_tls)?;
         if let Some(encoding) = head.headers.get(header::CONTENT_ENCODING)
             && encoding != "identity"
         {

@@ -4,7 +4,6 @@
 //! indexer is busy.
 
 use super::index::Place;
-use super::records::Records;
 use super::store::{LeftOut, Store, Trouble};
 use crate::client::driver::blocking::Reader;
 use crate::client::driver::{ClientError, ReaderConfig};
@@ -120,6 +119,7 @@ fn read(
     let mut held = None;
     while !store.is_closed() {
         let config = ReaderConfig::new(shard)
+            .credentials(store.base.credentials.clone())
             .at_seed()
             .level(ReadLevel::Committed)
             .max_bytes(READ_BYTES);
@@ -172,7 +172,7 @@ fn check(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result<(), Troub
         return Err(ClientError::Failed(Failure::Truncated { last_common }).into());
     }
     // A log that was started anew counts its epochs from 1 again, so compare the record too.
-    let mut records = Records::new(&store.base.node);
+    let mut records = store.base.records();
     let stale = || Trouble::Stale(format!("offset {last} of shard {shard} is another record"));
     let Some(batch) = records.kept(Place {
         shard,
@@ -200,7 +200,10 @@ fn check(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result<(), Troub
 /// Where the log was truncated, if the node says that it has dropped the record of `epoch` before
 /// offset `next`.
 fn truncation(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result<Option<u64>, Trouble> {
-    let config = ReaderConfig::new(shard).at_seed().resume(next, epoch);
+    let config = ReaderConfig::new(shard)
+        .credentials(store.base.credentials.clone())
+        .at_seed()
+        .resume(next, epoch);
     match Reader::connect([&store.base.node[..]], &config)?.next_batch() {
         Err(ClientError::Failed(Failure::Truncated { last_common })) => Ok(Some(last_common)),
         _ => Ok(None),

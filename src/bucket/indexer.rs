@@ -82,7 +82,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
     let rebuilds = store.rebuilds.load(Ordering::Acquire);
     let mut indexer = Indexer {
         store,
-        records: Records::new(&store.base.node),
+        records: store.base.records(),
         queued_to: next.clone(),
         next,
         epochs: BTreeMap::new(),

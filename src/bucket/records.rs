@@ -4,6 +4,7 @@
 //! last batch, because consecutive records of an entry are often adjacent in the log.
 
 use super::index::{Place, Row};
+use crate::client::driver::Credentials;
 use crate::client::driver::blocking::Reader;
 use crate::client::driver::{ClientError, ReaderConfig};
 use crate::client::{Failure, RecordBatch, Start};
@@ -46,14 +47,16 @@ pub enum At {
 #[derive(Default)]
 pub struct Records {
     node: String,
+    credentials: Credentials,
     readers: BTreeMap<u16, (Reader, Option<RecordBatch>)>,
 }
 
 impl Records {
     /// Reads at the node with this address.
-    pub fn new(node: &str) -> Records {
+    pub fn new(node: &str, credentials: &Credentials) -> Records {
         Records {
             node: node.to_owned(),
+            credentials: credentials.clone(),
             readers: BTreeMap::new(),
         }
     }
@@ -147,6 +150,7 @@ impl Records {
                 .level(ReadLevel::Committed)
                 .max_bytes(BUCKET_READ_BYTES)
                 .timeout(PATIENCE)
+                .credentials(self.credentials.clone())
                 .from_offset(offset);
             let reader = Reader::connect([&self.node[..]], &config)?;
             self.readers.insert(shard, (reader, None));

@@ -56,7 +56,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
     let mut requeue = Requeue {
         store,
         news,
-        records: Records::new(&store.base.node),
+        records: store.base.records(),
     };
     while !store.is_closed() {
         let gaps = lock(&store.gaps).clone();

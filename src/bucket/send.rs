@@ -73,7 +73,7 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
         place,
         task,
         sender: Sender::new(settings, seed, 0),
-        records: Records::new(&store.base.node),
+        records: store.base.records(),
         target: Target::new(&task.config),
         news,
         shards: BTreeSet::new(),

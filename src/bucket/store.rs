@@ -7,10 +7,12 @@
 use super::files::RingError;
 use super::index::{Gap, Index, Place};
 use super::marks::Marks;
+use super::records::Records;
 use super::records::{Labels, texts};
 use super::requeue::Copying;
 use super::rings::Rings;
 use crate::client::driver::ClientError;
+use crate::client::driver::Credentials;
 use crate::config::{Forward, Mode, Retention};
 use crate::forward::filter::Filter;
 use crate::link::LinkStatus;
@@ -116,6 +118,8 @@ pub(super) struct Base {
     pub(super) folder: PathBuf,
     /// Where this node listens, as this machine reaches it.
     pub(super) node: String,
+    /// Of the bucket as a client of the nodes.
+    pub(super) credentials: Credentials,
     pub(super) origin: OriginId,
     pub(super) shards: u16,
     /// When the bucket was started, microseconds since the Unix epoch.
@@ -131,6 +135,11 @@ pub(super) struct Base {
 }
 
 impl Base {
+    /// A new reader of this node's records.
+    pub(super) fn records(&self) -> Records {
+        Records::new(&self.node, &self.credentials)
+    }
+
     pub(super) fn leave_out(&self, reason: LeftOut, count: u64) {
         let place = LeftOut::ALL.iter().position(|(known, _)| *known == reason);
         let before = self.left_out[place.unwrap_or(0)].fetch_add(count, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 //! a moment to finish. The client library does the batching and retries; `lines.rs` reads the
 //! input.
 
+use super::credentials::credentials;
 use super::lines::{Line, Lines, Next};
 use super::nodes::Nodes;
 use super::{Failure, MS_MOST};
@@ -220,6 +221,7 @@ fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
 fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
     let timeout = Duration::from_millis(arguments.timeout_ms.into());
     let config = ProducerConfig::new()
+        .credentials(credentials())
         .timeout(timeout)
         .connect_timeout(timeout)
         .linger(Duration::from_millis(arguments.linger_ms))

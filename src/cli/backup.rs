@@ -4,6 +4,7 @@
 //! behind does no harm. Any node with newer committed blocks extends the backup, leader or not.
 //! Read `runtime/backup.rs` for the files.
 
+use super::credentials::credentials;
 use super::{Failure, node_address, say};
 use clap::Args;
 use millrace::client;
@@ -161,7 +162,7 @@ impl<'a> Run<'a> {
 
     fn copy(mut self) -> Result<ExitCode, Failure> {
         while let Some(address) = self.queue.pop_front() {
-            let mut client = match Client::connect(&address) {
+            let mut client = match Client::connect_with(&address, &credentials()) {
                 Ok(client) => client,
                 Err(error) => {
                     eprintln!("millrace: {error}");

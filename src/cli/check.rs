@@ -11,6 +11,7 @@ use millrace::bucket;
 use millrace::config::{Config, ConfigError, list};
 use millrace::runtime::disk_check::{self, DiskSpeed};
 use millrace::runtime::{identity, preflight, secret};
+use millrace::security::Security;
 use millrace::types::whole;
 use millrace::wire::message::Message;
 use serde_json::json;
@@ -117,6 +118,12 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
             plain(identity::check(config, false).map(|_| ())),
         ));
         checks.push(("secret", plain(secret::read(config).map(|_| ()))));
+        if config.tls.is_on() || config.access_file.is_some() {
+            checks.push((
+                "TLS and access",
+                plain(Security::load(config, None).map(drop)),
+            ));
+        }
         if config.bucket.is_some() {
             checks.push(("bucket", plain(bucket::check(config))));
         }

@@ -4,6 +4,7 @@
 //! So `read` asks the leader, and does not stop early at the follower's own end.
 
 use super::Failure;
+use super::credentials::credentials;
 use millrace::client::driver::blocking::Reader;
 use millrace::client::driver::{ClientError, ReaderConfig};
 use millrace::client::{self, Ends, Start};
@@ -96,6 +97,7 @@ pub(super) fn behind(ends: Ends) -> String {
 /// Asks the leader for the offset after its last committed record.
 fn committed_end(nodes: Vec<String>, shard: u16, patience: Duration) -> Result<u64, ClientError> {
     let config = ReaderConfig::new(shard)
+        .credentials(credentials())
         .level(ReadLevel::Committed)
         .from_offset(u64::MAX)
         .timeout(patience)

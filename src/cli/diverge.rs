@@ -5,6 +5,7 @@
 //! `resolve` truncates the log of a stopped node and keeps the removed blocks in
 //! `data_dir/salvaged/`. That replica's votes and acks do not count until it has caught up.
 
+use super::credentials::credentials;
 use super::nodes::{Nodes, status, statuses as ask_all};
 use super::salvage::{Stopped, log_id};
 use super::{ConfigArguments, Failure, say};
@@ -198,6 +199,7 @@ impl Side {
         let this = |held: &&Value| held["origin"] == one.origin && held["shard"] == one.shard;
         let held = shards.iter().find(this).ok_or_else(|| no_such(one))?;
         let config = ReaderConfig::new(shard)
+            .credentials(credentials())
             .at_seed()
             .origin(origin)
             .level(ReadLevel::Local);

@@ -3,6 +3,7 @@
 //! An entry is all records with the same key. The command looks up their positions at the node's
 //! HTTP port, then reads the records at the client port.
 
+use super::credentials::credentials;
 use super::link::{admin_port, json};
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
@@ -25,7 +26,7 @@ pub(super) fn read(
     }
     let node = nodes.first()?.address;
     let port = admin_port(&node)?;
-    let mut records = Records::new(&node);
+    let mut records = Records::new(&node, &credentials());
     let mut out = BufWriter::new(io::stdout().lock());
     let (mut next, mut goes_on) = (Some(from), false);
     while let Some(from) = next {

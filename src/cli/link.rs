@@ -4,14 +4,16 @@
 //! there. A pause covers all links between the two nodes, in both directions, until `resume` or a
 //! restart.
 
+use super::credentials::credentials;
 use super::nodes::{Nodes, status};
 use super::{Failure, say};
 use clap::{Args, Subcommand};
 use millrace::client::driver::in_time;
+use millrace::transport::connect;
 use millrace::types::whole;
 use serde_json::Value;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -131,6 +133,11 @@ pub(super) fn admin_port_of(node: &str, status: &Value) -> Result<String, Failur
     let found = format!("{host}:{port}");
     if is_loopback(&found) {
         let answer = ask("GET", &found, "/status", "").map(|(_, body)| body);
+        if let Err(error) = &answer
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            return Err(Failure::Failed(format!("{found}: {error}")));
+        }
         let answer = answer
             .ok()
             .and_then(|body| serde_json::from_str(&body).ok());
@@ -156,11 +163,14 @@ fn is_loopback(address: &str) -> bool {
 
 /// Status code and body of the answer.
 fn ask(method: &str, address: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let credentials = credentials();
+    let mut stream = credentials.secure(connect(address, PATIENCE)?, address)?;
+    let token = credentials.bearer();
+    let token = token.map_or(String::new(), |it| {
+        format!("authorization: Bearer {it}\r\n")
+    });
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\
+        "{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{token}\
          content-length: {}\r\n\r\n{body}",
         body.len()
     );

@@ -4,6 +4,7 @@
 //! `--node A,B`, or the variable `MILLRACE_NODES`. All are asked at the same time, so a dead host
 //! costs nothing as long as another node answers.
 
+use super::credentials::credentials;
 use super::{Failure, node_address};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
@@ -83,7 +84,7 @@ impl Nodes {
 
 /// The status of a node as it sends it, or why there is none.
 pub(super) fn status_text(address: &str) -> Result<String, String> {
-    let said = Client::connect(address).and_then(|mut client| client.status());
+    let said = Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
     said.map_err(|error| error.to_string())
 }
 

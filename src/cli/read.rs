@@ -5,6 +5,7 @@
 //! it waits for all records that were committed when the command began (`committed.rs`).
 
 use super::committed::{Committed, EMPTY, behind};
+use super::credentials::credentials;
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
 use super::time::time_us;
@@ -86,6 +87,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let patience = Duration::from_millis(arguments.timeout_ms);
     let mut config = ReaderConfig::new(arguments.shard)
+        .credentials(credentials())
         .timeout(patience)
         .connect_timeout(patience);
     if arguments.nodes.addresses.len() == 1 {

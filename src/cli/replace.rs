@@ -4,16 +4,19 @@
 //! the node's address to every peer. Each peer stores them and refuses the old disk from then on.
 //! The command then waits until the new node has caught up. It is safe to repeat.
 
+use super::credentials::credentials;
 use super::table::cell;
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::runtime::{replace, secret};
+use millrace::security::{Security, member};
 use millrace::types::NodeId;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to retry a peer that refuses the new disk. The nodes may have to reconnect first.
@@ -45,14 +48,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         );
         return Err(Failure::Input(text));
     }
-    tell_all(&config)?;
+    let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
+    super::credentials::set(member::credentials(&security));
+    tell_all(&config, &security)?;
     wait_for_records(&config, Duration::from_secs(arguments.wait))
 }
 
 /// Sends the new disk id to all other nodes. So many must accept it that the old disk can no longer
 /// be part of a majority. The remaining nodes learn the id from the nodes that accepted it.
-fn tell_all(config: &Config) -> Result<(), Failure> {
-    let secrets = secret::read(config)?;
+fn tell_all(config: &Config, security: &Security) -> Result<(), Failure> {
     let standing = replace::standing(config)?;
     let until = Instant::now() + ORDER;
     let nodes = config.cluster.nodes.iter();
@@ -63,7 +67,7 @@ fn tell_all(config: &Config) -> Result<(), Failure> {
     let all = config.cluster.nodes.len();
     while !refused.is_empty() {
         refused.retain(|other, (address, why)| {
-            let told = replace::order(config, secrets.as_ref(), &standing, (*other, address));
+            let told = replace::order(config, security, &standing, (*other, address));
             told.map_err(|error| *why = error).is_err()
         });
         if Instant::now() >= until {
@@ -92,7 +96,8 @@ fn tell_all(config: &Config) -> Result<(), Failure> {
 }
 
 fn status(address: &str) -> Option<Value> {
-    let status = Client::connect(address).and_then(|mut client| client.status());
+    let status =
+        Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
     serde_json::from_str(&status.ok()?).ok()
 }
 

@@ -12,8 +12,12 @@ mod frames;
 #[cfg(feature = "client")]
 mod setup;
 #[cfg(feature = "client")]
+mod socket;
+#[cfg(feature = "client")]
 pub mod tokio;
 
+#[cfg(feature = "client")]
+pub use crate::transport::{Credentials, CredentialsError};
 #[cfg(feature = "client")]
 pub use error::{ClientError, in_time};
 #[cfg(feature = "client")]

@@ -28,7 +28,12 @@ const LISTEN: &str = "127.0.0.1:8383";
 /// with a dot, such as `node.toml`, are never valid bucket names.
 const TAKEN: [&str; 3] = ["lock", "salvaged", "spare"];
 
-pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<Option<Bucket>> {
+pub(super) fn check(
+    file: &file::Bucket,
+    node: &Node,
+    cores: usize,
+    has_rules: bool,
+) -> Checked<Option<Bucket>> {
     let token_file = path("bucket.token_file", file.token_file.as_deref())?;
     let Some(name) = &file.name else {
         let token_file = token_file.map(|path| path.display().to_string());
@@ -44,12 +49,12 @@ pub(super) fn check(file: &file::Bucket, node: &Node, cores: usize) -> Checked<O
     let listen = (listen != "off").then_some(listen);
     if let Some(listen) = listen {
         let (host, _) = split_address("bucket.listen", listen)?;
-        if token_file.is_none() && !ip(host).is_some_and(|ip| ip.is_loopback()) {
+        if token_file.is_none() && !has_rules && !ip(host).is_some_and(|ip| ip.is_loopback()) {
             let keys = "bucket.listen and bucket.token_file";
             let value = format!("{listen} and (not set)");
             let rule = "other machines can reach this address, and no token protects it";
-            let fix = "write a token into a file and set bucket.token_file to its path, or listen \
-                        on 127.0.0.1";
+            let fix = "write a token into a file and set bucket.token_file to its path, set \
+                       access.file, or listen on 127.0.0.1";
             return Err(ConfigError::new(keys, value, rule, fix));
         }
         port_is_free(listen, node, cores)?;

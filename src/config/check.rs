@@ -7,7 +7,7 @@
 use super::file::{self, Document, Paths, Whole};
 use super::{
     Cluster, Config, ConfigError, Cores, Kind, Link, Log, LogFormat, Node, NodeEntry, Retention,
-    bucket, forward,
+    bucket, forward, security,
 };
 use crate::limits;
 use crate::types::{NodeId, OriginId, padded};
@@ -27,7 +27,9 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     admin_port_is_free(&node, cores.count)?;
     block_fits_segment(&log)?;
     credit_carries_blocks(&log, &link)?;
-    let bucket = bucket::check(&document.bucket, &node, cores.count)?;
+    let tls = security::tls(&document.tls, &cluster, &star)?;
+    let access_file = security::access_file(&document, &cluster, &star, &tls)?;
+    let bucket = bucket::check(&document.bucket, &node, cores.count, access_file.is_some())?;
     let forward = forward::check(tasks, bucket.is_some())?;
     Ok(Config {
         node,
@@ -36,6 +38,8 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
         log,
         link,
         star,
+        tls,
+        access_file,
         bucket,
         forward,
         values: Vec::new(),

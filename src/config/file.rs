@@ -97,6 +97,8 @@ pub(super) struct Document {
     pub(super) log: Log,
     pub(super) link: Link,
     pub(super) star: Star,
+    pub(super) tls: Tls,
+    pub(super) access: Access,
     pub(super) bucket: Bucket,
 }
 
@@ -181,4 +183,21 @@ pub(super) struct Star {
     pub(super) origin: Option<Whole>,
     pub(super) join: Option<Vec<String>>,
     pub(super) lease_ms: Option<Whole>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Tls {
+    pub(super) mode: Option<String>,
+    pub(super) clients: Option<String>,
+    pub(super) cert_file: Option<String>,
+    pub(super) key_file: Option<String>,
+    pub(super) node_ca_file: Option<String>,
+    pub(super) client_ca_file: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Access {
+    pub(super) file: Option<String>,
 }

@@ -76,6 +76,13 @@ keys! {
     "star.join", "[]", "addresses of the primary's nodes; makes a new cluster a secondary";
     "star.lease_ms", 0,
         "a primary refuses appends after this long without another cluster; 0: never";
+    "tls.mode", "\"off\"", "TLS: off; accept: used if the other side can; require";
+    "tls.clients", "tls.mode", "the same, for clients and HTTP only";
+    "tls.cert_file", "one made at the start", "this node's certificate, then its chain, in PEM";
+    "tls.key_file", "none", "the key of that certificate, in PEM";
+    "tls.node_ca_file", "none", "the CAs that sign the certificates of nodes, in PEM";
+    "tls.client_ca_file", "none", "the CAs that sign the certificates of clients, in PEM";
+    "access.file", "none", "names and their rights; without it, anyone may do anything";
     "bucket.name", "none", "the store of this node's records by entry; [[forward]] needs one";
     "bucket.listen", "\"127.0.0.1:8383\"", "host and port of the bucket's HTTP API, or off";
     "bucket.token_file", "none", "file of the token that clients of that API send";
@@ -88,12 +95,16 @@ pub const NODES: &str = "cluster.nodes";
 pub const FORWARD: &str = "forward";
 
 /// Environment variables that are not keys. They set the log level, test faults, the program that
-/// `scripts/cluster` starts, and the nodes that commands query. Any other `MILLRACE_` variable
+/// `scripts/cluster` starts, and how commands reach the nodes. Any other `MILLRACE_` variable
 /// counts as a mistyped key.
 pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_LOG",
     "MILLRACE_BIN",
     "MILLRACE_NODES",
+    "MILLRACE_CA_FILE",
+    "MILLRACE_CERT_FILE",
+    "MILLRACE_KEY_FILE",
+    "MILLRACE_TOKEN_FILE",
     #[cfg(feature = "faults")]
     "MILLRACE_FAULT",
     #[cfg(feature = "faults")]

@@ -102,13 +102,18 @@ impl Layers {
         let ids = ["node.id", "cluster.id"].map(|name| lookup(&self.table, name).cloned());
         let [node, cluster] = ids;
         let holds_data = |path: &Path| holds_data(path, node.as_ref(), cluster.as_ref());
-        // Token and CA files never fall back to the working directory (see `paths.rs`), because no
+        // The other files never fall back to the working directory (see `paths.rs`), because no
         // release looked for them there.
         let never = |_: &Path| false;
-        let is_used: [(&str, IsUsed<'_>); 3] = [
+        let is_used: [(&str, IsUsed<'_>); 8] = [
             ("node.data_dir", &holds_data),
             ("cluster.secret_file", &Path::exists),
             ("bucket.token_file", &never),
+            ("tls.cert_file", &never),
+            ("tls.key_file", &never),
+            ("tls.node_ca_file", &never),
+            ("tls.client_ca_file", &never),
+            ("access.file", &never),
         ];
         for (key, is_used) in is_used {
             let in_file = matches!(self.sources.get(key), Some(Source::File { .. }));

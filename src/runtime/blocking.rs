@@ -1,9 +1,11 @@
-//! The threads that run one core's blocking work: opening, renaming and syncing files.
+//! The threads that run one core's blocking work: operations on files, or TLS handshakes.
 //!
-//! They are not pinned, so they do not compete with their core for its CPU. A finished job rings
-//! the core's bell (`bell.rs`).
+//! They are not pinned, so they do not compete with their core for its CPU. Start them on a thread
+//! that is not pinned, because they inherit its CPUs. A finished job rings the core's bell
+//! (`bell.rs`).
 
 use super::bell::{self, Bell};
+use crate::background::run_in_background;
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -11,6 +13,9 @@ use std::thread;
 
 /// Blocking threads of a core, and so file operations at once.
 pub(super) const THREADS: usize = 2;
+
+/// Handshakes get a tenth of a busy CPU.
+const HANDSHAKE_NICENESS: i32 = 10;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -21,21 +26,32 @@ pub(super) struct Blocking {
 }
 
 impl Blocking {
-    /// Starts the threads. Call it on a thread that is not pinned, because they inherit its CPUs.
-    pub(super) fn start(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+    /// Starts the threads that open, rename and sync files.
+    pub(super) fn for_files(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+        Blocking::start(&format!("files-{core}"), THREADS, bell, || ())
+    }
+
+    /// Starts the thread for TLS handshakes. Strangers can cause any number of them, so it has a
+    /// low priority.
+    pub(super) fn for_handshakes(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+        let begin = || run_in_background(HANDSHAKE_NICENESS);
+        Blocking::start(&format!("handshakes-{core}"), 1, bell, begin)
+    }
+
+    fn start(name: &str, threads: usize, bell: &Arc<Bell>, begin: fn()) -> io::Result<Blocking> {
         let (jobs, queue) = channel::<Job>();
         let queue = Arc::new(Mutex::new(queue));
-        for _ in 0..THREADS {
+        for _ in 0..threads {
             let (queue, bell) = (queue.clone(), bell.clone());
             let next = move || queue.lock().ok()?.recv().ok();
             let work = move || {
+                begin();
                 while let Some(job) = next() {
                     job();
                     bell.ring();
                 }
             };
-            let name = format!("files-{core}");
-            thread::Builder::new().name(name).spawn(work)?;
+            thread::Builder::new().name(name.to_owned()).spawn(work)?;
         }
         Ok(Blocking { jobs })
     }

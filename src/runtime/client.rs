@@ -5,6 +5,7 @@
 //! the log checks the batch later. `handoff.rs` carries requests for logs of other cores. An append
 //! goes on to `driver.rs`.
 
+use super::access;
 use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::handoff;
@@ -64,25 +65,25 @@ async fn handle(
 ) -> Result<bool, ReadError> {
     let header = incoming.header;
     let (correlation, log) = (header.correlation, header.log);
+    if let Some(Ok(body)) = &incoming.body
+        && let Some(need) = access::need_of(body, log)
+        && !access::allows(core, connection, need, &header)
+    {
+        return reader.skip(header.payload_len).await.map(|()| true);
+    }
     if let Some(Ok(Body::Append(body))) = &incoming.body {
         return append(core, connection, reader, body, incoming_request(&incoming)).await;
     }
     reader.skip(header.payload_len).await?;
     let refuse = |code| connection.refuse(code, [0, 0], correlation, log);
-    let asked = Asked { correlation, log };
+    let (asked, counters) = (Asked { correlation, log }, &core.node.counters);
     match incoming.body {
         None => {
-            core.node
-                .counters
-                .unknown_frames
-                .fetch_add(1, Ordering::Relaxed);
+            counters.unknown_frames.fetch_add(1, Ordering::Relaxed);
             refuse(Code::Unsupported);
         }
         Some(Err(_)) => {
-            core.node
-                .counters
-                .bad_frames
-                .fetch_add(1, Ordering::Relaxed);
+            counters.bad_frames.fetch_add(1, Ordering::Relaxed);
             refuse(Code::BadFrame);
             connection.close_after_queue(core.close_by());
             return Ok(false);
@@ -97,13 +98,7 @@ async fn handle(
             connection.send([head, payload].concat());
         }
         Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
-        Some(Ok(Body::Status(_))) => {
-            core.publish();
-            let json = status::snapshot(&core.node).status.to_string();
-            let mut head = Body::from(StatusOk {}).encode(correlation, log, json.len());
-            head.extend_from_slice(json.as_bytes());
-            connection.send(head);
-        }
+        Some(Ok(Body::Status(_))) => connection.send(status_frame(core, asked)),
         Some(Ok(Body::Read(body))) => {
             return Ok(read(core, connection, &body, asked).await);
         }
@@ -120,6 +115,9 @@ async fn handle(
             let event = |request| Event::Blocks(wanted(request));
             return Ok(question(core, connection, asked, event).await);
         }
+        Some(Ok(Body::Token(body))) => {
+            return Ok(access::take_token(core, connection, &body.token));
+        }
         Some(Ok(Body::Error(_))) => {}
         Some(Ok(other)) => {
             tracing::debug!(frame = other.name(), peer = %connection.address, "wrong direction");
@@ -129,6 +127,14 @@ async fn handle(
         }
     }
     Ok(true)
+}
+
+/// The answer to `Status`.
+fn status_frame(core: &Core, asked: Asked) -> Vec<u8> {
+    core.publish();
+    let json = status::snapshot(&core.node).status.to_string();
+    let head = Body::from(StatusOk {}).encode(asked.correlation, asked.log, json.len());
+    [head, json.into_bytes()].concat()
 }
 
 /// What is left of a frame whose body was taken.

@@ -1,30 +1,32 @@
 //! The send queue of one TCP connection, and the task that writes it to the socket.
 //!
 //! A connection has a reading task and a writing task. The writer passes headers and payloads
-//! straight from their buffers to one `sendmsg`, without a copy. A buffer is held until its bytes
-//! are sent. Killing a connection shuts the socket down, which wakes and ends both tasks. Read
-//! `reader.rs` for the reading task.
+//! straight from their buffers to one `sendmsg`, without a copy; only TLS copies them. A buffer is
+//! held until its bytes are sent. Killing a connection shuts the socket down, which wakes and ends
+//! both tasks. Read `reader.rs` for the reading task.
 
 use super::buffers::Pool;
 use super::driver::Core;
 use super::local::Signal;
 use super::meeting::Agreed;
 use super::socket::Socket;
-use super::tasks::yield_if_needed;
+use super::tasks::{is_turn_over, yield_if_needed};
 use crate::buffers::Buffers;
 use crate::limits;
+use crate::security::{Pass, Session};
 use crate::shard::Part;
+use crate::transport::Encrypted;
 use crate::types::{ConnectionId, LogId, NodeId, Time};
 use crate::wire::body::{Body, Channel, Error};
 use crate::wire::code::Code;
 use rustix::net::Shutdown;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 /// Pieces of memory given to one `sendmsg`.
@@ -56,6 +58,12 @@ pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) address: SocketAddr,
     socket: Socket,
+    /// Set once a TLS handshake is complete.
+    tls: OnceCell<(RefCell<Encrypted>, Session)>,
+    /// Whether TLS has taken bytes from the socket since the reader last yielded for it.
+    has_received: Cell<bool>,
+    /// Who the client or the mirror is.
+    pub(super) pass: RefCell<Pass>,
     pub(super) kind: Cell<Kind>,
     /// Deadline for the awaited input: the first frame, the reply to our first frame, the rest of a
     /// payload, or the remote close.
@@ -125,6 +133,9 @@ impl Connection {
             id,
             address,
             socket,
+            tls: OnceCell::new(),
+            has_received: Cell::new(false),
+            pass: RefCell::default(),
             kind: Cell::new(Kind::New),
             due_by: Cell::new(Some(due_by)),
             is_unheard: Cell::new(false),
@@ -262,6 +273,12 @@ impl Connection {
     /// Half-closes the socket after the queue has drained. Input is read and discarded for a while,
     /// because closing with unread bytes would reset the connection and lose the data just sent.
     fn end_sending(&self, now: Time) {
+        if let Some((tls, _)) = self.tls.get() {
+            // The notice is a courtesy, so nothing waits for room in the socket.
+            let (mut tls, context) = (tls.borrow_mut(), Context::from_waker(Waker::noop()));
+            tls.close();
+            let _ = tls.poll_flush(|pieces| self.socket.poll_write(&context, pieces));
+        }
         self.socket.shut_down(Shutdown::Write);
         self.due_by.set(Some(now.plus_us(LINGER_US)));
     }
@@ -276,8 +293,52 @@ impl Connection {
         self.progress.notify();
     }
 
+    /// The bare socket, below TLS.
     pub(super) fn socket(&self) -> &Socket {
         &self.socket
+    }
+
+    /// Encrypts all later frames. No frame has been queued before.
+    pub(super) fn start_tls(&self, tls: Encrypted, session: Session) {
+        let set = self.tls.set((tls.into(), session));
+        assert!(
+            set.is_ok() && !self.has_queue(),
+            "TLS comes first, and once"
+        );
+    }
+
+    /// The other side of the TLS session; `None` on a plain connection.
+    pub(super) fn session(&self) -> Option<&Session> {
+        self.tls.get().map(|(_, session)| session)
+    }
+
+    /// Receives some bytes. 0 means that the stream has ended.
+    pub(super) fn poll_read(
+        &self,
+        context: &Context<'_>,
+        to: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        let Some((tls, _)) = self.tls.get() else {
+            return self.socket.poll_read(context, to);
+        };
+        tls.borrow_mut().poll_read(to, |to| {
+            // A stranger can send any number of records that hold no frame, such as key updates.
+            if self.has_received.take() && is_turn_over() {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            let received = self.socket.poll_read(context, to);
+            self.has_received.set(received.is_ready());
+            received
+        })
+    }
+
+    fn poll_write(&self, context: &Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let send = |pieces: &[IoSlice<'_>]| self.socket.poll_write(context, pieces);
+        match self.tls.get() {
+            Some((tls, _)) => tls.borrow_mut().poll_write(pieces, send),
+            None => send(pieces),
+        }
     }
 
     /// Subtracts a sent or dropped frame from the counts of queued bytes.
@@ -389,7 +450,7 @@ fn gather(core: &Core, connection: &Connection, context: &Context<'_>) -> Poll<i
             pieces.push(IoSlice::new(piece));
         }
     }
-    let sent = connection.socket.poll_write(context, &pieces);
+    let sent = connection.poll_write(context, &pieces);
     core.usage.note_handed_over(connection, began);
     sent
 }

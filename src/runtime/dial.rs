@@ -7,7 +7,6 @@
 
 use super::connection::{Connection, write_all};
 use super::driver::Core;
-use super::names;
 use super::peer::{self, hello, no_log};
 use super::reader::{ReadError, Reader};
 use super::refusals::Met;
@@ -16,6 +15,8 @@ use super::socket::Socket;
 use super::tasks::spawn;
 use super::timer::sleep;
 use super::trust::{self, Distrust};
+use super::{access, handshake, names};
+use crate::config::TlsMode;
 use crate::limits;
 use crate::shard::Event;
 use crate::shard::status::Refused;
@@ -109,6 +110,15 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                     return run(&core, dialed, node, channel, vec![local]).await;
                 };
                 let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+                // A dialed node's topology is believed, so it needs the right too. The cluster at
+                // an address of `star.join` is not known, but the operator has named it.
+                if peer.cluster.0 != 0
+                    && let Err(refused) = access::check_mirror(&core, connection, peer.cluster)
+                {
+                    super::server::end(&core, connection, reader, Ok(())).await;
+                    why = Some(refused);
+                    break;
+                }
                 let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
                 return super::server::end(&core, connection, reader, ended).await;
             }
@@ -206,7 +216,15 @@ async fn dial(
         if let Some(port) = port {
             address.set_port(port);
         }
-        match dial_address(core, hello(core, node, channel), log, (address, share)).await {
+        match dial_address(
+            core,
+            hello(core, node, channel),
+            log,
+            &name,
+            (address, share),
+        )
+        .await
+        {
             Err(Refusal::Io(error)) => {
                 tracing::debug!(%node, %address, %error, "no connection");
                 if matches!(refusal, Refusal::Io(_)) && channel != Channel::Star {
@@ -238,11 +256,11 @@ async fn dial_address(
     core: &Rc<Core>,
     hello: Hello,
     log: LogId,
+    name: &str,
     (address, longest): (SocketAddr, Duration),
 ) -> Result<Dialed, Refusal> {
-    let socket = Socket::connect(&core.ring, address, longest).await?;
-    let (connection, mut reader) = open(core, socket, address);
-    match greet(core, &connection, &mut reader, (hello, log)).await {
+    let (connection, mut reader) = connect(core, name, address, longest).await?;
+    match greet(core, &connection, &mut reader, name, (hello, log)).await {
         Ok(cores) => Ok(Dialed {
             connection,
             reader,
@@ -259,9 +277,38 @@ async fn dial_address(
     }
 }
 
+/// Opens a connection, with TLS if `tls.mode` asks for it. With `accept`, a node that does not
+/// speak TLS is dialed a second time, without it.
+async fn connect(
+    core: &Rc<Core>,
+    name: &str,
+    address: SocketAddr,
+    longest: Duration,
+) -> Result<(Rc<Connection>, Reader), Refusal> {
+    let mode = core.node.config.tls.mode;
+    let mut keys = core.node.security.keys().filter(|_| mode != TlsMode::Off);
+    loop {
+        let socket = Socket::connect(&core.ring, address, longest).await?;
+        let (connection, mut reader) = open(core, socket, address);
+        let Some(keys) = keys.take() else {
+            return Ok((connection, reader));
+        };
+        let Err(error) = handshake::dial(core, &connection, keys, name).await else {
+            return Ok((connection, reader));
+        };
+        super::server::end(core, &connection, &mut reader, Ok(())).await;
+        // A lost connection or a timeout does not show that the node lacks TLS.
+        if error.kind() != io::ErrorKind::InvalidData {
+            return Err(error.into());
+        }
+        if mode == TlsMode::Require {
+            return Err(Refusal::Here((Code::TlsRequired, [0, 0])));
+        }
+    }
+}
+
 /// Registers a connection and starts its writing task. Every connection, dialed or accepted, passes
-/// here before its first byte. A stream wrapper such as TLS belongs here, below framing and
-/// authentication.
+/// here before its first byte.
 pub(super) fn open(
     core: &Rc<Core>,
     socket: Socket,
@@ -283,8 +330,11 @@ async fn greet(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
+    name: &str,
     (hello, log): (Hello, LogId),
 ) -> Result<usize, Distrust> {
+    let security = &core.node.security;
+    security.check_node(connection.session(), Some(name))?;
     connection.send_body(hello.clone(), 0, log);
     let (node, channel) = (hello.target, hello.channel);
     let first = trust::next(reader).await?;
@@ -305,7 +355,7 @@ async fn greet(
     if channel != Channel::Star {
         members.check(node, said).map_err(Distrust::Here)?;
     }
-    if core.node.secrets.is_some() {
+    if security.secrets().is_some() {
         connection.send_body(Trusted {}, 0, log);
     }
     Ok(usize::from(ok.cores))

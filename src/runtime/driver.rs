@@ -481,11 +481,18 @@ impl Core {
             ..self.usage.of(log)
         };
         let logs = self.logs().iter().enumerate();
+        let connections = self.connections.borrow();
+        let plain = || {
+            let plain = connections.values().filter(|one| one.session().is_none());
+            plain.map(|one| one.kind.get())
+        };
         let report = CoreReport {
             at: Some(now),
             stopping: self.stopping.get(),
             cpu_ns: thread_cpu_ns(),
-            connections_open: self.connections.borrow().len(),
+            connections_open: connections.len(),
+            plain_nodes: plain().filter(|it| matches!(it, Kind::Peer { .. })).count(),
+            plain_clients: plain().filter(|it| *it == Kind::Client).count(),
             buffer_bytes: self.pool.borrow().allocated(),
             usage: logs.map(|(index, log)| (*log, of(index))).collect(),
         };

@@ -1,4 +1,5 @@
-//! The memory behind one buffer: zeroed, aligned for direct I/O, and returned to the kernel on drop.
+//! The memory behind one buffer: zeroed, aligned for direct I/O, and returned to the kernel on
+//! drop.
 //!
 //! Buffers of the size of a full block lie in transparent huge pages. The kernel then pins one page
 //! for a write instead of 256, and hands the disk one piece. If it has no huge page to give, the
@@ -25,6 +26,7 @@ enum Kind {
 impl Memory {
     /// `size` bytes, a power of two. If they fill half of a huge page, also returns the other half.
     pub(super) fn new(size: usize) -> (Memory, Option<Memory>) {
+        assert!(size.is_power_of_two(), "both halves must fit the mapping");
         let mapped = (2 * size >= HUGE_PAGE).then(|| map(size.max(HUGE_PAGE)));
         let (mut first, second) = match mapped.flatten() {
             Some(start) => {

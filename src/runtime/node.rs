@@ -9,11 +9,11 @@ use super::members::Members;
 use super::preflight::Connections;
 use super::spares::Spares;
 use crate::config::Config;
+use crate::security::Security;
 use crate::shard::LogStatus;
 use crate::snapshot::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
 use crate::types::NodeId;
 use crate::wire::capability::Capabilities;
-use crate::wire::trust::Secrets;
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -24,8 +24,8 @@ use std::time::Instant;
 pub(super) struct Node {
     pub(super) config: Config,
     pub(super) fingerprint: u32,
-    /// The secrets with which nodes authenticate each other, if configured.
-    pub(super) secrets: Option<Secrets>,
+    /// TLS, the secret and the access rules.
+    pub(super) security: Arc<Security>,
     /// The peers' capabilities and the cluster's finalized capabilities.
     pub(super) members: Members,
     /// The lock of the data directory, held until the process ends.
@@ -35,6 +35,8 @@ pub(super) struct Node {
     pub(super) bells: Vec<Arc<Bell>>,
     /// The blocking threads of each core.
     pub(super) blocking: Vec<Blocking>,
+    /// The thread of each core for TLS handshakes; empty without TLS.
+    pub(super) handshakes: Vec<Blocking>,
     /// A signal has asked the node to stop.
     pub(super) must_stop: AtomicBool,
     /// The shard statuses that each core last published.
@@ -93,6 +95,10 @@ impl Node {
 impl Board for Node {
     fn snapshot(&self) -> Snapshot {
         super::status::snapshot(self)
+    }
+
+    fn security(&self) -> &Arc<Security> {
+        &self.security
     }
 
     fn mailboxes(&self) -> &[Mailbox] {

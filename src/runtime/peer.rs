@@ -3,10 +3,11 @@
 //! A data connection carries one log. A control connection joins two cores and carries all logs
 //! that both own; the node with the lower id dials it (`dial.rs`).
 //!
-//! The handshake checks, in order: protocol, cluster, node and cluster settings; the secret, if
-//! there is one (`trust.rs`); the finalized capabilities (`members.rs`); and the disk id
-//! (`meeting.rs`).
+//! The handshake checks, in order: protocol, cluster, node and cluster settings; TLS and the
+//! certificate (`access.rs`); the secret, if there is one (`trust.rs`); the finalized capabilities
+//! (`members.rs`); and the disk id (`meeting.rs`).
 
+use super::access;
 use super::client::port_of;
 use super::connection::{Connection, Kind};
 use super::driver::Core;
@@ -78,7 +79,9 @@ pub(super) async fn greet(
     log: LogId,
 ) -> Result<(), Distrust> {
     check(core, hello, log).map_err(Distrust::Here)?;
+    access::check_node(core, connection, hello)?;
     trust::demand(core, connection, reader, (hello, log)).await?;
+    access::check_mirror(core, connection, hello.cluster).map_err(Distrust::Here)?;
     let said = Capabilities::from_bits(hello.capabilities);
     let members = &core.node.members;
     if hello.channel != Channel::Star {
@@ -518,7 +521,7 @@ pub(super) fn hello(core: &Core, target: NodeId, channel: Channel) -> Hello {
             Channel::Data | Channel::Control => core.node.fingerprint,
         },
         capabilities: Capabilities::HERE.bits()
-            | match core.node.secrets {
+            | match core.node.security.secrets() {
                 Some(_) => HAS_SECRET,
                 None => 0,
             },

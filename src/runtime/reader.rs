@@ -66,11 +66,7 @@ impl Reader {
 
     /// The next frame's header and body. The payload of the one before must have been read.
     pub(super) async fn frame(&mut self) -> Result<Incoming, ReadError> {
-        if !self.fill(FRAME_HEADER).await? {
-            return Err(ReadError::Ended);
-        }
-        let bytes = &self.buffer[self.filled.clone()];
-        let head: [u8; FRAME_HEADER] = bytes[..FRAME_HEADER].try_into().expect("the length fits");
+        let head = *self.peek().await?;
         let header = frame::read_header(&head).map_err(ReadError::Frame)?;
         let whole = FRAME_HEADER + header.body_len;
         if !self.fill(whole).await? {
@@ -81,6 +77,20 @@ impl Reader {
         let body = Body::decode(header.kind, body);
         self.filled.start += whole;
         Ok(Incoming { header, body })
+    }
+
+    /// The next bytes, as many as a frame's header has. They stay unread.
+    pub(super) async fn peek(&mut self) -> Result<&[u8; FRAME_HEADER], ReadError> {
+        if !self.fill(FRAME_HEADER).await? {
+            return Err(ReadError::Ended);
+        }
+        let bytes = self.buffer[self.filled.start..].first_chunk();
+        Ok(bytes.expect("they were just buffered"))
+    }
+
+    /// Gives up the bytes that were received and not read.
+    pub(super) fn take_buffered(&mut self) -> &[u8] {
+        &self.buffer[std::mem::take(&mut self.filled)]
     }
 
     /// Buffers `count` bytes. Returns false if the stream ended before the first byte.
@@ -94,9 +104,8 @@ impl Reader {
         }
         while self.filled.len() < count {
             let end = self.filled.end;
-            let socket = self.connection.socket();
             let space = &mut self.buffer[end..];
-            let received = poll_fn(|context| socket.poll_read(context, space)).await?;
+            let received = poll_fn(|context| self.connection.poll_read(context, space)).await?;
             if received == 0 {
                 let between = self.filled.is_empty();
                 return if between || self.connection.is_dead() {
@@ -136,11 +145,11 @@ impl Reader {
     }
 
     async fn receive(&mut self, buffer: BufferId, range: Range<usize>) -> io::Result<usize> {
-        let (core, socket) = (&self.core, self.connection.socket());
+        let (core, connection) = (&self.core, &self.connection);
         let received = poll_fn(|context| {
             let mut pool = core.pool.borrow_mut();
             let target = &mut pool.bytes_mut(buffer)[range.clone()];
-            socket.poll_read(context, target)
+            connection.poll_read(context, target)
         })
         .await?;
         if received == 0 {

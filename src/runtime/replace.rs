@@ -6,15 +6,16 @@
 use super::identity;
 use crate::config::{Config, ConfigError};
 use crate::limits::{FRAME_HEADER, HANDSHAKE_MS};
+use crate::security::{Security, Session, member};
+use crate::transport::Stream;
 use crate::types::{LogId, NodeId, ShardId};
 use crate::wire::body::{Body, Channel, Disks, Hello, PROTOCOL, Trusted};
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use crate::wire::disks::Standing;
 use crate::wire::frame;
-use crate::wire::trust::{HAS_SECRET, Meeting, Secrets};
+use crate::wire::trust::{HAS_SECRET, Meeting};
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 /// Limit on the member lists read from one peer while waiting for the list that names the new disk.
@@ -47,12 +48,21 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
 /// peer has persisted the change, or with the reason for failure.
 pub fn order(
     config: &Config,
-    secrets: Option<&Secrets>,
+    security: &Security,
     standing: &Standing,
     to: (NodeId, &str),
 ) -> Result<(), String> {
-    let mut wire = Wire::open(to.1).map_err(|error| error.to_string())?;
-    wire.greet(config, secrets, to.0)?;
+    let dialed = member::dial(security, to.1, Duration::from_millis(HANDSHAKE_MS));
+    let (stream, session) = dialed.map_err(|error| error.to_string())?;
+    let checked = security.check_node(session.as_ref(), Some(to.1));
+    checked.map_err(|code| code.explain([0, 0]))?;
+    let log = LogId::default();
+    let mut wire = Wire {
+        stream,
+        session,
+        log,
+    };
+    wire.greet(config, security, to.0)?;
     let own = config.cluster.address(standing.node).unwrap_or_default();
     for _ in 0..ANSWERS {
         let Body::Disks(said) = wire.next()? else {
@@ -76,28 +86,12 @@ pub fn order(
 
 /// A connection to a peer, on which this command acts as the replaced node.
 struct Wire {
-    stream: TcpStream,
+    stream: Stream,
+    session: Option<Session>,
     log: LogId,
 }
 
 impl Wire {
-    fn open(address: &str) -> io::Result<Wire> {
-        let patience = Duration::from_millis(HANDSHAKE_MS);
-        let mut last = io::ErrorKind::NotFound.into();
-        for address in address.to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, patience) {
-                Ok(stream) => {
-                    stream.set_read_timeout(Some(patience))?;
-                    stream.set_write_timeout(Some(patience))?;
-                    let log = LogId::default();
-                    return Ok(Wire { stream, log });
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
     fn send(&mut self, body: impl Into<Body>) -> Result<(), String> {
         let bytes = body.into().encode(0, self.log, 0);
         let sent = self.stream.write_all(&bytes);
@@ -128,13 +122,14 @@ impl Wire {
     fn greet(
         &mut self,
         config: &Config,
-        secrets: Option<&Secrets>,
+        security: &Security,
         target: NodeId,
     ) -> Result<(), String> {
         self.log = LogId {
             origin: config.cluster.id,
             shard: ShardId(0),
         };
+        let secrets = security.secrets();
         let has_secret = if secrets.is_some() { HAS_SECRET } else { 0 };
         let hello = Hello {
             protocol: PROTOCOL,
@@ -154,6 +149,7 @@ impl Wire {
                 hello,
                 log: self.log,
                 accepting_nonce: challenge.nonce,
+                binding: self.session.as_ref().map(|session| session.binding),
             };
             let mut nonce = [0; 32];
             getrandom::fill(&mut nonce).map_err(|error| error.to_string())?;

@@ -86,7 +86,8 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
 pub(super) fn warn_of_none(config: &Config, listens: &[SocketAddr]) {
     let open = listens.iter().find(|address| !address.ip().is_loopback());
     let alone = config.cluster.nodes.len() == 1;
-    let Some(address) = open.filter(|_| !alone && config.cluster.secret_files.is_empty()) else {
+    let is_safe = alone || !config.cluster.secret_files.is_empty() || config.tls.proves_nodes();
+    let Some(address) = open.filter(|_| !is_safe) else {
         return;
     };
     let message = Message::NoSecret;

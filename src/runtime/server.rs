@@ -1,8 +1,9 @@
 //! Accepts connections on the port of one core.
 //!
-//! The accepting task is never cancelled. A connection that starts with a Hello is a peer
-//! (`peer.rs`); any other is a client (`client.rs`). An invalid frame gets an error and closes the
-//! connection. A connection that never sends anything times out.
+//! The accepting task is never cancelled. After the TLS handshake, if there is one
+//! (`handshake.rs`), a connection that starts with a Hello is a peer (`peer.rs`); any other is a
+//! client (`client.rs`). An invalid frame gets an error and closes the connection. A connection
+//! that never sends anything times out.
 
 use super::connection::{Connection, Kind};
 use super::dial::open;
@@ -11,7 +12,7 @@ use super::reader::{ReadError, Reader};
 use super::socket::Socket;
 use super::tasks::spawn;
 use super::timer::sleep;
-use super::{client, handoff, meeting, peer, star};
+use super::{access, client, handoff, handshake, meeting, peer, star};
 use crate::limits;
 use crate::types::{LogId, Time};
 use crate::wire::body::{Body, Channel};
@@ -164,6 +165,9 @@ async fn first_frame(
     connection: &Rc<Connection>,
     reader: &mut Reader,
 ) -> Result<(), ReadError> {
+    if !handshake::accept(core, connection, reader).await? {
+        return Ok(());
+    }
     let first = reader.frame().await?;
     if let Some(Ok(Body::Hello(hello))) = &first.body {
         let (hello, log) = (hello.clone(), first.header.log);
@@ -173,6 +177,9 @@ async fn first_frame(
         }
         return peer::serve_accepted(core, connection, reader, &hello, log).await;
     }
+    let Some(first) = access::admit_client(core, connection, reader, first).await? else {
+        return Ok(());
+    };
     connection.is_unheard.set(false);
     connection.due_by.set(None);
     if core.connections.borrow().len() > core.node.connections.clients {
@@ -239,6 +246,7 @@ pub(super) async fn end(
 /// runs operator commands, publishes the core's status and frees idle buffers. It never ends.
 pub(super) async fn watch(core: Rc<Core>) {
     let mut view = Default::default();
+    let mut rules = None;
     let mut trim_at = core.clock.now();
     loop {
         next_round(&core).await;
@@ -256,6 +264,7 @@ pub(super) async fn watch(core: Rc<Core>) {
             core.pool.borrow_mut().trim();
             trim_at = now.plus_us(limits::FREE_BUFFER_MS * 1000);
         }
+        access::enforce_changes(&core, &mut rules);
         core.take_orders();
         core.publish();
         star::share_view(&core, &mut view);

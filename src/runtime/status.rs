@@ -35,6 +35,10 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
         bucket: node.bucket.report.read(),
     };
     add_star(node, &mut snapshot);
+    let sum = |of: fn(&CoreReport) -> usize| snapshot.cores.iter().map(|it| of(it)).sum::<usize>();
+    let plain = json!({ "node": sum(|it| it.plain_nodes), "client": sum(|it| it.plain_clients) });
+    snapshot.status["security"] = node.security.json();
+    snapshot.status["security"]["plain_connections"] = plain;
     if let Some(bucket) = &*snapshot.bucket {
         snapshot.status["bucket"] = bucket.json();
     }

@@ -77,7 +77,8 @@ pub(super) async fn yield_if_needed() {
     }
 }
 
-fn is_turn_over() -> bool {
+/// Whether the running task should yield.
+pub(super) fn is_turn_over() -> bool {
     Instant::now() >= TURN_ENDS.get()
 }
 

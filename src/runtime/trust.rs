@@ -38,7 +38,7 @@ impl From<Code> for Distrust {
 
 /// Whether both nodes have a secret, or neither has one.
 pub(super) fn agree(core: &Core, hello: &Hello) -> Result<(), Refused> {
-    let here = core.node.secrets.is_some();
+    let here = core.node.security.secrets().is_some();
     let there = hello.capabilities & HAS_SECRET != 0;
     if here == there {
         Ok(())
@@ -77,7 +77,7 @@ pub(super) async fn prove(
     first: Body,
 ) -> Result<Body, Distrust> {
     let missing = |here, there| Err(Distrust::Here((Code::SecretMissing, [here, there])));
-    let (secrets, challenge) = match (&core.node.secrets, first) {
+    let (secrets, challenge) = match (core.node.security.secrets(), first) {
         (Some(secrets), Body::Challenge(challenge)) => (secrets, challenge),
         (Some(_), Body::HelloOk(_)) => return missing(1, 0),
         (None, Body::Challenge(_)) => return missing(0, 1),
@@ -87,6 +87,7 @@ pub(super) async fn prove(
         hello,
         log,
         accepting_nonce: challenge.nonce,
+        binding: connection.session().map(|session| session.binding),
     };
     let answer = secrets.answer(&meeting, nonce()?);
     connection.send_body(answer.clone(), 0, log);
@@ -104,13 +105,14 @@ pub(super) async fn demand(
     reader: &mut Reader,
     (hello, log): (&Hello, LogId),
 ) -> Result<(), Distrust> {
-    let Some(secrets) = &core.node.secrets else {
+    let Some(secrets) = core.node.security.secrets() else {
         return Ok(());
     };
     let meeting = Meeting {
         hello: hello.clone(),
         log,
         accepting_nonce: nonce()?,
+        binding: connection.session().map(|session| session.binding),
     };
     connection.send_body(meeting.challenge(), 0, log);
     let Body::Proof(answer) = next(reader).await? else {
@@ -123,7 +125,7 @@ pub(super) async fn demand(
 
 /// Waits until the dialing node confirms that it has authenticated this node.
 pub(super) async fn trusted(core: &Core, reader: &mut Reader) -> Result<(), Distrust> {
-    if core.node.secrets.is_none() {
+    if core.node.security.secrets().is_none() {
         return Ok(());
     }
     match next(reader).await? {

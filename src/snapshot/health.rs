@@ -37,6 +37,10 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         let gone = Message::DataGone;
         reasons.push(format!("{}; fix: {}", gone.meaning(), gone.fix()));
     }
+    let problems = snapshot.status["security"]["problems"].as_array();
+    for problem in problems.into_iter().flatten().filter_map(|it| it.as_str()) {
+        reasons.push(format!("a changed file is not in force: {problem}"));
+    }
     let bucket = snapshot.bucket.as_ref().as_ref();
     if let Some(problem) = bucket.and_then(|bucket| bucket.problem.as_ref()) {
         reasons.push(format!(

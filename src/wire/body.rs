@@ -31,6 +31,7 @@
 //! | 0x1B | BlocksOk | node -> client | | blocks as on the disk |
 //! | 0x1C | Star | client -> node | StarOk, Error | |
 //! | 0x1D | StarOk | node -> client | | |
+//! | 0x1E | Token | client -> node | | |
 //! | 0x1F | Error | any -> any | | |
 //! | 0x20 | Challenge | node -> dialing node | Proof, Error | |
 //! | 0x21 | Proof | dialing node -> node | ProofOk, Error | |
@@ -510,6 +511,11 @@ frames! {
     StarOk 0x1D {
         /// The newest topology that any log of the node knows; none without a star.
         topology: Option<Topology>,
+    }
+    /// Says who the client is. A wrong token is refused with the next request.
+    Token 0x1E {
+        /// As `millrace token new` printed it.
+        token: String,
     }
     /// A refusal.
     Error 0x1F {

@@ -271,6 +271,10 @@ fn backup_bodies() -> Vec<Body> {
             topology: Some(topology()),
         }
         .into(),
+        Token {
+            token: "mr_1".to_owned(),
+        }
+        .into(),
         Error {
             code: 0x0102,
             detail: U64,

@@ -222,6 +222,28 @@ codes! {
          log.max_block_bytes, log.max_block_records and link.max_batch_bytes";
     OtherReign 64 Later "one of the two nodes has not finished a change of the star's primary",
         "if this persists, see `millrace star show`";
+    TlsRequired 70 Final "the node requires TLS, and the other side does not use it",
+        "give a client the CA (--ca-file); give a node tls.mode = accept or require";
+    NotANode 71 Final "the other side has not proved that it is a node",
+        "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
+         without that CA, set cluster.secret_file";
+    WrongToken 72 Final "the access file does not have this token",
+        "make one with `millrace token new`, and copy the file to every node";
+    WrongCertificate 73 Final "the client certificate gives no name",
+        "have tls.client_ca_file sign a current one, and list its DNS name in the access file";
+    NoRights 74 Final "the caller has none of the rights append, read, status and control",
+        "pass a token (--token-file) or a certificate, or give the name a right in the access file";
+    NoAppendRight 75 Final "the caller lacks the right `append` on this shard",
+        "add the shard to `append` under that name in the access file";
+    NoReadRight 76 Final "the caller lacks the right `read` on this shard",
+        "add the shard to `read` under that name in the access file";
+    NoStatusRight 77 Final "the caller lacks the right `status`",
+        "set status = true under that name in the access file";
+    NoControlRight 78 Final "the caller lacks the right `control`",
+        "set control = true under that name in the access file";
+    NoMirrorRight 79 Final "the cluster lacks the right `mirror`",
+        "in the access file of the refusing node, give a name mirror = true, and list the \
+         cluster's id or certificates under it";
 }
 
 impl Code {
@@ -257,6 +279,21 @@ impl Code {
         }
     }
 
+    /// The details of a missing right: the caller's name, padded with zeros. A name of more than 16
+    /// bytes is cut, and ends with `~`.
+    pub fn details_of_name(name: &str) -> [u64; 2] {
+        let mut bytes = [0; 16];
+        bytes
+            .iter_mut()
+            .zip(name.bytes())
+            .for_each(|(to, byte)| *to = byte);
+        if name.len() > bytes.len() {
+            bytes[15] = b'~';
+        }
+        let both = u128::from_le_bytes(bytes);
+        [both as u64, (both >> 64) as u64]
+    }
+
     /// One line with the code's meaning, name, detail numbers and fix.
     pub fn explain(self, details: [u64; 2]) -> String {
         let names = self.details();
@@ -279,6 +316,11 @@ impl Code {
         let numbers: Vec<String> = named.take(if one { 1 } else { 2 }).map(said).collect();
         let numbers = match details {
             [0, 0] => String::new(),
+            _ if (Code::NoRights..=Code::NoMirrorRight).contains(&self) => {
+                let bytes = details.into_iter().flat_map(u64::to_le_bytes);
+                let name = bytes.take_while(u8::is_ascii_graphic).map(char::from);
+                format!(" (name: {})", name.collect::<String>())
+            }
             _ => format!(" ({})", numbers.join(", ")),
         };
         let (name, text, fix) = (self.name(), self.text(), self.fix());

@@ -82,3 +82,11 @@ fn numbers_beside_a_code_are_named() {
     );
     assert!(Code::BadFrame.explain([3, 4]).contains("(3, 4)"));
 }
+
+#[test]
+fn a_missing_right_names_the_caller() {
+    let shown = |name| Code::NoReadRight.explain(Code::details_of_name(name));
+    assert!(shown("billing-producer").contains("(name: billing-producer)"));
+    assert!(shown("billing-producers").contains("(name: billing-produce~)"));
+    assert!(shown("a\x1b[2J").contains("(name: a)"));
+}

@@ -155,6 +155,15 @@ messages! {
     NoSecret 32 Warn
         "the cluster has no secret: any machine that reaches this node can act as a member",
         "set cluster.secret_file on all nodes, or block their ports for other machines";
+    NoAccessRules 70 Info
+        "there are no access rules: whoever reaches a port may append and read",
+        "set access.file, unless the network is private";
+    Reloaded 71 Info
+        "changed certificates or access rules are in force",
+        "";
+    NotReloaded 72 Error
+        "changed certificates or access rules cannot be used; the earlier ones stay in force",
+        "correct the file that the line names; the node would not start with it";
     OnlyLoopback 51 Warn
         "this node listens on loopback only, where nodes on other machines cannot reach it",
         "set node.address to 0.0.0.0 with the port, or correct this machine's line in /etc/hosts: \

@@ -18,8 +18,9 @@
 //! node ids prevent reflection. The dialing node proves first, so a stranger who connects gets
 //! nothing derived from the secret. A node that refuses sends the reason before it closes.
 //!
-//! Later frames are neither encrypted nor authenticated: an attacker on the path can read and
-//! change them. Clients are not authenticated.
+//! Under TLS a fifth part follows: a value that only the two ends of the session share. Somebody on
+//! the path who holds a session with each node therefore cannot pass a proof on. Without TLS, later
+//! frames are neither encrypted nor authenticated.
 //!
 //! To change the secret without an outage, restart the nodes one after the other, three times:
 //! first with `secret_file = [old, new]` each, then with `[new, old]`, then with `new`. A node
@@ -35,6 +36,10 @@ use std::fmt;
 
 /// Bit of `capabilities` in a Hello: the sender has a secret and wants proofs.
 pub const HAS_SECRET: u64 = 1;
+
+/// Labels of a voucher and of its answer: see `security/member.rs`.
+const VOUCHES: &[u8; 16] = b"millrace vouches";
+const ANSWERS: &[u8; 16] = b"millrace answers";
 
 /// A nonce or a proof.
 type Bytes = [u8; 32];
@@ -58,7 +63,13 @@ impl Secret {
         mac.update(&Body::from(meeting.hello.clone()).encode(0, meeting.log, 0));
         mac.update(dialing_nonce);
         mac.update(&meeting.accepting_nonce);
+        mac.update(meeting.binding.as_slice().as_flattened());
         mac
+    }
+
+    fn over_session(&self, label: &[u8; 16], binding: Option<&Bytes>) -> Hmac<Sha256> {
+        let mac = self.0.clone().chain_update(label);
+        mac.chain_update(binding.copied().as_slice().as_flattened())
     }
 }
 
@@ -94,6 +105,8 @@ pub struct Meeting {
     pub log: LogId,
     /// The accepting node's nonce.
     pub accepting_nonce: Bytes,
+    /// What both ends export from their TLS session, if they have one.
+    pub binding: Option<Bytes>,
 }
 
 impl Meeting {
@@ -137,12 +150,30 @@ impl Secrets {
         self.check(Side::Accepting, meeting, &answer.nonce, &ok.proof)
     }
 
+    /// The proof of a client that is part of a node.
+    pub fn voucher(&self, binding: Option<&Bytes>) -> Bytes {
+        let proof = self.first.over_session(VOUCHES, binding).finalize();
+        proof.into_bytes().into()
+    }
+
+    /// Verifies a voucher. Returns the node's own proof, or `WrongSecret`.
+    pub fn check_voucher(&self, binding: Option<&Bytes>, voucher: &[u8]) -> Result<ProofOk, Code> {
+        self.verify(voucher, |secret| secret.over_session(VOUCHES, binding))?;
+        let proof = self.first.over_session(ANSWERS, binding).finalize();
+        let proof = proof.into_bytes().into();
+        Ok(ProofOk { proof })
+    }
+
+    /// Verifies the answer to a voucher.
+    pub fn check_voucher_ok(&self, binding: Option<&Bytes>, proof: &[u8]) -> Result<(), Code> {
+        self.verify(proof, |secret| secret.over_session(ANSWERS, binding))
+    }
+
     fn prove(&self, side: Side, meeting: &Meeting, nonce: &Bytes) -> Bytes {
         let proof = self.first.over(side, meeting, nonce).finalize();
         proof.into_bytes().into()
     }
 
-    /// Verifies a proof in constant time.
     fn check(
         &self,
         side: Side,
@@ -150,11 +181,13 @@ impl Secrets {
         nonce: &Bytes,
         proof: &Bytes,
     ) -> Result<(), Code> {
+        self.verify(proof, |secret| secret.over(side, meeting, nonce))
+    }
+
+    /// Verifies a proof in constant time.
+    fn verify(&self, proof: &[u8], mac: impl Fn(&Secret) -> Hmac<Sha256>) -> Result<(), Code> {
         let secrets = [Some(&self.first), self.second.as_ref()];
-        let fits = |secret: &Secret| {
-            let mac = secret.over(side, meeting, nonce);
-            mac.verify_slice(proof).is_ok()
-        };
+        let fits = |secret| mac(secret).verify_slice(proof).is_ok();
         if secrets.into_iter().flatten().any(fits) {
             Ok(())
         } else {

@@ -10,6 +10,7 @@ const NONCE: Bytes = [0xd1; 32];
 
 fn meeting() -> Meeting {
     Meeting {
+        binding: None,
         hello: Hello {
             protocol: 3,
             cluster: OriginId(7),
@@ -229,4 +230,34 @@ fn a_secret_is_not_shown() {
         shown, "Secrets { first: Secret, second: Some(Secret) }",
         "nothing of what they are"
     );
+}
+
+#[test]
+fn a_proof_holds_only_in_its_own_tls_session() {
+    let secrets = Secrets {
+        first: Secret::new(SECRET).unwrap(),
+        second: None,
+    };
+    let sessions = [None, Some([0; 32]), Some([1; 32])];
+    let within = |binding| Meeting {
+        binding,
+        ..meeting()
+    };
+    for (made, checked) in sessions
+        .iter()
+        .flat_map(|one| sessions.map(|other| (*one, other)))
+    {
+        let proof = secrets.answer(&within(made), NONCE);
+        assert_eq!(
+            secrets.check_answer(&within(checked), &proof).is_ok(),
+            made == checked
+        );
+        let voucher = secrets.voucher(made.as_ref());
+        let answer = secrets.check_voucher(checked.as_ref(), &voucher);
+        assert_eq!(answer.is_ok(), made == checked);
+        assert!(
+            secrets.check_voucher_ok(made.as_ref(), &voucher).is_err(),
+            "a reflection"
+        );
+    }
 }

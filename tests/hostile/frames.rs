@@ -165,7 +165,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         Body::Status(_) => Owed::Answer("StatusOk"),
         Body::Blocks(_) => Owed::Answer("BlocksOk"),
         Body::Star(_) => Owed::Answer("StarOk"),
-        Body::Error(_) => Owed::Nothing,
+        Body::Token(_) | Body::Error(_) => Owed::Nothing,
         Body::Hello(_)
         | Body::HelloOk(_)
         | Body::Where(_)

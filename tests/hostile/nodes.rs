@@ -10,13 +10,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use millrace::client::driver::Credentials;
 use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::body::{Append, Body, Status};
 use millrace::wire::code::Code;
 
 use crate::frames;
-use crate::node::{Node, PATIENCE, millrace};
-use crate::wire::{Answer, Wire};
+use crate::node::{Node, PATIENCE, millrace, pki};
+use crate::wire::{Answer, SECURED, Wire};
 
 pub const CLUSTER: u32 = 7;
 pub const CORES: u16 = 2;
@@ -33,7 +34,7 @@ pub struct Nodes {
     directory: tempfile::TempDir,
     pub ports: Vec<u16>,
     pub shards: u16,
-    /// Extra lines for `[cluster]`.
+    /// Extra lines for `[cluster]`, and further sections.
     more: String,
     pub running: Vec<Node>,
 }
@@ -53,6 +54,25 @@ impl Nodes {
         fs::write(&path, secret).expect("the secret is written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("ours");
         nodes.more = format!("secret_file = {path:?}\n");
+        nodes.start_first(real);
+        nodes
+    }
+
+    /// Like `start`, with TLS required. Every [`Wire`] to these nodes has a node's certificate.
+    pub fn start_with_tls(members: usize, real: usize, shards: u16) -> Nodes {
+        let mut nodes = Nodes::place(members, shards);
+        let folder = nodes.directory.path();
+        pki::authority(folder, "ca");
+        pki::issue(folder, "node", "ca", "IP:127.0.0.1");
+        let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| folder.join(name));
+        nodes.more = format!(
+            "[tls]\nmode = \"require\"\nnode_ca_file = {ca:?}\ncert_file = {cert:?}\n\
+             key_file = {key:?}\n"
+        );
+        let credentials = Credentials::mutual_tls(ca, cert, key).expect("they were just made");
+        let ports = (0..members).flat_map(|node| nodes.ports_of(node));
+        let ports = ports.map(|address| (address, credentials.clone()));
+        SECURED.lock().expect("sound").extend(ports);
         nodes.start_first(real);
         nodes
     }

@@ -52,6 +52,7 @@ impl Unproven<'_> {
             panic!("a node with a secret asks for a proof: {answer:?}");
         };
         let meeting = Meeting {
+            binding: None,
             hello,
             log: log(LED),
             accepting_nonce: challenge.nonce,
@@ -255,6 +256,7 @@ pub fn dialed(nodes: &Nodes, tally: &mut Tally) {
         };
         assert_eq!(hello.capabilities & HAS_SECRET, HAS_SECRET);
         let meeting = Meeting {
+            binding: None,
             hello,
             log: first.log,
             accepting_nonce: NONCE,

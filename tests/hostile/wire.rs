@@ -4,11 +4,15 @@
 //! answer. Dropping a connection resets it, so that thousands of them do not fill the kernel's
 //! tables.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsRawFd;
+use std::sync::Mutex;
 
+use millrace::client::driver::Credentials;
 use millrace::limits::FRAME_HEADER;
+use millrace::transport::Stream;
 use millrace::types::LogId;
 use millrace::wire::body::{Body, Error, Metadata, PROTOCOL};
 use millrace::wire::code::Code;
@@ -52,13 +56,24 @@ impl Answer {
 /// Correlation id of the probe that checks whether a connection is still open.
 const STILL_THERE: u64 = u64::MAX - 1;
 
+/// The addresses that are reached with TLS.
+pub static SECURED: Mutex<BTreeMap<String, Credentials>> = Mutex::new(BTreeMap::new());
+
 pub struct Wire {
-    stream: TcpStream,
+    stream: Stream,
+    /// The socket below the stream.
+    socket: TcpStream,
 }
 
 impl Wire {
     pub fn open(address: &str) -> Wire {
-        Wire::over(TcpStream::connect(address).expect("a node's port is open"))
+        let mut wire = Wire::over(TcpStream::connect(address).expect("a node's port is open"));
+        let secured = SECURED.lock().expect("sound").get(address).cloned();
+        if let Some(credentials) = secured {
+            let tcp = wire.socket.try_clone().expect("a descriptor");
+            wire.stream = credentials.secure(tcp, address).expect("a handshake");
+        }
+        wire
     }
 
     /// Takes over a connection that was accepted.
@@ -80,12 +95,15 @@ impl Wire {
                 size_of::<libc::linger>() as libc::socklen_t,
             );
         }
-        Wire { stream }
+        Wire {
+            socket: stream.try_clone().expect("a descriptor"),
+            stream: Stream::plain(stream),
+        }
     }
 
     /// Sends bytes; false if the other side takes no more of them.
     pub fn send(&mut self, bytes: &[u8]) -> bool {
-        self.stream.write_all(bytes).is_ok()
+        self.stream.write_all(bytes).is_ok() && self.stream.flush().is_ok()
     }
 
     pub fn send_body(&mut self, body: impl Into<Body>, correlation: u64, log: LogId) -> bool {
@@ -94,7 +112,7 @@ impl Wire {
 
     /// Half-closes the connection.
     pub fn end(&mut self) {
-        let _ = self.stream.shutdown(Shutdown::Write);
+        let _ = self.socket.shutdown(Shutdown::Write);
     }
 
     /// The next frame; none if the node has closed.
@@ -150,7 +168,7 @@ impl Wire {
 
     /// Discards input until the other side closes.
     pub fn hold(mut self) {
-        self.stream.set_read_timeout(None).expect("an open socket");
+        self.socket.set_read_timeout(None).expect("an open socket");
         let mut dropped = [0; 4096];
         while matches!(self.stream.read(&mut dropped), Ok(count) if count > 0) {}
     }

@@ -9,6 +9,7 @@
 pub mod copies;
 pub mod loadgen;
 pub mod mount;
+pub mod pki;
 pub mod ports;
 pub mod strace;
 pub mod trio;

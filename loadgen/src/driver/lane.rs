@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use millrace::client::codec::Packer;
 use millrace::limits::BATCH_HEADER;
+use millrace::transport::Stream;
 use millrace::types::LogId;
 use millrace::wire::body::{Append, Body};
 use millrace::wire::record::{self, BatchBuilder, Record};
@@ -140,7 +141,7 @@ impl Lane {
         self.maker.producer(self.producer);
     }
 
-    async fn connect(&self) -> io::Result<(std::net::TcpStream, bool)> {
+    async fn connect(&self) -> io::Result<(Stream, bool)> {
         let (plan, log) = (&self.run.plan, self.log);
         let mut nodes = plan.nodes[self.index as usize % plan.logs.len()].clone();
         // Any node can say who leads: spread the asking.
@@ -157,7 +158,7 @@ impl Lane {
     }
 
     /// Uses one connection until it ends or the run does; says whether anything was acknowledged.
-    async fn session(&mut self, stream: std::net::TcpStream) -> bool {
+    async fn session(&mut self, stream: Stream) -> bool {
         let session = Rc::new(Session::new(stream));
         let reader = read_answers(self.run.clone(), session.clone());
         let reader = glommio::spawn_local(reader).detach();

@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd};
 use std::pin::Pin;
@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use glommio::net::TcpStream;
 use millrace::limits::FRAME_HEADER;
+use millrace::transport::{Encrypted, Stream};
 use millrace::wire::body::Body;
 use millrace::wire::code::{Code, Retry};
 use millrace::wire::frame::{self, FrameHeader};
@@ -66,6 +67,7 @@ impl Window {
 /// One connection in use.
 pub(super) struct Session {
     stream: RefCell<TcpStream>,
+    tls: RefCell<Option<Encrypted>>,
     window: RefCell<Window>,
     /// The connection has ended; nothing is open on it any more.
     broken: Cell<bool>,
@@ -84,11 +86,13 @@ pub(super) struct Session {
 
 impl Session {
     /// Takes over a connected, greeted socket. Only on the executor's thread.
-    pub(super) fn new(stream: std::net::TcpStream) -> Session {
+    pub(super) fn new(stream: Stream) -> Session {
+        let (stream, tls) = stream.into_parts();
         // SAFETY: the descriptor is open and owned by nobody else: `into_raw_fd` gave it up.
         let stream = unsafe { TcpStream::from_raw_fd(stream.into_raw_fd()) };
         Session {
             stream: RefCell::new(stream),
+            tls: RefCell::new(tls),
             window: RefCell::default(),
             broken: Cell::new(false),
             elsewhere: Cell::new(false),
@@ -177,9 +181,13 @@ impl Session {
     pub(super) async fn write(&self, bytes: &[u8]) -> io::Result<()> {
         let mut at = 0;
         while at < bytes.len() {
-            let part = &bytes[at..];
+            let part = [IoSlice::new(&bytes[at..])];
             let poll = |context: &mut Context<'_>| {
-                Pin::new(&mut *self.stream.borrow_mut()).poll_write(context, part)
+                let mut send = |pieces: &[IoSlice<'_>]| self.poll_send(context, pieces);
+                match &mut *self.tls.borrow_mut() {
+                    Some(tls) => tls.poll_write(&part, send),
+                    None => send(&part),
+                }
             };
             match poll_fn(poll).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
@@ -189,8 +197,35 @@ impl Session {
         Ok(())
     }
 
+    fn poll_send(
+        &self,
+        context: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut stream = self.stream.borrow_mut();
+        // glommio would send the records of TLS one by one. It is only needed to wait for room.
+        if pieces.len() > 1 {
+            // SAFETY: the stream owns the descriptor and lives as long as this borrow.
+            let fd = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+            match socket2::SockRef::from(&fd).send_vectored_with_flags(pieces, flags) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                sent => return Poll::Ready(sent),
+            }
+        }
+        Pin::new(&mut *stream).poll_write_vectored(context, pieces)
+    }
+
     async fn read(&self, into: &mut [u8]) -> io::Result<usize> {
-        poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, into)).await
+        poll_fn(|context| {
+            let mut stream = self.stream.borrow_mut();
+            let mut receive = |to: &mut [u8]| Pin::new(&mut *stream).poll_read(context, to);
+            match &mut *self.tls.borrow_mut() {
+                Some(tls) => tls.poll_read(into, receive),
+                None => receive(into),
+            }
+        })
+        .await
     }
 
     /// Ends the connection for both sides; the reader sees it and settles what is open.

@@ -9,7 +9,7 @@ mod checks;
 mod html;
 mod limits;
 mod measure;
-mod paired;
+pub(super) mod paired;
 mod results;
 pub mod table;
 

@@ -86,6 +86,8 @@ pub enum Kind {
     Auto,
     /// The same in short turns. They resolve a few percent, but do not fill a disk's cache.
     AutoInTurns,
+    /// Plain, and with TLS for the load and between the nodes, in short turns.
+    Tls,
     /// At half of the highest rate: with the defaults, then with rolls, scrubs and retention.
     Half,
     /// One load, after which the nodes are left alone.
@@ -163,7 +165,7 @@ const fn bounded(
 const AT_DISK_LIMIT: &[Bound] = &[Bound::DiskShare(0.9), Bound::Bytes(1.05)];
 
 /// Every case, in the order in which they run.
-pub const CASES: [Case; 19] = [
+pub const CASES: [Case; 20] = [
     closed("100b", 100, 100, Goal::Records(400_000.0)),
     closed("1k", 1024, 100, Goal::Records(120_000.0)),
     Case {
@@ -172,6 +174,10 @@ pub const CASES: [Case; 19] = [
     },
     closed("16k", 16_384, 8, Goal::Megabytes(200.0)),
     closed("single", 100, 1, Goal::Shown),
+    Case {
+        kind: Kind::Tls,
+        ..closed("tls", 1024, 100, Goal::Shown)
+    },
     open("open", &[], Goal::Lag([5.0, 15.0, 30.0])),
     open("shanghai", &["link.preset=shanghai"], Goal::Shown),
     Case {

@@ -12,6 +12,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use millrace::client::driver::Credentials;
+
 use super::child::{Child, Ended};
 use super::star::disaster::Processes;
 use super::{Place, go_on, rest};
@@ -47,6 +49,8 @@ pub struct Setup {
     pub is_star: bool,
     /// Whether the cluster takes batches in the compact record encoding.
     pub is_compact: bool,
+    /// Whether the nodes get a secret and certificates, and require TLS unless `settings` differ.
+    pub is_tls: bool,
     /// The deliberate fault of the nodes; only a build with the feature `faults` has any.
     pub fault: Option<String>,
 }
@@ -61,6 +65,7 @@ impl Default for Setup {
             peer_ports: 0,
             is_star: false,
             is_compact: false,
+            is_tls: false,
             fault: None,
         }
     }
@@ -130,6 +135,7 @@ impl Cluster {
         let mut flags = vec!["up".to_owned(), size.to_string()];
         flags.extend(setup.is_star.then(|| "--star".to_owned()));
         flags.extend(setup.is_compact.then(|| "--compact".to_owned()));
+        flags.extend(setup.is_tls.then(|| "--tls".to_owned()));
         let mut flag = |name: &str, value: String| flags.extend([name.to_owned(), value]);
         flag("--base-port", base_port.to_string());
         flag("--cores", setup.cores.to_string());
@@ -164,6 +170,7 @@ impl Cluster {
             .env("MILLRACE_BIN", self.place.bin.join("millrace"))
             .env("LOADGEN_BIN", self.place.bin.join("loadgen"));
         command.envs(self.fault.iter().map(|fault| ("MILLRACE_FAULT", fault)));
+        super::without_credentials(&mut command);
         command
     }
 
@@ -175,6 +182,21 @@ impl Cluster {
     /// Its folder.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// The CA of a cluster that was set up with TLS.
+    pub fn ca_file(&self) -> PathBuf {
+        self.dir.join("ca.pem")
+    }
+
+    /// The credentials for TLS with that cluster.
+    pub fn tls(&self) -> Result<Credentials, Failure> {
+        Credentials::tls(self.ca_file()).map_err(Failure::failed)
+    }
+
+    /// Replaces the certificate of its nodes.
+    pub fn renew(&self) -> Result<(), Failure> {
+        succeeded(self.script(&["renew"])?)
     }
 
     /// Where a load keeps its ledger.

@@ -19,6 +19,7 @@ pub mod space;
 pub mod stall;
 pub mod star;
 pub mod sweep;
+pub mod tokens;
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
@@ -134,6 +135,7 @@ impl Load {
             .arg("--disk")
             .arg(cluster.dir())
             .args(&self.more);
+        without_credentials(&mut command);
         let limit = Duration::from_secs_f64(self.warmup_s + self.seconds) + LOAD_GRACE;
         let child = Child::start(&mut command, cluster.dir(), "load", limit)?;
         Ok(Running { child, json })
@@ -159,6 +161,13 @@ impl Running {
             2 => Err(Failure::BadInput(ended.last_line())),
             _ => Err(Failure::Failed(ended.tail(5))),
         }
+    }
+}
+
+/// Keeps the user's credentials, which are for another cluster, from a program.
+fn without_credentials(command: &mut Command) {
+    for name in ["CA", "CERT", "KEY", "TOKEN"] {
+        command.env_remove(format!("MILLRACE_{name}_FILE"));
     }
 }
 

@@ -3,32 +3,31 @@
 //!
 //! The load comes from the client library, as an application's would: a producer for each shard, at
 //! level `quorum`. With `--from` the nodes start on other binaries, and each restart upgrades one
-//! of them: the binary is replaced while the node is down, as in a package upgrade. Afterwards
-//! every record is read back by its offset, and the files of all nodes are compared. Read
-//! `cluster.rs` for the cluster.
+//! of them: the binary is replaced while the node is down, as in a package upgrade. With
+//! `--tls` the restarts switch TLS on, and the certificate is renewed. Afterwards every record is
+//! read back by its offset, and the files of all nodes are compared. Read `cluster.rs` next.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use millrace::client::NewRecord;
 use millrace::client::driver::blocking::{Pending, Producer, Reader};
-use millrace::client::driver::{ProducerConfig, ReaderConfig};
+use millrace::client::driver::{Credentials, ProducerConfig, ReaderConfig};
 use millrace::types::{Level, whole};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};
 use super::{Place, rest, say, space, write_json};
-use crate::Failure;
 use crate::ledger::Ledger;
 use crate::nodes::{wait_until_equal, wait_until_led, wait_until_near};
 use crate::run::catch_signals;
 use crate::verify::{self, reader::Progress};
+use crate::{Failure, credentials, exchange};
 
 const SHARDS: u16 = 3;
 const RECORD_BYTES: usize = 100;
@@ -36,6 +35,9 @@ const RECORD_BYTES: usize = 100;
 const CALM: Duration = Duration::from_secs(3);
 /// How long a node may take to catch up before the next one is stopped.
 const CAUGHT_UP: Duration = Duration::from_secs(60);
+
+/// How long a renewed certificate may take to be in force on all nodes.
+const RENEWED: Duration = Duration::from_secs(60);
 
 /// Flags of `rolling`.
 #[derive(Args, Clone, Debug)]
@@ -45,6 +47,9 @@ pub struct RollingArgs {
     /// A folder with the binaries to upgrade from; each restart upgrades one node
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
+    /// Go from tls.mode off to accept to require, and then renew the certificate
+    #[arg(long, conflicts_with_all = ["from", "rounds"])]
+    tls: bool,
     /// How often every node is restarted
     #[arg(long, default_value_t = 1, value_parser = whole(1_u32, 1_000))]
     rounds: u32,
@@ -78,6 +83,14 @@ struct Shard {
     offsets: Vec<Option<u64>>,
 }
 
+/// What the loads are told.
+#[derive(Default)]
+struct Orders {
+    /// Once it is set, each load connects again with it.
+    tls: OnceLock<Credentials>,
+    is_over: AtomicBool,
+}
+
 /// Runs it; whether everything holds.
 pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
     let place = args.place.checked()?;
@@ -92,18 +105,29 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
     let programs = place.work.join("programs");
     fs::create_dir_all(&programs).map_err(Failure::failed)?;
     let first = args.from.as_deref().unwrap_or(&place.bin);
-    exchange(&first.join("millrace"), &programs)?;
-    exchange(&place.bin.join("loadgen"), &programs)?;
+    swap_in(&first.join("millrace"), &programs)?;
+    swap_in(&place.bin.join("loadgen"), &programs)?;
     let setup = Setup {
         shards: Some(SHARDS),
+        is_tls: args.tls,
+        settings: Vec::from_iter(args.tls.then(|| "tls.mode=off".to_owned())),
         ..Setup::default()
     };
     let cluster = Cluster::up(&place.with_bin(&programs), &setup, setup.free_base_port()?)?;
-    let over = Arc::new(AtomicBool::new(false));
-    let start = |shard| load(&cluster, shard, args.rate / u64::from(SHARDS), &over);
+    let orders = Arc::new(Orders::default());
+    let start = |shard| load(&cluster, shard, args.rate / u64::from(SHARDS), &orders);
     let loads = (0..SHARDS).map(start).collect::<Result<Vec<_>, _>>()?;
-    let restarted = restart_all(args, &cluster, &place.bin.join("millrace"), &programs);
-    over.store(true, Ordering::Relaxed);
+    let upgrade = |_| swap_in(&place.bin.join("millrace"), &programs);
+    let restarted = rest(CALM).and_then(|()| {
+        if args.tls {
+            switch_tls_on(args, &cluster, &orders)?;
+        }
+        for round in (1..=args.rounds).filter(|_| !args.tls) {
+            restart_all(args, &cluster, &format!("round {round}"), upgrade)?;
+        }
+        rest(CALM)
+    });
+    orders.is_over.store(true, Ordering::Relaxed);
     let seen = loads.into_iter().map(JoinHandle::join);
     let mut seen: Vec<Shard> = seen.map(|one| one.expect("a panic ends it")).collect();
     restarted?;
@@ -123,7 +147,7 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
 }
 
 /// Puts a program into a folder, in place of one of the same name that may be running.
-fn exchange(program: &Path, folder: &Path) -> Result<(), Failure> {
+fn swap_in(program: &Path, folder: &Path) -> Result<(), Failure> {
     let name = program.file_name().expect("a program has a name");
     let new = folder.join("new");
     fs::copy(program, &new)
@@ -131,28 +155,81 @@ fn exchange(program: &Path, folder: &Path) -> Result<(), Failure> {
         .map_err(|error| Failure::BadInput(format!("{}: {error}", program.display())))
 }
 
+/// Restarts the nodes one by one. `change` runs while a node is down.
 fn restart_all(
     args: &RollingArgs,
     cluster: &Cluster,
-    program: &Path,
-    programs: &Path,
+    step: &str,
+    change: impl Fn(u64) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    rest(CALM)?;
-    for round in 1..=args.rounds {
-        for node in 1..=cluster.addresses().len() as u64 {
-            cluster.stop_node(node)?;
-            exchange(program, programs)?;
-            cluster.start_node(node)?;
-            wait_until_led(cluster.addresses(), CAUGHT_UP).map_err(Failure::Failed)?;
-            // What is under way at any moment is no backlog.
-            if !wait_until_near(cluster.addresses(), args.rate / 4, CAUGHT_UP) {
-                let text = format!("node {node} has not caught up a minute after its start");
-                return Err(Failure::Failed(text));
-            }
-            say(&format!("round {round}: node {node} restarted"));
+    for node in 1..=cluster.addresses().len() as u64 {
+        cluster.stop_node(node)?;
+        change(node)?;
+        cluster.start_node(node)?;
+        wait_until_led(cluster.addresses(), CAUGHT_UP).map_err(Failure::Failed)?;
+        // What is under way at any moment is no backlog.
+        if !wait_until_near(cluster.addresses(), args.rate / 4, CAUGHT_UP) {
+            let text = format!("node {node} has not caught up a minute after its start");
+            return Err(Failure::Failed(text));
         }
+        say(&format!("{step}: node {node} restarted"));
     }
-    rest(CALM)
+    Ok(())
+}
+
+/// The steps of `docs/security.md`.
+fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Result<(), Failure> {
+    for [from, to] in [["off", "accept"], ["accept", "require"]] {
+        restart_all(args, cluster, to, |node| {
+            let path = cluster.dir().join(format!("node-{node}.toml"));
+            let text = fs::read_to_string(&path).map_err(Failure::failed)?;
+            let text = text.replace(&format!("mode = {from:?}"), &format!("mode = {to:?}"));
+            fs::write(path, text).map_err(Failure::failed)
+        })?;
+        let tls = cluster.tls()?;
+        credentials::set(orders.tls.get_or_init(|| tls).clone());
+        rest(CALM)?;
+    }
+    renew(cluster)
+}
+
+/// Replaces the certificate. Every node must show the new one, and no link may reconnect.
+fn renew(cluster: &Cluster) -> Result<(), Failure> {
+    let look = |address: &String| {
+        let status = exchange::status(address).map_err(Failure::failed)?;
+        let links = status["links"].as_array().into_iter().flatten();
+        let links = links.map(|it| [&it["status"], &it["connections"]].map(ToString::to_string));
+        let serial = status["security"]["certificates"][0]["serial"].to_string();
+        Ok((serial, links.collect::<Vec<_>>()))
+    };
+    let all = || {
+        cluster
+            .addresses()
+            .iter()
+            .map(look)
+            .collect::<Result<Vec<_>, Failure>>()
+    };
+    let (before, began) = (all()?, Instant::now());
+    cluster.renew()?;
+    while all()?.iter().any(|(serial, _)| *serial == before[0].0) {
+        if began.elapsed() > RENEWED {
+            return Err(Failure::Failed("the old certificate stays".to_owned()));
+        }
+        rest(Duration::from_millis(50))?;
+    }
+    let ms = began.elapsed().as_millis();
+    rest(CALM)?;
+    let after = all()?;
+    if before.iter().zip(&after).any(|(was, is)| was.1 != is.1) {
+        return Err(Failure::Failed(format!(
+            "a link went down: {before:?}, {after:?}"
+        )));
+    }
+    let serial = &after[0].0;
+    say(&format!(
+        "renewed: serial {serial} on all nodes after {ms} ms, no link down"
+    ));
+    Ok(())
 }
 
 /// Appends to one shard at a steady rate until it is over.
@@ -160,17 +237,24 @@ fn load(
     cluster: &Cluster,
     shard: u16,
     rate: u64,
-    over: &Arc<AtomicBool>,
+    orders: &Arc<Orders>,
 ) -> Result<JoinHandle<Shard>, Failure> {
     let config = ProducerConfig::new().level(Level::Quorum);
-    let producer = Producer::connect(cluster.addresses(), &config).map_err(Failure::failed)?;
-    let over = over.clone();
+    let mut producer = Producer::connect(cluster.addresses(), &config).map_err(Failure::failed)?;
+    let (orders, addresses) = (orders.clone(), cluster.addresses().to_vec());
     let (sent, outcomes) = mpsc::channel::<Pending>();
     let acks = thread::spawn(move || take(shard, outcomes));
     Ok(thread::spawn(move || {
         let begin = Instant::now();
         let mut number = 0_u64;
-        while !over.load(Ordering::Relaxed) {
+        let mut plain = Some(config);
+        while !orders.is_over.load(Ordering::Relaxed) {
+            if let Some(tls) = orders.tls.get()
+                && let Some(config) = plain.take()
+            {
+                let next = Producer::connect(&addresses, &config.credentials(tls.clone()));
+                producer = next.expect("every node accepts TLS");
+            }
             let record = NewRecord::new(value(shard, number)).shard(shard);
             let outcome = producer.send(record).expect("a small record is taken");
             sent.send(outcome).expect("the other thread takes all");
@@ -223,7 +307,7 @@ fn value(shard: u16, number: u64) -> String {
 
 /// Reads the shard from its beginning: each acked record must be at its offset, and nothing twice.
 fn read_back(cluster: &Cluster, seen: &mut Shard) -> Result<(), Failure> {
-    let config = ReaderConfig::new(seen.shard);
+    let config = ReaderConfig::new(seen.shard).credentials(credentials::current());
     let reader = Reader::connect(cluster.addresses(), &config);
     let mut reader = reader.map_err(Failure::failed)?;
     let mut found = vec![None; seen.offsets.len()];

@@ -15,13 +15,23 @@ use std::net::IpAddr;
 pub(super) struct Access(pub(super) Option<String>);
 
 impl Access {
-    /// Authorizes a request. An error gives the reason for the refusal.
-    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let Some(token) = &self.0 else {
-            return refuse_pages(headers);
-        };
+    /// Authorizes a request. `has_rules`: the access rules have allowed it already.
+    pub(super) fn check(
+        &self,
+        headers: &HeaderMap,
+        has_rules: bool,
+        is_tls: bool,
+    ) -> Result<(), Refusal> {
         let named = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let Some(named) = named.and_then(|named| named.strip_prefix(b"Bearer ")) else {
+        let named = named.and_then(|named| named.strip_prefix(b"Bearer "));
+        let Some(token) = &self.0 else {
+            // A browser adds a password or a certificate by itself, but never a bearer token.
+            if has_rules && named.is_some() {
+                return Ok(());
+            }
+            return refuse_pages(headers, is_tls);
+        };
+        let Some(named) = named else {
             return Err(Refusal::new(401, "No bearer token in request header"));
         };
         match is_same(named, token.as_bytes()) {
@@ -38,8 +48,9 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && differences == 0
 }
 
-fn refuse_pages(headers: &HeaderMap) -> Result<(), Refusal> {
-    let fix = "fix: set bucket.token_file and send its token, or use curl or a ReductStore client";
+fn refuse_pages(headers: &HeaderMap, is_tls: bool) -> Result<(), Refusal> {
+    let fix = "fix: send a token (bucket.token_file or access.file), or use curl or a \
+               ReductStore client";
     // "none": somebody typed the address.
     let site = headers.get("sec-fetch-site");
     if headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none") {
@@ -47,8 +58,10 @@ fn refuse_pages(headers: &HeaderMap) -> Result<(), Refusal> {
         return Err(Refusal::new(403, text));
     }
     let named = headers.get(HOST).map(|host| host.to_str().unwrap_or("?.?"));
-    // Browsers always send `User-Agent`.
-    let strange = named.filter(|host| headers.contains_key(USER_AGENT) && !is_local(host));
+    // Browsers always send `User-Agent`. Under TLS they have checked that the host is this node.
+    let strange = named
+        .filter(|_| !is_tls)
+        .filter(|host| headers.contains_key(USER_AGENT) && !is_local(host));
     strange.map_or(Ok(()), |host| {
         let text = format!("a web page of {host} may have sent this request; {fix}");
         Err(Refusal::new(403, text))

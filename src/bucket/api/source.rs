@@ -106,7 +106,7 @@ impl Source {
         work: impl FnOnce(&mut Records) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let reader = lock(&self.readers).pop();
-        let mut reader = reader.unwrap_or_else(|| Records::new(&self.bucket.base.node));
+        let mut reader = reader.unwrap_or_else(|| self.bucket.base.records());
         let done = work(&mut reader)?;
         lock(&self.readers).push(reader);
         Ok(done)

@@ -65,6 +65,7 @@ impl Writer {
     async fn producer(&self) -> Result<&Producer, Refusal> {
         let node = [self.source.base().node.clone()];
         let config = ProducerConfig::new()
+            .credentials(self.source.base().credentials.clone())
             .timeout(APPEND)
             .connect_timeout(APPEND);
         let connect = || Producer::connect(node, &config);

@@ -6,6 +6,7 @@
 
 use super::end_preview;
 use super::watch::{GRACE, LOOK, PATIENCE, Watch};
+use crate::cli::credentials::credentials;
 use crate::cli::print::Shown;
 use crate::cli::{ConfigArguments, Failure, backup, say};
 use clap::Args;
@@ -57,7 +58,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     for log in config.cluster.logs() {
         let shard = log.shard.0.into();
         let leader = watch.leader(shard).ok_or_else(|| watch.no_leader(shard))?;
-        let mut client = Client::connect(&leader.address)?;
+        let mut client = Client::connect_with(&leader.address, &credentials())?;
         let tail = tails.find(log, |end| chain(&mut client, log, end));
         let text = match tail.map_err(at(&data.join(log.to_string())))? {
             None => "nothing to do".to_owned(),

@@ -4,6 +4,7 @@
 
 use crate::client::Event;
 use crate::limits::FRAME_HEADER;
+use crate::transport::TOKEN_CORRELATION;
 use crate::types::ConnectionId;
 use crate::wire::body::Body;
 use crate::wire::frame;
@@ -31,6 +32,16 @@ impl Frames {
 
     /// The next whole frame, if it is there. An error ends the connection.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, &'static str> {
+        loop {
+            match self.next_of_any()? {
+                // An older node does not know tokens, and has no rules that would need one.
+                Some((TOKEN_CORRELATION, Body::Error(_), _)) => {}
+                other => return Ok(other),
+            }
+        }
+    }
+
+    fn next_of_any(&mut self) -> Result<Option<Frame>, &'static str> {
         if self.begun.is_none() {
             self.begun = self.begin()?;
         }

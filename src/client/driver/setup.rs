@@ -2,7 +2,7 @@
 //!
 //! The blocking client and the tokio client share them.
 
-use super::ClientError;
+use super::{ClientError, Credentials};
 use crate::client::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, RecordBatch, Start};
 use crate::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -73,6 +73,7 @@ pub(super) fn check_update(update: &NewRecord) -> Result<(), ClientError> {
 pub struct ProducerConfig {
     options: ProducerOptions,
     pub(super) connect_timeout: Duration,
+    pub(super) credentials: Credentials,
 }
 
 impl Default for ProducerConfig {
@@ -91,6 +92,7 @@ impl ProducerConfig {
         ProducerConfig {
             options: ProducerOptions::new(1),
             connect_timeout: Duration::from_secs(10),
+            credentials: Credentials::default(),
         }
     }
 
@@ -156,6 +158,12 @@ impl ProducerConfig {
         self
     }
 
+    /// TLS, and who the client is. Default: a plain connection without a name.
+    pub fn credentials(mut self, credentials: Credentials) -> ProducerConfig {
+        self.credentials = credentials;
+        self
+    }
+
     /// How long `connect` waits for a node. Default: 10 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> ProducerConfig {
         self.connect_timeout = timeout;
@@ -194,6 +202,7 @@ pub struct ReaderConfig {
     pub(super) options: ReaderOptions,
     pub(super) last_epoch: Epoch,
     pub(super) connect_timeout: Duration,
+    pub(super) credentials: Credentials,
 }
 
 impl ReaderConfig {
@@ -203,6 +212,7 @@ impl ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
             last_epoch: Epoch(0),
             connect_timeout: Duration::from_secs(10),
+            credentials: Credentials::default(),
         }
     }
 
@@ -267,6 +277,12 @@ impl ReaderConfig {
     /// success, so an idle log causes no timeout. Default: 30 s.
     pub fn timeout(mut self, timeout: Duration) -> ReaderConfig {
         self.options.timeout_us = us(timeout);
+        self
+    }
+
+    /// TLS, and who the client is. Default: a plain connection without a name.
+    pub fn credentials(mut self, credentials: Credentials) -> ReaderConfig {
+        self.credentials = credentials;
         self
     }
 

@@ -5,8 +5,9 @@
 //! and time enabled. `producing.rs` and `reading.rs` make all decisions.
 
 use super::frames::{Frames, READ_BYTES};
-use super::setup::{CONNECT_TIMEOUT, Clock, check_update, messages, seeds};
-use super::{Ack, ClientError, Message, ProducerConfig, ReaderConfig};
+use super::setup::{Clock, check_update, messages, seeds};
+use super::socket::Socket;
+use super::{Ack, ClientError, Credentials, Message, ProducerConfig, ReaderConfig};
 use crate::client::{
     Action, Ends, Event, Failure, NewRecord, Next, Producing, Reading, RecordBatch, Session, Start,
 };
@@ -15,13 +16,10 @@ use crate::wire::body::MetadataOk;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -85,6 +83,7 @@ struct Engine<S> {
     /// Signals that the next deadline may be earlier, or that the session has ended.
     timer: Notify,
     clock: Clock,
+    credentials: Credentials,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
     runtime: Handle,
 }
@@ -95,6 +94,7 @@ impl<S: Machine> Engine<S> {
         session: S,
         seeds: &str,
         timeout: Duration,
+        credentials: &Credentials,
     ) -> Result<Arc<Engine<S>>, ClientError> {
         let core = Core {
             session,
@@ -108,6 +108,7 @@ impl<S: Machine> Engine<S> {
             changed: Notify::new(),
             timer: Notify::new(),
             clock: Clock::new(),
+            credentials: credentials.clone(),
             runtime: Handle::current(),
         });
         engine.event(Event::Tick);
@@ -244,9 +245,8 @@ impl<S: Machine> Engine<S> {
         address: String,
         mut queue: mpsc::UnboundedReceiver<Outgoing>,
     ) {
-        let stream = connect(&address).await;
-        let (reading, writing) = match stream {
-            Ok(stream) => stream.into_split(),
+        let socket = match Socket::open(address, &self.credentials).await {
+            Ok(socket) => Arc::new(socket),
             Err(error) => return self.event(Event::Lost(connection, error.to_string())),
         };
         {
@@ -254,14 +254,14 @@ impl<S: Machine> Engine<S> {
             let Some(link) = core.links.get_mut(&connection) else {
                 return;
             };
-            let listen = Arc::clone(&self).listen(connection, reading);
+            let listen = Arc::clone(&self).listen(connection, socket.clone());
             link.tasks.push(tokio::spawn(listen).abort_handle());
         }
         self.event(Event::Connected(connection));
         while let Some((head, payload)) = queue.recv().await {
-            let mut sent = write_all(&writing, &head).await;
+            let mut sent = socket.write_all(&head).await;
             if sent.is_ok() {
-                sent = write_all(&writing, &payload).await;
+                sent = socket.write_all(&payload).await;
             }
             if let Err(error) = sent {
                 return self.end(connection, &error.to_string());
@@ -269,10 +269,10 @@ impl<S: Machine> Engine<S> {
         }
     }
 
-    async fn listen(self: Arc<Self>, connection: ConnectionId, stream: OwnedReadHalf) {
+    async fn listen(self: Arc<Self>, connection: ConnectionId, socket: Arc<Socket>) {
         let (mut frames, mut bytes) = (Frames::default(), vec![0; READ_BYTES]);
         let why = loop {
-            match read(&stream, &mut bytes).await {
+            match socket.read(&mut bytes).await {
                 Ok(0) => break "the other side closed it".to_owned(),
                 Ok(count) => frames.feed(&bytes[..count]),
                 Err(error) => break error.to_string(),
@@ -294,47 +294,6 @@ impl<S> Core<S> {
     fn close(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.remove(&connection) {
             link.tasks.iter().for_each(AbortHandle::abort);
-        }
-    }
-}
-
-/// Tries the addresses of a host name until one connects. All attempts share one timeout.
-async fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut last = io::Error::from(io::ErrorKind::NotFound);
-    let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
-    let each = CONNECT_TIMEOUT / addresses.len().max(1) as u32;
-    for found in addresses {
-        let stream = tokio::time::timeout(each, TcpStream::connect(found)).await;
-        match stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
-async fn write_all(stream: &OwnedWriteHalf, mut bytes: &[u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        stream.writable().await?;
-        match stream.try_write(bytes) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => bytes = &bytes[written..],
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-async fn read(stream: &OwnedReadHalf, into: &mut [u8]) -> io::Result<usize> {
-    loop {
-        stream.readable().await?;
-        match stream.try_read(into) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            other => return other,
         }
     }
 }
@@ -370,7 +329,8 @@ impl Producer {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
         let session = Producing::new(seeds, config.options()?);
-        let engine = Engine::start(session, &names, config.connect_timeout).await?;
+        let engine =
+            Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
         Ok(Producer { engine })
     }
 
@@ -520,7 +480,8 @@ impl Reader {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
         let session = Reading::new(seeds, config.options.clone()).after(config.last_epoch);
-        let engine = Engine::start(session, &names, config.connect_timeout).await?;
+        let engine =
+            Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
         Ok(Reader {
             engine,
             messages: VecDeque::new(),

@@ -71,6 +71,7 @@ fn prove(body: &Body) {
         second: Secret::new(&[9; 40]),
     };
     let mut meeting = Meeting {
+        binding: None,
         hello: Hello {
             protocol: 4,
             cluster: Default::default(),

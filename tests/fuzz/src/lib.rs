@@ -16,6 +16,8 @@ pub mod files;
 pub mod forward;
 pub mod frame;
 pub mod peer;
+#[cfg(feature = "node")]
+pub mod security;
 
 mod checksums;
 mod input;

@@ -61,6 +61,7 @@ pub struct Side {
     /// Replaces the codec of the case.
     codec: Option<&'static str>,
     settings: &'static [&'static str],
+    is_tls: bool,
 }
 
 impl Side {
@@ -73,6 +74,7 @@ impl Side {
             is_ready: false,
             codec: None,
             settings: &[],
+            is_tls: false,
         }
     }
 }
@@ -121,7 +123,8 @@ impl<'a> Lab<'a> {
         };
         let mut all: Vec<Series> = sides.iter().map(empty).collect();
         let repeat = self.args.repeat;
-        let in_turns = matches!(case.kind, Kind::Plain | Kind::AutoInTurns) && sides.len() > 1;
+        let in_turns =
+            matches!(case.kind, Kind::Plain | Kind::AutoInTurns | Kind::Tls) && sides.len() > 1;
         for round in 1..=repeat {
             let verifies = round == repeat && self.args.html.is_some();
             let before = self.disk_before()?;
@@ -233,6 +236,10 @@ impl<'a> Lab<'a> {
                 let mut load = load_of(case, side, TURN_WARMUP_S, seconds);
                 load.more
                     .extend(last_cpu().map(|cpu| format!("--cpu={cpu}")));
+                if side.is_tls {
+                    load.more
+                        .push(format!("--ca-file={}", nodes.cluster.ca_file().display()));
+                }
                 if case.rate.is_none() {
                     load.seconds *= sides.len() as f64;
                     load.more
@@ -304,8 +311,10 @@ fn sides_of(case: &Case, builds: &[Side]) -> Vec<Side> {
         Kind::Idle => return vec![last.clone()],
         Kind::Fresh => (named("ready"), named("fresh")),
         Kind::Auto | Kind::AutoInTurns => (named("none"), named("auto")),
+        Kind::Tls => (named("plain"), named("tls")),
         Kind::Half => (named("defaults"), named("background")),
     };
+    second.is_tls = case.kind == Kind::Tls;
     first.is_ready = case.kind == Kind::Fresh;
     second.codec = matches!(case.kind, Kind::Auto | Kind::AutoInTurns).then_some("auto");
     if case.kind == Kind::Half {
@@ -353,13 +362,16 @@ impl Nodes {
         if case.is_compact && !is_compact {
             say(&format!("{} {}", side.name, table::NOT_COMPACT));
         }
-        let settings = case.settings.iter().chain(settings);
+        // Nodes that accept TLS use it with each other, and the harness can stay plain.
+        let tls = side.is_tls.then_some(&"tls.mode=accept");
+        let settings = case.settings.iter().chain(settings).chain(tls);
         let setup = Setup {
             nodes: NODES as u16,
             shards: Some(NODES as u16),
             settings: settings.map(|text| (*text).to_owned()).collect(),
             peer_ports: if case.delay_ms > 0 { PEER_PORTS } else { 0 },
             is_compact,
+            is_tls: side.is_tls,
             fault: side.fault.clone(),
             ..Setup::default()
         };

@@ -113,7 +113,7 @@ impl Results {
     /// Adds a case with its sides; `noise` is the noise floor as a share.
     pub fn add(&mut self, case: &Case, sides: Vec<Series>, noise: f64) {
         let (first, second) = (&sides[0], sides.get(1).unwrap_or(&sides[0]));
-        if sides.len() > 1 && matches!(case.kind, Kind::Plain | Kind::Fresh) {
+        if sides.len() > 1 && matches!(case.kind, Kind::Plain | Kind::Fresh | Kind::Tls) {
             self.comparisons.push(compare(case, first, second, noise));
         }
         // Builds are compared in turns, whose pauses for background work flatter the bounds.

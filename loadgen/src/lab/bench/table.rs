@@ -139,6 +139,8 @@ pub(super) fn text(results: &Results) -> String {
     for row in &results.cases {
         let Some(run) = row.runs.last() else { continue };
         let _ = writeln!(out, "\n{} {}: {}", row.case, row.side, line(run));
+        let cpu_s_per_gb = row.cpu_s_per_million * row.records_per_s / row.mb_per_s / 1000.0;
+        let _ = writeln!(out, "  all nodes: {} CPU s a GB", figure(cpu_s_per_gb, 2));
         out.push_str(&links(run));
         if let Some(verified) = verified(row) {
             let _ = writeln!(out, "  verify {verified}");

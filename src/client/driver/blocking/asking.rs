@@ -5,19 +5,19 @@
 use crate::client::Failure;
 use crate::client::driver::frames::{Frames, READ_BYTES};
 use crate::client::driver::setup::CONNECT_TIMEOUT;
-use crate::client::driver::{ClientError, in_time};
+use crate::client::driver::{ClientError, Credentials, in_time};
+use crate::transport::Stream;
 use crate::types::{BlockNo, LogId};
 use crate::wire::body::{Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Star, Status};
 use crate::wire::code::Code;
 use crate::wire::topology::Topology;
 use bytes::Bytes;
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 
 /// A connection to one node, for single requests.
 #[derive(Debug)]
 pub struct Client {
-    stream: TcpStream,
+    stream: Stream,
     address: String,
     cluster: MetadataOk,
     asked: u64,
@@ -26,14 +26,13 @@ pub struct Client {
 impl Client {
     /// Connects to a node.
     pub fn connect(address: &str) -> Result<Client, ClientError> {
+        Client::connect_with(address, &Credentials::default())
+    }
+
+    /// Connects to a node that needs TLS or a token.
+    pub fn connect_with(address: &str, credentials: &Credentials) -> Result<Client, ClientError> {
         let fail = |error| ClientError::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
-        let mut stream = connect(address).map_err(fail)?;
-        stream
-            .set_read_timeout(Some(CONNECT_TIMEOUT))
-            .map_err(fail)?;
-        stream
-            .set_write_timeout(Some(CONNECT_TIMEOUT))
-            .map_err(fail)?;
+        let mut stream = credentials.open(address, CONNECT_TIMEOUT).map_err(fail)?;
         let question = Body::from(Metadata { protocol: PROTOCOL });
         let (body, _) = ask(&mut stream, address, 1, LogId::default(), &question)?;
         let Body::MetadataOk(cluster) = body else {
@@ -112,26 +111,9 @@ impl Client {
     }
 }
 
-/// Tries the addresses of a host name until one connects. All attempts share one timeout.
-fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut last = io::Error::from(io::ErrorKind::NotFound);
-    let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    let each = CONNECT_TIMEOUT / addresses.len().max(1) as u32;
-    for found in addresses {
-        match TcpStream::connect_timeout(&found, each) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
 /// Asks and waits for the answer; a refusal is an error.
 fn ask(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     address: &str,
     number: u64,
     log: LogId,

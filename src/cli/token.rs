@@ -1,0 +1,201 @@
+//! `millrace token new|list`: edits and shows the access file.
+//!
+//! A token is printed once, and the file gets only its hash. The file is replaced in one step, and
+//! keeps its comments, mode and owner. Running nodes notice the change by themselves.
+
+use super::{Failure, say, table};
+use clap::{Args, Subcommand};
+use millrace::client::driver::Credentials;
+use millrace::limits::{MAX_SHARDS, SECURITY_FILE_BYTES};
+use millrace::security::rules::{Identity, Need, Rule, Rules, hash, hex};
+use millrace::transport::pem::{self, Unusable};
+use millrace::types::whole;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use toml_edit::{Array, DocumentMut, Item, value};
+
+/// Arguments of `token`.
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print a new token, and add its hash to the access file. A known name keeps its other tokens
+    /// and the rights that are not named.
+    New(New),
+    /// Check the access file, and show its names and their rights.
+    List(Place),
+}
+
+#[derive(Args, Debug)]
+struct Place {
+    /// The access file (access.file).
+    #[arg(long, value_name = "FILE")]
+    file: PathBuf,
+}
+
+#[derive(Args, Debug)]
+struct New {
+    /// The name that the token stands for: letters, digits, _ and -.
+    name: String,
+    #[command(flatten)]
+    place: Place,
+    /// May append: to all shards, or to those listed, as in --append=0,1.
+    #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
+    #[arg(value_parser = whole(0, MAX_SHARDS as u16 - 1))]
+    append: Option<Vec<u16>>,
+    /// May read: all shards, or those listed.
+    #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
+    #[arg(value_parser = whole(0, MAX_SHARDS as u16 - 1))]
+    read: Option<Vec<u16>>,
+    /// May see the status and the metrics.
+    #[arg(long)]
+    status: bool,
+    /// May see the status and give orders.
+    #[arg(long)]
+    control: bool,
+    /// Add the token that this file holds, instead of a new one.
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    match &arguments.action {
+        Action::New(new) => add(new)?,
+        Action::List(Place { file }) => {
+            let rules = pem::read(file).and_then(|bytes| Rules::parse(&bytes));
+            list(&rules.map_err(|why| unusable(file, &why))?)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn unusable(path: &Path, Unusable { why, fix }: &Unusable) -> Failure {
+    Failure::Input(format!("{}: {why}; fix: {fix}", path.display()))
+}
+
+fn add(new: &New) -> Result<(), Failure> {
+    let token = match &new.from {
+        Some(path) => {
+            let read = Credentials::default().token_file(path);
+            let read = read.map_err(|error| Failure::Input(error.to_string()))?;
+            read.bearer().unwrap_or_default().to_owned()
+        }
+        None => {
+            let mut random = [0; 32];
+            getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
+            format!("mr_{}", hex(&random))
+        }
+    };
+    let path = fs::canonicalize(&new.place.file).unwrap_or_else(|_| new.place.file.clone());
+    let unwritable = |error: io::Error| {
+        let fix = "name a file in a folder that this user may change";
+        unusable(&path, &Unusable::new(error, fix))
+    };
+    // The lock keeps two commands from losing each other's change.
+    let folder = path.parent().filter(|folder| *folder != "");
+    let folder = File::open(folder.unwrap_or(Path::new("."))).map_err(unwritable)?;
+    folder.lock().map_err(unwritable)?;
+    let text = edited(&path, new, &token).map_err(|why| unusable(&path, &why))?;
+    replace(&path, &text).map_err(unwritable)?;
+    folder.sync_all()?;
+    if new.from.is_none() {
+        say(format_args!("{token}"))?;
+    }
+    let (name, path) = (&new.name, path.display());
+    eprintln!("millrace: added a token of {name} to {path}; every node needs this file");
+    Ok(())
+}
+
+/// The text of the file with the token and the rights added.
+fn edited(path: &Path, new: &New, token: &str) -> Result<String, Unusable> {
+    let before = if path.exists() {
+        pem::read(path)?
+    } else {
+        vec![]
+    };
+    Rules::parse(&before)?;
+    let before = String::from_utf8_lossy(&before);
+    let document = before.parse::<DocumentMut>();
+    let mut document = document.map_err(|error| Unusable::new(error.message(), "correct it"))?;
+    let rule = document.entry(&new.name).or_insert_with(toml_edit::table);
+    let tokens = rule["tokens"].or_insert(value(Array::new())).as_array_mut();
+    tokens.expect("checked above").push(hash(token.as_bytes()));
+    let shards = |listed: &Vec<u16>| match listed.len() {
+        0 => value(true),
+        _ => value(listed.iter().copied().map(i64::from).collect::<Array>()),
+    };
+    let rights: [(&str, Option<Item>); 4] = [
+        ("append", new.append.as_ref().map(shards)),
+        ("read", new.read.as_ref().map(shards)),
+        ("status", new.status.then(|| value(true))),
+        ("control", new.control.then(|| value(true))),
+    ];
+    for (key, right) in rights {
+        if let Some(right) = right {
+            rule[key] = right;
+        }
+    }
+    let text = document.to_string();
+    if text.len() > SECURITY_FILE_BYTES {
+        let why = format!("it would have more than {SECURITY_FILE_BYTES} bytes");
+        return Err(Unusable::new(why, "remove tokens that are not in use"));
+    }
+    let rules = Rules::parse(text.as_bytes())?;
+    let has_rights = |rule: &Rule| rule.name() == new.name && rule.allows(Need::Any);
+    if !rules.all().any(has_rights) {
+        let fix = "pass --append, --read, --status or --control";
+        return Err(Unusable::new(
+            format!("{} would have no right", new.name),
+            fix,
+        ));
+    }
+    Ok(text)
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
+    let mut file = File::create_new(&temporary)?;
+    let mut write = || {
+        if let Ok(before) = fs::metadata(path) {
+            fchown(&file, Some(before.uid()), Some(before.gid()))?;
+            file.set_permissions(before.permissions())?;
+        }
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+fn list(rules: &Rules) -> io::Result<()> {
+    let row = |rule: &Rule| {
+        let identities = rule.identities().iter().map(|identity| match identity {
+            Identity::Token(hash) => hash[..15].to_owned(),
+            Identity::Certificate(name) => name.clone(),
+            Identity::Cluster(id) => format!("cluster {id}"),
+        });
+        let mut rights: Vec<String> = Vec::new();
+        for right in rule.rights() {
+            let (Need::Append(Some(shard)) | Need::Read(Some(shard))) = right else {
+                rights.push(right.name().to_owned());
+                continue;
+            };
+            match rights.last_mut().filter(|it| it.starts_with(right.name())) {
+                Some(last) => *last += &format!(",{shard}"),
+                None => rights.push(format!("{}={shard}", right.name())),
+            }
+        }
+        let identities = identities.collect::<Vec<_>>().join(", ");
+        vec![rule.name().to_owned(), rights.join(" "), identities]
+    };
+    let mut lines = vec![["name", "rights", "known by"].map(str::to_owned).into()];
+    lines.extend(rules.all().map(row));
+    table::aligned(&lines)
+}

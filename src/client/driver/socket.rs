@@ -1,0 +1,112 @@
+//! One connection of the tokio driver, plain or encrypted. One task may read while another writes.
+//!
+//! A connection with credentials is opened on tokio's blocking threads, where host names are looked
+//! up too, because its certificate files are read again. Read `tokio.rs` next.
+
+use super::setup::CONNECT_TIMEOUT;
+use super::{Credentials, in_time};
+use crate::transport::Encrypted;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, ready};
+use tokio::net::TcpStream;
+
+/// See the module.
+pub(super) struct Socket {
+    tcp: TcpStream,
+    tls: Mutex<Option<Encrypted>>,
+}
+
+impl Socket {
+    pub(super) async fn open(address: String, credentials: &Credentials) -> io::Result<Socket> {
+        let (tcp, tls) = if credentials.is_none() {
+            (connect(&address).await?, None)
+        } else {
+            let credentials = credentials.clone();
+            let open = move || credentials.open(&address, CONNECT_TIMEOUT);
+            let stream = tokio::task::spawn_blocking(open).await?;
+            let stream = stream.map_err(|error| in_time(error, CONNECT_TIMEOUT))?;
+            let (tcp, tls) = stream.into_parts();
+            tcp.set_nonblocking(true)?;
+            (TcpStream::from_std(tcp)?, tls)
+        };
+        let tls = Mutex::new(tls);
+        Ok(Socket { tcp, tls })
+    }
+
+    fn tls(&self) -> MutexGuard<'_, Option<Encrypted>> {
+        self.tls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Receives some bytes. 0 means that the stream has ended.
+    pub(super) async fn read(&self, to: &mut [u8]) -> io::Result<usize> {
+        poll_fn(|context| {
+            let mut receive = |to: &mut [u8]| {
+                attempt(
+                    || self.tcp.poll_read_ready(context),
+                    || self.tcp.try_read(to),
+                )
+            };
+            match &mut *self.tls() {
+                Some(tls) => tls.poll_read(to, receive),
+                None => receive(to),
+            }
+        })
+        .await
+    }
+
+    pub(super) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let written = poll_fn(|context| {
+                let mut send = |pieces: &[IoSlice<'_>]| {
+                    let room = || self.tcp.poll_write_ready(context);
+                    // A write of several pieces could raise SIGPIPE.
+                    let first = pieces.first().map_or(&[][..], |first| first);
+                    attempt(room, || self.tcp.try_write(first))
+                };
+                match &mut *self.tls() {
+                    Some(tls) => tls.poll_write(&[IoSlice::new(bytes)], send),
+                    None => send(&[IoSlice::new(bytes)]),
+                }
+            });
+            match written.await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => bytes = &bytes[written..],
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes a call once the socket is ready for it.
+fn attempt(
+    mut is_ready: impl FnMut() -> Poll<io::Result<()>>,
+    mut call: impl FnMut() -> io::Result<usize>,
+) -> Poll<io::Result<usize>> {
+    loop {
+        ready!(is_ready())?;
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            done => return Poll::Ready(done),
+        }
+    }
+}
+
+/// Tries the addresses of a host name until one connects. All attempts share one timeout.
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut last = io::Error::from(io::ErrorKind::NotFound);
+    let addresses: Vec<_> = tokio::net::lookup_host(address).await?.collect();
+    let each = CONNECT_TIMEOUT / addresses.len().max(1) as u32;
+    for found in addresses {
+        let stream = tokio::time::timeout(each, TcpStream::connect(found)).await;
+        match stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(stream) => {
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}

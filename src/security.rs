@@ -1,0 +1,235 @@
+//! Whom a node trusts: its TLS keys, its secret and its access rules.
+//!
+//! One [`Security`] serves the cores and both HTTP ports. A thread follows the changes of its files
+//! (`security/reload.rs`). `security/keys.rs` judges certificates, `security/rules.rs` parses the
+//! access file, and `security/pass.rs` applies it to a caller. `docs/security.md` says what is
+//! protected against whom.
+
+mod keys;
+pub mod member;
+mod pass;
+mod reload;
+pub mod rules;
+pub mod x509;
+
+pub use keys::{Keys, Session};
+pub use pass::{Denial, Pass};
+pub use rules::Need;
+
+use crate::config::{Config, ConfigError, Tls, TlsMode};
+use crate::wire::code::Code;
+use crate::wire::message::Message;
+use crate::wire::trust::{Secret, Secrets};
+use reload::{Contents, Followed, lock};
+use rules::Rules;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+const ACCESS: &str = "access.file";
+/// Time between two looks at the files. A change takes effect at the second look.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// See the module.
+pub struct Security {
+    config: Config,
+    secrets: Option<Secrets>,
+    /// Stands in for the secret on a single node, where only this process needs to know it.
+    own_secret: Option<Secrets>,
+    keys: Option<Followed<Keys>>,
+    rules: Option<Followed<Rules>>,
+    /// Grows with each change of the rules.
+    version: AtomicU64,
+    /// By name and right. Names come from the access file, so a caller cannot add any.
+    denials: Mutex<BTreeMap<(String, &'static str), u64>>,
+    failed_handshakes: AtomicU64,
+    plain_requests: AtomicU64,
+}
+
+impl Security {
+    /// Reads the files that the configuration names.
+    pub fn load(config: &Config, secrets: Option<Secrets>) -> Result<Security, ConfigError> {
+        let tls = &config.tls;
+        let files = [
+            (keys::CERT, &tls.cert_file),
+            (keys::KEY, &tls.key_file),
+            (keys::NODE_CA, &tls.node_ca_file),
+            (keys::CLIENT_CA, &tls.client_ca_file),
+        ];
+        let files = files
+            .iter()
+            .filter_map(|(key, path)| Some((*key, path.as_deref()?)));
+        let keys = || Followed::new(Contents::read(files), |files| Keys::new(config, files));
+        let rules = |path| Followed::new(Contents::read([(ACCESS, path)].into_iter()), rules_of);
+        let is_alone = secrets.is_none() && config.cluster.nodes.len() == 1;
+        Ok(Security {
+            config: config.clone(),
+            own_secret: is_alone.then(random_secret).transpose()?,
+            secrets,
+            keys: tls.is_on().then(keys).transpose()?,
+            rules: config.access_file.as_deref().map(rules).transpose()?,
+            version: AtomicU64::new(0),
+            denials: Mutex::default(),
+            failed_handshakes: AtomicU64::new(0),
+            plain_requests: AtomicU64::new(0),
+        })
+    }
+
+    /// Starts the thread that follows the files, if there are any. It runs until the process ends.
+    pub fn follow_files(self: &Arc<Security>) -> io::Result<()> {
+        if self.rules.is_none() {
+            let message = Message::NoAccessRules;
+            let (id, fix) = (message.name(), message.fix());
+            tracing::info!(id, "{}; fix: {fix}", message.meaning());
+            if self.keys.is_none() {
+                return Ok(());
+            }
+        }
+        let security = self.clone();
+        let follow = move || {
+            loop {
+                thread::sleep(LOOK);
+                security.look();
+            }
+        };
+        let thread = thread::Builder::new().name("security".to_owned());
+        thread.spawn(follow).map(drop)
+    }
+
+    fn look(&self) {
+        if let Some(keys) = &self.keys {
+            // A certificate that is not valid yet becomes usable without a change.
+            keys.look("certificates", true, |files| Keys::new(&self.config, files));
+        }
+        if let Some(rules) = &self.rules
+            && rules.look("access rules", false, rules_of)
+        {
+            self.version.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// The settings of TLS.
+    pub fn tls(&self) -> &Tls {
+        &self.config.tls
+    }
+
+    /// The secrets with which nodes authenticate each other, if there are any.
+    pub fn secrets(&self) -> Option<&Secrets> {
+        self.secrets.as_ref()
+    }
+
+    fn voucher_secrets(&self) -> Option<&Secrets> {
+        self.secrets().or(self.own_secret.as_ref())
+    }
+
+    /// The current keys; `None` without TLS.
+    pub fn keys(&self) -> Option<Arc<Keys>> {
+        self.keys.as_ref().map(Followed::get)
+    }
+
+    fn rules(&self) -> Option<Arc<Rules>> {
+        self.rules.as_ref().map(Followed::get)
+    }
+
+    /// A number that grows with each change of the rules; `None` without rules.
+    pub fn rules_version(&self) -> Option<u64> {
+        let version = || self.version.load(Ordering::Acquire);
+        self.rules.is_some().then(version)
+    }
+
+    fn has_node_ca(&self) -> bool {
+        self.tls().node_ca_file.is_some()
+    }
+
+    /// Whether the other side has the certificate of a node that the configuration lists.
+    pub fn is_member(&self, session: &Session) -> bool {
+        let mut nodes = self.config.cluster.nodes.iter();
+        nodes.any(|node| session.is_node_at(&node.address))
+    }
+
+    /// Whether the other side may go on as a node, and prove the secret if there is one. `address`
+    /// is where that node listens; it is unknown if a node of another cluster has dialed.
+    pub fn check_node(&self, session: Option<&Session>, address: Option<&str>) -> Result<(), Code> {
+        let requires = self.tls().mode == TlsMode::Require;
+        if requires && session.is_none() {
+            return Err(Code::TlsRequired);
+        }
+        let is_certified = session.is_some_and(|session| match address {
+            Some(address) => session.is_node_at(address),
+            // Only a rule can make a client's certificate that of a mirror.
+            None => session.is_signed(self.rules.is_some()),
+        });
+        let needs_certificate = session.is_some() && self.has_node_ca()
+            || self.secrets.is_none() && (requires || self.rules.is_some());
+        if needs_certificate && !is_certified {
+            return Err(Code::NotANode);
+        }
+        Ok(())
+    }
+
+    fn count_denial(&self, name: &str, need: Need) {
+        let key = (name.to_owned(), need.name());
+        *lock(&self.denials).entry(key).or_default() += 1;
+    }
+
+    /// Counts a TLS handshake that an accepted connection did not complete.
+    pub fn count_failed_handshake(&self) {
+        self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts an HTTP request without TLS.
+    pub fn count_plain_request(&self) {
+        self.plain_requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The part `security` of the node's status.
+    pub fn json(&self) -> Value {
+        let keys = self.keys();
+        let certificates = keys.iter().flat_map(|keys| keys.facts()).map(|(key, facts)| {
+            json!({ "file": key, "serial": facts.serial, "expires_at_s": facts.expires_at_s })
+        });
+        let denials = lock(&self.denials)
+            .clone()
+            .into_iter()
+            .map(|((name, right), count)| json!({ "name": name, "right": right, "count": count }));
+        let problems = [
+            self.keys.as_ref().and_then(Followed::problem),
+            self.rules.as_ref().and_then(Followed::problem),
+        ];
+        json!({
+            "tls_mode": self.tls().mode.name(),
+            "tls_clients": self.tls().clients.name(),
+            "certificates": certificates.collect::<Vec<_>>(),
+            "failed_handshakes": self.failed_handshakes.load(Ordering::Relaxed),
+            "plain_http_requests": self.plain_requests.load(Ordering::Relaxed),
+            "rules_version": self.rules_version(),
+            "denials": denials.collect::<Vec<_>>(),
+            "problems": problems.into_iter().flatten().collect::<Vec<_>>(),
+        })
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Security")
+    }
+}
+
+fn rules_of(files: &Contents) -> Result<Rules, ConfigError> {
+    Ok(files.parse(ACCESS, Rules::parse)?.unwrap_or_default())
+}
+
+fn random_secret() -> Result<Secrets, ConfigError> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        let rule = "a node needs random numbers";
+        ConfigError::new("getrandom", error, rule, "allow this system call")
+    })?;
+    Ok(Secrets {
+        first: Secret::new(&bytes).expect("the length fits"),
+        second: None,
+    })
+}

@@ -1,0 +1,280 @@
+//! A node's certificate and CAs, and what they say about the other side of a TLS session.
+//!
+//! One port serves clients and nodes, and only the first frame tells them apart. So the handshake
+//! checks just that the other side holds the key of its certificate. [`Keys::judge`] then checks
+//! the certificate against both CAs, before any frame is sent or believed. A session is never
+//! resumed, so every connection is judged by the current files.
+
+use super::reload::Contents;
+use super::x509::{self, Facts};
+use crate::config::{Config, ConfigError};
+use crate::transport::pem::{self, Unusable};
+use crate::transport::{PROVIDER, VERSIONS, dialing, host_of};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
+    PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
+};
+use std::sync::Arc;
+
+pub(super) const CERT: &str = "tls.cert_file";
+pub(super) const KEY: &str = "tls.key_file";
+pub(super) const NODE_CA: &str = "tls.node_ca_file";
+pub(super) const CLIENT_CA: &str = "tls.client_ca_file";
+
+/// The label of the value that binds a proof to its session (RFC 8446, section 7.5).
+const EXPORTER: &[u8] = b"EXPORTER-millrace-proof";
+
+/// The contents of a node's TLS files at one time.
+#[derive(Debug)]
+pub struct Keys {
+    /// For connections that the node accepts.
+    pub accepting: Arc<ServerConfig>,
+    /// For connections to other nodes. It trusts any certificate: see the module.
+    pub dialing: Arc<ClientConfig>,
+    node_ca: Option<RootCertStore>,
+    client_ca: Option<Arc<dyn ClientCertVerifier>>,
+    /// For each file's key: the serial of its first certificate, and the earliest expiry.
+    facts: Vec<(&'static str, Facts)>,
+}
+
+/// What is known about the other side of a TLS session.
+#[derive(Clone, Debug, Default)]
+pub struct Session {
+    /// A value that only the two ends of this session share.
+    pub binding: [u8; 32],
+    certificate: Option<CertificateDer<'static>>,
+    is_of_node_ca: bool,
+    is_of_client_ca: bool,
+}
+
+impl Keys {
+    pub(super) fn new(config: &Config, files: &Contents) -> Result<Keys, ConfigError> {
+        let mut facts = Vec::new();
+        for key in [CERT, NODE_CA, CLIENT_CA] {
+            facts.extend(files.parse(key, facts_of)?.map(|facts| (key, facts)));
+        }
+        let chain = files.parse(CERT, pem::certificates)?.unwrap_or_default();
+        let own = files.parse(KEY, |bytes| pem::key(bytes, chain))?;
+        let own = Arc::new(own.map_or_else(make_certificate, Ok)?);
+        let node_ca = files.parse(NODE_CA, pem::authorities)?;
+        if let Some(roots) = &node_ca {
+            files.parse(CERT, |_| check_own(config, &own.cert, roots))?;
+        }
+        let client_ca = files.parse(CLIENT_CA, pem::authorities)?.map(|roots| {
+            let builder =
+                WebPkiClientVerifier::builder_with_provider(roots.into(), PROVIDER.clone());
+            builder.build().expect("there is a CA")
+        });
+        let verifier = Arc::new(KeyHolder {
+            asks: node_ca.is_some() || client_ca.is_some(),
+        });
+        let own = Arc::new(SingleCertAndKey::from(own));
+        let mut accepting = ServerConfig::builder_with_provider(PROVIDER.clone())
+            .with_protocol_versions(VERSIONS)
+            .expect("the provider has TLS 1.3")
+            .with_client_cert_verifier(verifier.clone())
+            .with_cert_resolver(own.clone());
+        accepting.send_tls13_tickets = 0;
+        let dialing = dialing().dangerous();
+        let dialing = dialing.with_custom_certificate_verifier(verifier);
+        let mut dialing = dialing.with_client_cert_resolver(own);
+        dialing.resumption = Resumption::disabled();
+        Ok(Keys {
+            accepting: accepting.into(),
+            dialing: dialing.into(),
+            node_ca,
+            client_ca,
+            facts,
+        })
+    }
+
+    pub(super) fn facts(&self) -> &[(&'static str, Facts)] {
+        &self.facts
+    }
+
+    /// Judges the other side of a session whose handshake is complete.
+    pub fn judge<Side>(&self, tls: &ConnectionCommon<Side>) -> Session {
+        let binding = tls.export_keying_material([0; 32], EXPORTER, None);
+        Session {
+            binding: binding.expect("the handshake is complete"),
+            ..self.judge_chain(tls.peer_certificates().unwrap_or_default())
+        }
+    }
+
+    fn judge_chain(&self, chain: &[CertificateDer<'static>]) -> Session {
+        let Some((own, rest)) = chain.split_first() else {
+            return Session::default();
+        };
+        let signs_client = |ca: &Arc<dyn ClientCertVerifier>| {
+            ca.verify_client_cert(own, rest, UnixTime::now()).is_ok()
+        };
+        let signs_node = |roots| verify_chain(chain, roots).is_ok();
+        Session {
+            certificate: Some(own.clone()),
+            is_of_node_ca: self.node_ca.as_ref().is_some_and(signs_node),
+            is_of_client_ca: self.client_ca.as_ref().is_some_and(signs_client),
+            ..Session::default()
+        }
+    }
+}
+
+impl Session {
+    /// Whether the CA of nodes has signed a certificate for the host of this address.
+    pub fn is_node_at(&self, address: &str) -> bool {
+        let names = |own| host_of(address).is_ok_and(|host| verify_host(own, &host).is_ok());
+        self.is_of_node_ca && self.certificate.as_ref().is_some_and(names)
+    }
+
+    /// Whether the CA of nodes has signed the certificate, or that of clients if it counts.
+    pub(super) fn is_signed(&self, client_ca_counts: bool) -> bool {
+        self.is_of_node_ca || client_ca_counts && self.is_of_client_ca
+    }
+
+    /// The DNS names of the certificate; `None` if there is none. The list is empty unless the CA
+    /// of clients has signed it, or `is_node` and the CA of nodes has.
+    pub(super) fn names(&self, is_node: bool) -> Option<Vec<String>> {
+        let own = webpki::EndEntityCert::try_from(self.certificate.as_ref()?);
+        let is_signed = self.is_of_client_ca || is_node && self.is_of_node_ca;
+        let names = own.iter().flat_map(|own| own.valid_dns_names());
+        let names = names.map(str::to_ascii_lowercase);
+        Some(if is_signed { names.collect() } else { vec![] })
+    }
+}
+
+fn verify_chain(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Result<(), Error> {
+    let own = ParsedCertificate::try_from(&chain[0])?;
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], UnixTime::now(), algorithms)
+}
+
+fn verify_host(own: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
+    verify_server_name(&ParsedCertificate::try_from(own)?, host)
+}
+
+/// Refuses a certificate that the other nodes would refuse.
+fn check_own(
+    config: &Config,
+    chain: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+) -> Result<(), Unusable> {
+    let address = config.cluster.address(config.node.id).unwrap_or_default();
+    let checked = verify_chain(chain, roots).and_then(|()| match host_of(address) {
+        Ok(host) => verify_host(&chain[0], &host),
+        Err(_) => Err(Error::UnsupportedNameType),
+    });
+    checked.map_err(|error| {
+        let fix = "have the CA of tls.node_ca_file sign a current certificate for this node's host \
+                   in [[cluster.nodes]]";
+        Unusable::new(format!("other nodes would refuse it ({error})"), fix)
+    })
+}
+
+fn facts_of(bytes: &[u8]) -> Result<Facts, Unusable> {
+    let all = pem::certificates(bytes)?;
+    let all: Option<Vec<Facts>> = all.iter().map(|der| x509::facts(der)).collect();
+    let earliest = |first: Facts, next: Facts| Facts {
+        expires_at_s: first.expires_at_s.min(next.expires_at_s),
+        ..first
+    };
+    let facts = all.and_then(|all| all.into_iter().reduce(earliest));
+    facts.ok_or_else(pem::damaged_certificate)
+}
+
+/// A certificate that nobody verifies. The cluster's secret authenticates its sessions.
+fn make_certificate() -> Result<CertifiedKey, ConfigError> {
+    let made = rcgen::generate_simple_self_signed(["millrace".to_owned()]).map_err(|error| {
+        let rule = "the node must be able to make a key";
+        ConfigError::new(
+            "tls.mode",
+            error,
+            rule,
+            "set tls.cert_file and tls.key_file",
+        )
+    })?;
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let own = CertifiedKey::from_der(vec![made.cert.der().clone()], key, &PROVIDER);
+    Ok(own.expect("the key was made for the certificate"))
+}
+
+/// Accepts any certificate whose key has signed the handshake.
+#[derive(Debug)]
+struct KeyHolder {
+    /// Whether a dialing side is asked for a certificate.
+    asks: bool,
+}
+
+/// The part that the verifiers of both sides share.
+macro_rules! verifies_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(PeerIncompatible::Tls12NotOffered.into())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let algorithms = &PROVIDER.signature_verification_algorithms;
+            rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            PROVIDER
+                .signature_verification_algorithms
+                .supported_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for KeyHolder {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verifies_signatures!();
+}
+
+impl ClientCertVerifier for KeyHolder {
+    fn offer_client_auth(&self) -> bool {
+        self.asks
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verifies_signatures!();
+}
