@@ -5,6 +5,7 @@
 //! access file, and `security/pass.rs` applies it to a caller. `docs/security.md` says what is
 //! protected against whom.
 
+mod doubts;
 mod keys;
 pub mod member;
 mod pass;
@@ -17,6 +18,7 @@ pub use pass::{Denial, Pass};
 pub use rules::Need;
 
 use crate::config::{Config, ConfigError, Tls, TlsMode};
+use crate::transport::pem::Unusable;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::trust::{Secret, Secrets};
@@ -80,6 +82,7 @@ impl Security {
 
     /// Starts the thread that follows the files, if there are any. It runs until the process ends.
     pub fn follow_files(self: &Arc<Security>) -> io::Result<()> {
+        self.log_doubts();
         if self.rules.is_none() {
             let message = Message::NoAccessRules;
             let (id, fix) = (message.name(), message.fix());
@@ -102,12 +105,30 @@ impl Security {
     fn look(&self) {
         if let Some(keys) = &self.keys {
             // A certificate that is not valid yet becomes usable without a change.
-            keys.look("certificates", true, |files| Keys::new(&self.config, files));
+            keys.look("certificates", true, |files| {
+                keys.get().renewed(&self.config, files)
+            });
         }
         if let Some(rules) = &self.rules
             && rules.look("access rules", false, rules_of)
         {
             self.version.fetch_add(1, Ordering::Release);
+            self.log_doubts();
+        }
+    }
+
+    /// Settings and rules that work, but are probably not what the operator meant.
+    pub fn doubts(&self) -> Vec<String> {
+        doubts::doubts(
+            &self.config,
+            self.keys().as_deref(),
+            self.rules().as_deref(),
+        )
+    }
+
+    fn log_doubts(&self) {
+        for doubt in self.doubts() {
+            tracing::warn!(id = Message::DoubtfulSecurity.name(), "{doubt}");
         }
     }
 
@@ -219,7 +240,16 @@ impl fmt::Debug for Security {
 }
 
 fn rules_of(files: &Contents) -> Result<Rules, ConfigError> {
-    Ok(files.parse(ACCESS, Rules::parse)?.unwrap_or_default())
+    let parse = |bytes: &[u8]| {
+        let rules = Rules::parse(bytes)?;
+        // An empty file is more often a failed copy than a wish to refuse everybody.
+        let fix = "add one with `millrace token new`; a line [anonymous] alone refuses everybody";
+        if rules.all().next().is_none() {
+            return Err(Unusable::new("it has no names", fix));
+        }
+        Ok(rules)
+    };
+    Ok(files.parse(ACCESS, parse)?.unwrap_or_default())
 }
 
 fn random_secret() -> Result<Secrets, ConfigError> {

@@ -9,7 +9,7 @@ mod encrypted;
 pub mod pem;
 mod stream;
 
-pub use credentials::{Credentials, CredentialsError, Opener, TOKEN_CORRELATION};
+pub use credentials::{Credentials, CredentialsError, Opener, TOKEN_CORRELATION, TOKEN_PREFIX};
 pub use encrypted::Encrypted;
 pub use stream::{Stream, connect};
 

@@ -16,6 +16,7 @@ use millrace::client::codec::Codec;
 use millrace::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES};
 use millrace::types::{Level, LogId, OriginId, ShardId, whole};
 use millrace::wire::body::MetadataOk;
+use millrace::wire::code::Code;
 use millrace::wire::record;
 
 use crate::Failure;
@@ -156,6 +157,12 @@ fn parse_pid(text: &str) -> Result<(u64, u32), String> {
 pub fn run(args: &RunArgs) -> Result<bool, Failure> {
     let metadata = exchange::any_metadata(&args.nodes)
         .map_err(|error| Failure::Failed(format!("no node answers: {error}")))?;
+    // The report needs the status of the nodes.
+    if let Err(error) = exchange::status(&args.nodes[0])
+        && error.to_string().contains(Code::NoStatusRight.name())
+    {
+        return Err(Failure::failed(error));
+    }
     let plan = plan(args, &metadata)?;
     // Before the load: a place that cannot be written is a bad flag, not a lost run.
     for path in [Some(&args.ledger), args.acks.as_ref()]

@@ -118,11 +118,9 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
             plain(identity::check(config, false).map(|_| ())),
         ));
         checks.push(("secret", plain(secret::read(config).map(|_| ()))));
-        if config.tls.is_on() || config.access_file.is_some() {
-            checks.push((
-                "TLS and access",
-                plain(Security::load(config, None).map(drop)),
-            ));
+        if config.tls.is_on() || config.tls.cert_file.is_some() || config.access_file.is_some() {
+            let doubts = Security::load(config, None).map(|it| it.doubts().join(". "));
+            checks.push(("TLS and access", doubts));
         }
         if config.bucket.is_some() {
             checks.push(("bucket", plain(bucket::check(config))));

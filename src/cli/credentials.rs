@@ -16,16 +16,27 @@ static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 pub(super) struct Flags {
     /// Use TLS, and trust the nodes that a CA in this PEM file has signed.
     #[arg(long, global = true, value_name = "FILE", env = "MILLRACE_CA_FILE")]
+    #[arg(value_parser = file)]
     ca_file: Option<PathBuf>,
     /// A client certificate, in PEM.
     #[arg(long, global = true, value_name = "FILE", env = "MILLRACE_CERT_FILE")]
+    #[arg(value_parser = file)]
     cert_file: Option<PathBuf>,
     /// The key of the client certificate, in PEM.
     #[arg(long, global = true, value_name = "FILE", env = "MILLRACE_KEY_FILE")]
+    #[arg(value_parser = file)]
     key_file: Option<PathBuf>,
     /// A file with a token from `millrace token new`.
     #[arg(long, global = true, value_name = "FILE", env = "MILLRACE_TOKEN_FILE")]
+    #[arg(value_parser = file)]
     token_file: Option<PathBuf>,
+}
+
+fn file(text: &str) -> Result<PathBuf, &'static str> {
+    match text {
+        "" => Err("must name a file; if its MILLRACE_ variable is empty, unset that"),
+        path => Ok(path.into()),
+    }
 }
 
 impl Flags {

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use millrace::client::driver::Credentials;
 use millrace::limits::{MAX_SHARDS, SECURITY_FILE_BYTES};
 use millrace::security::rules::{Identity, Need, Rule, Rules, hash, hex};
+use millrace::transport::TOKEN_PREFIX;
 use millrace::transport::pem::{self, Unusable};
 use millrace::types::whole;
 use std::fs::{self, File};
@@ -90,7 +91,7 @@ fn add(new: &New) -> Result<(), Failure> {
         None => {
             let mut random = [0; 32];
             getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
-            format!("mr_{}", hex(&random))
+            format!("{TOKEN_PREFIX}{}", hex(&random))
         }
     };
     let path = fs::canonicalize(&new.place.file).unwrap_or_else(|_| new.place.file.clone());
@@ -102,19 +103,19 @@ fn add(new: &New) -> Result<(), Failure> {
     let folder = path.parent().filter(|folder| *folder != "");
     let folder = File::open(folder.unwrap_or(Path::new("."))).map_err(unwritable)?;
     folder.lock().map_err(unwritable)?;
-    let text = edited(&path, new, &token).map_err(|why| unusable(&path, &why))?;
+    let (text, rights) = edited(&path, new, &token).map_err(|why| unusable(&path, &why))?;
     replace(&path, &text).map_err(unwritable)?;
     folder.sync_all()?;
     if new.from.is_none() {
         say(format_args!("{token}"))?;
     }
     let (name, path) = (&new.name, path.display());
-    eprintln!("millrace: added a token of {name} to {path}; every node needs this file");
+    eprintln!("millrace: added a token of {name} ({rights}) to {path}; every node needs it");
     Ok(())
 }
 
-/// The text of the file with the token and the rights added.
-fn edited(path: &Path, new: &New, token: &str) -> Result<String, Unusable> {
+/// The text of the file with the token and the rights added, and all rights of the name.
+fn edited(path: &Path, new: &New, token: &str) -> Result<(String, String), Unusable> {
     let before = if path.exists() {
         pem::read(path)?
     } else {
@@ -149,14 +150,14 @@ fn edited(path: &Path, new: &New, token: &str) -> Result<String, Unusable> {
     }
     let rules = Rules::parse(text.as_bytes())?;
     let has_rights = |rule: &Rule| rule.name() == new.name && rule.allows(Need::Any);
-    if !rules.all().any(has_rights) {
+    let Some(rule) = rules.all().find(|rule| has_rights(rule)) else {
         let fix = "pass --append, --read, --status or --control";
         return Err(Unusable::new(
             format!("{} would have no right", new.name),
             fix,
         ));
-    }
-    Ok(text)
+    };
+    Ok((text, rights_of(rule)))
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {
@@ -174,6 +175,22 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     write().inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
+/// Such as `append=0,1 read`.
+fn rights_of(rule: &Rule) -> String {
+    let mut rights: Vec<String> = Vec::new();
+    for right in rule.rights() {
+        let (Need::Append(Some(shard)) | Need::Read(Some(shard))) = right else {
+            rights.push(right.name().to_owned());
+            continue;
+        };
+        match rights.last_mut().filter(|it| it.starts_with(right.name())) {
+            Some(last) => *last += &format!(",{shard}"),
+            None => rights.push(format!("{}={shard}", right.name())),
+        }
+    }
+    rights.join(" ")
+}
+
 fn list(rules: &Rules) -> io::Result<()> {
     let row = |rule: &Rule| {
         let identities = rule.identities().iter().map(|identity| match identity {
@@ -181,19 +198,8 @@ fn list(rules: &Rules) -> io::Result<()> {
             Identity::Certificate(name) => name.clone(),
             Identity::Cluster(id) => format!("cluster {id}"),
         });
-        let mut rights: Vec<String> = Vec::new();
-        for right in rule.rights() {
-            let (Need::Append(Some(shard)) | Need::Read(Some(shard))) = right else {
-                rights.push(right.name().to_owned());
-                continue;
-            };
-            match rights.last_mut().filter(|it| it.starts_with(right.name())) {
-                Some(last) => *last += &format!(",{shard}"),
-                None => rights.push(format!("{}={shard}", right.name())),
-            }
-        }
         let identities = identities.collect::<Vec<_>>().join(", ");
-        vec![rule.name().to_owned(), rights.join(" "), identities]
+        vec![rule.name().to_owned(), rights_of(rule), identities]
     };
     let mut lines = vec![["name", "rights", "known by"].map(str::to_owned).into()];
     lines.extend(rules.all().map(row));

@@ -3,9 +3,8 @@
 //! Only paths are kept here; `security.rs` reads the files. A setting that would look safe without
 //! being safe is refused, such as access rules that a stranger could avoid by posing as a node.
 
-use super::bucket::path;
 use super::check::{Checked, missing};
-use super::{Cluster, ConfigError, Star, file};
+use super::{Cluster, ConfigError, Star, bucket, file};
 use std::path::PathBuf;
 
 /// Whether connections of one kind use TLS.
@@ -93,6 +92,15 @@ pub(super) fn tls(file: &file::Tls, cluster: &Cluster, star: &Star) -> Checked<T
     Ok(tls)
 }
 
+/// An empty path is refused: an unset shell variable must not switch a protection off.
+fn path(key: &str, text: Option<&str>) -> Checked<Option<PathBuf>> {
+    if text == Some("") {
+        let fix = "name a file, or do not set the key or its variable";
+        return Err(ConfigError::new(key, "\"\"", "must not be empty", fix));
+    }
+    bucket::path(key, text)
+}
+
 fn has_peers(cluster: &Cluster, star: &Star) -> bool {
     cluster.nodes.len() > 1 || !star.join.is_empty()
 }
@@ -123,7 +131,7 @@ pub(super) fn access_file(
             "set cluster.secret_file, or tls.node_ca_file with tls.mode = \"require\"",
         );
     }
-    if path("bucket.token_file", file.bucket.token_file.as_deref())?.is_some() {
+    if bucket::path("bucket.token_file", file.bucket.token_file.as_deref())?.is_some() {
         return refuse(
             "the rules also cover the bucket, so bucket.token_file must not be set",
             "move its token into the rules with `millrace token new NAME --append --read --from \

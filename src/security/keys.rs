@@ -37,6 +37,8 @@ pub struct Keys {
     pub accepting: Arc<ServerConfig>,
     /// For connections to other nodes. It trusts any certificate: see the module.
     pub dialing: Arc<ClientConfig>,
+    /// Whether the certificate names the node's host in `[[cluster.nodes]]`.
+    names_host: bool,
     node_ca: Option<RootCertStore>,
     client_ca: Option<Arc<dyn ClientCertVerifier>>,
     /// For each file's key: the serial of its first certificate, and the earliest expiry.
@@ -62,6 +64,7 @@ impl Keys {
         let chain = files.parse(CERT, pem::certificates)?.unwrap_or_default();
         let own = files.parse(KEY, |bytes| pem::key(bytes, chain))?;
         let own = Arc::new(own.map_or_else(make_certificate, Ok)?);
+        let names_host = verify_own_host(config, &own.cert[0]).is_ok();
         let node_ca = files.parse(NODE_CA, pem::authorities)?;
         if let Some(roots) = &node_ca {
             files.parse(CERT, |_| check_own(config, &own.cert, roots))?;
@@ -88,10 +91,27 @@ impl Keys {
         Ok(Keys {
             accepting: accepting.into(),
             dialing: dialing.into(),
+            names_host,
             node_ca,
             client_ca,
             facts,
         })
+    }
+
+    /// The keys that follow these. A renewal that would lock clients out is refused.
+    pub(super) fn renewed(&self, config: &Config, files: &Contents) -> Result<Keys, ConfigError> {
+        let new = Keys::new(config, files)?;
+        if self.names_host && !new.names_host {
+            let why = "it does not name this node's host in [[cluster.nodes]]";
+            files.parse(CERT, |_| {
+                Err::<(), _>(Unusable::new(why, "add the host to its subjectAltName"))
+            })?;
+        }
+        Ok(new)
+    }
+
+    pub(super) fn names_host(&self) -> bool {
+        self.names_host
     }
 
     pub(super) fn facts(&self) -> &[(&'static str, Facts)] {
@@ -157,17 +177,21 @@ fn verify_host(own: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Er
     verify_server_name(&ParsedCertificate::try_from(own)?, host)
 }
 
+fn verify_own_host(config: &Config, own: &CertificateDer<'_>) -> Result<(), Error> {
+    let address = config.cluster.address(config.node.id).unwrap_or_default();
+    verify_host(
+        own,
+        &host_of(address).map_err(|_| Error::UnsupportedNameType)?,
+    )
+}
+
 /// Refuses a certificate that the other nodes would refuse.
 fn check_own(
     config: &Config,
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
 ) -> Result<(), Unusable> {
-    let address = config.cluster.address(config.node.id).unwrap_or_default();
-    let checked = verify_chain(chain, roots).and_then(|()| match host_of(address) {
-        Ok(host) => verify_host(&chain[0], &host),
-        Err(_) => Err(Error::UnsupportedNameType),
-    });
+    let checked = verify_chain(chain, roots).and_then(|()| verify_own_host(config, &chain[0]));
     checked.map_err(|error| {
         let fix = "have the CA of tls.node_ca_file sign a current certificate for this node's host \
                    in [[cluster.nodes]]";

@@ -22,6 +22,9 @@ use thiserror::Error;
 /// The correlation id of a `Token` frame. Only a node that knows no tokens answers with it.
 pub const TOKEN_CORRELATION: u64 = u64::MAX;
 
+/// How the tokens of `millrace token new` begin.
+pub const TOKEN_PREFIX: &str = "mr_";
+
 /// Opens the connections of a client that is part of a node.
 pub trait Opener: Send + Sync {
     /// A connection that is ready for requests.
@@ -90,7 +93,13 @@ impl Credentials {
 
     /// Adds the token that a file holds.
     pub fn token_file(self, path: impl AsRef<Path>) -> Result<Credentials, CredentialsError> {
-        from_file(path.as_ref(), |bytes| self.with_token(bytes))
+        let path = path.as_ref();
+        if path.to_string_lossy().starts_with(TOKEN_PREFIX) && !path.exists() {
+            let problem = Unusable::new("there is no such file", "pass a path, not the token");
+            let what = format!("{TOKEN_PREFIX}...");
+            return Err(CredentialsError { what, problem });
+        }
+        from_file(path, |bytes| self.with_token(bytes))
     }
 
     fn with_token(self, bytes: &[u8]) -> Result<Credentials, Unusable> {

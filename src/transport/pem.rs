@@ -52,6 +52,9 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {
     let fix = "name a PEM file with BEGIN CERTIFICATE; `openssl x509 -inform der` converts DER";
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+        Ok(all) if all.is_empty() && PrivateKeyDer::from_pem_slice(pem).is_ok() => Err(
+            Unusable::new("it holds a key, not a certificate", "swap the two files"),
+        ),
         Ok(all) if all.is_empty() => Err(Unusable::new("it holds no certificate", fix)),
         Ok(all) => Ok(all),
         Err(_) => Err(Unusable::new("a PEM block is incomplete or damaged", fix)),

@@ -228,9 +228,10 @@ codes! {
         "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
          without that CA, set cluster.secret_file";
     WrongToken 72 Final "the access file does not have this token",
-        "make one with `millrace token new`, and copy the file to every node";
-    WrongCertificate 73 Final "the client certificate gives no name",
-        "have tls.client_ca_file sign a current one, and list its DNS name in the access file";
+        "send the whole token, in HTTP after `Bearer`; copy the access file to every node";
+    WrongCertificate 73 Final "the client certificate is not valid, or not in the access file",
+        "have tls.client_ca_file sign a current one with CA:FALSE, and list its DNS name in the \
+         access file";
     NoRights 74 Final "the caller has none of the rights append, read, status and control",
         "pass a token (--token-file) or a certificate, or give the name a right in the access file";
     NoAppendRight 75 Final "the caller lacks the right `append` on this shard",
@@ -238,7 +239,7 @@ codes! {
     NoReadRight 76 Final "the caller lacks the right `read` on this shard",
         "add the shard to `read` under that name in the access file";
     NoStatusRight 77 Final "the caller lacks the right `status`",
-        "set status = true under that name in the access file";
+        "set status = true under that name in the access file, or control = true for orders";
     NoControlRight 78 Final "the caller lacks the right `control`",
         "set control = true under that name in the access file";
     NoMirrorRight 79 Final "the cluster lacks the right `mirror`",

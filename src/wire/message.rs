@@ -163,7 +163,10 @@ messages! {
         "";
     NotReloaded 72 Error
         "changed certificates or access rules cannot be used; the earlier ones stay in force",
-        "correct the file that the line names; the node would not start with it";
+        "correct the file that the line names, before the next restart";
+    DoubtfulSecurity 73 Warn
+        "a setting of TLS or an access rule is probably not what was meant",
+        "see the line";
     OnlyLoopback 51 Warn
         "this node listens on loopback only, where nodes on other machines cannot reach it",
         "set node.address to 0.0.0.0 with the port, or correct this machine's line in /etc/hosts: \

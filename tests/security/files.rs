@@ -88,13 +88,53 @@ fn unusable_changes_are_reported_and_change_nothing() {
     symlink("next.key", site.file("node.key")).unwrap();
     site.write("access.toml", rules);
     wait_until("both are fixed", || problems() == 0);
-    assert_ne!(security()["certificates"], before);
+    let renewed = security()["certificates"].clone();
+    assert_ne!(renewed, before);
+    pki::issue(site.path(), "node", "ca", "DNS:elsewhere.example");
+    let problem = || security()["problems"].to_string();
+    wait_until("another host is refused", || {
+        problem().contains("does not name")
+    });
+    assert_eq!(security()["certificates"], renewed);
+}
+
+#[test]
+fn check_names_what_was_probably_not_meant() {
+    let site = Site::new();
+    let rules = "[a]\ncertificates = [\"a.example\"]\nread = [2]\n[Anonymous]\n";
+    site.write("access.toml", rules);
+    site.token("b", "--read");
+    pki::issue(site.path(), "node", "ca", "DNS:elsewhere.example");
+    let check = |mode: &str| {
+        let more = format!("[access]\nfile = \"access.toml\"\n[tls]\n{CERTIFIED}{mode}");
+        let [plan] = Plan::cluster(1, &more);
+        site.run(&format!("check --config {}", site.configure(&plan)))
+            .ok()
+    };
+    let said = check("") + &check("mode = \"accept\"");
+    for doubt in [
+        "nothing is encrypted",
+        "clients will refuse",
+        "[b] has a token",
+        "[a] has a certificate",
+        "[a] lists a shard",
+        "[Anonymous] applies to nobody",
+    ] {
+        assert!(said.contains(doubt), "{doubt}: {said}");
+    }
+    let token = site.read("b.token");
+    let pasted = site.run(&format!("status --node 127.0.0.1:1 --token-file {token}"));
+    assert!(
+        pasted.code == 2 && !pasted.err.contains(token.trim()),
+        "{pasted:?}"
+    );
 }
 
 #[test]
 fn unsafe_settings_and_unusable_files_stop_the_start() {
     let site = Site::new();
-    site.write("rules.toml", "");
+    site.write("rules.toml", "[anonymous]");
+    site.write("empty.toml", "# Nobody.");
     pki::issue(site.path(), "elsewhere", "ca", "DNS:elsewhere.example");
     pki::openssl(site.path(), "x509 -in node.pem -outform der -out node.der");
     pki::openssl(
@@ -119,6 +159,9 @@ fn unsafe_settings_and_unusable_files_stop_the_start() {
             "posing as a node",
         ),
         (true, format!("{rules}{bucket}"), "bucket.token_file"),
+        (true, rules.replace("rules.toml", ""), "must not be empty"),
+        (true, rules.replace("rules", "empty"), "no names"),
+        (true, tls.replace("node.pem", "node.key"), "holds a key"),
         (true, rules.replace("rules", "missing"), "missing.toml"),
         (true, rules.replace("rules.toml", "."), "not a regular file"),
         (

@@ -305,7 +305,7 @@ fn no_frame_gets_around_the_rules() {
 #[test]
 fn with_a_ca_of_nodes_the_secret_alone_gives_no_right() {
     let site = Site::new();
-    site.write("access.toml", "");
+    site.write("access.toml", "[anonymous]");
     let more = format!(
         "[access]\nfile = \"access.toml\"\n[tls]\nmode = \"require\"\nclients = \"accept\"\n\
          {CERTIFIED}node_ca_file = \"ca.pem\"\n"

@@ -15,8 +15,8 @@ pub enum ClientError {
     Failed(Failure),
     /// No node answered while connecting.
     #[error(
-        "no node of {seeds} answered within {waited_ms} ms: {problem}; fix: check that the \
-         nodes run and the addresses are right"
+        "no node of {seeds} answered within {waited_ms} ms: {problem}{}",
+        unless_fixed(.problem, "check that the nodes run and the addresses are right")
     )]
     NoNode {
         /// The addresses tried.
@@ -27,7 +27,7 @@ pub enum ClientError {
         problem: String,
     },
     /// No connection, or it broke.
-    #[error("{0}: {1}; fix: check that the node runs and can be reached")]
+    #[error("{}: {}{}", .0, .1, unless_fixed(.1, "check that the node runs and can be reached"))]
     Io(String, #[source] io::Error),
     /// The other side does not speak this protocol.
     #[error("{0} is not a millrace client port: {1}; fix: correct the address")]
@@ -35,6 +35,14 @@ pub enum ClientError {
     /// A setting that no session can work with.
     #[error("{0}: {1}; fix: {2}")]
     Setting(&'static str, &'static str, &'static str),
+}
+
+/// The general fix, unless the problem names its own.
+fn unless_fixed(problem: &impl ToString, fix: &str) -> String {
+    if problem.to_string().contains("; fix: ") {
+        return String::new();
+    }
+    format!("; fix: {fix}")
 }
 
 /// Gives a socket timeout its own error message. `most` is the socket's timeout.
