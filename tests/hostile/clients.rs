@@ -28,7 +28,7 @@ pub struct Attack<'a> {
 impl Attack<'_> {
     /// Everything a client may send, sound and not.
     pub fn run(&mut self) {
-        for sample in frames::samples(self.log) {
+        for sample in frames::samples_for(&self.address, self.log) {
             self.whole(&sample);
             self.cut_off(&sample);
             self.flipped(&sample);

@@ -11,7 +11,7 @@ use millrace::wire::code::Code;
 use millrace::wire::frame;
 use millrace::wire::record::{BatchBuilder, Record};
 
-use crate::wire::Answer;
+use crate::wire::{Answer, SECURED};
 
 const GOLDEN: &str = include_str!("../data/wire/frames.txt");
 const CRC: usize = 8;
@@ -86,6 +86,15 @@ pub fn frame_of(body: &Body, log: LogId) -> Sample {
 pub fn samples(log: LogId) -> Vec<Sample> {
     let bodies = golden_bodies();
     bodies.iter().map(|body| frame_of(body, log)).collect()
+}
+
+/// The samples for an attack on `address`. Each attack opens thousands of connections, so a node
+/// with TLS gets only the token and the frames that carry records.
+pub fn samples_for(address: &str, log: LogId) -> Vec<Sample> {
+    let is_plain = !SECURED.lock().expect("sound").contains_key(address);
+    let mut samples = samples(log);
+    samples.retain(|it| is_plain || ["Token", "Append", "Replicate"].contains(&it.name));
+    samples
 }
 
 /// Makes the frame's CRC fit whatever its header and body hold.

@@ -283,7 +283,7 @@ impl Dialing<'_> {
     /// log.
     pub fn frames(&mut self) {
         for channel in [Channel::Data, Channel::Control] {
-            for sample in frames::samples(log(LED)) {
+            for sample in frames::samples_for(&self.address, log(LED)) {
                 self.cut_off(channel, &sample);
                 self.flipped(channel, &sample);
                 self.lying(channel, &sample);

@@ -348,6 +348,7 @@ impl Network {
                 bytes,
             }),
             Item::Fin => self.lose_end(now_us, key, side),
+            Item::Frame(_) if self.options.lingers => None,
             Item::HelloOk | Item::Frame(_) => {
                 // This end is closed: notify the other end.
                 let at = now_us + self.latency(0);

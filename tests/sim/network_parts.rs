@@ -27,6 +27,9 @@ pub struct NetOptions {
     pub socket_bytes: usize,
     /// A dial fails after this long without an answer.
     pub dial_timeout_us: u64,
+    /// A closed end discards what arrives, as a node does for a second. Otherwise it answers with a
+    /// reset, which may overtake its own last frames.
+    pub lingers: bool,
 }
 
 /// What the network did.

@@ -173,6 +173,7 @@ impl Options {
                 payload_flip: Chance::NEVER,
                 socket_bytes: 128 << 10,
                 dial_timeout_us: 300_000,
+                lingers: false,
             },
             disk: DiskOptions::sound(256 << 10),
             link: LinkConfig {

@@ -183,6 +183,8 @@ pub fn a_cut_waits_for_trimmed_blocks(seed: u64, trace: Traced) -> Result<Report
     world.run_for(300_000)?;
     world.cut_off(LEADER, true);
     let next = world.wait_for_other(LEADER, 20_000_000)?;
+    // The new leader needs a moment to write the first block of its epoch.
+    world.run_for(5_000)?;
     let (epoch, _) = world.nodes[next].promise().expect("its own");
     let image = &world.nodes[next].image;
     let mut held = image.below(image.end()).into_iter();

@@ -129,7 +129,10 @@ pub fn leader_killed(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 /// a write of the leader fails. Its log is closed, and another member leads well before an
 /// election timeout is over; nothing acknowledged is lost, and the set of two goes on.
 pub fn leader_disk_fails(seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    let mut world = world(seed, electing(seed, 3), trace)?;
+    let mut options = electing(seed, 3);
+    // The invitation is the last frame before a close.
+    options.network.lingers = true;
+    let mut world = world(seed, options, trace)?;
     world.wait_for_leader()?;
     world.run_for(500_000)?;
     world.nodes[LEADER].disk.inject(0, DiskFault::Error);

@@ -174,10 +174,6 @@ pub const CASES: [Case; 20] = [
     },
     closed("16k", 16_384, 8, Goal::Megabytes(200.0)),
     closed("single", 100, 1, Goal::Shown),
-    Case {
-        kind: Kind::Tls,
-        ..closed("tls", 1024, 100, Goal::Shown)
-    },
     open("open", &[], Goal::Lag([5.0, 15.0, 30.0])),
     open("shanghai", &["link.preset=shanghai"], Goal::Shown),
     Case {
@@ -262,6 +258,10 @@ pub const CASES: [Case; 20] = [
             100,
             &[Bound::Tail(10.0), Bound::Background(2.0)],
         )
+    },
+    Case {
+        kind: Kind::Tls,
+        ..closed("tls", 1024, 100, Goal::Shown)
     },
 ];
 
