@@ -141,7 +141,6 @@ pub fn serve(
     let sockets = sockets?;
     let connections = preflight::descriptors(&config)?;
     preflight::warn(&config, &addresses);
-    security.follow_files().map_err(thread_refused)?;
     let found = Found {
         cpus,
         security,
@@ -157,6 +156,7 @@ pub fn serve(
         .map_err(thread_refused)?;
     tracing::info!(node = %node.config.node.id, cluster = %node.config.cluster.id,
         version = env!("CARGO_PKG_VERSION"), cpus = ?pinned, "starting");
+    node.security.follow_files().map_err(thread_refused)?;
     let ended = start_executors(&node, &pinned, logs, sockets)?;
     start_admin(node.clone())?;
     wait(&node, signals, &ended)

@@ -30,6 +30,14 @@ fn build(path: &Path) {
         .args(["build", "--workspace", "--bin", "loadgen"])
         .args(["--profile", profile, "--target-dir"])
         .arg(folder.parent().expect("the build directory"));
+    // Cargo sets these for a test. The build script of `ring` watches them, and would run again.
+    let is_of_test = |name: &String| {
+        let starts = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+        starts.iter().any(|start| name.starts_with(start))
+    };
+    for name in std::env::vars().map(|(name, _)| name).filter(is_of_test) {
+        command.env_remove(name);
+    }
     let status = command.status().expect("cargo runs");
     assert!(
         status.success() && path.exists(),
