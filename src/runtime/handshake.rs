@@ -1,9 +1,9 @@
 //! Starts TLS on a connection, before its first frame.
 //!
 //! The first bytes of an accepted connection tell TLS from a frame, so both share a port. The
-//! cryptography of a handshake runs on a thread of low priority: a flood of new connections then
-//! delays other handshakes, not appends. The connection's deadline limits the time, and rustls
-//! limits a handshake message to 64 KiB. Read `access.rs` next.
+//! cryptography of a handshake runs on a thread of low priority, so the core does not compute it.
+//! The connection's deadline limits the time, and rustls limits a handshake message to 64 KiB. Read
+//! `access.rs` next.
 
 use super::connection::Connection;
 use super::driver::Core;

@@ -2,7 +2,7 @@
 //! drop.
 //!
 //! Buffers of the size of a full block lie in transparent huge pages. The kernel then pins one page
-//! for a write instead of 256, and hands the disk one piece. If it has no huge page to give, the
+//! for a write instead of 256. If it has no huge page to give, the
 //! memory consists of ordinary pages. Read `buffers.rs` next.
 
 use glommio::io::DmaBuffer;

@@ -203,7 +203,7 @@ impl Session {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut stream = self.stream.borrow_mut();
-        // glommio would send the records of TLS one by one. It is only needed to wait for room.
+        // Send all TLS records in one call. If the socket is full, glommio waits for room.
         if pieces.len() > 1 {
             // SAFETY: the stream owns the descriptor and lives as long as this borrow.
             let fd = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };

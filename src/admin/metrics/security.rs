@@ -18,7 +18,7 @@ pub(super) fn security(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         rows.collect()
     };
     let rows = each("certificates", &["file", "serial"], "expires_at_s");
-    let help = "When the first certificate of a file expires, as Unix time";
+    let help = "The earliest expiry of a file's certificates, as Unix time";
     page.gauge("tls_certificate_expiry", Some(Unit::Seconds), help, rows)?;
     let rows = one(&status["failed_handshakes"]);
     let help = "TLS handshakes that an accepted connection did not complete";

@@ -1,9 +1,9 @@
-//! Checks access to the API: by token, or, if none is configured, for local programs only.
+//! Checks `bucket.token_file`, and keeps web pages away from the API.
 //!
-//! Without a token the API listens on this machine only (`config/bucket.rs`). A web page in a local
-//! browser could still reach it. So the API refuses requests that a browser marks as sent by a
-//! page, and any `Host` that an attacker could register (DNS rebinding). `admin/caller.rs` explains
-//! the headers.
+//! `admin/gate.rs` has applied the access rules already. Without rules or a token the API listens
+//! on this machine only (`config/bucket.rs`). A web page in a local browser could still reach it.
+//! So the API refuses requests that a browser marks as sent by a page, and any `Host` that an
+//! attacker could register (DNS rebinding). `admin/caller.rs` explains the headers.
 
 use super::answer::Refusal;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, USER_AGENT};
