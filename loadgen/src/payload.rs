@@ -182,6 +182,8 @@ impl Texts {
 pub struct PayloadMaker {
     payload: Payload,
     texts: Texts,
+    /// Where the next text begins. Reading in order lets the CPU fetch ahead.
+    text_at: usize,
     random: Random,
     value: Vec<u8>,
 }
@@ -194,6 +196,7 @@ impl PayloadMaker {
         let mut maker = PayloadMaker {
             payload,
             texts,
+            text_at: Random::new(!seed).below(TEXT_BYTES as u64) as usize,
             random: Random::new(seed),
             value: vec![CONSTANT; bytes],
         };
@@ -228,7 +231,8 @@ impl PayloadMaker {
         match self.payload {
             Payload::Json => {
                 let text_len = self.value.len() - TAIL - TEXT_AT;
-                let from = self.random.below(TEXT_BYTES as u64) as usize;
+                let from = self.text_at;
+                self.text_at = (from + text_len) % TEXT_BYTES;
                 self.value[TEXT_AT..TEXT_AT + text_len]
                     .copy_from_slice(&self.texts.0[from..from + text_len]);
             }

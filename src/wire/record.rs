@@ -35,7 +35,7 @@ pub const BATCH_MAX: usize = WRITE_WINDOW as usize - BLOCK_HEADER;
 
 static ENCODED: AtomicU64 = AtomicU64::new(0);
 
-/// Records that this process ever encoded.
+/// Records in all batches that this process has finished.
 pub fn records_encoded() -> u64 {
     ENCODED.load(Ordering::Relaxed)
 }
@@ -364,7 +364,6 @@ impl BatchBuilder {
         if labelled {
             self.half.flags |= batch::FLAG_LABELS;
         }
-        ENCODED.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records so far.
@@ -388,6 +387,7 @@ impl BatchBuilder {
         self.half.stored_len = stored as u32;
         self.half.raw_len = stored as u32;
         batch::write_client_half(&mut self.bytes, &self.half);
+        ENCODED.fetch_add(self.half.record_count.into(), Ordering::Relaxed);
         self.bytes
     }
 }
