@@ -49,7 +49,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    credentials: credentials::Flags,
+    credentials: millrace::transport::Flags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -263,9 +263,9 @@ pub fn run() -> ExitCode {
     // the limit is too low, opening a segment reports the error.
     let _ = preflight::raise_open_files();
     if arguments.command.is_client()
-        && let Err(failure) = arguments.credentials.load()
+        && let Err(text) = arguments.credentials.load().map(credentials::set)
     {
-        return ended(Err(failure));
+        return ended(Err(Failure::Input(text)));
     }
     let done = match arguments.command {
         Command::Serve(arguments) => serve(&arguments),

@@ -6,11 +6,15 @@
 
 mod credentials;
 mod encrypted;
+#[cfg(feature = "flags")]
+mod flags;
 pub mod pem;
 mod stream;
 
 pub use credentials::{Credentials, CredentialsError, Opener, TOKEN_CORRELATION, TOKEN_PREFIX};
 pub use encrypted::Encrypted;
+#[cfg(feature = "flags")]
+pub use flags::Flags;
 pub use stream::{Stream, connect};
 
 use rustls::crypto::CryptoProvider;

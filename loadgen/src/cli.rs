@@ -11,10 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
+use millrace::transport::Flags;
 use millrace::types::whole;
 
 use crate::Failure;
-use crate::credentials::Flags;
+use crate::credentials::load;
 use crate::lab;
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
@@ -205,10 +206,10 @@ struct SummaryArgs {
 /// Runs the command that the process was called with.
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
-        Command::Run { args, credentials } => credentials.load().and_then(|()| run::run(&args)),
+        Command::Run { args, credentials } => load(credentials).and_then(|()| run::run(&args)),
         Command::Verify(args) => verify(&args),
         Command::Tamper(args) => tamper(&args),
-        Command::Wait { args, credentials } => credentials.load().and_then(|()| wait(&args)),
+        Command::Wait { args, credentials } => load(credentials).and_then(|()| wait(&args)),
         Command::Bench(args) => bench::bench(&args),
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),

@@ -51,9 +51,14 @@ pub fn answer(stream: &mut Stream) -> io::Result<(Body, Vec<u8>)> {
     match Body::decode(header.kind, &rest) {
         Some(Ok(Body::Error(error))) => {
             let details = [error.detail, error.detail_two];
-            let text = Code::from_number(error.code).map(|code| code.explain(details));
+            let code = Code::from_number(error.code);
+            let text = code.map(|code| code.explain(details));
             let text = text.unwrap_or_else(|| format!("unknown code {}", error.code));
-            Err(io::Error::other(format!("refused: {text}")))
+            let kind = match code {
+                Some(Code::NoStatusRight) => io::ErrorKind::PermissionDenied,
+                _ => io::ErrorKind::Other,
+            };
+            Err(io::Error::new(kind, format!("refused: {text}")))
         }
         Some(Ok(body)) => Ok((body, payload)),
         _ => Err(broken("an unknown frame")),

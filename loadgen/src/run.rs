@@ -16,7 +16,6 @@ use millrace::client::codec::Codec;
 use millrace::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES};
 use millrace::types::{Level, LogId, OriginId, ShardId, whole};
 use millrace::wire::body::MetadataOk;
-use millrace::wire::code::Code;
 use millrace::wire::record;
 
 use crate::Failure;
@@ -159,7 +158,7 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
         .map_err(|error| Failure::Failed(format!("no node answers: {error}")))?;
     // The report needs the status of the nodes.
     if let Err(error) = exchange::status(&args.nodes[0])
-        && error.to_string().contains(Code::NoStatusRight.name())
+        && error.kind() == std::io::ErrorKind::PermissionDenied
     {
         return Err(Failure::failed(error));
     }

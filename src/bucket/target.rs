@@ -5,12 +5,12 @@
 //! system's roots or `ca_file`. `send.rs` builds the requests.
 
 use crate::config::Forward;
-use std::fs;
+use crate::transport::pem::{self, Unusable};
 use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 use ureq::http::Request;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Error};
 
 const CONNECT: Duration = Duration::from_secs(10);
@@ -134,41 +134,24 @@ fn reason(error: &Error) -> String {
     }
 }
 
-fn read(key: &str, path: &Path) -> Result<String, String> {
-    let text = fs::read_to_string(path);
-    text.map_err(|error| format!("{key} {}: {error}", path.display()))
+/// Reads and parses the file of a configuration key.
+fn read<T>(
+    key: &str,
+    path: &Path,
+    parse: impl FnOnce(&[u8]) -> Result<T, Unusable>,
+) -> Result<T, String> {
+    let parsed = pem::read(path).and_then(|bytes| parse(&bytes));
+    parsed.map_err(|Unusable { why, .. }| format!("{key} {}: {why}", path.display()))
 }
 
-/// Reads a token file. Strips the line ending and the byte order mark that editors add.
+/// Reads a token file. The token may be that of another product.
 pub(super) fn token(path: Option<&Path>) -> Result<Option<String>, String> {
-    let Some(path) = path else {
-        return Ok(None);
-    };
-    let text = read("token_file", path)?;
-    let token = text.trim_start_matches('\u{feff}').trim();
-    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let path = path.display();
-        return Err(format!(
-            "token_file {path}: it must hold a token and nothing else"
-        ));
-    }
-    Ok(Some(token.to_owned()))
+    path.map(|path| read("token_file", path, pem::token))
+        .transpose()
 }
 
 fn certificates(path: &Path) -> Result<RootCerts, String> {
-    let text = read("ca_file", path)?;
-    let items: Result<Vec<_>, _> = parse_pem(text.as_bytes()).collect();
-    let items = items.map_err(|error| format!("ca_file {}: {error}", path.display()))?;
-    let certificates = items.into_iter().filter_map(|item| match item {
-        PemItem::Certificate(certificate) => Some(certificate),
-        _ => None,
-    });
-    let certificates: Vec<_> = certificates.collect();
-    if certificates.is_empty() {
-        let path = path.display();
-        return Err(format!(
-            "ca_file {path}: it has no certificate in PEM format"
-        ));
-    }
-    Ok(certificates.into())
+    let all = read("ca_file", path, pem::certificates)?;
+    let all = all.iter().map(|der| Certificate::from_der(der).to_owned());
+    Ok(all.into())
 }

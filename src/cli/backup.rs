@@ -65,6 +65,7 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
     let mut is_sound = true;
     for log in backup.logs()? {
         match backup.verify(log)? {
+            Ok(held) if held.end.block == BlockNo(0) => print(&held, "nothing was copied")?,
             Ok(held) => print(&held, "sound")?,
             Err(damage) => {
                 is_sound = false;

@@ -35,6 +35,7 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
             )),
         }
     }
+    unguarded(&mut found, cluster);
     for log in cluster.logs() {
         for (member, _) in cluster.answering() {
             if let Some(replica) = cluster.replica(member, log) {
@@ -89,6 +90,21 @@ fn node(found: &mut Problems, member: &Member, said: &Value) {
     if said["counters"]["disk_nearly_full"] == true {
         found.add(format!(
             "the disk of node {} is nearly full: free space, or bound the logs with log.retention",
+            member.id
+        ));
+    }
+}
+
+/// Finds the nodes without access rules in a cluster in which others have them.
+fn unguarded(found: &mut Problems, cluster: &Cluster) {
+    let has_rules = |said: &Value| !said["security"]["rules_version"].is_null();
+    if !cluster.answering().any(|(_, said)| has_rules(said)) {
+        return;
+    }
+    for (member, _) in cluster.answering().filter(|(_, said)| !has_rules(said)) {
+        found.add(format!(
+            "node {} has no access rules, unlike other nodes, so anyone can use it: set \
+             access.file and restart it",
             member.id
         ));
     }

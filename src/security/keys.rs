@@ -20,6 +20,7 @@ use rustls::{
     ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
     PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
 };
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 pub(super) const CERT: &str = "tls.cert_file";
@@ -39,6 +40,8 @@ pub struct Keys {
     pub dialing: Arc<ClientConfig>,
     /// Whether the certificate names the node's host in `[[cluster.nodes]]`.
     names_host: bool,
+    /// The seconds since the Unix epoch in which the certificate is valid.
+    lifetime_s: RangeInclusive<i64>,
     node_ca: Option<RootCertStore>,
     client_ca: Option<Arc<dyn ClientCertVerifier>>,
     /// For each file's key: the serial of its first certificate, and the earliest expiry.
@@ -65,6 +68,7 @@ impl Keys {
         let own = files.parse(KEY, |bytes| pem::key(bytes, chain))?;
         let own = Arc::new(own.map_or_else(make_certificate, Ok)?);
         let names_host = verify_own_host(config, &own.cert[0]).is_ok();
+        let first = x509::facts(&own.cert[0]).expect("it was made or parsed above");
         let node_ca = files.parse(NODE_CA, pem::authorities)?;
         if let Some(roots) = &node_ca {
             files.parse(CERT, |_| check_own(config, &own.cert, roots))?;
@@ -92,6 +96,7 @@ impl Keys {
             accepting: accepting.into(),
             dialing: dialing.into(),
             names_host,
+            lifetime_s: first.begins_at_s..=first.expires_at_s,
             node_ca,
             client_ca,
             facts,
@@ -101,11 +106,16 @@ impl Keys {
     /// The keys that follow these. A renewal that would lock clients out is refused.
     pub(super) fn renewed(&self, config: &Config, files: &Contents) -> Result<Keys, ConfigError> {
         let new = Keys::new(config, files)?;
+        let now_s = UnixTime::now().as_secs().cast_signed();
+        let is_current = |keys: &Keys| keys.lifetime_s.contains(&now_s);
+        let refuse = |why: &str, fix| files.parse(CERT, |_| Err::<(), _>(Unusable::new(why, fix)));
         if self.names_host && !new.names_host {
             let why = "it does not name this node's host in [[cluster.nodes]]";
-            files.parse(CERT, |_| {
-                Err::<(), _>(Unusable::new(why, "add the host to its subjectAltName"))
-            })?;
+            refuse(why, "add the host to its subjectAltName")?;
+        }
+        if is_current(self) && !is_current(&new) {
+            let fix = "issue a current one, or wait until it begins; check this machine's clock";
+            refuse("it has expired, or is not valid yet", fix)?;
         }
         Ok(new)
     }

@@ -1,4 +1,4 @@
-//! Reads the facts of a certificate that operators watch: its serial number and its expiry.
+//! Reads the facts of a certificate that operators watch: its serial number and its lifetime.
 //!
 //! Only the node's own files are read here. rustls decides whether a certificate is valid. The
 //! layout is that of RFC 5280, section 4.1.
@@ -11,6 +11,8 @@ use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag};
 pub struct Facts {
     /// In hex, as `openssl x509 -serial` prints it.
     pub serial: String,
+    /// Seconds since the Unix epoch.
+    pub begins_at_s: i64,
     /// Seconds since the Unix epoch.
     pub expires_at_s: i64,
 }
@@ -28,10 +30,9 @@ fn signed_part(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Facts> {
     let _version = fields.read_optional(|it| it.read_tagged(Tag::context(0), |it| it.read_u8()))?;
     let serial = fields.next().read_tagged_der()?;
     let (_algorithm, _issuer) = (fields.next().read_der()?, fields.next().read_der()?);
-    let expires_at_s = fields.next().read_sequence(|validity| {
-        let _not_before = validity.next().read_der()?;
-        seconds(validity.next())
-    })?;
+    let lifetime =
+        |times: &mut BERReaderSeq<'_, '_>| Ok((seconds(times.next())?, seconds(times.next())?));
+    let (begins_at_s, expires_at_s) = fields.next().read_sequence(lifetime)?;
     skip_rest(fields)?;
     // A leading zero only keeps the number positive.
     let digits = match serial.value() {
@@ -40,6 +41,7 @@ fn signed_part(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Facts> {
     };
     Ok(Facts {
         serial: digits.iter().map(|byte| format!("{byte:02X}")).collect(),
+        begins_at_s,
         expires_at_s,
     })
 }

@@ -103,34 +103,13 @@ impl Credentials {
     }
 
     fn with_token(self, bytes: &[u8]) -> Result<Credentials, Unusable> {
-        let token = bytes.trim_ascii();
-        if !(1..=TOKEN_BYTES).contains(&token.len()) || !token.iter().all(u8::is_ascii_graphic) {
+        let token = pem::token(bytes)?;
+        if token.len() > TOKEN_BYTES {
             let why = format!("a token is one word of 1 to {TOKEN_BYTES} ASCII characters");
-            return Err(Unusable::new(why, "use the output of `millrace token new`"));
+            return Err(Unusable::new(why, pem::TOKEN_FIX));
         }
-        let token = Some(String::from_utf8_lossy(token).into());
+        let token = Some(token.into());
         Ok(Credentials { token, ..self })
-    }
-
-    /// The credentials of a command's flags.
-    #[doc(hidden)]
-    pub fn of_flags(
-        [ca, cert, key, token]: [Option<PathBuf>; 4],
-    ) -> Result<Credentials, CredentialsError> {
-        if cert.is_some() != key.is_some() || cert.is_some() && ca.is_none() {
-            let fix = "pass --ca-file, --cert-file and --key-file";
-            let problem = Unusable::new("it needs a CA, a certificate and its key", fix);
-            let what = "a client certificate".to_owned();
-            return Err(CredentialsError { what, problem });
-        }
-        let credentials = match ca {
-            Some(ca) => Credentials::of_files(ca, cert.zip(key).map(Into::into))?,
-            None => Credentials::default(),
-        };
-        match token {
-            Some(path) => credentials.token_file(path),
-            None => Ok(credentials),
-        }
     }
 
     /// Credentials that leave everything to `opener`.

@@ -1,4 +1,4 @@
-//! Reads certificates and keys from PEM files.
+//! Reads certificates and keys from PEM files, and tokens.
 //!
 //! Text around the PEM blocks, a byte order mark and either kind of line end are accepted. One file
 //! may hold both a key and its certificates. No error shows a file's contents.
@@ -11,6 +11,8 @@ use rustls::sign::CertifiedKey;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+
+pub(super) const TOKEN_FIX: &str = "use the output of `millrace token new`";
 
 /// Why a file is of no use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +48,16 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
         bytes.drain(..3);
     }
     Ok(bytes)
+}
+
+/// The token of a file, without the white space around it.
+pub fn token(bytes: &[u8]) -> Result<String, Unusable> {
+    let token = String::from_utf8_lossy(bytes).trim().to_owned();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let why = "it must hold a token and nothing else: one word of ASCII characters";
+        return Err(Unusable::new(why, TOKEN_FIX));
+    }
+    Ok(token)
 }
 
 /// All certificates of a file, at least one.

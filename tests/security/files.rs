@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::kit::{CERTIFIED, Plan, Site, http, wait_until};
 use crate::node::{finish, pki, text};
@@ -96,6 +97,37 @@ fn unusable_changes_are_reported_and_change_nothing() {
         problem().contains("does not name")
     });
     assert_eq!(security()["certificates"], renewed);
+}
+
+/// Writes `node.pem` and `node.key`, valid for these seconds since the Unix epoch.
+fn certify(site: &Site, from_s: u64, to_s: u64) {
+    let mut wanted = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let at = |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    (wanted.not_before, wanted.not_after) = (at(from_s), at(to_s));
+    let key = rcgen::KeyPair::generate().unwrap();
+    site.write("new.der", wanted.self_signed(&key).unwrap().der());
+    site.write("key.der", key.serialize_der());
+    pki::openssl(site.path(), "x509 -inform der -in new.der -out node.pem");
+    pki::openssl(site.path(), "pkey -inform der -in key.der -out node.key");
+}
+
+#[test]
+fn a_new_certificate_is_used_only_while_it_is_valid() {
+    let site = Site::new();
+    let [plan] = Plan::cluster(1, &format!("[tls]\nmode = \"accept\"\n{CERTIFIED}"));
+    let _node = site.start(&plan);
+    let security = || site.status(&plan, "")["security"].clone();
+    let now_s = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let before = security()["certificates"].clone();
+    certify(&site, now_s() - 7200, now_s() - 3600);
+    wait_until("it is refused", || {
+        security()["problems"].to_string().contains("has expired")
+    });
+    assert_eq!(security()["certificates"], before);
+    let begins_s = now_s() + 4;
+    certify(&site, begins_s, begins_s + 3600);
+    wait_until("it is used", || security()["certificates"] != before);
+    assert!(now_s() >= begins_s);
 }
 
 #[test]

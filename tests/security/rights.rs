@@ -17,7 +17,8 @@ use millrace::wire::frame;
 use millrace::wire::trust::{Secret, Secrets};
 
 use crate::kit::{CERTIFIED, Plan, Site, free_address, http, wait_until};
-use crate::node::{Node, PATIENCE, pki};
+use crate::node::loadgen::loadgen;
+use crate::node::{Node, PATIENCE, finish, pki, text};
 
 const ADMIN: &str = "--ca-file ca.pem --token-file admin.token";
 
@@ -358,4 +359,50 @@ fn without_rules_the_node_says_so_once_and_ignores_tokens() {
     assert_eq!(site.said(&plan).matches("NoAccessRules").count(), 1);
     let tls = site.run(&format!("status --ca-file ca.pem --node {}", plan.address));
     tls.refused(1, &["does not speak TLS"]);
+}
+
+#[test]
+fn status_names_a_node_without_rules_among_nodes_with_rules() {
+    let site = Site::new();
+    site.token("admin", "--status");
+    let [mut one, two] = Plan::cluster(1, "");
+    one.more += "[access]\nfile = \"access.toml\"\n";
+    let _nodes = [&one, &two].map(|plan| site.start(plan));
+    let status = format!("status --token-file admin.token --node {}", one.address);
+    let shown = site.run(&status);
+    let names = |id| {
+        shown
+            .out
+            .contains(&format!("node {id} has no access rules"))
+    };
+    assert!(shown.code == 1 && names(2) && !names(1), "{shown:?}");
+}
+
+#[test]
+fn a_load_without_the_right_to_report_does_not_start() {
+    let site = Site::new();
+    let (plan, _, _node) = guarded(&site, "accept");
+    let mut load = loadgen();
+    load.current_dir(site.path());
+    load.args(["run", "--token-file", "sensor.token", "--ledger", "ledger"]);
+    load.args(["--seconds", "1", "--nodes", &plan.address]);
+    let ended = finish(load);
+    let said = text(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(1), "{said}");
+    assert!(said.contains("`status` (name: sensor)"), "{said}");
+    assert!(!site.file("ledger").exists());
+}
+
+#[test]
+fn a_backup_shows_the_shard_that_it_was_refused() {
+    let site = Site::new();
+    let (plan, _, _node) = guarded(&site, "accept");
+    pki::issue(site.path(), "billing", "ca", "DNS:billing.example");
+    let run = |words: &str| site.feed(&format!("{words} --node {}", plan.address), "a");
+    run("append --shard 1 --token-file admin.token").ok();
+    let billing = "--ca-file ca.pem --cert-file billing.pem --key-file billing.key";
+    run(&format!("backup --to copy {billing}")).refused(1, &["name: billing", "`read`"]);
+    let verified = site.run("backup --verify copy").ok();
+    let ends: Vec<_> = verified.lines().map(|it| it.rsplit(", ").next()).collect();
+    assert_eq!(ends, [Some("nothing was copied"), Some("sound")]);
 }

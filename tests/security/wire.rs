@@ -174,6 +174,30 @@ fn the_right_to_mirror_is_taken_and_given(site: &Site, flags: &str, one: &Plan, 
     wait_until("mirrored again", || mirrored().contains("later"));
 }
 
+#[test]
+fn a_mirror_takes_nothing_from_a_cluster_that_its_own_rules_do_not_name() {
+    let site = Site::new();
+    site.write("access.toml", "[star]\nclusters = [1, 2]\nmirror = true\n");
+    site.token("admin", "--append --read --control");
+    site.write("mirror.toml", site.read("access.toml"));
+    let [one, two] = Plan::cluster(1, "[access]\nfile = \"access.toml\"\n");
+    let [mut mirror] = Plan::cluster(2, "[access]\nfile = \"mirror.toml\"\n");
+    mirror.more += &format!("[star]\norigin = 1\njoin = [{:?}]\n", one.address);
+    let _nodes = [&one, &two, &mirror].map(|plan| site.start(plan));
+    let flags = "--token-file admin.token";
+    make_star(&site, flags, [&one.address, &two.address], &mirror.address);
+    site.edit("mirror.toml", "[1, 2]", "[3]");
+    let shown = || site.status(&mirror, flags)["shards"][0]["star"].to_string();
+    wait_until("the mirror says why", || shown().contains("NoMirrorRight"));
+    let append = format!("append --shard 0 --node {} {flags}", one.address);
+    site.feed(&append, "later").ok();
+    thread::sleep(Duration::from_millis(500));
+    let is_mirrored = || read(&site, flags, &mirror).contains("later");
+    assert!(!is_mirrored());
+    site.edit("mirror.toml", "[3]", "[1]");
+    wait_until("mirrored again", is_mirrored);
+}
+
 fn read(site: &Site, flags: &str, at: &Plan) -> String {
     site.run(&format!("read --shard 0 --node {} {flags}", at.address))
         .out

@@ -106,6 +106,7 @@ const ROWS: &[Row] = &[
             "faults",
             "admin",
             "security",
+            "transport",
             "background",
         ],
     ),
