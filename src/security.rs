@@ -49,6 +49,8 @@ pub struct Security {
     denials: Mutex<BTreeMap<(String, &'static str), u64>>,
     failed_handshakes: AtomicU64,
     plain_requests: AtomicU64,
+    /// Requests that the rule for `anonymous` allowed.
+    anonymous_requests: AtomicU64,
 }
 
 impl Security {
@@ -77,6 +79,7 @@ impl Security {
             denials: Mutex::default(),
             failed_handshakes: AtomicU64::new(0),
             plain_requests: AtomicU64::new(0),
+            anonymous_requests: AtomicU64::new(0),
         })
     }
 
@@ -196,6 +199,10 @@ impl Security {
         *lock(&self.denials).entry(key).or_default() += 1;
     }
 
+    fn count_anonymous(&self) {
+        self.anonymous_requests.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Counts a TLS handshake that an accepted connection did not complete.
     pub fn count_failed_handshake(&self) {
         self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
@@ -226,6 +233,7 @@ impl Security {
             "certificates": certificates.collect::<Vec<_>>(),
             "failed_handshakes": self.failed_handshakes.load(Ordering::Relaxed),
             "plain_http_requests": self.plain_requests.load(Ordering::Relaxed),
+            "anonymous_requests": self.anonymous_requests.load(Ordering::Relaxed),
             "rules_version": self.rules_version(),
             "denials": denials.collect::<Vec<_>>(),
             "problems": problems.into_iter().flatten().collect::<Vec<_>>(),

@@ -115,6 +115,10 @@ fn lines_behind_a_refused_one_are_counted() {
     let output = case.append(endless, Stdio::piped());
     let words = ["0 records appended, 2 failed (plus any further input)"];
     ends(&output, 1, &words);
+    // Nor is one that keeps coming.
+    let stream = "head -c 2000000 /dev/zero; for n in $(seq 300); do echo; sleep 0.1; done";
+    let output = case.append(stream, Stdio::piped());
+    ends(&output, 1, &["failed (plus any further input)"]);
 }
 
 /// The nodes say what a batch may take; nothing here has a bound of its own below it.

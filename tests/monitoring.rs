@@ -170,6 +170,16 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
     }
 }
 
+#[test]
+fn the_page_works_with_a_password_in_its_address() {
+    let set = Set::of(1);
+    let _node = set.start(0);
+    if let Some(browser) = Browser::start() {
+        browser.open(&format!("http://any:token@{}/", set.admin(0)));
+        browser.wait_for("Node 1 is well");
+    }
+}
+
 /// The page as an operator sees it while a node is killed and comes back.
 #[test]
 fn the_page_shows_a_node_that_is_killed_and_back() {

@@ -33,7 +33,7 @@ const IDLE: Duration = Duration::from_millis(50);
 const GRACE: Duration = Duration::from_secs(2);
 /// Exit code of an interrupted command, by shell convention.
 const INTERRUPTED_CODE: u8 = 130;
-/// How long to wait for the remaining input in order to count unsent lines.
+/// How long unsent lines are counted. The input may never end.
 const REST: Duration = Duration::from_secs(1);
 
 /// Arguments of `append`.
@@ -301,18 +301,15 @@ fn send_lines(
     }
 }
 
-/// Counts the lines that were not sent. Returns false if the input stays open but idle for `REST`.
+/// Counts the lines that were not sent. Returns false if the input does not end within `REST`.
 fn count_rest(lines: &Lines, counts: &mut Counts) -> bool {
-    let mut until = Instant::now() + REST;
-    loop {
-        match lines.next(until.saturating_duration_since(Instant::now())) {
-            Next::Line(line) => {
-                counts.failed += u64::from(!matches!(line, Line::Failed(_)));
-                until = Instant::now() + REST;
-            }
+    let until = Instant::now() + REST;
+    while Instant::now() < until && !is_interrupted() {
+        match lines.next(IDLE) {
+            Next::Line(line) => counts.failed += u64::from(!matches!(line, Line::Failed(_))),
             Next::End => return true,
-            Next::Waiting if is_interrupted() || Instant::now() >= until => return false,
             Next::Waiting => {}
         }
     }
+    false
 }

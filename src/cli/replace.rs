@@ -82,9 +82,13 @@ fn tell_all(config: &Config, security: &Security) -> Result<(), Failure> {
     }
     let (told, needed) = (all - 1 - refused.len(), (all / 2 + 1).min(all - 1));
     if told < needed {
+        let hosts = match config.tls.node_ca_file {
+            Some(_) => ". This node's certificate must name both its old and its new host",
+            None => "",
+        };
         let text = format!(
             "{told} nodes accept the new disk, {needed} are needed; fix: see above, then repeat \
-             the command"
+             the command{hosts}"
         );
         return Err(Failure::Failed(text));
     }

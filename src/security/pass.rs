@@ -80,13 +80,16 @@ impl Pass {
             self.found = security.rules().map(|rules| (version, self.find(&rules)));
         }
         let rule = self.found.as_ref().and_then(|(_, rule)| rule.as_ref());
+        let name = rule.map_or(ANONYMOUS, |rule| rule.name());
         if rule.is_some_and(|rule| rule.allows(need)) {
+            if name == ANONYMOUS {
+                security.count_anonymous();
+            }
             if matches!(need, Need::Read(_) | Need::Mirror) {
                 self.lasting.insert(need);
             }
             return Ok(());
         }
-        let name = rule.map_or(ANONYMOUS, |rule| rule.name());
         let (name, code) = match need {
             _ if name == ANONYMOUS && self.token.is_some() => (UNKNOWN, Code::WrongToken),
             Need::Mirror => (name, Code::NoMirrorRight),

@@ -406,3 +406,20 @@ fn a_backup_shows_the_shard_that_it_was_refused() {
     let ends: Vec<_> = verified.lines().map(|it| it.rsplit(", ").next()).collect();
     assert_eq!(ends, [Some("nothing was copied"), Some("sound")]);
 }
+
+#[test]
+fn only_callers_without_a_name_count_as_anonymous() {
+    let site = Site::new();
+    site.write("access.toml", "[anonymous]\nappend = true\n");
+    site.token("admin", "--append --status");
+    let [plan] = Plan::cluster(1, "[access]\nfile = \"access.toml\"\n");
+    let _node = site.start(&plan);
+    let named = "--token-file admin.token";
+    let count_after = |flags: &str| {
+        let append = format!("append --node {} {flags}", plan.address);
+        site.feed(&append, "a").ok();
+        site.status(&plan, named)["security"]["anonymous_requests"].as_u64()
+    };
+    assert_eq!(count_after(named), Some(0));
+    assert!(count_after("") > Some(0));
+}

@@ -36,6 +36,9 @@ pub(super) fn security(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         "HTTP requests without TLS",
         rows,
     )?;
+    let rows = one(&status["anonymous_requests"]);
+    let help = "Requests that the rule for anonymous allowed";
+    page.counter("anonymous_requests", None, help, rows)?;
     let rows = each("denials", &["name", "right"], "count");
     let help = "Requests that the access rules refused";
     page.counter("access_denials", None, help, rows)
