@@ -71,15 +71,24 @@ fn a_flag_that_there_is_not_is_refused() {
     }
 }
 
-/// Runs `scripts/check`, except for mutants, with a fake cargo. The fake records its arguments and
-/// fails if they begin with `failing`. Returns the output and the cargo calls, one per line.
+/// Runs `scripts/check`, except for mutants, with a fake cargo and setup. A fake records its
+/// arguments and fails if they begin with `failing`. Returns the output and the calls.
 fn gate(failing: &str) -> (Output, String) {
     let tools = tools();
     let asked = tools.path().join("asked");
     let cargo =
         "#!/bin/bash\necho \"$* ${RUSTDOCFLAGS-}\" >>\"$ASKED\"\n[[ \"$*\" != \"$FAILING\"* ]]\n";
+    let [real, copy] =
+        [env!("CARGO_MANIFEST_DIR").as_ref(), tools.path()].map(|root: &Path| root.join("scripts"));
+    fs::create_dir(&copy).expect("made");
+    for name in ["check", "lib"] {
+        std::os::unix::fs::symlink(real.join(name), copy.join(name)).expect("linked");
+    }
     for (name, text) in [
         ("cargo", cargo),
+        ("scripts/setup", cargo),
+        ("openssl", "#!/bin/bash\n"),
+        ("python3", "#!/bin/bash\n"),
         ("cc", "#!/bin/bash\n"),
         ("git", "#!/bin/bash\n"),
     ] {
@@ -87,7 +96,7 @@ fn gate(failing: &str) -> (Output, String) {
         fs::write(&path, text).expect("written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("ours");
     }
-    let check = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/check");
+    let check = copy.join("check");
     let list = run(&check, "--list");
     let list = text(&list.stdout);
     let phases = list.lines().filter_map(|line| line.split(' ').next());
@@ -119,6 +128,7 @@ fn the_gate_lets_no_warning_and_no_failing_test_through() {
             "clippy --locked",
             format!("clippy {whole} --all-targets --all-features -- -D warnings"),
         ),
+        ("--store", "--store".to_owned()),
         ("test --locked", format!("test {whole} --no-fail-fast")),
         (
             "doc --locked",

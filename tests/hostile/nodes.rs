@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use millrace::client::driver::Credentials;
 use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ReadLevel, ShardId};
-use millrace::wire::body::{Append, Body, Status};
+use millrace::wire::body::{Append, Body, Metadata, PROTOCOL, Status};
 use millrace::wire::code::Code;
 
 use crate::frames;
@@ -257,12 +257,15 @@ pub struct Witness {
 
 impl Witness {
     pub fn new(nodes: &Nodes, shard: u16) -> Witness {
-        Witness {
+        let mut witness = Witness {
             wire: Wire::open(&nodes.leader(shard).1),
             shard,
             number: 0,
             appended: 0,
-        }
+        };
+        // A node closes a connection whose first frame is late.
+        witness.ask(Metadata { protocol: PROTOCOL }, &[]);
+        witness
     }
 
     fn ask(&mut self, body: impl Into<Body>, payload: &[u8]) -> Answer {
