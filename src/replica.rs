@@ -377,7 +377,7 @@ impl Replica {
     }
 
     /// Fetches damaged blocks from another member, unless a fetch is in flight.
-    pub fn repair(&mut self, now: Time, damaged: &[Damaged]) {
+    pub fn repair(&mut self, now: Time, damaged: &[Damaged], log: &dyn LogView) {
         self.look(now);
         let follows = self.leader.phase() == Phase::Idle;
         let sources = if follows {
@@ -388,7 +388,7 @@ impl Replica {
         let to_leader = follows && self.follower.reported().is_open;
         let state = &mut self.state;
         if let Some(block) = self.repairs.advance(damaged, &sources, to_leader, state) {
-            self.leader.on_unrepairable(block, state);
+            self.leader.on_unrepairable(block, state, log);
         }
     }
 

@@ -69,6 +69,14 @@ fn swarm_of_seeds() {
     }
 }
 
+/// A fixed leader forgets a commit in a crash. A block of it is damaged there, and trimmed on the
+/// other nodes.
+#[test]
+fn a_leader_opens_its_epoch_past_damage_that_the_others_have_trimmed() {
+    let (result, _) = run(long::seed_of::<0>, 1892, 0);
+    assert_eq!(result.err().map(|verdict| verdict.to_string()), None);
+}
+
 /// The swarm for as long as it is given, on all cores.
 #[test]
 #[ignore = "scripts/simulate runs it"]

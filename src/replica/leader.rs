@@ -586,10 +586,13 @@ impl Leader {
     }
 
     /// No reachable member can supply this damaged block. If it is uncommitted, commits stall.
-    pub fn on_unrepairable(&mut self, block: BlockNo, state: &mut State) {
+    pub fn on_unrepairable(&mut self, block: BlockNo, state: &mut State, log: &dyn LogView) {
         if block < state.high_watermark() || !matches!(self.phase(), Phase::Settling | Phase::Open)
         {
             return;
+        }
+        if let Some(end) = self.committed_past_trimmed(block, state, log) {
+            return state.commit(end);
         }
         let why = format!("block {block} is damaged, and no reachable member has a copy");
         let mut successors = self.repair_sources();
@@ -605,6 +608,26 @@ impl Leader {
         } else if successors.len() >= state.config().majority() {
             self.step_down(&why, state);
         }
+    }
+
+    /// The high watermark of a voter that has trimmed `block`. Only committed blocks are trimmed,
+    /// and this node holds all of those, so it has merely forgotten the commit in a crash.
+    fn committed_past_trimmed(
+        &self,
+        block: BlockNo,
+        state: &State,
+        log: &dyn LogView,
+    ) -> Option<BlockNo> {
+        let is_voter =
+            |m: &&Member| m.stage() == Stage::Promised && m.link().diverged_at().is_none();
+        let positions = self
+            .members
+            .iter()
+            .filter(is_voter)
+            .filter_map(Member::position);
+        let trimmed = positions.filter(|at| block < at.log_start && !state.config().mesh);
+        let ends = trimmed.map(|at| at.committed_end.max(at.log_start));
+        ends.filter(|end| *end <= log.log_end()).max()
     }
 
     pub fn hands_over(&self) -> bool {

@@ -46,7 +46,7 @@ impl Repair {
             if cx.star.is_mirror() {
                 cx.replica.repair_mirror(&wanted, &cx.star.repair_sources());
             } else {
-                cx.replica.repair(now, &wanted);
+                cx.replica.repair(now, &wanted, &View(&cx.log));
             }
         }
         shrunk

@@ -84,7 +84,7 @@ impl Asked {
 }
 
 /// Runs one seed with `MEMBERS` nodes, or with a random number of nodes if that is 0.
-fn seed_of<const MEMBERS: usize>(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+pub fn seed_of<const MEMBERS: usize>(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut rng = Rng::new(seed);
     let members = match MEMBERS {
         0 => *rng.pick(&[3, 3, 5]),
