@@ -3,7 +3,7 @@
 //!
 //! Run with `cargo bench --bench formats`. Throughput is in bytes of block or batch, on one core.
 //! The input size decides whether the data fits in the cache. Every block passes this check before
-//! a follower writes it (H-52), so its rate bounds replication on a core.
+//! a follower writes it, so its rate bounds replication on a core.
 
 use criterion::{Criterion, Throughput};
 use millrace::limits::{BATCH_HEADER, BLOCK_HEADER};

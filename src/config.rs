@@ -117,7 +117,7 @@ pub enum Kind {
     /// Each shard has one log. One node leads it, and the others follow.
     Set,
     /// Each shard has one log per node. A node leads its own log and follows the logs of all other
-    /// nodes (S-3, S-36).
+    /// nodes.
     Mesh,
 }
 

@@ -157,18 +157,18 @@ pub const EPOCHS_HELD: usize = 1024;
 pub const HEARTBEAT_MS: u64 = 100;
 
 /// Heartbeats between two checks that an idle follower's log matches the leader's. That is 5 s, so
-/// divergence is reported within seconds.
+/// divergence is reported within seconds.
 pub const HEARTBEATS_TO_COMPARE: u32 = 50;
 
 /// Time without any frame from a peer after which its link counts as disconnected
-/// (`rpc_timeout_ms`, S-167).
+/// (`rpc_timeout_ms`).
 pub const RPC_TIMEOUT_MS: u64 = 5_000;
 
 /// Default for `catch_up_bytes_per_s`, over all logs of a node. It leaves most of the disk and the
 /// network to live traffic.
 pub const CATCH_UP_BYTES_PER_S: u64 = 64 << 20;
 
-/// Longest time between two attempts to connect (`retry_backoff_ms`, S-168).
+/// Longest time between two attempts to connect (`retry_backoff_ms`).
 pub const RETRY_BACKOFF_MS: u64 = 1_000;
 
 /// Pause before the first retry of a connection; it doubles up to `retry_backoff_ms`. A restarted

@@ -1,7 +1,7 @@
 //! A *link* carries blocks to one follower or mirror. It has flow control, backoff and a status.
 //!
 //! [`Link`] is the sender's side. It keeps `next` (to send) apart from `matched` (acknowledged),
-//! and an ack never moves either back (D-S1). On a new connection or after a refusal the link
+//! and an ack never moves either back. On a new connection or after a refusal the link
 //! *probes*: one frame is in flight until it is acknowledged. Then it *streams* as credit allows.
 //! Each link has its own bounded queue, so a slow receiver does not delay the others.
 //!

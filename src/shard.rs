@@ -616,7 +616,7 @@ impl ReplicatedLog {
     }
 
     /// The only path from a peer to the disk. Checks every CRC and the padding of a run, then
-    /// carries out the verdict of `replica`, which is final (H-88).
+    /// carries out the verdict of `replica`, which is final.
     fn on_run(
         &mut self,
         now: Time,

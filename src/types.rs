@@ -146,7 +146,7 @@ impl Level {
         }
     }
 
-    /// The level with this wire number; `None` for an unknown number (S-18).
+    /// The level with this wire number; `None` for an unknown number.
     pub fn from_number(number: u8) -> Option<Level> {
         Level::ALL
             .into_iter()

@@ -155,7 +155,6 @@ fn a_node_alone_tells_what_it_did() {
     );
 }
 
-/// S-11 S-25 S-33 S-34 S-35 Q-23
 #[test]
 fn the_four_statuses_can_be_told_apart_and_links_paused() {
     let set = Set::of(3);
@@ -198,7 +197,6 @@ fn the_four_statuses_can_be_told_apart_and_links_paused() {
     assert!(link["cause"] == "" && link["last_error"] != "", "{link}");
 }
 
-/// S-158 S-159 S-160 S-161
 #[test]
 fn what_each_link_takes_is_told() {
     let set = Set::of(2);
@@ -358,7 +356,6 @@ fn a_taken_port_is_refused_by_its_key() {
     node::refuses(command, &["node.admin", &set.admin(0), "in use"]);
 }
 
-/// H-79
 #[test]
 fn lines_are_json_with_an_entry_of_the_catalogue_and_a_normal_start_is_calm() {
     let set = Set::of(2);
@@ -397,8 +394,6 @@ fn lines_are_json_with_an_entry_of_the_catalogue_and_a_normal_start_is_calm() {
 
 /// A node of a set reports itself unhealthy after a few seconds if it leads a log that cannot
 /// commit, or follows a silent leader.
-///
-///
 #[test]
 fn a_node_that_cannot_commit_or_hears_no_leader_is_unwell() {
     let set = Set::of(3);

@@ -120,7 +120,6 @@ impl Case {
     }
 }
 
-///
 #[test]
 fn records_written_over_http_are_read_back() {
     let case = Case::new("", &[]);
@@ -168,7 +167,6 @@ fn records_written_over_http_are_read_back() {
     }
 }
 
-///
 #[test]
 fn programs_that_append_write_to_the_same_entries() {
     let case = Case::new("", &[]);
@@ -225,7 +223,6 @@ fn labels_are_changed() {
     }
 }
 
-///
 #[test]
 fn records_are_found_by_time_and_label() {
     let case = Case::new("", &[]);

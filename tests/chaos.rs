@@ -83,8 +83,8 @@ fn run(flags: &[&str]) -> (String, String, Option<i32>) {
     (said, all, output.status.code())
 }
 
-/// H-78, Q-5, Q-22, Q-31, Q-32: every answer to a client stays true through kills, suspensions,
-/// partitions, slow links and full disks under load.
+/// Every answer to a client stays true through kills, suspensions, partitions, slow links and full
+/// disks under load.
 #[test]
 fn what_clients_were_told_survives_everything() {
     let Some(said) = chaos(&["--seconds", "30", "--seed", "1"]) else {
@@ -99,7 +99,7 @@ fn what_clients_were_told_survives_everything() {
     }
 }
 
-/// leaders change one after the other under load, and no account of credit is wrong.
+/// Leaders change one after the other under load, and no account of credit is wrong.
 #[test]
 fn leaders_change_under_load() {
     let Some(said) = chaos(&["--leader-changes", "10", "--rate", "1200"]) else {

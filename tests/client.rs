@@ -73,8 +73,6 @@ fn values(messages: &[Message]) -> Vec<String> {
 }
 
 /// At every ack level, the next local read from a node returns the record that this node acked.
-///
-/// S-146
 #[test]
 fn a_record_acked_on_a_node_is_read_there() {
     let one = One::start();
@@ -107,8 +105,6 @@ fn a_record_acked_on_a_node_is_read_there() {
 }
 
 /// One reader and one producer live through restarts of their node: each record once, forward.
-///
-/// S-147
 #[test]
 fn a_reader_never_goes_back_over_a_restart() {
     let mut one = One::start();
@@ -425,8 +421,6 @@ fn json(number: usize) -> String {
 
 /// The same records plain and compressed: the bytes on the links to the followers fall by the
 /// payload's ratio, no node encodes a record, and every node gives back the same content.
-///
-/// H-2
 #[test]
 fn compressed_batches_cross_the_set_as_they_are() {
     const RECORDS: usize = 20_000;
@@ -484,8 +478,7 @@ fn compressed_batches_cross_the_set_as_they_are() {
     }
 }
 
-/// M-43: nothing of a transaction is in the log before its commit, and no other record
-/// lands inside it.
+/// Nothing of a transaction is in the log before its commit, and no other record lands inside it.
 #[test]
 fn a_transaction_is_appended_whole_or_not_at_all() {
     let mut one = One::with("max_block_records = 100\n");

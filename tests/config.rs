@@ -102,7 +102,6 @@ fn star_keys_come_from_the_file_the_environment_or_flags() {
     refuses(bare, &["star.join", "MILLRACE_STAR_JOIN", "write a list"]);
 }
 
-/// S-162 S-163 S-164 S-165 S-167 S-168
 #[test]
 fn the_preset_shanghai_has_the_sources_numbers() {
     let place = Place::new();
@@ -213,7 +212,6 @@ fn a_value_of_the_wrong_type_is_refused_by_its_key() {
     );
 }
 
-/// S-169 S-171 D-S11 Q-30
 #[test]
 fn contradictions_name_both_keys() {
     let place = Place::new();

@@ -134,8 +134,6 @@ fn fill(node: &Node, place: &Place, files: usize) {
 
 /// The error names the missing segment, not the intact one before it. The node detects this at
 /// start-up. If the file vanishes later, the read that needs it reports and counts the error.
-///
-/// H-78
 #[test]
 fn a_segment_that_is_gone_is_named() {
     let place = Place::new();

@@ -31,7 +31,6 @@ fn store() -> Store {
     store
 }
 
-///
 #[test]
 fn a_filter_decides_what_arrives_and_labels_follow() {
     let store = store();
@@ -83,10 +82,7 @@ fn a_filter_decides_what_arrives_and_labels_follow() {
     assert_eq!(labels, [false, true, false, true, true]);
 }
 
-/// R-61, reductstore 427, absmach/export 28, nats-server 6468: a backlog waited for a new
-/// record.
-///
-///
+/// Users of ReductStore and NATS reported that a backlog waited for a new record.
 #[test]
 fn a_backlog_drains_without_a_new_record() {
     let mut store = store();
@@ -99,7 +95,7 @@ fn a_backlog_drains_without_a_new_record() {
     wait_until("the loss of the target is noticed", PATIENCE, || {
         edge.task("copy")["status"] == "disconnected"
     });
-    // the same references in the same order.
+    // The same references in the same order.
     let ring = edge.ring("camera-1", "copy");
     assert!(
         ring.starts_with("500 of 360000 references pending\nwrite 1\n"),
@@ -118,8 +114,6 @@ fn a_backlog_drains_without_a_new_record() {
 }
 
 /// reductstore 422: a record whose request was cut stayed unfinished, and 409 counted as delivered.
-///
-///
 #[test]
 fn cut_requests_lose_nothing() {
     let store = store();
@@ -134,9 +128,7 @@ fn cut_requests_lose_nothing() {
     assert!(!log.contains("orrupted"), "{log}");
 }
 
-/// R-90, reductstore 1340: a busy target dropped whole batches.
-///
-///
+/// Users of ReductStore reported that a busy target dropped whole batches.
 #[test]
 fn temporary_refusals_lose_nothing() {
     let store = store();
@@ -164,8 +156,6 @@ fn temporary_refusals_lose_nothing() {
 }
 
 /// What falls out of a full queue is counted, and sent once there is room again.
-///
-///
 #[test]
 fn an_overflow_is_counted_and_made_good() {
     let mut store = store();
@@ -196,7 +186,6 @@ fn an_overflow_is_counted_and_made_good() {
     });
 }
 
-///
 #[test]
 fn a_line_that_is_slow_and_loses_packets_carries_everything() {
     let store = store();
@@ -237,8 +226,6 @@ fn a_restart_while_a_full_queue_drains_loses_nothing() {
 }
 
 /// reductstore 898, 1048, 425: a kill or a restart broke the queue file.
-///
-///
 #[test]
 fn kills_of_either_side_lose_nothing() {
     let mut store = store();
@@ -264,9 +251,7 @@ fn kills_of_either_side_lose_nothing() {
     assert_has(&store, "camera-1", 1..=end);
 }
 
-/// R-89, vector 17644, 16231: a damaged buffer kept the process from starting.
-///
-///
+/// Users of Vector reported that a damaged buffer kept the process from starting.
 #[test]
 fn a_lost_index_and_a_damaged_queue_lose_nothing() {
     let mut store = store();
@@ -354,9 +339,7 @@ fn a_lost_index_forgets_no_record_that_is_not_in_a_queue() {
     assert_has(&store, "camera-2", 1..=10);
 }
 
-/// R-81, vector 22064, 19938: one dead sink stopped all sinks and then the source.
-///
-///
+/// Users of Vector reported that one dead sink stopped all sinks and then the source.
 #[test]
 fn a_dead_target_harms_no_other_task() {
     let store = store();
@@ -375,7 +358,7 @@ fn a_dead_target_harms_no_other_task() {
     assert_eq!(store.records("central", "even/camera-1").len(), 250);
     assert_eq!(edge.task("dead")["pending"], 500);
 
-    // what a task still had to send goes with it, and is counted.
+    // What a task still had to send goes with it, and is counted.
     let ring = edge.place.data().join("edge/camera-1/dead.log");
     let refused = edge.ends(&["forward", "remove", "dead"]);
     assert_eq!(refused.status.code(), Some(1));
@@ -395,9 +378,7 @@ fn a_dead_target_harms_no_other_task() {
     assert!(!ring.exists());
 }
 
-/// fluent-bit 7887, 2412: dropped records were not counted.
-///
-///
+/// Users of Fluent Bit reported that dropped records were not counted.
 #[test]
 fn what_retention_takes_is_counted_exactly() {
     let mut store = store();
@@ -406,7 +387,7 @@ fn what_retention_takes_is_counted_exactly() {
     edge.append("camera-1", 1..=1000);
     edge.wait_until_sent("copy", 1000);
     store.stop();
-    // there is a warning before anything is lost.
+    // There is a warning before anything is lost.
     edge.append("camera-1", 1001..=2000);
     wait_until("it is known how long they stay", PATIENCE, || {
         edge.task("copy")["trimmed_in_s"].as_f64() > Some(0.0)
@@ -427,7 +408,7 @@ fn what_retention_takes_is_counted_exactly() {
     assert!(trimmed > 1000 && stored > 1000, "{trimmed} {stored}");
     assert_eq!(stored + trimmed, 12_000);
     assert_eq!(task["counts"]["delivered"], stored);
-    // what the source forgets stays at the target.
+    // What the source forgets stays at the target.
     let first = edge.run(&["read", "--entry", "camera-1", "--to-time", "1000us"]);
     assert_eq!(first, "");
     assert_eq!(store.records("central", "camera-1")[0].time, 1);
@@ -488,9 +469,7 @@ fn records_that_replace_a_truncated_tail_are_forwarded() {
     assert_has(&store, "camera-2", 1..=10);
 }
 
-/// R-82, A new task does not send what was there before; a backfill does, and may be repeated.
-///
-///
+/// A new task does not send what was there before; a backfill does, and may be repeated.
 #[test]
 fn records_from_before_a_task_are_copied_on_order() {
     let store = store();
@@ -561,7 +540,7 @@ fn two_edges_with_one_name_are_told_apart() {
     assert_has(&store, "camera-1", 1..=300);
 }
 
-/// Q-29, mosquitto 2256: after its queue had been full once, a bridge never connected again.
+/// Users of Mosquitto reported that a bridge never connected again after its queue had been full.
 #[test]
 fn a_queue_that_was_full_delivers_again_each_time() {
     let store = store();
@@ -624,7 +603,7 @@ fn a_single_record_follows_a_restart_of_the_target() {
     long::follow_restarts(5);
 }
 
-/// each entry has a queue of its own.
+/// Each entry has a queue of its own.
 #[test]
 fn a_full_queue_leaves_those_of_other_entries_alone() {
     let mut store = store();
@@ -648,7 +627,7 @@ fn a_full_queue_leaves_those_of_other_entries_alone() {
     }
 }
 
-/// a refused append is not forwarded.
+/// A refused append is not forwarded.
 #[test]
 fn only_what_was_acknowledged_is_queued() {
     let store = store();

@@ -45,7 +45,6 @@ fn blocks() {
     play_all("block", fuzz::block::play);
 }
 
-///
 #[test]
 fn files_that_somebody_changed() {
     play_all("files", fuzz::files::play);

@@ -80,8 +80,6 @@ fn attack_port(nodes: &Nodes, node: usize, core: u16, shard: u16) -> (Tally, u64
 }
 
 /// Every frame of every type on every port of a node that is a cluster by itself.
-///
-/// S-42, S-43, D-S5, S-180
 #[test]
 fn clients_of_a_single_node() {
     let start = std::time::Instant::now();
@@ -108,8 +106,6 @@ fn clients_of_a_single_node() {
 }
 
 /// Every frame of every type on every port of the nodes of a set: leaders and others.
-///
-/// S-42, S-43
 #[test]
 fn clients_of_a_set() {
     let start = std::time::Instant::now();
@@ -143,8 +139,6 @@ fn clients_of_a_set() {
 }
 
 /// A member that dials: Hellos that do not fit, frames that are none, blocks that lie.
-///
-/// S-42, S-45, S-64, S-180, S-187, H-53
 #[test]
 fn a_member_that_dials() {
     let start = std::time::Instant::now();
@@ -173,8 +167,6 @@ fn a_member_that_dials() {
 }
 
 /// A member that is dialed: answers that are none, and answers that lie.
-///
-/// S-42
 #[test]
 fn a_member_that_is_dialed() {
     let start = std::time::Instant::now();
@@ -197,8 +189,6 @@ fn a_member_that_is_dialed() {
 /// An impostor knows everything about the cluster except its secret. It poses as a member on
 /// inbound and outbound connections. No frame takes effect before authentication completes, and
 /// stalled handshakes time out. Clients need no authentication and are served throughout.
-///
-/// S-172, S-173, S-174
 #[test]
 fn a_member_that_does_not_know_the_secret() {
     let start = std::time::Instant::now();

@@ -149,9 +149,8 @@ fn balance(node: &Node, origins: usize) -> i64 {
     100 + amounts.sum::<i64>()
 }
 
-/// S-1, S-4, S-19, S-138, S-149, S-150: node 1 takes a deposit of 50, node 2 a withdrawal of 30
-/// while they cannot reach each other. Both records have the same offset, both are kept, and both
-/// nodes come to 120.
+/// Node 1 takes a deposit of 50, node 2 a withdrawal of 30 while they cannot reach each other. Both
+/// records have the same offset, both are kept, and both nodes come to 120.
 #[test]
 fn the_bank_converges_to_120() {
     let mesh = Mesh::new(2);
@@ -167,7 +166,7 @@ fn the_bank_converges_to_120() {
     mesh.cut(false);
     wait_until_equal(&[one, two]);
     assert_eq!((balance(one, 2), balance(two, 2)), (120, 120));
-    // S-18: a quorum on the same log, now that there is one.
+    // A quorum on the same log, now that there is one.
     append(one, b"7\n", &["--level", "quorum"]);
     assert_eq!(balance(two, 2), 127);
     for node in nodes {
@@ -192,9 +191,8 @@ fn segments(data: &Path, origin: usize) -> Vec<(String, Vec<u8>)> {
     found
 }
 
-/// S-3, S-22, S-36, S-143, D-S12, D-S17: three nodes write concurrently, then during a partition.
-/// One is killed and comes back first, alone. In the end every node has every origin's records in
-/// that origin's order, byte for byte.
+/// Three nodes write concurrently, then during a partition. One is killed and comes back first,
+/// alone. In the end every node has every origin's records in that origin's order, byte for byte.
 #[test]
 fn three_nodes_write_through_a_partition_and_a_kill() {
     let mesh = Mesh::new(3);
@@ -271,9 +269,8 @@ fn wait_for(what: &str, mut is: impl FnMut() -> bool) {
     }
 }
 
-/// S-30: node 2 cannot open the log of origin 1. That log stays closed and its link fails
-/// permanently. Node 2 still leads its own log and follows origin 3. Origin 1 still replicates to
-/// node 3.
+/// Node 2 cannot open the log of origin 1. That log stays closed and its link fails permanently.
+/// Node 2 still leads its own log and follows origin 3. Origin 1 still replicates to node 3.
 #[test]
 fn a_failing_link_of_a_follower_stops_neither_its_other_links_nor_its_log() {
     let mesh = Mesh::new(3);

@@ -63,7 +63,6 @@ fn forbid_io_uring() -> std::io::Result<()> {
     }
 }
 
-///
 #[test]
 fn io_uring_forbidden() {
     let place = Place::new();
@@ -250,7 +249,7 @@ fn a_check_takes_a_directory_that_a_start_would_create() {
     refuses(command, &["must be a directory that this user can write"]);
 }
 
-/// a limit of open files that cannot carry the logs is refused, by `check` as well.
+/// A limit of open files that cannot carry the logs is refused, by `check` as well.
 #[test]
 fn too_few_open_files() {
     let place = Place::new();

@@ -123,7 +123,6 @@ fn digests(directory: &Path) -> BTreeMap<PathBuf, (u64, SystemTime, u32)> {
     found
 }
 
-/// S-121, S-127, Q-26, H-63, H-64, H-71
 #[test]
 fn three_nodes_survive_kills_under_load() {
     let outcome = kills::carry_out(&kills::Plan {
@@ -135,8 +134,6 @@ fn three_nodes_survive_kills_under_load() {
 }
 
 /// What the client packed travels, lies and is proven packed; keyed and random records too.
-///
-/// H-58, H-4, H-14, H-34, H-35
 #[test]
 fn packed_batches_travel_and_stay_as_the_client_made_them() {
     let mut cluster = Cluster::start(3);
@@ -185,8 +182,6 @@ fn packed_batches_travel_and_stay_as_the_client_made_them() {
 }
 
 /// All nodes are killed at one instant, twice in one run; every acked record is on every node.
-///
-///
 #[test]
 fn all_nodes_lose_power_at_once() {
     let mut cluster = Cluster::start(3);
@@ -218,8 +213,6 @@ fn all_nodes_lose_power_at_once() {
 /// A node that followed two logs and led a third restarts with an empty directory. With only one
 /// peer up, it does not count toward a majority. With both up, it copies all logs verbatim and
 /// counts again.
-///
-///
 #[test]
 fn a_blank_disk_is_refilled() {
     let mut cluster = Cluster::start(3);
@@ -280,8 +273,6 @@ fn a_blank_disk_is_refilled() {
 }
 
 /// A clean stop and a start between writing and reading; a follower does not get again what it has.
-///
-/// S-2, S-124, Q-30
 #[test]
 fn restart_keeps_the_log() {
     const COUNT: usize = 20_000;

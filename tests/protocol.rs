@@ -109,7 +109,6 @@ fn bytes_that_are_no_frame_are_answered_and_end_the_connection() {
     });
 }
 
-/// S-43, H-33
 #[test]
 fn an_unknown_frame_is_skipped_and_the_connection_goes_on() {
     with_node(|node| {
@@ -125,7 +124,6 @@ fn an_unknown_frame_is_skipped_and_the_connection_goes_on() {
     });
 }
 
-/// S-42
 #[test]
 fn a_frame_of_the_other_direction_is_answered_and_ends_the_connection() {
     with_node(|node| {
@@ -141,7 +139,7 @@ fn a_frame_of_the_other_direction_is_answered_and_ends_the_connection() {
     });
 }
 
-/// S-18: an unknown level is refused before anything is appended.
+/// An unknown level is refused before anything is appended.
 #[test]
 fn a_refused_append_leaves_the_connection_as_it_was() {
     with_node(|node| {
@@ -173,7 +171,6 @@ fn a_refused_append_leaves_the_connection_as_it_was() {
     });
 }
 
-/// S-187
 #[test]
 fn another_version_of_the_protocol_is_refused_with_both_numbers() {
     with_node(|node| {
@@ -190,7 +187,6 @@ fn another_version_of_the_protocol_is_refused_with_both_numbers() {
     });
 }
 
-/// S-187 S-45
 #[test]
 fn a_hello_that_does_not_fit_is_refused_with_both_values() {
     let hello = Hello {

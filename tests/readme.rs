@@ -39,7 +39,7 @@ fn quoted(text: &str) -> Vec<String> {
     parts.map(str::to_owned).collect()
 }
 
-/// S-12, S-148, S-151, S-176: the limits that nobody may learn from a loss.
+/// The limits that nobody may learn from a loss.
 #[test]
 fn the_readme_says_what_is_not_promised() {
     let text = plain(&page("README.md")) + &plain(&all_pages());

@@ -375,7 +375,6 @@ fn place_of(
     (name.clone(), at + pick(range), at)
 }
 
-/// H-21, H-49, H-50, H-78, Q-4, Q-8.
 #[test]
 fn a_flipped_bit_in_any_part_is_repaired() {
     let mut set = Set::start();

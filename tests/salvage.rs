@@ -299,8 +299,6 @@ impl Pair {
 /// Both nodes were restored from a backup at different times, so each has committed records that
 /// the other lacks. The link reports the divergence and nothing is discarded automatically. The
 /// tool shows where the logs diverge, and the operator resolves it.
-///
-/// S-133, S-139, S-140, S-141
 #[test]
 fn logs_that_differ_are_shown_and_settled() {
     let pair = Pair::new();

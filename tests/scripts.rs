@@ -115,8 +115,6 @@ fn gate(failing: &str) -> (Output, String) {
 
 /// `scripts/check` requires formatted code and no warnings in code or documentation. It runs every
 /// test of the workspace, including the multi-node tests. It fails if any of these steps fails.
-///
-/// H-75, H-76
 #[test]
 fn the_gate_lets_no_warning_and_no_failing_test_through() {
     let (output, asked) = gate("nothing");

@@ -55,7 +55,6 @@ fn runs(script: Script, name: &str, seeds: u64) -> Report {
     sum
 }
 
-/// S-5, S-20, S-145, H-20, H-22, Q-1
 #[test]
 fn swarm_of_seeds() {
     let seeds = number("SEEDS").unwrap_or(SEEDS);
@@ -87,7 +86,7 @@ fn long_swarm() {
     }
 }
 
-/// S-3, S-5, S-20, S-145: meshes of two and three nodes.
+/// Meshes of two and three nodes.
 #[test]
 fn swarm_of_meshes() {
     let seeds = number("SEEDS").unwrap_or(MESH_SEEDS);
@@ -100,15 +99,12 @@ fn swarm_of_meshes() {
     }
 }
 
-/// S-1, S-4, S-18, S-138
 #[test]
 fn every_side_of_a_partition_takes_appends() {
     runs(mesh::partition, "mesh_partition", 6);
 }
 
 /// A mesh leader that lost its disk recovers its records from any peer that has them.
-///
-/// H-10
 #[test]
 fn a_lost_disk_of_a_mesh_is_copied_back() {
     runs(mesh::lost_disk, "mesh_lost_disk", 6);
@@ -140,14 +136,12 @@ fn commit_never_passes_verified_end() {
     runs(scenarios::stale_suffix, "stale_suffix", 10);
 }
 
-///
 #[test]
 fn blank_disk_does_not_vote() {
     let name = "blank_disk_does_not_vote";
     runs(scenarios_loss::blank_disk_does_not_vote, name, 3);
 }
 
-///
 #[test]
 fn blank_leader_copies_first() {
     let name = "blank_leader_copies_first";
@@ -234,31 +228,26 @@ fn torn_after_truncation_is_torn() {
     runs(scenarios::power_loss_in_a_cut, "power_loss_in_a_cut", 20);
 }
 
-///
 #[test]
 fn roll_survives_power_loss_before_dir_sync() {
     runs(scenarios::power_of_all_lost, "power_of_all_lost", 20);
 }
 
-///
 #[test]
 fn refused_frames_do_not_leak_credit() {
     runs(scenarios::damaged_payloads, "damaged_payloads", 5);
 }
 
-/// D-S8, S-122, Q-18
 #[test]
 fn hundred_lost_connections_do_not_leak_credit() {
     runs(scenarios::hundred_resets, "hundred_resets", 3);
 }
 
-/// S-122, D-S7, D-S8
 #[test]
 fn a_thousand_lost_connections_leave_equal_books() {
     runs(scenarios::thousand_resets, "thousand_resets", 1);
 }
 
-/// S-6, S-10, S-29, S-121, S-158, Q-16
 #[test]
 fn a_stopped_follower_costs_its_bound_and_catches_up() {
     runs(scenarios::stopped_follower, "stopped_follower", 2);
@@ -280,20 +269,17 @@ fn an_epoch_is_promised_to_one_candidate() {
     runs(scenarios_script::one_vote_an_epoch, "one_vote_an_epoch", 3);
 }
 
-///
 #[test]
 fn an_idle_follower_that_restarts_is_taken_up_again() {
     let name = "idle_follower_restarts";
     runs(scenarios::idle_follower_restarts, name, 4);
 }
 
-/// S-10, S-98
 #[test]
 fn a_slow_follower_holds_up_nobody() {
     runs(scenarios::slow_follower, "slow_follower", 2);
 }
 
-///
 #[test]
 fn a_retry_is_never_appended_twice() {
     let name = "retries_over_restarts";
@@ -301,7 +287,6 @@ fn a_retry_is_never_appended_twice() {
     assert!(sum.retries > 100, "{} batches were sent again", sum.retries);
 }
 
-///
 #[test]
 fn truncation_rolls_back_producers() {
     let name = "cut_producers";
@@ -322,7 +307,6 @@ fn a_pool_below_what_may_be_kept_stops_nobody() {
     runs(scenarios::small_pool, "small_pool", 2);
 }
 
-/// H-10, Q-12
 #[test]
 fn a_follower_behind_the_log_start_begins_anew() {
     let name = "behind_log_start";
@@ -330,14 +314,13 @@ fn a_follower_behind_the_log_start_begins_anew() {
     assert!(sum.resets > 0 && sum.freed > 0, "{sum}");
 }
 
-/// S-170
 #[cfg(feature = "node")]
 #[test]
 fn the_preset_latency_shows_a_lower_lag() {
     runs(sim::scenarios_links::latency_preset, "latency_preset", 10);
 }
 
-/// the receiver sets the rate of a catch-up, also while it runs.
+/// The receiver sets the rate of a catch-up, also while it runs.
 #[cfg(feature = "node")]
 #[test]
 fn a_follower_is_brought_up_at_its_own_pace() {
@@ -345,13 +328,11 @@ fn a_follower_is_brought_up_at_its_own_pace() {
     runs(sim::scenarios_links::paced_catch_up, name, 2);
 }
 
-/// S-5, Q-1
 #[test]
 fn a_leader_that_dies_is_replaced_within_three_seconds() {
     runs(scenarios_election::leader_killed, "leader_killed", 12);
 }
 
-///
 #[test]
 fn a_leader_whose_disk_fails_hands_over() {
     runs(
@@ -361,7 +342,6 @@ fn a_leader_whose_disk_fails_hands_over() {
     );
 }
 
-///
 #[test]
 fn a_leader_that_wakes_too_late_acknowledges_nothing() {
     runs(scenarios_election::old_leader_wakes, "old_leader_wakes", 6);
@@ -372,7 +352,6 @@ fn a_leader_that_one_side_does_not_hear_steps_down() {
     runs(scenarios_election::one_way, "one_way", 6);
 }
 
-/// S-1, S-119
 #[test]
 fn a_leader_without_a_majority_steps_down() {
     runs(scenarios_election::minority_leader, "minority_leader", 6);
@@ -405,7 +384,6 @@ fn the_placed_leader_is_given_the_leadership_back() {
     runs(scenarios_election::given_back, "given_back", 6);
 }
 
-///
 #[test]
 fn a_thousand_changes_of_the_leader_stall_nothing() {
     let name = "thousand_changes";
@@ -417,7 +395,6 @@ fn a_thousand_changes_of_the_leader_stall_nothing() {
     );
 }
 
-///
 #[test]
 fn a_retry_over_a_fail_over_is_never_appended_twice() {
     let name = "retries_over_fail_overs";
@@ -426,7 +403,6 @@ fn a_retry_over_a_fail_over_is_never_appended_twice() {
     assert!(sum.elections[1] >= 60, "{:?}", sum.elections);
 }
 
-///
 #[test]
 fn a_followers_writes_follow_from_its_blocks() {
     runs(scenarios_writes::follower_writes, "follower_writes", 3);

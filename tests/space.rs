@@ -229,7 +229,6 @@ fn wait_until_equal(nodes: &[Node; 3]) {
     }
 }
 
-///
 #[test]
 fn a_file_system_that_is_filled_twice_loses_nothing_and_comes_back() {
     let Some(mount) = mount::or_skip(Mount::ext4(IMAGE_BYTES)) else {

@@ -128,8 +128,6 @@ fn is_level(status: &Value) -> bool {
 }
 
 /// Nor does it hold up the other log.
-///
-/// S-83, S-99, Q-15, H-13, H-18
 #[test]
 fn a_stopped_process_costs_its_leader_no_memory_and_nobody_time() {
     let small = format!("max_block_bytes = 65536\n[link]\ninitial_credit_bytes = {CREDIT}\n");
@@ -174,8 +172,6 @@ fn a_stopped_process_costs_its_leader_no_memory_and_nobody_time() {
 
 /// Batches of nearly a megabyte together exceed the suspended follower's credit. The leader and the
 /// other follower still commit them all.
-///
-/// H-56
 #[test]
 fn large_batches_to_a_stopped_process_hold_up_nobody() {
     let (_places, nodes, producer) = set("");

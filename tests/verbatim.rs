@@ -386,8 +386,6 @@ static RUN: LazyLock<Outcome> = LazyLock::new(|| {
 
 /// Push, catch-up from the disk and a copy from a later base leave the same files, padding
 /// included; a byte more or less would be seen.
-///
-/// H-20, H-31, H-48, H-66, H-72, D-H5
 #[test]
 fn all_ways_of_copying_leave_the_same_files() {
     let run = &*RUN;
@@ -410,8 +408,6 @@ fn all_ways_of_copying_leave_the_same_files() {
 
 /// Every disk and every read has the client's exact bytes, even with unknown codecs and flags. No
 /// node decompresses, recompresses or reframes them.
-///
-/// H-4, H-23, H-25, H-37, H-39, H-40
 #[test]
 fn every_node_holds_and_gives_what_the_client_made() {
     let run = &*RUN;
@@ -437,8 +433,6 @@ fn every_node_holds_and_gives_what_the_client_made() {
 }
 
 /// Each record was encoded once in the whole cluster, here.
-///
-/// H-2, H-3
 #[test]
 fn only_the_client_encodes() {
     let run = &*RUN;

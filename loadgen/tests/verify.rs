@@ -1,7 +1,7 @@
 //! The verifier is tested as it is used: on files, by its exit code and by what it prints.
 //!
 //! A small generator writes three nodes' segment files through the wire formats, and the ledger
-//! that a run would have written. Each kind of damage must then be found and named (`Q-27`). Read
+//! that a run would have written. Each kind of damage must then be found and named. Read
 //! `support/mod.rs` for the generator.
 
 mod support;
@@ -54,7 +54,6 @@ fn clean_files_hold() {
     }
 }
 
-///
 #[test]
 fn a_flipped_byte_is_corrupt_and_named() {
     let cluster = Cluster::new();
@@ -73,7 +72,6 @@ fn a_flipped_byte_is_corrupt_and_named() {
     assert_eq!(json["replicas_identical"], false);
 }
 
-///
 #[test]
 fn a_removed_record_is_missing_and_named() {
     let cluster = Cluster::new();
@@ -84,7 +82,6 @@ fn a_removed_record_is_missing_and_named() {
     assert_eq!(counts(&cluster), [1, 0, 0, 0]);
 }
 
-///
 #[test]
 fn swapped_records_are_reordered_and_named() {
     let cluster = Cluster::new();
@@ -99,7 +96,6 @@ fn swapped_records_are_reordered_and_named() {
     assert_eq!(counts(&cluster), [0, 0, 1, 0]);
 }
 
-///
 #[test]
 fn the_same_change_on_every_replica_is_found_by_the_ledger_alone() {
     for (change, kind) in [("--remove", "missing"), ("--swap", "reordered")] {
@@ -112,7 +108,6 @@ fn the_same_change_on_every_replica_is_found_by_the_ledger_alone() {
     }
 }
 
-///
 #[test]
 fn a_batch_that_is_there_twice_is_duplicated() {
     let cluster = Cluster::with(|batches| {
@@ -124,7 +119,6 @@ fn a_batch_that_is_there_twice_is_duplicated() {
     assert_eq!(cluster.json()["duplicated"], 3 * support::BATCH_RECORDS);
 }
 
-///
 #[test]
 fn batches_of_a_producer_in_another_order_are_reordered() {
     let cluster = Cluster::with(|batches| batches.swap(20, 23));
@@ -132,7 +126,6 @@ fn batches_of_a_producer_in_another_order_are_reordered() {
     assert_eq!(cluster.json()["reordered"], 3 * support::BATCH_RECORDS);
 }
 
-///
 #[test]
 fn an_invented_ack_is_missing() {
     let cluster = Cluster::new();
@@ -152,7 +145,6 @@ fn an_invented_ack_is_missing() {
     assert_eq!(cluster.json()["missing"], 3 * support::BATCH_RECORDS);
 }
 
-///
 #[test]
 fn a_batch_that_was_refused_and_is_there_is_unexpected() {
     let mut cluster = Cluster::new();
@@ -169,7 +161,6 @@ fn a_batch_that_was_refused_and_is_there_is_unexpected() {
     );
 }
 
-///
 #[test]
 fn a_replica_that_differs_under_sound_crcs_is_named() {
     let cluster = Cluster::new();
@@ -186,7 +177,6 @@ fn a_replica_that_differs_under_sound_crcs_is_named() {
     );
 }
 
-///
 #[test]
 fn a_replica_that_ends_early_is_missing_what_it_lacks() {
     let cluster = Cluster::new();
@@ -201,7 +191,6 @@ fn a_replica_that_ends_early_is_missing_what_it_lacks() {
     expect(&cluster.verify(), 1, &words);
 }
 
-///
 #[test]
 fn a_damaged_header_is_corrupt_wherever_it_is() {
     for (at, word) in [
@@ -217,7 +206,6 @@ fn a_damaged_header_is_corrupt_wherever_it_is() {
     }
 }
 
-/// Q-27, D-H5
 #[test]
 fn the_last_blocks_header_and_a_byte_of_padding_are_seen() {
     let cluster = Cluster::new();
@@ -235,7 +223,6 @@ fn the_last_blocks_header_and_a_byte_of_padding_are_seen() {
     expect(&cluster.verify(), 0, &["holds"]);
 }
 
-///
 #[test]
 fn first_segments_that_are_gone_from_every_node_are_missing() {
     // With a checkpoint that says that nothing was trimmed, and with none that can be read.
@@ -265,7 +252,6 @@ fn first_segments_that_are_gone_from_every_node_are_missing() {
     }
 }
 
-///
 #[test]
 fn what_lies_below_the_log_start_is_trimmed_and_no_more_than_that() {
     let cluster = Cluster::new();
@@ -382,7 +368,6 @@ fn every_payload_key_and_codec_is_verified() {
     }
 }
 
-///
 #[test]
 fn a_record_under_a_key_of_another_shard_is_displaced() {
     for codec in [Codec::None, Codec::Zstd] {
@@ -398,7 +383,6 @@ fn a_record_under_a_key_of_another_shard_is_displaced() {
     }
 }
 
-///
 #[test]
 fn packed_batches_with_other_values_than_the_ledger_says_are_corrupt() {
     let mut cluster = Cluster::of(Look {

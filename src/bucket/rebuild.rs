@@ -7,7 +7,7 @@
 //! older records were waiting to be requeued (`marks.rs`), it starts with those.
 //!
 //! For a task without ring files, the indexer queues all records appended since the task was first
-//! configured.
+//! configured.
 
 use super::indexer::Indexer;
 use super::rings::{Adopted, path_of};

@@ -1,4 +1,4 @@
-//! Queues records from the log again: after an overflow, after damage, or for a backfill.
+//! Queues records from the log again: after an overflow, after damage, or for a backfill.
 //!
 //! A gap is a range of offsets that must be queued again. One thread handles the gaps of all rings.
 //! It refills a ring only when the ring is half empty, so old records never push out new ones. A

@@ -6,15 +6,15 @@
 //! position per origin and shard.
 //!
 //! A resolver converges if its result does not depend on how the origins interleave. Nodes that
-//! have seen the same records then have the same state. The engine resolves nothing by itself
-//! (S-151). [`Counters`], [`Registers`] and [`Sets`] are resolvers that converge (S-184).
+//! have seen the same records then have the same state. The engine resolves nothing by itself.
+//! [`Counters`], [`Registers`] and [`Sets`] are resolvers that converge.
 
 use super::records::RecordBatch;
 use crate::types::{Offset, OriginId, ShardId};
 use crate::wire::record::Record;
 use std::collections::BTreeMap;
 
-/// Where a record comes from. It identifies the record permanently (S-149).
+/// Where a record comes from. It identifies the record permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Source {
     /// The origin that first accepted the record.

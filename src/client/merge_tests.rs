@@ -92,8 +92,6 @@ proptest! {
     /// Counters, last-writer-wins registers and sets reach the same state however the origins
     /// interleave. The position reached in each origin is the same too. No order across origins is
     /// needed or provided.
-    ///
-    /// S-143, S-144, S-151, S-184
     #[test]
     fn state_does_not_depend_on_how_origins_interleave(
         origins in proptest::collection::vec(written(), 1..4),

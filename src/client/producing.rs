@@ -47,7 +47,7 @@ pub struct ProducerOptions {
 }
 
 impl ProducerOptions {
-    /// The defaults: linger 1 ms, 8 batches and 16 MiB in flight, codec none (DESIGN section 12).
+    /// The defaults: linger 1 ms, 8 batches and 16 MiB in flight, codec none.
     pub fn new(producer_id: u64) -> ProducerOptions {
         ProducerOptions {
             producer_id,

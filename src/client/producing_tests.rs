@@ -837,7 +837,7 @@ fn an_older_node_is_asked_for_its_topology_once() {
     assert_eq!(run.world.dialed.values().sum::<usize>(), 1);
 }
 
-/// M-45: a transaction is retried as a whole, also across a switch.
+/// A transaction is retried as a whole, also across a switch.
 #[test]
 fn a_transaction_is_one_batch_despite_retries() {
     for seed in 0..40 {

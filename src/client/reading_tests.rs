@@ -109,8 +109,6 @@ proptest! {
 
 /// The reader reports the end of the log only if a request sent after the application's call found
 /// no records.
-///
-/// S-146
 #[test]
 fn a_record_acked_before_the_read_is_seen() {
     let mut run = Run::new(committed());
@@ -171,8 +169,6 @@ fn a_reader_begins_at_a_time() {
 }
 
 /// A node that lost the reader's last batch says so; the reader does not go on by itself.
-///
-/// S-147
 #[test]
 fn a_reader_stands_still_where_its_records_were_cut() {
     let mut run = Run::new(committed());

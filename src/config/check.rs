@@ -1,8 +1,8 @@
 //! Validates each configuration value, and checks that the values agree with each other.
 //!
 //! Turns a document into a [`Config`] or into the first refusal, which names the key (both keys of
-//! a contradiction), the value, the rule and the fix. Nothing is rounded or clamped (S-171). The
-//! rules of `[bucket]` and `[[forward]]` are in `bucket.rs` and `forward.rs`.
+//! a contradiction), the value, the rule and the fix. Nothing is rounded or clamped. The rules of
+//! `[bucket]` and `[[forward]]` are in `bucket.rs` and `forward.rs`.
 
 use super::file::{self, Document, Paths, Whole};
 use super::{

@@ -164,7 +164,6 @@ fn the_port_of_a_bucket_must_be_free() {
     );
 }
 
-///
 #[test]
 fn a_task_has_defaults() {
     let task = with_task("").unwrap().forward.remove(0);
@@ -196,7 +195,6 @@ fn paths_of_tokens_and_certificates_count_from_the_file() {
     assert_eq!(error.key, "forward[0].token_file");
 }
 
-///
 #[test]
 fn a_wrong_value_of_a_task_is_refused_by_its_key() {
     let name = format!("name = \"{}\"", "n".repeat(201));

@@ -20,7 +20,7 @@ pub struct Preset {
 pub const PRESETS: &[Preset] = &[
     Preset {
         name: "shanghai",
-        meaning: "blocks of 100 records, and credit for one block (S-162..S-168)",
+        meaning: "blocks of 100 records, and credit for one block",
         values: &[
             ("link.initial_credit", 100),
             ("link.max_batch_size", 100),
@@ -30,8 +30,8 @@ pub const PRESETS: &[Preset] = &[
             ("link.retry_backoff_ms", 1_000),
         ],
     },
-    // S-169. The specification leaves the credit at 100 records, which is less than one block of
-    // this preset (D-S11). So the preset keeps millrace's default credit of 262,144 records.
+    // The specification leaves the credit at 100 records, which is less than one block of this
+    // preset. So the preset keeps millrace's default credit of 262,144 records.
     Preset {
         name: "throughput",
         meaning: "fuller blocks: 1,000 records, up to 100 ms",
@@ -40,16 +40,15 @@ pub const PRESETS: &[Preset] = &[
             ("log.batch_timeout_ms", 100),
         ],
     },
-    // S-170.
     Preset {
         name: "latency",
         meaning: "small blocks at once: 10 records, up to 1 ms",
         values: &[("link.max_batch_size", 10), ("log.batch_timeout_ms", 1)],
     },
-    // S-186: the window is rate times round trip, so 250 MB/s over 300 ms needs 75 MB. Credit
-    // returns only when the follower acks a block, which is later than the block's arrival. So the
-    // window is doubled, and rounded up to 160 MiB. The record credit assumes 100 bytes per record.
-    // A distant peer also gets a longer timeout.
+    // The window is rate times round trip, so 250 MB/s over 300 ms needs 75 MB. Credit returns only
+    // when the follower acks a block, which is later than the block's arrival. So the window is
+    // doubled, and rounded up to 160 MiB. The record credit assumes 100 bytes per record. A distant
+    // peer also gets a longer timeout.
     Preset {
         name: "wan",
         meaning: "a window for 250 MB/s over a round trip of 300 ms",

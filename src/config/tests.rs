@@ -52,7 +52,7 @@ fn a_key_without_a_name_is_shown() {
     }
 }
 
-/// S-173: a configuration names the file of the secret, and holds no secret.
+/// A configuration names the file of the secret, and holds no secret.
 #[test]
 fn the_secret_is_named_by_its_file() {
     let files = |value: &str| {
@@ -84,7 +84,7 @@ fn the_secret_is_named_by_its_file() {
     assert_eq!(set.fingerprint(), with(&[]).unwrap().fingerprint());
 }
 
-/// S-3: in a mesh every node leads a log of its own origin in every shard.
+/// In a mesh every node leads a log of its own origin in every shard.
 #[test]
 fn in_a_mesh_the_origin_of_a_log_is_its_leader() {
     let mesh = with(&["cluster.kind=\"mesh\"", "cluster.shards=2"]).unwrap();
@@ -104,7 +104,6 @@ fn in_a_mesh_the_origin_of_a_log_is_its_leader() {
     assert_eq!(one.cluster.shards, 1);
 }
 
-/// S-171
 #[test]
 fn zero_and_negative_values_are_refused_by_name() {
     for key in [
@@ -176,7 +175,6 @@ fn unaligned_sizes_and_unknown_words_are_refused() {
     );
 }
 
-/// S-162 S-163 S-164 S-165 S-167 S-168
 #[test]
 fn the_sources_names_and_numbers_are_accepted() {
     let config = with(&[
@@ -193,7 +191,6 @@ fn the_sources_names_and_numbers_are_accepted() {
     assert_eq!(config.log.max_batch_bytes, 1 << 20);
 }
 
-/// S-169 S-170 S-186
 #[test]
 fn every_preset_is_accepted_and_sets_what_it_says() {
     for preset in presets::PRESETS {

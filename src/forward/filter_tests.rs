@@ -292,7 +292,6 @@ fn patterns_that_match_nothing_are_refused() {
     }
 }
 
-/// R-14
 #[test]
 fn a_filter_is_both() {
     let filter = Filter::parse(&["camera-*"], r#"{"&anomaly": {"$eq": true}}"#).unwrap();

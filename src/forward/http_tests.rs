@@ -20,7 +20,7 @@ fn header(name: &str, value: &str) -> Header {
     (name.to_owned(), value.to_owned())
 }
 
-/// R-20: content type and labels travel with the record, in both kinds of request.
+/// Content type and labels travel with the record, in both kinds of request.
 #[test]
 fn a_record_is_written_as_the_server_reads_it() {
     let head = head(&[
@@ -190,7 +190,6 @@ fn a_batch_is_read_in_the_order_of_its_values() {
     assert_eq!(query(3, 9), r#"{"query_type":"QUERY","start":3,"stop":10}"#);
 }
 
-/// R-23
 #[test]
 fn a_request_stays_within_its_limits() {
     let record = |time, length, labels: Labels<'_>| {

@@ -103,7 +103,6 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-///
 #[test]
 fn the_bytes_are_those_of_the_design() {
     let mut file = File::new(3);
@@ -113,7 +112,6 @@ fn the_bytes_are_those_of_the_design() {
     assert_eq!(capacity_of(3_240_025), Ok(360_000));
 }
 
-///
 #[test]
 fn a_full_ring_discards_its_oldest_reference() {
     let mut file = File::new(3);
@@ -132,7 +130,7 @@ fn a_full_ring_discards_its_oldest_reference() {
         read: 6,
     };
     assert_eq!(file.ring.totals(), totals);
-    // an hour at 100 references a second.
+    // An hour at 100 references a second.
     let mut file = File::new(360_000);
     let hour: Vec<Reference> = (0..360_000).map(write).collect();
     assert!(file.append(&hour).is_empty());
@@ -149,7 +147,6 @@ fn a_settled_reference_behind_a_pending_one_takes_a_slot() {
     assert_eq!((file.ring.pending(), file.ring.free()), (0, 4));
 }
 
-/// D-R2
 #[test]
 fn references_are_settled_by_number_and_not_by_count() {
     let mut file = File::new(4);
@@ -168,7 +165,6 @@ fn references_are_settled_by_number_and_not_by_count() {
     assert_eq!(file.settle(&[99]), 0);
 }
 
-///
 #[test]
 fn the_read_position_waits_for_the_oldest_reference() {
     let mut file = File::new(4);
@@ -184,7 +180,6 @@ fn the_read_position_waits_for_the_oldest_reference() {
     assert_eq!(file.times(), [4, 5, 6, 7]);
 }
 
-///
 #[test]
 fn a_lost_index_is_replaced_by_the_header() {
     let mut file = File::new(3);
@@ -205,7 +200,6 @@ fn a_lost_index_is_replaced_by_the_header() {
     assert_eq!(file.read_header().unwrap().pending(), 0);
 }
 
-/// D-R1
 #[test]
 fn damage_is_named() {
     let open = |bytes, written, read| {
@@ -315,7 +309,6 @@ fn references(pending: &[Pending]) -> Vec<Reference> {
 }
 
 proptest! {
-    ///
     #[test]
     fn a_ring_is_a_queue(capacity in 0_u32..7, steps in steps(), count in 0_usize..9) {
         let mut file = File::new(capacity);
@@ -358,8 +351,6 @@ proptest! {
     /// The test commits the index durably from time to time, and whenever an append would overwrite
     /// a slot that the index still counts as pending. A power loss then restores exactly the
     /// references that were pending at that commit.
-    ///
-    /// R-61, D-R6
     #[test]
     fn a_loss_of_power_brings_back_the_last_commit(
         capacity in 1_u32..7,

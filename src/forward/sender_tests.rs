@@ -85,7 +85,6 @@ fn settled(actions: &[Action]) -> Vec<u64> {
     sequences.flatten().collect()
 }
 
-///
 #[test]
 fn requests_grow_on_a_fast_link_and_shrink_on_a_slow_one() {
     let mut sender = sender(&["a"]);
@@ -122,8 +121,6 @@ fn requests_grow_on_a_fast_link_and_shrink_on_a_slow_one() {
 }
 
 /// The retry delay doubles from 1 s to 60 s, with a jitter factor of 0.5 to 1.5. Retries never end.
-///
-///
 #[test]
 fn retries_slow_down_and_never_end() {
     let mut sender = sender(&["a"]);
@@ -151,7 +148,6 @@ fn retries_slow_down_and_never_end() {
     assert_eq!(status.cause, "connection refused");
 }
 
-///
 #[test]
 fn the_status_says_what_is_wrong_and_what_to_do() {
     for (reply, word, cause, reads_token) in [
@@ -298,8 +294,6 @@ fn time_outs_follow_the_size_and_the_rate() {
 }
 
 /// Updates are sent first. A record that is written whole includes its updates.
-///
-/// D-R3
 #[test]
 fn updates_go_first_and_one_record_is_sent_once() {
     let mut sender = sender(&["a"]);
@@ -338,7 +332,6 @@ fn updates_go_first_and_one_record_is_sent_once() {
     assert_eq!(settled(&sender.finish(later, answer(200))), [3]);
 }
 
-///
 #[test]
 fn only_the_record_that_spoils_a_request_is_lost() {
     let mut sender = sender(&["a"]);
@@ -429,8 +422,6 @@ fn only_a_record_that_arrives_ends_a_failure() {
 }
 
 /// A broken connection leaves half a record at the target, which answers 409 but never lists it.
-///
-///
 #[test]
 fn an_unfinished_record_is_sent_to_resent() {
     let mut sender = sender(&["camera-1"]);

@@ -58,7 +58,6 @@ fn check(rows: &[Row]) {
     }
 }
 
-///
 #[test]
 fn errors_of_a_whole_request_never_drop_a_record_unless_it_fails_alone() {
     use Fate::{Half, Stays, Unknown, Whole};

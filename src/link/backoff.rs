@@ -1,4 +1,4 @@
-//! Exponential backoff between attempts (S-119).
+//! Exponential backoff between attempts.
 //!
 //! The first retry comes soon, because a node that died is often back at once. There is no jitter,
 //! so a simulator run stays a function of its seed. Callers that send to a central store add their

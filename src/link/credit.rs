@@ -1,10 +1,10 @@
 //! Credit: the receiver's account and the sender's account of one link.
 //!
-//! The receiver grants cumulative limits per connection, in records and in padded bytes:
-//! `limit = disposed of on this connection + window - still held from older connections`.
-//! Blocks are *held* from their arrival until they are *disposed of*: made durable or dropped. A
-//! limit never falls, so a duplicate or lost grant does no harm (D-S7, D-S8). To slow the sender,
-//! the receiver stops raising the limit.
+//! The receiver grants cumulative limits per connection, in records and in padded bytes: `limit =
+//! disposed of on this connection + window - still held from older connections`. Blocks are *held*
+//! from their arrival until they are *disposed of*: made durable or dropped. A limit never falls,
+//! so a duplicate or lost grant does no harm. To slow the sender, the receiver stops raising the
+//! limit.
 //!
 //! The sender may send while `sent + block <= limit` in both units. With some credit left and
 //! nothing in flight it may send one larger block, so no block is too large for a link.

@@ -22,8 +22,6 @@ fn pair(records: u64, bytes: u64) -> (Receiver, Sender) {
 
 /// The specification's worked example: sending 10 records leaves 90 of 100 credits, and the ack
 /// returns 10. The same holds for the next ten records.
-///
-/// S-68 S-72 S-74 S-85 S-101 S-102
 #[test]
 fn worked_example_reads_100_90_100() {
     let (mut receiver, mut sender) = pair(100, 1 << 20);
@@ -39,7 +37,6 @@ fn worked_example_reads_100_90_100() {
     assert_eq!(sender.room().records, 100);
 }
 
-/// S-71 S-77 S-103
 #[test]
 fn zero_grant_sends_nothing() {
     let sender = Sender::default();
@@ -56,8 +53,6 @@ fn zero_grant_sends_nothing() {
 
 /// A block of any size may be sent if nothing is in flight and some record and byte credit is left.
 /// An oversized block must wait while another block is in flight.
-///
-/// S-51
 #[test]
 fn a_block_above_the_window_goes_alone() {
     let large = credit(1000, 1 << 20);
@@ -79,7 +74,6 @@ fn a_block_above_the_window_goes_alone() {
     );
 }
 
-/// D-S7 S-95
 #[test]
 fn doubled_and_old_grants_change_nothing() {
     let (mut receiver, mut sender) = pair(100, 1 << 20);
@@ -101,7 +95,6 @@ fn doubled_and_old_grants_change_nothing() {
     assert_eq!(sender.account(), receiver.account());
 }
 
-/// D-S8 S-122 D-S14
 #[test]
 fn reconnects_do_not_multiply_windows() {
     let (mut receiver, _) = pair(100, 10 * 4096);

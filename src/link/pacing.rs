@@ -1,4 +1,4 @@
-//! Limits how fast a receiver catches up, to leave bandwidth for live traffic.
+//! Limits how fast a receiver catches up, to leave bandwidth for live traffic.
 //!
 //! *Catch-up* starts when a receiver lacks more than 64 committed blocks, and ends when it lacks at
 //! most 8. Meanwhile the receiver grants byte credit every 2 ms. It grants at the configured rate

@@ -15,8 +15,6 @@ const STEP_BYTES: u64 = 4096;
 
 /// A capped byte limit rises only in steps, however much was processed. Once the cap is removed,
 /// the limit rises at once.
-///
-///
 #[test]
 fn a_capped_limit_rises_by_steps() {
     let mut receiver = Receiver::new(credit(1 << 20, WINDOW));
@@ -80,8 +78,6 @@ fn said(epoch: u64, bytes: u64) -> Sealed {
 
 /// The configured rate applies while it exceeds 5/4 of the leader's write rate, regardless of the
 /// block sizes in the backlog.
-///
-///
 #[test]
 fn what_is_live_counts() {
     let bytes_per_s = 1_000_000;

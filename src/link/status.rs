@@ -9,7 +9,7 @@ use crate::wire::body::PauseReason;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 
-/// Public status of a link (S-34).
+/// Public status of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkStatus {
     /// Data flows, or none is left to send.
@@ -32,7 +32,7 @@ impl LinkStatus {
         LinkStatus::Disconnected,
     ];
 
-    /// The status as operators see it (S-35).
+    /// The status as operators see it.
     pub fn name(self) -> &'static str {
         match self {
             LinkStatus::Replicating => "replicating",
@@ -157,7 +157,7 @@ impl Report {
         let why = self.cause.text();
         Some(match self.status {
             LinkStatus::Replicating => (Message::LinkReplicating, "replicating".to_owned()),
-            // S-113 prescribes this wording.
+            // Alerts match this wording: keep it.
             LinkStatus::WaitingForCredit => (
                 Message::LinkWaitsForCredit,
                 format!("replication paused: {why}"),

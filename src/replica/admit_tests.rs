@@ -221,8 +221,6 @@ fn cases_of_conflicts() -> Vec<Case> {
 /// Covers every row of the decision table, including both partial overlaps with a log that holds
 /// 10-19. The run 15-25 ends past the log, and every block of 15-19 is already held. The comparison
 /// uses blocks, not offsets, so a run cannot begin inside a held block.
-///
-/// H-41 H-42 H-44 H-45 H-46 H-69
 #[test]
 fn every_row_of_the_table() {
     for case in cases() {
@@ -254,7 +252,6 @@ fn mesh_follower_never_truncates() {
     }
 }
 
-/// H-41
 #[test]
 fn same_epoch_other_bytes_is_diverged() {
     let held = log(&[1, 2, 2]);
@@ -334,8 +331,6 @@ impl LogView for Trimmed {
 }
 
 /// A run's position is checked first. Corrupt headers matter only if the decision needs them.
-///
-/// H-41 H-68
 #[test]
 fn damaged_headers_are_refused_after_the_position() {
     let held = log(&[1, 1, 1]);
@@ -352,8 +347,6 @@ fn damaged_headers_are_refused_after_the_position() {
 }
 
 /// The counts in a frame's body must match the headers of its blocks.
-///
-/// D-H2
 #[test]
 fn body_and_headers_must_agree() {
     let sender = log(&[1, 1, 1, 1]);
@@ -374,7 +367,6 @@ fn body_and_headers_must_agree() {
     assert_eq!(agree(&run, Some(&headers), other), Err(Code::BadFrame));
 }
 
-/// H-41
 #[test]
 fn headers_must_chain() {
     let held = log(&[1, 2]);
@@ -396,8 +388,6 @@ fn headers_must_chain() {
 
 /// After any refusal, leader and follower converge within a bounded number of frames, whichever two
 /// histories they start with. Only blocks above the high watermark are truncated.
-///
-/// H-43 H-47 H-59 H-60 D-H1
 #[test]
 fn any_two_histories_converge() {
     let histories = histories();
@@ -480,8 +470,6 @@ fn hints_name_the_epoch_and_its_first_block() {
 }
 
 /// A run begins at the sender's log start. The receiver's log ends or diverges before that block.
-///
-/// H-6
 #[test]
 fn a_run_at_the_senders_start_begins_a_log_anew() {
     let sender = TestLog::of(&[1, 1, 2, 2]);

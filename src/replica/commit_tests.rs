@@ -6,8 +6,6 @@ use crate::types::{BlockNo, ConnectionId, Level, NodeId, Time};
 use crate::wire::code::Code;
 
 /// An append is sent to every follower at once, and advances the published log end.
-///
-/// S-21 S-27 S-31 S-76 S-181
 #[test]
 fn an_append_wakes_every_link() {
     let mut net = Net::founded(3);
@@ -22,8 +20,6 @@ fn an_append_wakes_every_link() {
 }
 
 /// Each link reports the bytes that it sent over the network, without padding.
-///
-/// S-160
 #[test]
 fn bytes_sent_are_counted_for_each_link() {
     let mut net = Net::founded(3);
@@ -48,8 +44,6 @@ fn bytes_sent_are_counted_for_each_link() {
 
 /// A set of three acks `quorum` once two copies are durable, and `leader` once the leader's copy is
 /// durable. It answers `Unknown` on a timeout, but may still commit the batch later.
-///
-/// S-14 S-16 S-17
 #[test]
 fn a_quorum_is_two_durable_copies() {
     let mut net = Net::founded(3);
@@ -113,8 +107,6 @@ fn older_epochs_commit_with_the_own_first_block() {
 }
 
 /// The leader never commits past its own durable end, even if all followers hold more.
-///
-///
 #[test]
 fn the_leader_clamps_to_its_own_disk() {
     let mut net = Net::founded(3);

@@ -421,8 +421,6 @@ fn a_stop_hands_over_what_is_under_way() {
 
 /// A member whose version lacks `TakeOver` is never sent that frame, neither on an operator's
 /// request nor as the preferred leader. After an upgrade the member does receive it.
-///
-/// H-73
 #[test]
 fn a_member_that_does_not_know_the_frame_is_not_told_to_take_over() {
     let mut net = founded();

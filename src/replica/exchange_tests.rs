@@ -21,8 +21,6 @@ fn acks(frames: &[Frame]) -> Vec<ReplicateOk> {
 
 /// The leader sends blocks in a `Replicate`. The follower acks them with a `ReplicateOk` once they
 /// are durable. That frame also returns the credit that the blocks used.
-///
-/// S-38 S-39 S-54 S-73 H-5
 #[test]
 fn a_block_is_sent_written_and_then_acked() {
     let mut net = Net::founded(2);
@@ -58,8 +56,6 @@ fn a_block_is_sent_written_and_then_acked() {
 }
 
 /// An overloaded follower sends `Pause`, and later `Resume` with the first block that it needs.
-///
-/// S-40 S-41 D-S16
 #[test]
 fn a_follower_says_pause_and_resume() {
     let mut net = Net::founded(2);
@@ -95,8 +91,6 @@ fn a_follower_says_pause_and_resume() {
 }
 
 /// A leader requests the follower's position before it sends anything else.
-///
-/// D-S9 D-S16
 #[test]
 fn where_asks_and_position_answers() {
     let mut net = Net::founded(2);
@@ -127,8 +121,6 @@ fn where_asks_and_position_answers() {
 
 /// A heartbeat carries the leader's log end, regardless of how much was sent. The follower's lag is
 /// the difference between that end and its own.
-///
-/// S-47
 #[test]
 fn a_follower_can_tell_its_own_lag() {
     let mut net = Net::founded(2);

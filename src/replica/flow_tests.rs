@@ -20,8 +20,6 @@ fn places(net: &Net, wanted: impl Fn(&Body) -> bool) -> Vec<usize> {
 }
 
 /// Sent, written, acked: no ack leaves before the follower's disk holds the block.
-///
-/// S-73
 #[test]
 fn sent_then_durable_then_acked() {
     let mut net = Net::founded(2);
@@ -48,8 +46,6 @@ fn sent_then_durable_then_acked() {
 
 /// The first retry comes soon. The delay then doubles up to `retry_backoff_ms`. An attempt that
 /// leads to an ack resets the delay.
-///
-/// S-119
 #[test]
 fn pauses_between_attempts_double() {
     let mut backoff = Backoff::default();
@@ -83,8 +79,6 @@ fn a_follower_that_is_back_at_once_is_followed_at_once() {
 
 /// A link loses its connection a thousand times, mostly with frames in flight. After each
 /// reconnect, sender and receiver agree on the credit, and no credit has leaked.
-///
-/// S-122 D-S8
 #[test]
 fn a_thousand_reconnects_leave_equal_books() {
     let mut net = Net::new(2);
@@ -113,8 +107,6 @@ fn a_thousand_reconnects_leave_equal_books() {
 
 /// A data connection that dies silently is detected, even if the control connection is alive and
 /// nothing is in flight. This also holds while the follower has paused the link.
-///
-/// S-57 S-60
 #[test]
 fn a_half_open_connection_is_missed() {
     for pause in [false, true] {
@@ -143,8 +135,6 @@ fn a_half_open_connection_is_missed() {
 
 /// If received blocks wait too long for the disk, the follower requests a pause and gives that
 /// reason. It stays connected for the whole pause and resumes automatically.
-///
-/// S-57 S-58 S-59 S-60
 #[test]
 fn a_slow_disk_asks_for_a_pause() {
     let mut net = Net::founded(2);
@@ -203,8 +193,6 @@ fn a_pause_for_a_slow_disk_ends_without_a_write() {
 /// A follower requests a pause if its timer fires late twice in a row. One late timer may be a
 /// clock step and is ignored. The follower resumes once it is on time again, unless an operator
 /// paused the link.
-///
-/// S-58
 #[test]
 fn a_high_load_asks_for_a_pause() {
     let late = |net: &mut Net| {
@@ -247,8 +235,6 @@ fn a_link_that_never_connected_has_a_sensible_age() {
 
 /// A small block can pin a large buffer, so a link counts buffer sizes, not block sizes. With the
 /// specification's credit, a link holds at most 10 MB for any block size.
-///
-/// S-158
 #[test]
 fn what_a_link_keeps_is_bounded_however_little_its_blocks_fill() {
     const MOST: usize = 10_000_000;

@@ -629,7 +629,7 @@ impl Follower {
         }
     }
 
-    /// Checks load and pace, and closes the connection of a silent leader (S-128).
+    /// Checks load and pace, and closes the connection of a silent leader.
     pub fn on_time(&mut self, state: &mut State, log: &dyn LogView) {
         let oldest = self.writing.front().map(|run| run.since);
         if self.following.is_some() && self.pausing.check(oldest, state) {

@@ -201,8 +201,6 @@ fn a_promise_is_saved_before_it_is_said() {
 }
 
 /// `Where{0}` asks without a promise.
-///
-/// S-131
 #[test]
 fn asking_for_the_position_promises_nothing() {
     let mut lone = Lone::holding(&[1, 1]);
@@ -240,8 +238,6 @@ fn an_epoch_is_promised_to_one_leader() {
 
 /// A frame from a lower epoch changes nothing, and the answer carries the current epoch. A higher
 /// epoch takes effect only after a `Where` has requested it.
-///
-/// H-70
 #[test]
 fn lower_epochs_are_refused() {
     let mut lone = Lone::holding(&[1, 1]);
@@ -270,8 +266,6 @@ fn lower_epochs_are_refused() {
 
 /// A follower holds a durable suffix from an old leader. If the new leader's frames match below
 /// that suffix, the follower acks only the matched blocks, never up to `durable_end`.
-///
-/// S-28
 #[test]
 fn ack_never_passes_verified_end() {
     let mut lone = Lone::holding(&[1, 1, 1, 2, 2]);
@@ -293,8 +287,6 @@ fn ack_never_passes_verified_end() {
 }
 
 /// The follower's high watermark never passes the matched blocks, whichever frame raises it.
-///
-/// H-61
 #[test]
 fn commit_never_passes_verified_end() {
     let mut lone = Lone::holding(&[1, 1, 1, 2, 2]);
@@ -323,8 +315,6 @@ fn commit_never_passes_verified_end() {
 
 /// No block is acked before it is durable, in whatever order the writes complete. The ack for a
 /// duplicate covers only the blocks that are durable at that moment.
-///
-/// S-52 S-53 S-88 S-91 S-136 S-137
 #[test]
 fn acks_follow_the_disk() {
     let mut lone = Lone::holding(&[1]);
@@ -346,8 +336,6 @@ fn acks_follow_the_disk() {
 }
 
 /// Checks run in a fixed order. Each case would also fail all later checks.
-///
-/// H-70 H-7 H-8 H-9 H-88 S-44
 #[test]
 fn checks_come_in_a_fixed_order() {
     let leader = TestLog::of(&[1, 1, 2, 2, 2]);
@@ -396,8 +384,6 @@ fn checks_come_in_a_fixed_order() {
 
 /// A run with a wrong CRC is refused explicitly. Nothing is truncated or written, and the same
 /// blocks may come again.
-///
-/// H-54 H-68 S-90 S-89 D-S3 H-28
 #[test]
 fn a_bad_batch_leaves_no_trace() {
     let mut lone = Lone::holding(&[1, 1, 1]);
@@ -422,8 +408,6 @@ fn a_bad_batch_leaves_no_trace() {
 }
 
 /// A refused frame's credit is returned, whether its CRC, position or epoch was wrong.
-///
-/// Q-18 S-92
 #[test]
 fn refused_frames_do_not_leak_credit() {
     let mut small = config(2, 3);
@@ -453,8 +437,6 @@ fn refused_frames_do_not_leak_credit() {
 }
 
 /// A sender that exceeds its credit is refused and disconnected. The excess run is dropped.
-///
-/// Q-17 S-26
 #[test]
 fn more_than_granted_closes_the_connection() {
     let mut small = config(2, 3);
@@ -509,8 +491,6 @@ fn a_newer_connection_replaces_the_older() {
 }
 
 /// Only the configured leader may send requests.
-///
-/// S-45 S-64
 #[test]
 fn other_nodes_are_refused() {
     let mut lone = Lone::holding(&[1, 1]);
@@ -534,8 +514,6 @@ fn other_nodes_are_refused() {
 }
 
 /// A follower that lost its history still promises, but reports the loss until it has caught up.
-///
-///
 #[test]
 fn a_lost_memory_comes_back_at_the_leaders_end() {
     let promise = Promise {

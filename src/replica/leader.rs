@@ -375,7 +375,7 @@ impl Leader {
         }
     }
 
-    /// Starts an election if one is due, and closes silent connections (S-116, S-117).
+    /// Starts an election if one is due, and closes silent connections.
     pub fn on_time(&mut self, state: &mut State, log: &dyn LogView) {
         let (now, timeout_us) = (state.now(), state.config().rpc_timeout_us);
         if self.election_at(state).is_some_and(|at| at <= now) {
@@ -750,7 +750,7 @@ fn on_resume(link: &mut Link, next: BlockNo, state: &mut State, log: &dyn LogVie
             link.probe(next);
         }
     } else if let Some(connection) = link.connection() {
-        // Blocks are never skipped silently (S-62).
+        // Blocks are never skipped silently.
         let error = Error {
             code: Code::OutOfRange.number(),
             detail: log.log_start().0,

@@ -28,8 +28,6 @@ fn told(net: &mut Net, word: &str) -> usize {
 }
 
 /// The worked examples: offsets 1-10 and 11-20 in the specification are 0-9 and 10-19 here.
-///
-/// S-72 S-74 S-75 S-104 S-105 S-100
 #[test]
 fn worked_examples_reproduce() {
     let mut net = granting(2, 100, 1 << 20);
@@ -52,8 +50,6 @@ fn worked_examples_reproduce() {
 }
 
 /// A new link has the specified initial state. It sends a backlog without waiting for an append.
-///
-/// S-66 S-68 S-69 S-70 S-106 S-65
 #[test]
 fn a_backlog_goes_at_once() {
     let mut net = granting(2, 100, 1 << 20);
@@ -78,8 +74,6 @@ fn a_backlog_goes_at_once() {
 }
 
 /// With batches in flight, the next batch follows the last one sent. Nothing is sent twice.
-///
-/// S-78 S-79 S-81 S-96 S-97 D-S1
 #[test]
 fn nothing_is_sent_twice_while_in_flight() {
     let mut net = granting(2, 1000, 1 << 20);
@@ -99,8 +93,6 @@ fn nothing_is_sent_twice_while_in_flight() {
 
 /// A run is limited by the credit, the configured size and the blocks in the log, whichever is
 /// smallest. If no block fits, no run is sent.
-///
-/// S-80 S-108 S-109 S-110 S-111
 #[test]
 fn a_run_is_the_least_of_three() {
     let largest = |records, bytes, run_bytes, blocks: &[u32]| {
@@ -139,8 +131,6 @@ fn a_run_is_the_least_of_three() {
 }
 
 /// Waiting for credit is a state, logged once, and ends with the ack that brings credit.
-///
-/// S-112 S-113 S-114 S-115 S-77 S-103
 #[test]
 fn credit_runs_out_and_comes_back() {
     let mut net = granting(2, 20, 1 << 20);
@@ -172,8 +162,6 @@ fn credit_runs_out_and_comes_back() {
 
 /// `Pause` only stops the sending; acks in flight still count. `Resume` continues at the position
 /// that the follower gives. Duplicates of either frame are harmless.
-///
-/// S-57 S-58 S-59 S-60 S-61 S-63
 #[test]
 fn pause_and_resume() {
     for (reason, word) in [
@@ -231,8 +219,6 @@ fn a_pause_outlives_its_connection() {
 }
 
 /// An operator pauses and resumes a link on the leader.
-///
-/// S-23
 #[test]
 fn an_operator_pauses_a_link() {
     let mut net = granting(3, 1000, 1 << 20);
@@ -253,8 +239,6 @@ fn an_operator_pauses_a_link() {
 }
 
 /// A `Resume` from an impossible position gets a clear answer, and the link stays up.
-///
-/// S-62
 #[test]
 fn resume_out_of_range_is_answered() {
     let mut net = granting(2, 1000, 1 << 20);
@@ -278,8 +262,6 @@ fn resume_out_of_range_is_answered() {
 
 /// If no ack arrives within the timeout, the link disconnects and stops sending. The leader keeps
 /// working. The link reconnects automatically and resumes after the last acked block.
-///
-/// S-116 S-117 S-118 S-119 S-120 S-123
 #[test]
 fn silence_disconnects_and_reconnects() {
     let mut net = granting(2, 1000, 1 << 20);
@@ -339,8 +321,6 @@ fn the_data_connection_stands_in_for_a_silent_control_connection() {
 }
 
 /// A follower also detects that its leader is silent, and waits for a new connection.
-///
-/// S-128 S-129 S-130
 #[test]
 fn a_follower_notices_silence() {
     let mut net = Net::founded(2);
@@ -360,8 +340,6 @@ fn a_follower_notices_silence() {
 }
 
 /// A hundred reconnects, some with frames in flight, leak no credit.
-///
-/// S-122 D-S8 Q-22
 #[test]
 fn reconnects_do_not_leak_credit() {
     let mut net = granting(2, 20, 16_384);
@@ -380,8 +358,6 @@ fn reconnects_do_not_leak_credit() {
 }
 
 /// A follower that crashed comes back with what was durable and gets exactly what it lacks.
-///
-/// S-124 S-125 S-126 S-127 S-93 S-67
 #[test]
 fn a_follower_resumes_from_its_disk() {
     let mut net = granting(2, 1000, 1 << 20);
@@ -403,8 +379,6 @@ fn a_follower_resumes_from_its_disk() {
 }
 
 /// Late or duplicate acks never move a link back. Acks of another node or epoch are ignored.
-///
-/// S-55 S-56 S-94 D-S6 D-S7 S-32
 #[test]
 fn old_acks_change_nothing() {
     let mut net = granting(3, 100, 1 << 20);
@@ -450,8 +424,6 @@ fn an_ack_past_the_log_closes_the_link() {
 
 /// The follower refuses a frame with a bad CRC. The leader marks its own copy as suspect and
 /// resends the blocks. Meanwhile the other follower completes the quorum.
-///
-/// H-54 H-55 S-134 S-135 S-82 D-S2
 #[test]
 fn a_bad_crc_is_sent_again() {
     let mut net = granting(3, 1000, 1 << 20);
@@ -466,8 +438,6 @@ fn a_bad_crc_is_sent_again() {
 
 /// The leader acts on the first refusal, keeps one frame in flight until it is acked, and ignores
 /// the refusals of frames sent before.
-///
-/// H-60 D-H1 H-12
 #[test]
 fn one_frame_in_flight_after_a_refusal() {
     let mut net = granting(2, 1000, 1 << 20);
@@ -493,8 +463,6 @@ fn one_frame_in_flight_after_a_refusal() {
 
 /// If a follower's committed blocks differ, its link stops with a distinct cause. Nothing is
 /// deleted, and the other links continue. An operator can make the link retry.
-///
-/// S-141 S-142 S-140 H-55
 #[test]
 fn divergence_stops_one_link() {
     let mut net = Net::new(3);
@@ -531,8 +499,6 @@ fn divergence_stops_one_link() {
 }
 
 /// The leader logs "lost state" if a follower returns with fewer blocks than it has acked.
-///
-///
 #[test]
 fn lost_state_is_reported() {
     let mut net = Net::founded(3);
@@ -569,8 +535,6 @@ fn a_failed_follower_is_tried_again_later() {
 }
 
 /// A connection's send queue is bounded, and a full queue does not affect other links.
-///
-/// S-83 S-99 H-56 Q-16
 #[test]
 fn a_stuck_socket_costs_one_bounded_queue() {
     let mut net = Net::new(3);
@@ -601,8 +565,6 @@ fn a_stuck_socket_costs_one_bounded_queue() {
 }
 
 /// Lag is measured from a block's tick to the ack that covers it.
-///
-///
 #[test]
 fn lag_is_measured_per_block() {
     let mut net = Net::founded(2);

@@ -164,7 +164,7 @@ impl Member {
         self.disconnect(code, Cause::Refused((code, [0; 2])), state);
     }
 
-    /// Resets the link: acks and credit belong to one connection and one epoch.
+    /// Resets the link: acks and credit belong to one connection and one epoch.
     pub fn reset(&mut self, state: &mut State) {
         self.end_handshake(Code::NotLeader, state);
         self.link.reset();

@@ -31,7 +31,7 @@ fn lose_disk(net: &mut Net, node: u32) {
     it.promise.history = ReplicaHistory::Blank;
 }
 
-/// S-1, S-138: with no follower reachable the leader opens after a restart and takes appends.
+/// With no follower reachable the leader opens after a restart and takes appends.
 #[test]
 fn a_leader_opens_alone() {
     for members in [2, 3] {
@@ -209,7 +209,7 @@ fn only_what_is_durable_is_sent() {
     net.assert_converged();
 }
 
-/// S-18: the level `quorum` needs a majority in a mesh, as it does in a set.
+/// The level `quorum` needs a majority in a mesh, as it does in a set.
 #[test]
 fn a_quorum_is_a_majority_of_the_mesh() {
     let mut net = founded(3);

@@ -464,7 +464,7 @@ fn may_vote(member: &Member, state: &State) -> bool {
 fn is_enough(votes: usize, state: &State) -> bool {
     let config = state.config();
     match (config.mesh, state.is_whole()) {
-        // No other node ever writes a mesh log (S-1, S-138).
+        // No other node ever writes a mesh log.
         (true, true) => true,
         // Any member may hold what this node lost.
         (true, false) => votes + 1 == config.members.len(),

@@ -18,8 +18,6 @@ fn lost(net: &mut Net, node: u32) {
 }
 
 /// Without `--new-member`, a log counts as new only if every member reports it as new.
-///
-///
 #[test]
 fn a_log_is_founded_by_all_members() {
     let mut net = Net::new(3);
@@ -132,8 +130,6 @@ fn a_member_that_is_alone_and_lost_takes_the_operators_word() {
 }
 
 /// A node with a replaced disk votes and counts towards a quorum only after it has caught up.
-///
-///
 #[test]
 fn blank_disk_does_not_vote() {
     let mut net = Net::new(3);
@@ -232,8 +228,6 @@ fn a_set_of_two_replaces_its_follower() {
 
 /// A leader that lost its history waits for a majority of the other members and copies their
 /// blocks. Only then does its history count as complete.
-///
-///
 #[test]
 fn a_leader_without_memory_copies_from_the_others() {
     let mut net = Net::new(3);
@@ -258,8 +252,6 @@ fn a_leader_without_memory_copies_from_the_others() {
 
 /// A configured leader that is behind copies the missing blocks before it opens its epoch. It
 /// truncates its own uncommitted suffix from an older epoch. Within one epoch, the longer log wins.
-///
-/// S-131 S-132 S-133
 #[test]
 fn fixed_leader_behind_its_followers_copies_first() {
     for own in [&[][..], &[1], &[1, 1, 1, 1, 1, 1], &[1, 1, 2, 2]] {
@@ -318,8 +310,6 @@ fn a_starting_leader_gathers_for_a_while() {
 }
 
 /// A leader that learns of a higher promise steps down, logs that once, and opens a higher epoch.
-///
-/// Q-19 Q-31
 #[test]
 fn a_higher_promise_ends_a_leadership() {
     let mut net = Net::founded(3);
@@ -383,8 +373,6 @@ fn a_lost_source_begins_the_opening_again() {
 }
 
 /// Committed blocks that differ end the opening with a message; nothing is deleted.
-///
-/// S-139 S-141 S-142
 #[test]
 fn committed_blocks_are_never_cut_to_lead() {
     let mut net = Net::new(2);

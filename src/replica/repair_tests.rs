@@ -68,8 +68,8 @@ fn told(net: &mut Net) -> usize {
     notices.filter(|text| text.contains(diverged)).count()
 }
 
-/// an idle link sends no blocks that would reveal divergence, so the leader must ask. The link
-/// then stops and stays stopped. Nothing is deleted, and the other link continues.
+/// An idle link sends no blocks that would reveal divergence, so the leader must ask. The link then
+/// stops and stays stopped. Nothing is deleted, and the other link continues.
 #[test]
 fn an_idle_follower_with_other_bytes_is_named() {
     let mut net = idle(Some(4));
@@ -97,7 +97,7 @@ fn an_idle_follower_with_other_bytes_is_named() {
     );
 }
 
-/// the leader compares logs periodically, without a scrub or an operator's request.
+/// The leader compares logs periodically, without a scrub or an operator's request.
 #[test]
 fn idle_followers_are_compared_within_seconds() {
     let mut net = idle(Some(4));

@@ -164,7 +164,6 @@ fn soak(seed: u64) {
     check_committed(&net, &mut committed, seed);
 }
 
-/// D-S8 S-121 S-127
 #[test]
 fn whatever_happens_all_end_the_same() {
     for seed in 0..200 {

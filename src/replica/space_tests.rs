@@ -5,7 +5,6 @@ use crate::link::LinkStatus;
 use crate::types::BlockNo;
 use crate::wire::code::Code;
 
-///
 #[test]
 fn a_follower_without_space_keeps_its_link_and_goes_on_by_itself() {
     let mut net = Net::founded(3);

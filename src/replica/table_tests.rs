@@ -101,7 +101,6 @@ fn outcome(state: &str, input: &str, column: &str) -> String {
     refused.name().to_owned()
 }
 
-/// H-27, H-51, H-89
 #[test]
 fn every_state_has_one_outcome_for_every_input() {
     let mut found = String::from("state    | input       | sound        | corrupt\n");
@@ -143,8 +142,6 @@ fn copying() -> (Net, Frame) {
 
 /// The table for blocks that a new leader copies. The leader accepts only the answer to its own
 /// request, only once, and only if header and batch are intact.
-///
-/// H-51, H-89
 #[test]
 fn a_copy_is_checked_like_a_push() {
     let write = Some(Verdict::Write);

@@ -51,7 +51,6 @@ fn send_little(connection: &Connection, pool: &mut Pool, parts: usize) {
     pool.release(buffer);
 }
 
-///
 #[test]
 fn a_client_is_read_no_further_while_its_answers_keep_much() {
     standing(Kind::Client, |connection, pool| {
@@ -65,7 +64,6 @@ fn a_client_is_read_no_further_while_its_answers_keep_much() {
     });
 }
 
-///
 #[test]
 fn a_peer_that_takes_nothing_is_cut_off_by_what_it_keeps() {
     let kind = Kind::Peer {
@@ -86,8 +84,6 @@ fn a_peer_that_takes_nothing_is_cut_off_by_what_it_keeps() {
 
 /// Both sockets send from the same memory that the disk write uses. Nothing is encoded per
 /// follower, and nothing is copied.
-///
-/// H-16, H-17
 #[test]
 fn two_followers_are_sent_one_buffer() {
     let kinds = [2, 3].map(|node| Kind::Peer {

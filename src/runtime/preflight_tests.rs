@@ -2,8 +2,8 @@
 
 use super::{OPERATIONS, io_uring, memlock_needed, operations};
 
-/// the running kernel supports all required operations. If an operation is missing, the error
-/// names it and gives the fix. A kernel that cannot be probed counts as supporting none.
+/// The running kernel supports all required operations. If an operation is missing, the error names
+/// it and gives the fix. A kernel that cannot be probed counts as supporting none.
 #[test]
 fn an_operation_that_the_kernel_does_not_know_is_named() {
     assert!(io_uring().is_ok(), "{:?}", io_uring());

@@ -26,7 +26,7 @@ fn refusal(path: &Path, words: &[&str]) {
     assert!(!text.contains("nobody may read anywhere"), "{text}");
 }
 
-/// S-173: each invalid secret file is refused with the specific reason.
+/// Each invalid secret file is refused with the specific reason.
 #[test]
 fn a_file_that_others_may_read_is_refused() {
     let place = tempfile::tempdir().expect("a directory");

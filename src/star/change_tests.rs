@@ -36,7 +36,6 @@ fn applied(current: Option<&Topology>, ids: &[OriginId]) -> Result<Topology, Ref
     next(current, ids[0], &Order::Apply(star(ids)))
 }
 
-/// M-11, M-12, M-13, M-14, M-15, M-16
 #[test]
 fn every_shape_but_a_star_is_refused_with_its_reason() {
     let shapes: [(&str, &[_], _); 11] = [
@@ -67,7 +66,6 @@ fn every_shape_but_a_star_is_refused_with_its_reason() {
     assert_eq!(Plan::default().centre(), Err(NoCentre));
 }
 
-/// M-8, M-10, M-68, M-69, M-70, M-86
 #[test]
 fn invalid_and_changed_clusters_are_refused() {
     let current = applied(None, &[A, B]).expect("a star");
@@ -105,7 +103,6 @@ fn a_cluster_keeps_its_slot_for_life() {
     );
 }
 
-/// M-75
 #[test]
 fn only_the_primary_switches_and_a_repeat_changes_nothing() {
     let first = applied(None, &[A, B]).expect("a star");

@@ -7,7 +7,6 @@ use crate::star::Output;
 use crate::types::{NodeId, OriginId, padded};
 use crate::wire::body::Body;
 
-/// M-46, M-47
 #[test]
 fn a_block_that_arrives_twice_is_acknowledged_and_not_written() {
     let mut net = Net::founded(1);

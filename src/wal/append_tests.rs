@@ -55,7 +55,6 @@ fn a_busy_log_fills_blocks() {
     assert_eq!(rig.values().len(), 50);
 }
 
-/// S-166
 #[test]
 fn the_oldest_append_waits_no_longer_than_its_time() {
     let mut rig = Rig::created(config());
@@ -70,7 +69,6 @@ fn the_oldest_append_waits_no_longer_than_its_time() {
     assert_eq!(rig.log.log_end(), BlockNo(2));
 }
 
-/// S-166
 #[test]
 fn full_means_keep_it_and_come_again() {
     let mut rig = Rig::created(config());
@@ -151,7 +149,6 @@ fn a_log_rolls_when_the_next_block_does_not_fit() {
     assert_eq!(rig.values().len(), 12);
 }
 
-///
 #[test]
 fn nothing_in_a_new_file_is_durable_before_its_header_and_name() {
     let mut rig = Rig::created(config());
@@ -190,7 +187,6 @@ proptest! {
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
-    ///
     #[test]
     fn durable_moves_in_order_whatever_completes_first(seed: u64) {
         let mut random = Random(seed);
@@ -221,7 +217,6 @@ proptest! {
     }
 }
 
-///
 #[test]
 fn the_first_error_is_final() {
     let errors = [
@@ -301,7 +296,6 @@ fn what_may_lag_is_saved_after_a_quiet_second() {
     assert_eq!(rig.report().high_watermark, BlockNo(1));
 }
 
-/// H-22
 #[test]
 fn a_follower_writes_the_same_bytes() {
     let mut leader = Rig::created(config());
@@ -350,8 +344,6 @@ fn replicate(leader: &mut Rig, follower: &mut Rig, from: BlockNo) -> BlockNo {
 }
 
 /// A full block is written at once, even while other writes are in flight and before the timeout.
-///
-/// S-166
 #[test]
 fn a_full_block_is_written_at_once() {
     let mut rig = Rig::created(config());
@@ -371,8 +363,6 @@ fn a_full_block_is_written_at_once() {
 }
 
 /// Blocks obey the byte and record limits, offsets count from 0 without gaps, and data is intact.
-///
-/// S-24 S-46 S-49 S-50
 #[test]
 fn blocks_keep_their_bounds_and_offsets_are_dense() {
     let mut config = config();

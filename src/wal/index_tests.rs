@@ -85,8 +85,6 @@ fn find(rig: &mut Rig, timestamp: u64) -> Option<Offset> {
 }
 
 /// A search skips segments known to hold only earlier times. It learns a segment's times once.
-///
-///
 #[test]
 fn a_search_by_time_reads_one_segment_once_all_are_known() {
     let mut rig = cold();

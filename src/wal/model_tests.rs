@@ -186,7 +186,6 @@ impl Model {
     }
 }
 
-///
 #[test]
 fn the_log_is_the_list() {
     for seed in 0..150 {

@@ -312,8 +312,8 @@ impl Clients {
     }
 }
 
-/// after any sequence of events, the producer table matches the log's batches, and no
-/// producer's batch is in the log twice.
+/// After any sequence of events, the producer table matches the log's batches, and no producer's
+/// batch is in the log twice.
 #[test]
 fn the_table_is_a_function_of_the_log() {
     for seed in 0..60 {
@@ -391,7 +391,6 @@ fn append_topology(rig: &mut Rig, topology: &Topology) -> Topology {
     placed
 }
 
-/// M-5, M-59
 #[test]
 fn the_topology_survives_trims_and_restarts_and_is_truncated_with_its_block() {
     let mut rig = Rig::created(config());

@@ -195,8 +195,8 @@ fn rotten_copy(bytes: &[u8]) -> Option<u64> {
     rotten.map(|at| at as u64)
 }
 
-/// Refuses a sound header of an unknown version, so that it is never erased as torn. In
-/// every version the CRC is at byte 8, and the length of a block header at byte 6.
+/// Refuses a sound header of an unknown version, so that it is never erased as torn. In every
+/// version the CRC is at byte 8, and the length of a block header at byte 6.
 pub(super) fn refuse_version(
     bytes: &[u8],
     magic: &[u8; 4],

@@ -32,9 +32,6 @@ fn the_table_is_the_function() {
     assert_eq!(judge(false, None, false), Verdict::Torn);
 }
 
-///
-///
-/// D-S4
 #[test]
 fn a_torn_tail_is_cut_reported_once_and_appended_after() {
     for blocks_torn in 1..4 {
@@ -73,7 +70,6 @@ fn a_hole_near_the_end_is_torn_and_what_lies_behind_it_goes() {
     assert_eq!(rig.values().len(), 4);
 }
 
-///
 #[test]
 fn damage_below_what_is_known_to_exist_is_never_cut() {
     for committed in [false, true] {
@@ -102,7 +98,6 @@ fn damage_below_what_is_known_to_exist_is_never_cut() {
     }
 }
 
-///
 #[test]
 fn sound_blocks_far_behind_a_hole_make_it_faulty() {
     let mut config = config();
@@ -126,7 +121,6 @@ fn sound_blocks_far_behind_a_hole_make_it_faulty() {
     assert_eq!(refusal(&rig).block, BlockNo(1));
 }
 
-///
 #[test]
 fn zeros_and_ones_are_no_blocks() {
     for byte in [0, 0xFF] {
@@ -314,8 +308,6 @@ fn a_missing_segment_is_refused() {
 
 /// The log closes if a file is too short for the blocks that it is known to have held. This holds
 /// for any file and length, even where recovery would not normally read that far.
-///
-///
 #[test]
 fn a_file_that_was_cut_off_is_refused() {
     let mut rig = log_of(40);
@@ -429,7 +421,6 @@ fn a_next_file_that_continues_the_log_is_taken_and_a_stale_one_never() {
     assert_eq!(stale.values().len(), 15);
 }
 
-///
 #[test]
 fn a_crash_at_any_moment_loses_nothing_that_was_durable() {
     for seed in 0..400 {
@@ -500,7 +491,6 @@ fn crash_until_open(rig: Rig, random: &mut Random, seed: u64) -> Rig {
     rig
 }
 
-///
 #[test]
 fn every_crash_point_of_a_creation_boots() {
     for seed in 0..100 {
@@ -520,7 +510,6 @@ fn every_crash_point_of_a_creation_boots() {
     }
 }
 
-///
 #[test]
 fn a_crash_of_a_follower_with_runs_in_flight_is_torn() {
     let mut leader = Rig::created(config());

@@ -1,8 +1,8 @@
 //! Decides which segments a leader trims, by bytes and by age. Followers trim what it trimmed.
 //!
-//! Only whole, committed segments are trimmed. Age counts from the append, not the record's time
-//! . Segments written since startup age by uptime, so setting the clock back delays no trim.
-//! If startup is over an hour after the last append, the clock may have jumped forward, so that gap
+//! Only whole, committed segments are trimmed. Age counts from the append, not the record's time.
+//! Segments written since startup age by uptime, so setting the clock back delays no trim. If
+//! startup is over an hour after the last append, the clock may have jumped forward, so that gap
 //! does not count towards the age.
 
 use super::files::Files;

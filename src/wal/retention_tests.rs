@@ -44,7 +44,6 @@ fn trim(rig: &mut Rig) {
     }
 }
 
-///
 #[test]
 fn whole_segments_go_by_bytes_and_never_above_what_is_committed() {
     let keep = Retention {
@@ -106,8 +105,6 @@ fn a_hard_bound_refuses_and_deletes_nothing() {
 }
 
 /// Retention uses the leader's tick for the age. A record's own time has no effect.
-///
-///
 #[test]
 fn segments_go_by_the_age_of_their_ticks() {
     let keep = Retention {
@@ -141,8 +138,6 @@ fn segments_go_by_the_age_of_their_ticks() {
 }
 
 /// A clock that is wrong by a day at a restart makes no trim early or late.
-///
-///
 #[test]
 fn a_step_of_the_clock_deletes_nothing_early_and_holds_nothing_up() {
     let keep = Retention {
@@ -300,8 +295,6 @@ fn a_log_begins_anew_where_its_leaders_begins() {
 
 /// The new log start is saved before any file is removed. After a crash at any point, recovery
 /// finds either the old log, possibly shortened, or the new log.
-///
-///
 #[test]
 fn a_crash_while_a_log_begins_anew_boots() {
     for blocks in [7_u64, 17] {
@@ -346,8 +339,6 @@ fn a_crash_while_a_log_begins_anew_boots() {
 }
 
 /// A read in flight delays freeing only the file that it reads.
-///
-///
 #[test]
 fn a_file_goes_once_no_read_uses_it() {
     let mut rig = Rig::created(config());

@@ -122,9 +122,8 @@ fn places(header: &BlockHeader) -> Vec<usize> {
     parts.into_iter().chain(padding).chain(last).collect()
 }
 
-/// H-21, H-49, H-50, Q-8: the scrub of a running log finds a flipped bit anywhere in a committed
-/// block and reports its location. The repair restores the exact bytes, and the next pass finds no
-/// damage.
+/// The scrub of a running log finds a flipped bit anywhere in a committed block and reports its
+/// location. The repair restores the exact bytes, and the next pass finds no damage.
 #[test]
 fn a_flipped_bit_anywhere_is_found_and_repaired() {
     let rig = log_of(14);
@@ -157,8 +156,8 @@ fn a_flipped_bit_anywhere_is_found_and_repaired() {
     rig.append_durably(b"and on");
 }
 
-/// H-2, H-10, H-31, H-48, H-49, Q-8: a bit flips while the log is stopped. Recovery or the
-/// following scrub pass finds it, whichever part was damaged.
+/// A bit flips while the log is stopped. Recovery or the following scrub pass finds it, whichever
+/// part was damaged.
 #[test]
 fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
     let mut rig = log_of(14);
@@ -214,8 +213,6 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
 
 /// Recovery does not see the record times in damaged blocks that it skips. A search by time must
 /// not skip their segment, because the repaired blocks may hold later times.
-///
-///
 #[test]
 fn a_search_by_time_passes_no_segment_with_damage() {
     let config = Config {
@@ -239,8 +236,8 @@ fn a_search_by_time_passes_no_segment_with_damage() {
     assert!(index.may_be_as_late(BlockNo(0), 3000));
 }
 
-/// a log's only segment is damaged from its first block on. If the log restarts before any
-/// repair, it opens again and lists the same blocks as missing.
+/// A log's only segment is damaged from its first block on. If the log restarts before any repair,
+/// it opens again and lists the same blocks as missing.
 #[test]
 fn a_damaged_end_is_missed_over_restarts() {
     let mut rig = log_of(2);

@@ -197,7 +197,6 @@ fn what_is_blank_is_said_to_be() {
     assert_eq!(output, Output::Loaded { request: 5, result });
 }
 
-/// S-178
 #[test]
 fn damage_is_never_served() {
     let mut rig = cold(40, 1_000);
@@ -261,7 +260,6 @@ fn a_trim_takes_whole_files_once_the_start_is_saved() {
     assert_eq!(rig.values().len(), 20);
 }
 
-///
 #[test]
 fn a_crash_during_a_trim_boots() {
     for steps in 0..8 {
@@ -372,7 +370,6 @@ fn forgotten_blocks_come_from_disk() {
     );
 }
 
-///
 #[test]
 fn a_log_cut_to_its_start_during_a_trim_boots() {
     let mut rig = log_of(40);

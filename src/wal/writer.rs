@@ -2,7 +2,7 @@
 //!
 //! At most `write_depth` writes are in flight. No write lies more than `WRITE_WINDOW` bytes past
 //! the durable end, so recovery knows that a torn tail is never longer than that. Writes complete
-//! in any order, but the durable end advances in log order.
+//! in any order, but the durable end advances in log order.
 
 use super::disk::{Disk, Purpose};
 use super::index::Tail;

@@ -28,8 +28,8 @@
 //! ```
 //!
 //! The fields up to and including `stored_len` are the *prefix*, whose layout no version may
-//! change. So a node can store and replicate a batch whose version, codec or flags it does not know
-//! (H-23). An unknown `kind` is refused, however, because nodes act on the kind.
+//! change. So a node can store and replicate a batch whose version, codec or flags it does not
+//! know. An unknown `kind` is refused, however, because nodes act on the kind.
 //!
 //! The header has exactly 128 bytes in version 1. A later version may add fields after the prefix:
 //! `header_len` says where the body begins. Reserved bytes are checked for zero only when a
@@ -187,8 +187,8 @@ pub enum BatchError {
     HeaderCrc,
     /// `client_crc` does not match.
     ClientCrc,
-    /// A data batch has no records, a control batch has records (D-S5), or an offset or tick is
-    /// above `POSITION_MAX`.
+    /// A data batch has no records, a control batch has records, or an offset or tick is above
+    /// `POSITION_MAX`.
     RecordCount,
     /// A kind that no version has.
     Kind,
@@ -233,8 +233,8 @@ pub fn client_crc(bytes: &[u8]) -> u32 {
 }
 
 /// Validates a client's batch on the leader: the length, and the client's CRC over its half and the
-/// body. Refuses zero records (D-S5). Ignores the leader's half, which the leader overwrites.
-/// Allows unknown flags, which concern only readers.
+/// body. Refuses zero records. Ignores the leader's half, which the leader overwrites. Allows
+/// unknown flags, which concern only readers.
 pub fn check_from_client(bytes: &[u8]) -> Result<ClientHalf, BatchError> {
     if bytes.len() < BATCH_HEADER {
         return Err(BatchError::Short);

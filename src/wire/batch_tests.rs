@@ -137,7 +137,7 @@ fn damaged_batches_of_clients_are_refused() {
     assert_eq!(check_from_client(&longer), Err(BatchError::Short));
 }
 
-/// H-53: a bit flips in the leader's memory after the client's CRC is checked and before the leader
+/// A bit flips in the leader's memory after the client's CRC is checked and before the leader
 /// computes its own. The header CRC is then valid, but any full check of the batch still refuses
 /// it.
 #[test]
@@ -157,7 +157,7 @@ fn memory_flip_before_the_leaders_crc_is_refused() {
     });
 }
 
-/// H-23: a batch is accepted even with an unknown version, codec and flags and a longer header.
+/// A batch is accepted even with an unknown version, codec and flags and a longer header.
 #[test]
 fn a_batch_of_a_later_version_is_carried() {
     let bytes = of_later_version();
@@ -192,7 +192,7 @@ fn what_no_version_can_be_is_refused() {
     assert_eq!(refused(68, &[0xff; 4]), BatchError::Short);
 }
 
-/// D-S5: a client's batch must hold at least one record, and zeros in its reserved bytes.
+/// A client's batch must hold at least one record, and zeros in its reserved bytes.
 #[test]
 fn batches_of_clients_hold_records_and_zeros() {
     let empty = from_client(ClientHalf::default(), b"");

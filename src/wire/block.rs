@@ -196,9 +196,9 @@ pub fn read_header(bytes: &[u8]) -> Result<BlockHeader, BlockError> {
     }
 }
 
-/// Checks every batch after `header`: CRCs, contiguous offsets, sums equal to the header (H-26).
-/// `bytes` begins with the block header and holds at least `used_len` bytes. One CRC covers each
-/// body, so each is read once.
+/// Checks every batch after `header`: CRCs, contiguous offsets, sums equal to the header. `bytes`
+/// begins with the block header and holds at least `used_len` bytes. One CRC covers each body, so
+/// each is read once.
 ///
 /// Only the fixed prefix of a batch of unknown version can be read, and it lacks `max_timestamp`.
 /// In a block with such batches, the header's `max_timestamp` need only be at least that of the

@@ -116,7 +116,7 @@ fn first_header() -> BlockHeader {
     }
 }
 
-/// H-24: first and last offset, record count and largest timestamp are in the block header.
+/// First and last offset, record count and largest timestamp are in the block header.
 #[test]
 fn golden_bytes_are_written_and_read() {
     golden::assert_layout(include_str!("block.rs"), GOLDEN);
@@ -139,17 +139,15 @@ fn a_flipped_golden_bit_shows() {
     golden::assert_flips_show(&golden_block(), &golden_header(), |bytes| check(bytes).ok());
 }
 
-/// H-53: a sealed block is refused if it is cut short anywhere or if any byte changes. This covers
-/// the block header, batch headers, the client's half, bodies and padding.
+/// A sealed block is refused if it is cut short anywhere or if any byte changes. This covers the
+/// block header, batch headers, the client's half, bodies and padding.
 #[test]
 fn damaged_blocks_are_refused() {
     let block = sealed(first_header(), &three_batches());
     golden::assert_damage_is_refused(&block, |bytes| check(bytes).is_ok());
 }
 
-/// H-26: a valid header is refused if any one of its numbers contradicts the valid batches.
-///
-/// D-H4
+/// A valid header is refused if any one of its numbers contradicts the valid batches.
 #[test]
 fn headers_that_contradict_the_batches_are_refused() {
     type Change = fn(&mut BlockHeader);
@@ -207,7 +205,7 @@ fn a_used_len_that_the_batches_do_not_have_is_refused() {
     assert_eq!(check(&bytes), Err(BlockError::Short));
 }
 
-/// S-46: individually valid batches are refused if they leave a gap, overlap or are swapped.
+/// Individually valid batches are refused if they leave a gap, overlap or are swapped.
 #[test]
 fn offsets_are_contiguous_and_ascending() {
     let sound = three_batches();
@@ -234,7 +232,7 @@ fn offsets_are_contiguous_and_ascending() {
     }
 }
 
-/// H-26: a header whose numbers are inconsistent or could harm a reader is refused.
+/// A header whose numbers are inconsistent or could harm a reader is refused.
 #[test]
 fn headers_that_contradict_themselves_are_refused() {
     let beyond = (POSITION_MAX + 1).to_le_bytes();
@@ -281,7 +279,7 @@ fn a_header_that_no_reader_takes_is_not_written() {
     write_header(&mut [0; BLOCK_HEADER], &header);
 }
 
-/// H-23: a block that contains a batch of a later version is accepted whole. The batches of known
+/// A block that contains a batch of a later version is accepted whole. The batches of known
 /// versions then give only a lower bound for the block's largest timestamp.
 #[test]
 fn a_batch_of_a_later_version_is_carried() {
@@ -309,7 +307,7 @@ fn a_batch_of_a_later_version_is_carried() {
     golden::assert_damage_is_refused(&bytes, |bytes| check(bytes).is_ok());
 }
 
-/// all zeros and all ones are never a block, whatever their length.
+/// All zeros and all ones are never a block, whatever their length.
 #[test]
 fn blank_and_erased_space_is_no_block() {
     for fill in [0, 0xff] {

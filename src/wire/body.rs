@@ -56,9 +56,9 @@ use super::topology::{Topology, Version};
 use crate::limits::FRAME_HEADER;
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 
-/// Version of the protocol, exchanged in Hello and Metadata (S-187). Nodes with different numbers
-/// refuse each other. To allow rolling upgrades, consecutive releases keep this number and differ
-/// only in capabilities (`capability.rs`).
+/// Version of the protocol, exchanged in Hello and Metadata. Nodes with different numbers refuse
+/// each other. To allow rolling upgrades, consecutive releases keep this number and differ only in
+/// capabilities (`capability.rs`).
 pub const PROTOCOL: u16 = 4;
 
 /// Flow-control credit that a receiver grants for one link. The limits are totals since the
@@ -82,7 +82,7 @@ pub enum Channel {
     Star,
 }
 
-/// Why a replica asked for a pause (S-58).
+/// Why a replica asked for a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseReason {
     /// Its disk is slow.

@@ -357,9 +357,7 @@ fn decode(kind: u8, bytes: &[u8]) -> Option<Body> {
     Body::decode(kind, bytes).expect("a known type").ok()
 }
 
-/// S-187: the first frames of either side, Hello and Metadata, begin with the protocol version.
-///
-/// H-5
+/// The first frames of either side, Hello and Metadata, begin with the protocol version.
 #[test]
 fn golden_bytes_are_written_and_read() {
     let bodies = golden_bodies();
@@ -405,7 +403,7 @@ fn cut_off_and_trailing_bytes_are_refused() {
     }
 }
 
-/// S-43: frame type numbers are unique, and an unassigned number decodes to no body.
+/// Frame type numbers are unique, and an unassigned number decodes to no body.
 #[test]
 fn unknown_types_are_told_from_bad_bodies() {
     let numbers: BTreeSet<u8> = TYPES.iter().map(|(number, _)| *number).collect();

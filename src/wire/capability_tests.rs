@@ -3,8 +3,6 @@
 use super::*;
 
 /// The registry as published: a row may be added, never changed.
-///
-/// H-74
 #[test]
 fn published_bits_keep_their_names() {
     let rows: Vec<_> = Capability::ALL

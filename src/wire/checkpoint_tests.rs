@@ -58,7 +58,7 @@ fn damaged_copies_are_refused() {
     golden::assert_damage_is_refused(&golden, |bytes| read(bytes).is_some());
 }
 
-/// all zeros and all ones are no checkpoint.
+/// All zeros and all ones are no checkpoint.
 #[test]
 fn blank_and_erased_space_is_no_checkpoint() {
     assert_eq!(read(&[0; CHECKPOINT_COPY]), None);

@@ -1,7 +1,7 @@
 //! Error codes: what went wrong, whether to retry, and the fix.
 //!
-//! One list serves the wire and operators (H-79). Numbers are never reused. An `Error` frame
-//! carries the code and up to two numbers with details.
+//! One list serves the wire and operators. Numbers are never reused. An `Error` frame carries the
+//! code and up to two numbers with details.
 
 use super::capability::Capabilities;
 

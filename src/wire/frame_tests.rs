@@ -113,8 +113,8 @@ fn lengths_that_lie_are_refused() {
     );
 }
 
-/// S-43, H-33: a frame with an unknown type, version or flags is skipped by its length, and the
-/// next frame is read.
+/// A frame with an unknown type, version or flags is skipped by its length, and the next frame is
+/// read.
 #[test]
 fn unknown_frames_are_skipped_by_length() {
     let golden = golden_frame();
@@ -143,7 +143,7 @@ fn unknown_frames_are_skipped_by_length() {
     }
 }
 
-/// all zeros and all ones are never a valid frame.
+/// All zeros and all ones are never a valid frame.
 #[test]
 fn blank_bytes_are_no_frame() {
     let zeros = read_header(&[0; FRAME_HEADER]).expect("lengths of 0");

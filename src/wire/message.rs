@@ -1,4 +1,4 @@
-//! The catalogue of log lines: one entry for each kind of line that a node writes (H-79).
+//! The catalogue of log lines: one entry for each kind of line that a node writes.
 //!
 //! A line carries the entry's name, the affected log, and the details. Names and numbers are never
 //! reused, so tools can match them. Error codes are in `code.rs`.

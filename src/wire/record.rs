@@ -15,7 +15,7 @@
 //!
 //! Records follow one another without gaps. The encoder refuses a value that does not fit its
 //! field, and never shortens it. The encoder also counts the records it encodes, so tests can check
-//! that a node encodes none (H-2, H-64).
+//! that a node encodes none.
 
 use super::batch::{self, ClientHalf};
 use super::bytes::{put, u16_at, u32_at, u64_at};

@@ -48,7 +48,7 @@ fn builder_with(records: &[Plain]) -> BatchBuilder {
     builder
 }
 
-/// S-46: what a client puts in comes out, byte for byte, and the header counts it.
+/// What a client puts in comes out, byte for byte, and the header counts it.
 #[test]
 fn golden_bytes_are_written_and_read() {
     let [first, second] = golden_records();
@@ -102,7 +102,7 @@ fn cut_off_records_are_refused() {
     assert_eq!(ended.next(), None, "nothing follows what does not parse");
 }
 
-/// all zeros and all ones are never a valid record.
+/// All zeros and all ones are never a valid record.
 #[test]
 fn blank_and_erased_bytes_are_no_record() {
     for len in 0..64 {
@@ -174,7 +174,6 @@ fn a_key_that_does_not_fit_is_never_cut_short() {
     BatchBuilder::new().push(&Record::new(1, b"").with_key(&vec![0; FIELD_MAX + 1]));
 }
 
-/// H-65
 #[test]
 fn encoding_is_counted() {
     let before = records_encoded();

@@ -37,7 +37,7 @@ fn damaged_headers_are_refused() {
     golden::assert_damage_is_refused(&golden, |bytes| read(bytes).is_some());
 }
 
-/// all zeros and all ones are no segment header.
+/// All zeros and all ones are no segment header.
 #[test]
 fn blank_and_erased_space_is_no_header() {
     assert_eq!(read(&[0; SEGMENT_HEADER]), None);

@@ -43,7 +43,6 @@ pub(crate) fn example() -> Topology {
     }
 }
 
-/// M-7, M-10
 #[test]
 fn golden_bytes_are_written_and_read() {
     let bytes = golden::bytes(GOLDEN);

@@ -54,8 +54,6 @@ fn meet(dialing: &Secrets, accepting: &Secrets) -> [Result<(), Code>; 2] {
 
 /// The expected bytes of both proofs were computed independently with Python's `hmac`, from the
 /// description at the top of `trust.rs`.
-///
-/// S-172
 #[test]
 fn golden_proofs() {
     let bytes: Vec<u8> = (0..32).collect();
@@ -72,8 +70,6 @@ fn golden_proofs() {
 }
 
 /// A proof replayed from another connection fails if either side's nonce is new.
-///
-/// S-172
 #[test]
 fn a_replayed_proof_is_none() {
     let then = meeting();
@@ -101,8 +97,6 @@ fn a_replayed_proof_is_none() {
 
 /// A node rejects its own proof if a peer reflects it back. This holds on the original connection
 /// and on a connection in the opposite direction with the same nonces.
-///
-/// S-172
 #[test]
 fn a_reflected_proof_is_none() {
     let meeting = meeting();
@@ -130,8 +124,6 @@ fn a_reflected_proof_is_none() {
 }
 
 /// A proof holds for one protocol, cluster, pair of nodes, channel and log.
-///
-/// S-172
 #[test]
 fn every_field_is_proved() {
     let with = |change: &dyn Fn(&mut Meeting)| {
@@ -175,8 +167,6 @@ fn every_field_is_proved() {
 }
 
 /// A secret or a proof of the wrong length is refused.
-///
-/// S-174
 #[test]
 fn lengths_are_what_they_must_be() {
     let of = |len: usize| Secret::new(&vec![7; len]);
@@ -198,8 +188,6 @@ fn lengths_are_what_they_must_be() {
 
 /// At each step of a secret rotation, nodes that have taken the step and nodes that have not accept
 /// each other's proofs. Skipping a step causes a refusal.
-///
-/// S-174
 #[test]
 fn a_secret_is_changed_node_by_node() {
     let (old, new) = (SECRET, &b"another secret, of thirty-two bytes"[..]);
@@ -222,7 +210,6 @@ fn a_secret_is_changed_node_by_node() {
     assert_eq!(meet(&steps[2], &steps[0]), [refused, Ok(())]);
 }
 
-/// S-173
 #[test]
 fn a_secret_is_not_shown() {
     let shown = format!("{:?}", secrets(SECRET, Some(&[0x41; 32])));

@@ -158,7 +158,6 @@ fn apply_warns_of_missing_preparations_and_refuses_a_wrong_secret() {
     one.run(&preview, 1, "cluster 2 is refused by");
 }
 
-/// M-17
 #[test]
 fn apply_checks_added_clusters_and_needs_no_other_secondary() {
     let one = Site::founder();
@@ -196,7 +195,6 @@ fn apply_checks_added_clusters_and_needs_no_other_secondary() {
     one.apply(&[&three], 1, "unless most of its nodes answer");
 }
 
-/// M-31, M-54, M-75
 #[test]
 fn a_secondary_is_healthy_and_a_repeated_switch_changes_nothing() {
     let one = Site::founder();

@@ -42,7 +42,6 @@ fn rewrite_the_end(rig: &mut Rig) {
     rig.drain();
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: acked_lost")]
 fn red_a_block_called_durable_too_early() {
@@ -57,7 +56,6 @@ fn red_a_block_called_durable_too_early() {
     boot(&rig, disk, rig.model.clone());
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: acked_before_durable")]
 fn red_the_durable_end_is_said_before_the_write_ends() {
@@ -71,7 +69,6 @@ fn red_the_durable_end_is_said_before_the_write_ends() {
         .durable(last.block.next().0, last.end_offset.0, &rig.disk);
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: acked_before_durable")]
 fn red_a_killed_process_and_an_end_that_was_never_synced() {
@@ -95,7 +92,6 @@ fn durable_of(disk: &Disk) -> crate::sim::content::Pages {
         .clone()
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: bytes_differ")]
 fn red_a_byte_of_a_trusted_block_differs() {
@@ -115,7 +111,6 @@ fn red_a_byte_of_a_trusted_block_differs() {
     );
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: stale_block_read")]
 fn red_blocks_that_were_cut_are_back() {
@@ -126,7 +121,6 @@ fn red_blocks_that_were_cut_are_back() {
         .check_held(&before, crate::model::Side::Current, 0, rig.model.end());
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: stale_block_left")]
 fn red_a_cut_leaves_a_block() {
@@ -136,7 +130,6 @@ fn red_a_cut_leaves_a_block() {
     rig.model.cut_done(end, &rig.disk);
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: checkpoint_went_back")]
 fn red_an_older_checkpoint_is_back() {
@@ -152,7 +145,6 @@ fn red_an_older_checkpoint_is_back() {
     boot(&rig, disk, rig.model.clone());
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: boot_failed")]
 fn red_a_segment_is_gone() {
@@ -166,7 +158,6 @@ fn red_a_segment_is_gone() {
     boot(&rig, disk, rig.model.clone());
 }
 
-///
 #[test]
 #[should_panic(expected = "verdict: bytes_differ")]
 fn red_a_sealed_block_does_not_chain() {

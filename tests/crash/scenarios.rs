@@ -43,7 +43,6 @@ fn one_block_in_flight(rig: &mut Rig, body_len: usize) -> u64 {
     end
 }
 
-///
 #[test]
 fn torn_tail_of_every_length_and_every_subset_of_sectors() {
     let mut rig = small(11);
@@ -155,7 +154,6 @@ fn a_cut_longer_than_the_write_window_survives_a_crash_anywhere() {
     );
 }
 
-///
 #[test]
 fn the_first_failed_write_is_the_last() {
     for writes in 0..24 {
@@ -180,7 +178,6 @@ fn the_first_failed_write_is_the_last() {
     }
 }
 
-///
 #[test]
 fn a_write_that_lacks_space_is_done_again() {
     for fault in [DiskFault::Short, DiskFault::NoSpace] {
@@ -248,7 +245,6 @@ fn rotten_checkpoint_copy_keeps_the_vote() {
     }
 }
 
-///
 #[test]
 fn a_log_whose_checkpoint_is_gone_says_so() {
     for (seed, byte) in [(21, 0), (22, 0xFF), (23, 0x5A)] {
@@ -264,7 +260,6 @@ fn a_log_whose_checkpoint_is_gone_says_so() {
     }
 }
 
-///
 #[test]
 fn damage_below_the_committed_end_is_never_cut() {
     let mut rig = small(13);
@@ -327,7 +322,6 @@ fn contents(disk: &Disk) -> Vec<(u64, Vec<u8>)> {
     bytes.collect()
 }
 
-///
 #[test]
 fn roll_survives_power_loss_before_dir_sync() {
     let mut rolls = 0;

@@ -176,7 +176,7 @@ impl Dialing<'_> {
         self.witness.works_soon();
     }
 
-    /// An unknown frame is skipped, answered and counted; the connection stays open (H-33).
+    /// An unknown frame is skipped, answered and counted; the connection stays open.
     pub fn unknown(&mut self) -> u64 {
         let mut sent = 0;
         for channel in [Channel::Data, Channel::Control] {

@@ -60,8 +60,6 @@ fn all_there(mut cluster: Cluster, load: Load) -> Run {
 
 /// The leader of a shard is killed and stays away: another node leads, nothing acked is lost, and
 /// the first one is given the shard back once it has caught up.
-///
-/// S-5, Q-1
 #[test]
 fn another_node_leads_while_the_leader_is_dead() {
     let mut cluster = Cluster::start(3);
@@ -74,7 +72,7 @@ fn another_node_leads_while_the_leader_is_dead() {
     all_there(cluster, load);
 }
 
-/// a leader is stopped for longer than an election takes. When it resumes, it follows.
+/// A leader is stopped for longer than an election takes. When it resumes, it follows.
 #[test]
 fn a_leader_that_slept_is_replaced() {
     let cluster = Cluster::start(3);

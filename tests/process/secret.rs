@@ -66,8 +66,6 @@ fn printed(arguments: &[&str]) -> String {
 
 /// Three nodes with a shared secret replicate as usual. Clients need no secret, and no output
 /// reveals it.
-///
-/// S-172, S-173
 #[test]
 fn three_nodes_with_a_secret_replicate() {
     let mut cluster = start();
@@ -153,8 +151,6 @@ fn wait_until_all_say(cluster: &Cluster, code: &str) {
 
 /// A node with a wrong or missing secret neither receives nor sends blocks. Both sides report why,
 /// in their status and once in their logs. With the right secret it joins normally.
-///
-/// S-174
 #[test]
 fn a_node_that_does_not_know_the_secret_is_named_by_both_sides() {
     let mut cluster = start();
@@ -211,8 +207,6 @@ fn a_node_that_does_not_know_the_secret_is_named_by_both_sides() {
 
 /// The secret is changed node by node, in three rounds of restarts, while records are appended: no
 /// node refuses another one at any time, and every acked record is on every node.
-///
-/// S-172, S-174
 #[test]
 fn a_secret_is_changed_under_load() {
     let mut cluster = start();
@@ -252,8 +246,6 @@ fn a_secret_is_changed_under_load() {
 /// A member without a secret warns once if other machines can reach it. It does not warn if it has
 /// a secret or is reachable only locally. A secret file that other users can read prevents the
 /// start.
-///
-/// S-173
 #[test]
 fn a_node_without_a_secret_says_so_where_others_reach_it() {
     let place = Place::new();

@@ -151,8 +151,6 @@ fn assert_not_finalized(cluster: &Cluster, command_says: &[&str], node_says: &st
 /// An older node follows, leads and acknowledges like any member. It is never sent the frame that
 /// it does not know, either on an operator's command or to give its shard back. The cluster cannot
 /// be finalized until that node is upgraded, or while any node is down.
-///
-/// H-32, H-73, H-74, Q-25
 #[test]
 fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     let (mut cluster, older) = start(true);
@@ -248,8 +246,6 @@ fn segments(cluster: &Cluster) -> Vec<(PathBuf, u32)> {
 /// A finalized cluster refuses a node that lacks a finalized capability, and both sides log it. A
 /// version that does not know a finalized capability refuses to start on the data. Neither case
 /// changes any data, and the node works again with the right version.
-///
-/// H-74, Q-25
 #[test]
 fn a_finalized_cluster_refuses_a_downgraded_node() {
     let (mut cluster, older) = start(false);
@@ -398,8 +394,6 @@ fn compact_records_are_switched_on_only_by_name() {
 
 /// Runs of blocks delayed beyond the election timeout hold up nothing else. Heartbeats have their
 /// own connection, so no election starts, and the rest of the set keeps acknowledging.
-///
-/// H-15
 #[test]
 fn slow_blocks_delay_no_heartbeat() {
     let (mut cluster, way) = start(false);

@@ -19,7 +19,6 @@ fn example(first: &str) -> String {
     lines.map(|line| format!("{}\n", line.trim())).collect()
 }
 
-///
 #[test]
 fn the_ca_of_the_manual_works_and_openssl_verifies_every_port() {
     let site = Site::new();
@@ -62,7 +61,6 @@ fn the_ca_of_the_manual_works_and_openssl_verifies_every_port() {
     assert_eq!((expiry - now + 3600) / 86_400, 365);
 }
 
-///
 #[test]
 fn unusable_changes_are_reported_and_change_nothing() {
     let site = Site::new();

@@ -250,7 +250,6 @@ fn refusal(who: &Credentials, address: &str, body: Body, payload: usize) -> Opti
     }
 }
 
-/// S-177
 #[test]
 fn no_frame_gets_around_the_rules() {
     let site = Site::new();
@@ -341,7 +340,6 @@ fn anonymous_rights_do_not_open_a_bucket_to_other_machines() {
     }
 }
 
-/// S-176
 #[test]
 fn without_rules_the_node_says_so_once_and_ignores_tokens() {
     let site = Site::new();

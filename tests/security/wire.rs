@@ -203,7 +203,6 @@ fn read(site: &Site, flags: &str, at: &Plan) -> String {
         .out
 }
 
-/// S-175, S-177
 #[test]
 fn a_payload_is_visible_only_without_tls() {
     let (plain, secured) = (markers_on_each_way(false), markers_on_each_way(true));
@@ -248,7 +247,6 @@ fn link(site: &Site, plan: &Plan, flags: &str) -> String {
     site.status(plan, flags)["links"][0].to_string()
 }
 
-/// S-175
 #[test]
 fn nodes_need_no_ca_and_nobody_can_relay_their_proofs() {
     let site = Site::new();
@@ -270,7 +268,6 @@ fn nodes_need_no_ca_and_nobody_can_relay_their_proofs() {
     });
 }
 
-/// S-175
 #[test]
 fn with_a_ca_a_node_needs_a_certificate_for_its_host() {
     let site = Site::new();
@@ -401,7 +398,6 @@ fn a_disk_is_replaced_under_tls_and_rules() {
     assert!(said.contains("node 3 has all records"), "{said}");
 }
 
-///
 #[test]
 fn tls_is_switched_on_and_renewed_under_load() {
     let (site, mut command) = (Site::new(), loadgen());

@@ -106,7 +106,6 @@ fn expect(name: Name, checked: Checked) {
     }
 }
 
-///
 #[test]
 fn lost_acks_are_found() {
     for level in [Level::Leader, Level::Quorum] {
@@ -125,7 +124,6 @@ fn lost_acks_are_found() {
     expect(Name::AckedLost, history().at_rest(&short).map(drop));
 }
 
-///
 #[test]
 fn leader_acks_may_be_cut_only_after_lost_memory() {
     let gone = Ack {
@@ -145,7 +143,6 @@ fn leader_acks_may_be_cut_only_after_lost_memory() {
     expect(Name::AckedLost, checker.at_rest(&logs()).map(drop));
 }
 
-///
 #[test]
 fn double_batches_are_found() {
     let mut checker = history();
@@ -165,7 +162,6 @@ fn double_batches_are_found() {
     expect(Name::AckedTwice, twice);
 }
 
-///
 #[test]
 fn another_order_is_found() {
     let mut checker = history();
@@ -191,7 +187,6 @@ fn another_order_is_found() {
     expect(Name::Reordered, checker.at_rest(&logs).map(drop));
 }
 
-///
 #[test]
 fn a_refused_append_in_the_log_is_found() {
     let mut checker = history();
@@ -199,7 +194,6 @@ fn a_refused_append_in_the_log_is_found() {
     expect(Name::RefusedAppended, checker.at_rest(&logs()).map(drop));
 }
 
-///
 #[test]
 fn other_bytes_are_found() {
     let mut padding = logs();
@@ -230,7 +224,6 @@ fn other_bytes_are_found() {
     expect(Name::BytesDiffer, checker.at_rest(&logs).map(drop));
 }
 
-///
 #[test]
 fn early_answers_are_found() {
     let few = Holders {
@@ -260,7 +253,6 @@ fn early_answers_are_found() {
     expect(Name::AckedBeforeDurable, checker.position_said(1, 4, 3));
 }
 
-///
 #[test]
 fn watermarks_that_go_back_are_found() {
     let sound = Marks {
@@ -326,7 +318,6 @@ fn watermarks_that_go_back_are_found() {
     expect(name, checker.committed_seen(0, &block(1, 1), 3));
 }
 
-///
 #[test]
 fn another_committed_block_is_found() {
     let mut checker = history();
@@ -343,7 +334,6 @@ fn another_committed_block_is_found() {
     expect(name, history().at_rest(&logs).map(drop));
 }
 
-///
 #[test]
 fn lost_credit_is_found() {
     credit_at_rest("link", (10, 10), (4096, 4096)).expect("sound");
@@ -353,7 +343,6 @@ fn lost_credit_is_found() {
     expect(name, credit_at_rest("link", (11, 10), (4096, 4096)));
 }
 
-///
 #[test]
 fn books_that_differ_are_found() {
     let book = |records, bytes| CreditLimits { records, bytes };
@@ -368,21 +357,18 @@ fn books_that_differ_are_found() {
     }
 }
 
-///
 #[test]
 fn unbounded_memory_is_found() {
     memory_held(0, 4096, 4096, "now").expect("sound");
     expect(Name::MemoryUnbounded, memory_held(0, 8192, 4096, "now"));
 }
 
-///
 #[test]
 fn what_never_happens_is_found() {
     done_in_time(true, String::new).expect("sound");
     expect(Name::Stuck, done_in_time(false, || "never".to_owned()));
 }
 
-///
 #[test]
 fn wrong_reads_are_found() {
     let sound = ReadAnswer {

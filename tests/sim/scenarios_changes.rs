@@ -72,8 +72,8 @@ impl World {
     }
 }
 
-/// after each of a thousand changes appends are acknowledged again; at the end every lag is
-/// 0, and both ends of every link count a full credit window.
+/// After each of a thousand changes appends are acknowledged again; at the end every lag is 0, and
+/// both ends of every link count a full credit window.
 pub fn thousand_changes(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = electing(seed, 3);
     options.link.election_timeout_us = 200_000;
@@ -88,8 +88,8 @@ pub fn thousand_changes(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     world.give_back_and_rest()
 }
 
-/// producers keep sending and retrying while leaders crash, pause and hand over with batches
-/// in flight. Each batch is in the log once.
+/// Producers keep sending and retrying while leaders crash, pause and hand over with batches in
+/// flight. Each batch is in the log once.
 pub fn retries_over_fail_overs(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = electing(seed, 3);
     options.link.election_timeout_us = 200_000;

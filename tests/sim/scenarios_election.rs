@@ -103,8 +103,8 @@ impl World {
     }
 }
 
-/// S-5, Q-1: a leader dies under load. Within 3 s another one takes appends, and everything that
-/// was acknowledged at `quorum` is there.
+/// A leader dies under load. Within 3 s another one takes appends, and everything that was
+/// acknowledged at `quorum` is there.
 pub fn leader_killed(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let members = if seed.is_multiple_of(2) { 3 } else { 5 };
     let mut world = world(seed, electing(seed, members), trace)?;
@@ -126,8 +126,8 @@ pub fn leader_killed(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     world.give_back_and_rest()
 }
 
-/// a write of the leader fails. Its log is closed, and another member leads well before an
-/// election timeout is over; nothing acknowledged is lost, and the set of two goes on.
+/// A write of the leader fails. Its log is closed, and another member leads well before an election
+/// timeout is over; nothing acknowledged is lost, and the set of two goes on.
 pub fn leader_disk_fails(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = electing(seed, 3);
     // The invitation is the last frame before a close.
@@ -150,9 +150,9 @@ pub fn leader_disk_fails(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     world.give_back_and_rest()
 }
 
-/// a leader is paused for longer than an election takes. When it resumes, it no longer leads:
-/// it acknowledges nothing and reports only committed records as committed. Every other seed leaves
-/// it with unreplicated records.
+/// A leader is paused for longer than an election takes. When it resumes, it no longer leads: it
+/// acknowledges nothing and reports only committed records as committed. Every other seed leaves it
+/// with unreplicated records.
 pub fn old_leader_wakes(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, electing(seed, 3), trace)?;
     world.wait_for_leader()?;

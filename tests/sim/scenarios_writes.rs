@@ -47,8 +47,8 @@ impl World {
     }
 }
 
-/// a block that arrives alone costs one write and no separate barrier, at any ack level.
-/// Reads, heartbeats, pauses and new connections cost neither.
+/// A block that arrives alone costs one write and no separate barrier, at any ack level. Reads,
+/// heartbeats, pauses and new connections cost neither.
 pub fn follower_writes(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     const BLOCKS: u64 = 40;
     let mut options = small_blocks();

@@ -4,7 +4,6 @@ use crate::cluster::{Cluster, fails, mirror, record, star, wait};
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
 
-/// M-20 M-67
 #[test]
 fn a_cluster_added_from_now_gets_only_later_records() {
     let [a] = star(2);
@@ -23,7 +22,6 @@ fn a_cluster_added_from_now_gets_only_later_records() {
     a.assert_holds(0..30);
 }
 
-/// M-82 M-83 M-84
 #[test]
 fn a_removed_cluster_stays_readable_and_can_be_promoted() {
     let [a, mut b, c] = star(2);
@@ -47,7 +45,6 @@ fn a_removed_cluster_stays_readable_and_can_be_promoted() {
     assert_eq!(a.shard()["star"]["version"], "0.2");
 }
 
-/// M-17 M-70
 #[test]
 fn unequal_shard_counts_are_refused() {
     let a = Cluster::new(1, 1, 2).started();
@@ -99,7 +96,7 @@ fn a_primary_with_a_lease_stops_while_it_is_alone() {
     wait("a new lease", || a.try_append() == "AppendOk");
 }
 
-/// M-43 M-45: the mirror is killed while transactions arrive.
+/// The mirror is killed while transactions arrive.
 #[test]
 fn a_transaction_is_whole_on_the_mirror() {
     let [a, mut b] = star(1);

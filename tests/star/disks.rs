@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
-/// M-1 M-21 M-23 M-28 M-35 M-88: both clusters write a part of the log.
+/// Both clusters write a part of the log.
 #[test]
 fn segments_are_byte_identical_in_all_clusters() {
     let mut a = Cluster::new(1, 1, 2).started();

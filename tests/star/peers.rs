@@ -45,7 +45,7 @@ fn only_a_cluster_with_the_secret_is_fed() {
     b.assert_holds(0..20);
 }
 
-/// M-6 M-19: a change reaches the logs of the other core, and core counts may differ.
+/// A change reaches the logs of the other core, and core counts may differ.
 #[test]
 fn nodes_with_two_cores_mirror_switch_and_promote() {
     if std::thread::available_parallelism().unwrap().get() < 2 {
@@ -146,7 +146,7 @@ fn assert_refuses_all_but(allowed: &[&str], connect: impl Fn() -> Wire) {
     }
 }
 
-/// M-22 M-36 M-81: the dialing side can send neither blocks nor a topology.
+/// The dialing side can send neither blocks nor a topology.
 #[test]
 fn bad_frames_from_a_dialing_node_are_refused() {
     let [a, b] = star(1);
@@ -204,7 +204,7 @@ fn extreme_numbers_from_a_mirror_do_not_harm_its_source() {
     b.assert_holds(0..20);
 }
 
-/// M-36: the test listens on the port of the stopped primary.
+/// The test listens on the port of the stopped primary.
 #[test]
 fn bad_frames_from_a_source_are_refused() {
     let [mut a, b] = star(1);

@@ -43,7 +43,7 @@ fn assert_dumped(cluster: &Cluster, offsets: Range<u64>) {
     }
 }
 
-/// M-66 M-85: one of the replayed changes removes the very cluster that replays it.
+/// One of the replayed changes removes the very cluster that replays it.
 #[test]
 fn milvus_52727_replayed_topologies_do_not_stop_a_new_mirror() {
     let [a, b, mut c] = star(1);
@@ -87,7 +87,6 @@ fn promote_beside_a_frozen_primary() -> Duration {
     took
 }
 
-/// M-77 M-78 M-79 M-80 D-M2
 #[test]
 fn milvus_50871_a_living_old_primary_does_not_block_the_promoted_cluster() {
     promote_beside_a_frozen_primary();
@@ -113,7 +112,7 @@ fn is_killed_at(command: &Command, step: u32) -> bool {
     is_killed
 }
 
-/// D-M6: the tail spans two segments.
+/// The tail spans two segments.
 #[test]
 fn patroni_3685_milvus_53512_rejoin_survives_a_kill_at_each_step() {
     if !strace::is_allowed() {
@@ -149,7 +148,6 @@ fn patroni_3685_milvus_53512_rejoin_survives_a_kill_at_each_step() {
     }
 }
 
-/// D-M6
 #[test]
 fn pgsql_hackers_pg_rewind_two_promotions_are_two_histories() {
     let [mut a, mut b, mut c] = star(1);
@@ -276,7 +274,6 @@ fn bursts_and_restarts(rounds: u64) {
     b.assert_holds(0..rounds * 1001);
 }
 
-/// M-5 M-39 M-53 M-55
 #[test]
 fn pulsar_25097_26002_mirrors_resume_after_bursts_and_restarts() {
     bursts_and_restarts(4);
@@ -288,7 +285,6 @@ fn pulsar_25097_26002_a_hundred_restarts_of_each_side() {
     bursts_and_restarts(200);
 }
 
-/// M-29 M-40
 #[test]
 fn strimzi_3375_a_rebuilt_secondary_gets_everything_again() {
     let a = Cluster::new(1, 1, 1).started();
@@ -302,7 +298,6 @@ fn strimzi_3375_a_rebuilt_secondary_gets_everything_again() {
     b.assert_holds(0..1500);
 }
 
-/// D-M5
 #[test]
 fn strimzi_9609_pulsar_14817_a_reader_resumes_or_learns_of_the_truncation() {
     let (_a, b, last_epoch) = failed_over(13);
@@ -361,7 +356,6 @@ fn switches_under_load(round_trips: u32) {
     }
 }
 
-/// M-71 M-72 M-73 M-74 M-76 D-M1
 #[test]
 fn redis_6062_a_switch_under_load_loses_and_doubles_nothing() {
     switches_under_load(1);
@@ -373,7 +367,6 @@ fn redis_6062_a_hundred_switches() {
     switches_under_load(50);
 }
 
-/// M-3 M-75
 #[test]
 fn mariadb_operator_1852_a_frozen_third_cluster_does_not_block_a_switch() {
     let [a, b, c] = star(2);
@@ -391,7 +384,7 @@ fn mariadb_operator_1852_a_frozen_third_cluster_does_not_block_a_switch() {
     assert_eq!(b.shard()["star"]["version"], "0.2");
 }
 
-/// M-24: the wait is several election timeouts long.
+/// The wait is several election timeouts long.
 #[test]
 fn patroni_2814_a_secondary_never_promotes_itself() {
     let mut a = Cluster::new(1, 1, 1).started();
@@ -412,7 +405,6 @@ fn patroni_2814_a_secondary_never_promotes_itself() {
     b.append(0..10);
 }
 
-/// M-58 M-80 M-81 D-M6
 #[test]
 fn repmgr_311_a_returned_primary_takes_no_append() {
     let (mut a, b, _) = failed_over(20);
@@ -429,7 +421,7 @@ fn repmgr_311_a_returned_primary_takes_no_append() {
     b.assert_holds(0..15);
 }
 
-/// M-90: the sockets of a frozen process stay open, so only silence reveals the stall.
+/// The sockets of a frozen process stay open, so only silence reveals the stall.
 #[test]
 fn nats_server_8633_a_stalled_link_has_a_status_a_cause_and_an_age() {
     let a = Cluster::new(1, 1, 1)

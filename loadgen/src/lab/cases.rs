@@ -1,11 +1,11 @@
 //! The cases of `bench`: what is run, and what it must reach.
 //!
 //! Three nodes with their defaults on one machine, level `quorum`. A case has a [`Goal`] for its
-//! rate or its replication lag (S-156; over an emulated WAN with a 30 ms round trip, S-157), or
-//! [`Bound`]s on its costs and its latency. A floor is the minimum rate of a closed loop. Where the
-//! disk is slower than the floor needs, the floor counts as met if the nodes use at least half of
-//! what the disk can do: every byte is written three times. `bench.rs` runs the cases, and
-//! `bench/checks.rs` judges the bounds.
+//! rate or its replication lag (over an emulated WAN with a 30 ms round trip), or [`Bound`]s on its
+//! costs and its latency. A floor is the minimum rate of a closed loop. Where the disk is slower
+//! than the floor needs, the floor counts as met if the nodes use at least half of what the disk
+//! can do: every byte is written three times. `bench.rs` runs the cases, and `bench/checks.rs`
+//! judges the bounds.
 
 use serde::{Deserialize, Serialize};
 

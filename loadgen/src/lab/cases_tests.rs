@@ -57,7 +57,6 @@ fn a_load_that_was_cut_short_never_counts() {
     assert!(Standing::Cut.fails());
 }
 
-/// D-S10 S-156
 #[test]
 fn the_lag_goal_is_held_at_all_three_percentiles_and_at_the_rate() {
     let standing = |records_per_s, [p50, p95, p99]: [u64; 3], blocks| {
@@ -117,8 +116,6 @@ fn fresh_nodes_are_held_against_nodes_whose_files_are_ready() {
 
 /// The plain and compressed cases differ only in their codec. The report shows the bytes sent on
 /// each link along with their rates.
-///
-/// H-30 H-36 H-81
 #[test]
 fn packed_records_are_an_arm_of_their_own() {
     let (plain, packed) = (case("1k"), case("1k-zstd"));
@@ -144,7 +141,6 @@ fn packed_records_are_an_arm_of_their_own() {
     assert!(super::super::bench::table::links(&run).contains("7.3 MB"));
 }
 
-/// S-152 S-153 S-154 S-155
 #[test]
 fn the_cases_take_the_figures_of_the_source() {
     assert_eq!(case("open").rate, Some(50_000.0));
@@ -160,7 +156,6 @@ fn the_cases_take_the_figures_of_the_source() {
     assert_eq!(millrace::limits::BATCH_TIMEOUT_MS, 10);
 }
 
-/// S-157
 #[test]
 fn the_lag_goal_over_a_wan_is_its_own() {
     let mut run = run(5_000.0, 100);

@@ -26,7 +26,7 @@ use crate::run::catch_signals;
 /// The node that leads the only shard, and the one that is emptied.
 const LEADER: u64 = 1;
 const EMPTIED: u64 = 3;
-/// What a catch-up may do to the p99 of appends.
+/// What a catch-up may do to the p99 of appends.
 const MOST_RATIO: f64 = 2.0;
 /// Bytes of the log that are kept: more than a window's worth at any pace worth setting.
 const KEPT_BYTES: u64 = 3 << 30;

@@ -530,7 +530,6 @@ fn run(seed: u64, trust_409: bool, restarts: bool) -> Result<Counts, String> {
     world.check().map(|()| world.counts)
 }
 
-///
 #[test]
 fn every_record_arrives_or_is_counted() {
     let (mut resent, mut updated) = (0, 0);

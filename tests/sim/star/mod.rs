@@ -20,7 +20,6 @@ use crate::{number, runs};
 /// Seeds of a default run.
 const SEEDS: u64 = 20;
 
-/// M-2, M-3, M-6, M-32, M-65, M-72
 #[test]
 fn swarm_of_stars() {
     let seeds = number("SEEDS").unwrap_or(SEEDS);

@@ -69,8 +69,6 @@ fn await_progress(it: &mut Operator, logs: &[usize]) -> Checked {
 }
 
 /// The disks are never idle, and the third cluster is paused (redis 6062, mariadb-operator 1852).
-///
-/// M-71, M-72, M-75, M-76, D-M1
 #[test]
 fn a_busy_primary_switches_there_and_back() {
     let script = |seed, trace| {
@@ -92,7 +90,6 @@ fn a_busy_primary_switches_there_and_back() {
     runs(script, "busy_switch", 2);
 }
 
-/// M-4, M-6, M-65, M-89, D-M4
 #[test]
 fn a_stuck_shard_stops_no_other_mirror_but_holds_up_a_switch() {
     let script = |seed, trace| {
@@ -115,8 +112,6 @@ fn a_stuck_shard_stops_no_other_mirror_but_holds_up_a_switch() {
 }
 
 /// The first change stays unfinished, because shard 1 cannot commit it.
-///
-/// M-63, M-64
 #[test]
 fn a_second_change_is_refused_until_every_shard_has_the_first() {
     let script = |seed, trace| {
@@ -176,8 +171,6 @@ fn is_gateway(it: &mut Operator, gateway: usize) -> Checked {
 }
 
 /// The gateway loses power, or its disk fills up or hangs (nats-server 8633).
-///
-/// M-38, M-39, M-42
 #[test]
 fn the_next_node_replaces_a_lost_gateway() {
     let script = |seed, trace| {
@@ -215,8 +208,6 @@ fn stays_primary(mut it: Operator) -> Result<crate::Report, Verdict> {
 }
 
 /// A copy of B runs at other addresses, is promoted there, and can reach the star.
-///
-/// M-36
 #[test]
 fn a_promoted_drill_copy_does_not_stop_the_primary() {
     let script = |seed, trace| {
@@ -238,8 +229,6 @@ fn a_promoted_drill_copy_does_not_stop_the_primary() {
 }
 
 /// B misses the removal of C, and hears from C first when it returns.
-///
-/// M-82, M-83
 #[test]
 fn a_promoted_removed_cluster_does_not_stop_the_primary() {
     let script = |seed, trace| {
@@ -266,8 +255,6 @@ fn a_promoted_removed_cluster_does_not_stop_the_primary() {
 
 /// A restarted primary goes on alone after 5 s, and takes no append if it hears of a promotion
 /// before that (repmgr 311). The promoted cluster is writable within 5 s (milvus 50871).
-///
-/// M-58, M-79, M-80, D-M2
 #[test]
 fn a_restarted_primary_asks_before_its_first_append() {
     let script = |seed, trace| {
@@ -290,8 +277,6 @@ fn a_restarted_primary_asks_before_its_first_append() {
 }
 
 /// The only node that has the order loses power before it can pass the order on.
-///
-/// M-5, M-79
 #[test]
 fn a_forced_promotion_survives_a_power_loss() {
     let script = |seed, trace| {
@@ -325,8 +310,6 @@ fn one_of_two_promoted_secondaries_ends_as_diverged() {
 }
 
 /// A and C learn of B's promotion while B cannot feed them. A is ahead of C, with a stale tail.
-///
-/// M-80, M-81, D-M6
 #[test]
 fn an_old_primary_keeps_its_tail_and_feeds_it_to_nobody() {
     let script = |seed, trace| {
@@ -467,8 +450,6 @@ fn a_damaged_mirror_is_repaired() {
 }
 
 /// milvus 52727
-///
-/// M-66, M-85
 #[test]
 fn a_cluster_joins_from_the_start_over_older_changes() {
     let script = |seed, trace| {
@@ -516,8 +497,6 @@ fn retention_waits_for_a_new_mirror_but_not_for_a_frozen_one() {
 }
 
 /// pulsar 25097, pulsar 26002
-///
-/// M-29, M-55
 #[test]
 fn mirrors_resume_after_each_of_a_hundred_restarts() {
     let script = |seed, trace| {

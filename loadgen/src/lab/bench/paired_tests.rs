@@ -21,8 +21,6 @@ fn count(verdict: Verdict, truth: f64, spread: f64, pairs: usize) -> usize {
 }
 
 /// Two equal sides do not differ, and that is a result like another.
-///
-/// H-85 H-86 H-87
 #[test]
 fn no_difference_is_a_result() {
     assert!(count(Verdict::NoDifference, 1.0, 0.04, 60) >= 190);

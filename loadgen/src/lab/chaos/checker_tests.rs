@@ -180,7 +180,7 @@ fn nodes_and_levels_that_differ_are_found() {
     finds(gap, Kind::Differing, 1);
 }
 
-/// the checker is tested on the history that it judges.
+/// The checker is tested on the history that it judges.
 #[test]
 fn lies_about_a_history_are_found_out() {
     assert!(red(&sound()).iter().all(|(_, is_found)| *is_found));
