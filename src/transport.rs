@@ -29,12 +29,8 @@ use std::sync::{Arc, LazyLock};
 pub const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 /// The algorithms. They are named here, so that an application's own default does not matter.
-#[allow(
-    deprecated,
-    reason = "no post-quantum key exchange, as docs/security.md says"
-)]
 pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+    LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
 
 /// The start of every configuration of a dialing side.
 pub fn dialing() -> ConfigBuilder<ClientConfig, WantsVerifier> {
