@@ -1,7 +1,7 @@
 //! The HTTP port of a node for operators: health, status, metrics and orders.
 //!
 //! The admin server runs on its own thread. It reads the status that the cores publish
-//! (`snapshot.rs`) and puts orders (control requests) in their mailboxes. No core ever waits for
+//! (`status.rs`) and puts orders (control requests) in their mailboxes. No core ever waits for
 //! the server, and the server never touches a record.
 //!
 //! | request | answer |
@@ -9,7 +9,7 @@
 //! | `GET /` | a page that shows the status and keeps it up to date (`admin/page.rs`) |
 //! | `GET /livez` | 200 `ok`; 503 if only a restart helps: a core has hung for a minute |
 //! | `GET /readyz` | 200 `ok`, or 503 while the node is not ready, such as starting or lagging |
-//! | `GET /healthz` | 200 `ok`, or 503 with all reasons, one a line (`snapshot/health.rs`) |
+//! | `GET /healthz` | 200 `ok`, or 503 with all reasons, one a line (`status/health.rs`) |
 //! | `GET /status` | the status as JSON, as `millrace status --json` prints it |
 //! | `GET /metrics` | everything that has a number, in OpenMetrics text |
 //! | `POST /finalize` | finalizes an upgrade on this node; needs `node.admin_control` |
@@ -31,7 +31,7 @@ mod secured;
 mod star;
 
 use crate::config::{Config, ConfigError, open_port};
-use crate::snapshot::Board;
+use crate::status::Board;
 use crate::types::NodeId;
 use caller::Names;
 use std::net::TcpListener;

@@ -42,7 +42,7 @@ use crate::background::run_in_background;
 use crate::config::{Config, ConfigError, Mode};
 use crate::forward::filter::Filter;
 use crate::security::member;
-use crate::snapshot::{BUCKET_THREADS, Board};
+use crate::status::{BUCKET_THREADS, Board};
 use follow::News;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -25,7 +25,9 @@ pub mod runtime;
 pub mod security;
 pub mod shard;
 #[cfg(feature = "node")]
-pub mod snapshot;
+pub mod status;
+#[cfg(feature = "node")]
+pub use status as snapshot;
 pub mod star;
 #[cfg(feature = "client")]
 pub mod transport;

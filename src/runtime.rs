@@ -60,7 +60,7 @@ mod usage;
 
 use crate::config::{Config, ConfigError};
 use crate::security::Security;
-use crate::snapshot::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
+use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use crate::wire::capability::Capabilities;
 use bell::Bell;
 use blocking::Blocking;

@@ -8,10 +8,10 @@
 //! | `GET /forward/TASK/backfill` | the progress of the backfill |
 //! | `GET /entry?name=&from=&to=` | where the records of an entry are in the logs |
 //!
-//! The admin thread passes each request to the bucket and waits (`snapshot/bucket.rs`).
+//! The admin thread passes each request to the bucket and waits (`status/bucket.rs`).
 
 use super::http::{Desk, ONLY_SHOWS, json_page, refuse};
-use crate::snapshot::{BucketOrder, BucketWish};
+use crate::status::{BucketOrder, BucketWish};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;

@@ -8,7 +8,7 @@ use super::caller::Names;
 use super::listen::{self, Limits};
 use super::{Admin, bucket, gate, metrics, page, star};
 use crate::security::Need;
-use crate::snapshot::{Board, Order, Role, Wish, health};
+use crate::status::{Board, Order, Role, Wish, health};
 use crate::types::{LogId, NodeId, ShardId};
 use crate::wire::capability::{Capabilities, Capability};
 use axum::Router;

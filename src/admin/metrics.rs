@@ -9,7 +9,7 @@ mod bucket;
 mod security;
 mod star;
 
-use crate::snapshot::{LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot};
+use crate::status::{LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot};
 use crate::types::{Buckets, LogId, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};

@@ -32,7 +32,7 @@ use crate::admin::listen::{self, Limits};
 use crate::config::{Config, ConfigError, open_port};
 use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS};
 use crate::security::Need;
-use crate::snapshot::BUCKET_THREADS;
+use crate::status::BUCKET_THREADS;
 use access::Access;
 use answer::{Refusal, done};
 use axum::Router;

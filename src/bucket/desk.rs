@@ -1,7 +1,7 @@
 //! Reports the state of the bucket and carries out operators' orders.
 //!
 //! This code runs on its own thread, so it answers even while the index is busy or closed. It
-//! publishes a report once a second. `snapshot/bucket.rs` defines reports and orders.
+//! publishes a report once a second. `status/bucket.rs` defines reports and orders.
 
 use super::Bucket;
 use super::index::{Place, Row};
@@ -12,7 +12,7 @@ use super::tally::Tally;
 use crate::forward::filter::Entries;
 use crate::forward::ring::Operation;
 use crate::forward::verdict::Loss;
-use crate::snapshot::{BucketAnswer, BucketOrder, BucketReport, BucketWish, TaskReport};
+use crate::status::{BucketAnswer, BucketOrder, BucketReport, BucketWish, TaskReport};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

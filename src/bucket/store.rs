@@ -16,7 +16,7 @@ use crate::client::driver::Credentials;
 use crate::config::{Forward, Mode, Retention};
 use crate::forward::filter::Filter;
 use crate::link::LinkStatus;
-use crate::snapshot::Board;
+use crate::status::Board;
 use crate::types::{LogId, OriginId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

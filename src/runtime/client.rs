@@ -16,8 +16,8 @@ use crate::config::{self, Config};
 use crate::limits;
 use crate::shard::event::BlocksWanted;
 use crate::shard::{Event, LogStatus, Request, Role};
-use crate::snapshot::Slot;
 use crate::star::NodeView;
+use crate::status::Slot;
 use crate::types::{Level, LogId, NodeId, ReadLevel, ShardId};
 use crate::wire::body::{
     Append, Blocks, Body, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk, StatusOk,

@@ -11,7 +11,7 @@ use super::spares::Spares;
 use crate::config::Config;
 use crate::security::Security;
 use crate::shard::LogStatus;
-use crate::snapshot::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
+use crate::status::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
 use crate::types::NodeId;
 use crate::wire::capability::Capabilities;
 use std::fs::File;

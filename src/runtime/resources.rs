@@ -4,7 +4,7 @@
 //! refuses appends if the disk is full or no descriptor is left for its next segment. `status.rs`
 //! shows the numbers.
 
-use crate::snapshot::Resources;
+use crate::status::Resources;
 use crate::wire::message::Message;
 use rustix::process::{Resource, getrlimit};
 use std::io;

@@ -5,7 +5,7 @@
 use super::connection::{Connection, Kind};
 use crate::limits::FRAME_HEADER;
 use crate::shard::ReplicatedLog;
-use crate::snapshot::{LinkUsage, ShardUsage};
+use crate::status::{LinkUsage, ShardUsage};
 use crate::types::NodeId;
 use crate::wire::body::Channel;
 use crate::wire::frame::FrameHeader;

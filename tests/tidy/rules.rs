@@ -80,7 +80,7 @@ const ROWS: &[Row] = &[
             "wal",
             "shard",
             "config",
-            "snapshot",
+            "status",
             "star",
             "faults",
             "security",
@@ -89,7 +89,7 @@ const ROWS: &[Row] = &[
         ],
     ),
     shell(
-        "snapshot",
+        "status",
         &["types", "wire", "shard", "link", "star", "security"],
     ),
     shell(
@@ -102,7 +102,7 @@ const ROWS: &[Row] = &[
             "client",
             "forward",
             "config",
-            "snapshot",
+            "status",
             "faults",
             "admin",
             "security",
@@ -112,7 +112,7 @@ const ROWS: &[Row] = &[
     ),
     shell(
         "admin",
-        &["types", "config", "snapshot", "wire", "star", "security"],
+        &["types", "config", "status", "wire", "star", "security"],
     ),
     shell(
         "cli",
@@ -154,7 +154,7 @@ const ENGINE: &[&str] = &[
     "runtime",
     "admin",
     "cli",
-    "snapshot",
+    "status",
     "link",
     "forward",
     "bucket",

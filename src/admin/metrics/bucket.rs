@@ -3,7 +3,7 @@
 //! A node without a bucket exports none of them.
 
 use super::{Labels, Page, Sample};
-use crate::snapshot::{BucketReport, LinkStatus, Snapshot, TaskReport};
+use crate::status::{BucketReport, LinkStatus, Snapshot, TaskReport};
 use prometheus_client::registry::Unit;
 use std::fmt;
 

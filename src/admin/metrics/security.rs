@@ -1,7 +1,7 @@
 //! The metrics of TLS and of the access rules, from the part `security` of the status.
 
 use super::{Page, Rows, Sample};
-use crate::snapshot::Snapshot;
+use crate::status::Snapshot;
 use prometheus_client::registry::Unit;
 use serde_json::Value;
 use std::fmt;

@@ -5,8 +5,8 @@
 //! clusters, so a feed needs both labels `cluster` and `peer`.
 
 use super::{LinkGauge, Page, Sample, of_link, of_log, seconds_of_us};
-use crate::snapshot::{LogStatus, Snapshot};
 use crate::star::{MirrorState, Status};
+use crate::status::{LogStatus, Snapshot};
 use crate::types::{BlockNo, Offset};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;

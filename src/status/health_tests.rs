@@ -1,7 +1,7 @@
 //! Tests that each problem is reported, and that a healthy node reports none.
 
 use super::*;
-use crate::snapshot::{CoreReport, Counters, Following, Resources, ShardUsage};
+use crate::status::{CoreReport, Counters, Following, Resources, ShardUsage};
 use crate::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 use std::sync::Arc;
 
