@@ -13,11 +13,17 @@ pub mod buffers;
 pub mod client;
 #[cfg(feature = "node")]
 pub mod config;
+#[cfg(feature = "node")]
+pub mod datadir;
 pub mod faults;
 #[cfg(feature = "node")]
 pub mod forward;
 pub mod limits;
 pub mod link;
+#[cfg(feature = "node")]
+pub mod offline;
+#[cfg(feature = "node")]
+pub mod reactor;
 pub mod replica;
 #[cfg(feature = "node")]
 pub mod runtime;

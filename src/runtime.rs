@@ -1,71 +1,57 @@
-//! The I/O of a node: threads, executors, sockets and files around the pure state machines.
+//! The running node: starts and stops the cores, and connects sockets and files to the logs.
 //!
 //! Each configured core runs one pinned executor with its own logs, buffers, io_uring, port and
-//! connections. Other threads open files, zero spare segments and handle signals. The
-//! runtime passes events to the logs and carries out their actions; it decides nothing about
-//! records. Start with `runtime/executor.rs`. An append passes through `reader.rs`, `client.rs`,
-//! `driver.rs` and `disk.rs`.
+//! connections. Other threads open files, zero spare segments and handle signals. The runtime
+//! passes events to the logs and carries out their actions; it decides nothing about records. It
+//! gets its event loop from `reactor` and its files from `datadir`.
+//!
+//! Start with `runtime/executor.rs`. An append passes through `reader.rs`, `client.rs`, `driver.rs`
+//! and `disk.rs`.
 
 mod access;
-pub mod backup;
-mod bell;
-mod blocking;
-mod buffers;
 mod client;
 mod connection;
 mod dial;
 mod disk;
-pub mod disk_check;
 mod driver;
-mod event_loop;
 mod executor;
-mod files;
-mod filesystem;
 mod handoff;
 mod handshake;
-pub mod identity;
 mod kernel;
-mod lane;
-mod links;
-mod local;
 mod meeting;
 mod members;
-mod memory;
-pub mod names;
 mod node;
 mod notify;
-mod offline;
 mod peer;
 pub mod preflight;
 mod reader;
 mod refusals;
 pub mod replace;
 mod resources;
-pub mod restore;
-mod ring;
-pub mod salvage;
 pub mod secret;
 mod server;
 mod signals;
-mod socket;
-mod spares;
 mod star;
 mod status;
-mod tasks;
-mod timer;
 mod trust;
 mod twins;
-mod unreadable;
 mod usage;
 
+// Released paths of modules that now live elsewhere. They are for other crates only.
+pub use crate::datadir::{disk_check, identity};
+pub use crate::offline::{backup, restore, salvage};
+pub use crate::reactor::names;
+
 use crate::config::{Config, ConfigError};
+use crate::datadir::files::{self, Place};
+use crate::datadir::filesystem;
+use crate::datadir::spares::Spares;
+use crate::reactor::bell::Bell;
+use crate::reactor::blocking::Blocking;
 use crate::security::Security;
 use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use crate::wire::capability::Capabilities;
-use bell::Bell;
-use blocking::Blocking;
 use executor::Prepared;
-use files::Place;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use members::Members;
 use node::{Counters, Node};
@@ -73,7 +59,6 @@ use notify::Manager;
 use preflight::Connections;
 pub use signals::Signals;
 use socket2::Socket;
-use spares::Spares;
 use std::fs::File;
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! It asks the given nodes first, then every other reachable member, so a node that is down or
 //! behind does no harm. Any node with newer committed blocks extends the backup, leader or not.
-//! Read `runtime/backup.rs` for the files.
+//! Read `offline/backup.rs` for the files.
 
 use super::credentials::credentials;
 use super::{Failure, node_address, say};
@@ -11,8 +11,8 @@ use millrace::client;
 use millrace::client::driver::ClientError;
 use millrace::client::driver::blocking::Client;
 use millrace::limits::{CATCH_UP_BYTES_PER_S, MAX_BLOCK_BYTES};
-use millrace::runtime::backup::{Backup, Copy, Held, Refused};
-use millrace::runtime::salvage::Damage;
+use millrace::offline::backup::{Backup, Copy, Held, Refused};
+use millrace::offline::salvage::Damage;
 use millrace::types::{BlockNo, LogId, NodeId, OriginId, ReadLevel, ShardId, whole};
 use millrace::wire::body::{BlocksOk, MetadataOk};
 use millrace::wire::checkpoint::LogStart;

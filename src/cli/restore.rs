@@ -4,8 +4,8 @@ use super::backup::{damaged, print};
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::Kind;
-use millrace::runtime::backup::Backup;
-use millrace::runtime::restore::{RestoreError, makes_secondary, restore};
+use millrace::offline::backup::Backup;
+use millrace::offline::restore::{RestoreError, makes_secondary, restore};
 use std::path::PathBuf;
 use std::process::ExitCode;
 

@@ -5,8 +5,8 @@
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::Config;
-use millrace::runtime::identity;
-use millrace::runtime::salvage::{self, GivenUp, Survey};
+use millrace::datadir::identity;
+use millrace::offline::salvage::{self, GivenUp, Survey};
 use millrace::types::{BlockNo, LogId, Offset, OriginId, ShardId};
 use std::fs::File;
 use std::path::PathBuf;

@@ -7,8 +7,8 @@
 use super::connection::Connection;
 use super::driver::Core;
 use super::reader::{Incoming, ReadError, Reader};
-use super::tasks::yield_if_needed;
 use crate::config::TlsMode;
+use crate::reactor::tasks::yield_if_needed;
 use crate::security::{Need, Pass, member};
 use crate::shard::status::Refused;
 use crate::transport::TOKEN_CORRELATION;

@@ -5,14 +5,14 @@
 //! held until its bytes are sent. Killing a connection shuts the socket down, which wakes and ends
 //! both tasks. Read `reader.rs` for the reading task.
 
-use super::buffers::Pool;
 use super::driver::Core;
-use super::local::Signal;
 use super::meeting::Agreed;
-use super::socket::Socket;
-use super::tasks::{is_turn_over, yield_if_needed};
 use crate::buffers::Buffers;
 use crate::limits;
+use crate::reactor::buffers::Pool;
+use crate::reactor::local::Signal;
+use crate::reactor::socket::Socket;
+use crate::reactor::tasks::{is_turn_over, yield_if_needed};
 use crate::security::{Pass, Session};
 use crate::shard::Part;
 use crate::transport::Encrypted;

@@ -2,8 +2,8 @@
 //! a small part of each.
 
 use super::*;
-use crate::runtime::buffers::Pool;
-use crate::runtime::event_loop::tests::small_ring;
+use crate::reactor::buffers::Pool;
+use crate::reactor::event_loop::tests::small_ring;
 
 const BUFFER: usize = 1 << 20;
 

@@ -2,18 +2,18 @@
 //!
 //! Writes, reads and syncs go to io_uring (`ring.rs`). Opening, renaming and freeing go to blocking
 //! threads (`files.rs`). An operation holds its file and buffer until it completes. A file with a
-//! hard link is copied before it is written (`links.rs`). Only reads are retried, to get around bad
-//! sectors (`unreadable.rs`).
+//! hard link is copied before it is written (`hard_links.rs`). Only reads are retried, to get around
+//! bad sectors (`unreadable.rs`).
 
-use super::buffers::Pool;
-use super::event_loop::SharedRing;
-use super::files::{Job, Place, disk_error, file_name};
-use super::links::{Change, Line, OwnWrite, is_linked};
-use super::local::Signal;
-use super::ring::Transfer;
-use super::spares::Spares;
-use super::unreadable::{Around, is_unreadable};
 use crate::buffers::Buffers;
+use crate::datadir::files::{Job, Place, disk_error, file_name};
+use crate::datadir::hard_links::{Change, Line, OwnWrite, is_linked};
+use crate::datadir::spares::Spares;
+use crate::datadir::unreadable::{Around, is_unreadable};
+use crate::reactor::buffers::Pool;
+use crate::reactor::event_loop::SharedRing;
+use crate::reactor::local::Signal;
+use crate::reactor::ring::Transfer;
 use crate::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
 use crate::types::{Buckets, BufferId, FileId, Ticket};
 use std::cell::RefCell;

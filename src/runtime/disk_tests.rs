@@ -4,7 +4,7 @@
 //! ring until they complete.
 
 use super::*;
-use crate::runtime::event_loop::tests::small_ring;
+use crate::reactor::event_loop::tests::small_ring;
 use crate::shard::FileEntry;
 use crate::types::BlockNo;
 use std::path::Path;
@@ -38,7 +38,7 @@ impl Rig {
         let spares = Spares::open(&directory.path().join("spare"), SEGMENT, 1).unwrap();
         let mut disk = Disk::new(small_ring(), Arc::new(spares));
         let checkpoint = place.path(FileName::Checkpoint);
-        let checkpoint = crate::runtime::files::open_direct(&checkpoint, false, true).unwrap();
+        let checkpoint = crate::datadir::files::open_direct(&checkpoint, false, true).unwrap();
         disk.add_log(place.clone(), checkpoint);
         Rig {
             disk,
@@ -295,7 +295,7 @@ fn a_file_that_may_not_be_used_is_named() {
     let path = Path::new("/data/7-0/checkpoint");
     for errno in [libc::EACCES, libc::EPERM] {
         let error = std::io::Error::from_raw_os_error(errno);
-        let told = crate::runtime::files::refused_file(path, &error, "must open").to_string();
+        let told = crate::datadir::files::refused_file(path, &error, "must open").to_string();
         for word in ["/data/7-0/checkpoint", "user ", "chown", "chmod"] {
             assert!(told.contains(word), "no `{word}` in: {told}");
         }
@@ -307,6 +307,6 @@ fn a_file_that_may_not_be_used_is_named() {
         );
     }
     let error = std::io::Error::from_raw_os_error(libc::EINVAL);
-    let told = crate::runtime::files::refused_file(path, &error, "must open").to_string();
+    let told = crate::datadir::files::refused_file(path, &error, "must open").to_string();
     assert!(told.contains("O_DIRECT"), "{told}");
 }

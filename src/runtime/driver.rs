@@ -6,22 +6,23 @@
 //! status and applies operators' requests. No `RefCell` is borrowed across an await. An append goes
 //! on to `shard.rs`.
 
-use super::blocking::Blocking;
-use super::buffers::Pool;
 use super::connection::{Connection, Kind, Teller};
 use super::dial::Target;
 use super::disk::{Disk, Outcome};
-use super::event_loop::SharedRing;
 use super::handoff::{self, Handoffs};
-use super::local::{Clock, Signal};
 use super::node::Node;
 use super::refusals::{Met, Refusals};
 use super::resources;
-use super::tasks::yield_if_needed;
-use super::timer::sleep;
 use super::twins::Twins;
-use super::usage::{Usage, thread_cpu_ns};
+use super::usage::Usage;
 use crate::limits;
+use crate::reactor::blocking::Blocking;
+use crate::reactor::buffers::Pool;
+use crate::reactor::cpu_time::thread_cpu_ns;
+use crate::reactor::event_loop::SharedRing;
+use crate::reactor::local::{Clock, Signal};
+use crate::reactor::tasks::yield_if_needed;
+use crate::reactor::timer::sleep;
 use crate::shard::status::Refused;
 use crate::shard::{Action, Event, LogStatus, Notice, Part, ReplicatedLog, Request};
 use crate::star::change;

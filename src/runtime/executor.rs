@@ -4,24 +4,24 @@
 //! port and waits for a stop. The order matters: the CPU affinity of io_uring's kernel workers is
 //! set before the first I/O, and the port opens last.
 
-use super::buffers::Pool;
 use super::dial;
 use super::disk::Disk;
 use super::driver::Core;
-use super::event_loop::{self, SharedRing};
-use super::files::{Place, open_direct, refused_file};
 use super::handoff::{self, Handoffs};
-use super::local::Clock;
 use super::node::Node;
 use super::preflight::{self, refused_address};
-use super::ring::Ring;
 use super::server;
-use super::socket::Socket;
-use super::tasks::spawn;
-use super::timer::sleep;
-use super::{bell, blocking};
 use crate::config::{Config, ConfigError, Kind};
+use crate::datadir::files::{Place, open_direct, refused_file};
 use crate::limits;
+use crate::reactor::buffers::Pool;
+use crate::reactor::event_loop::{self, SharedRing};
+use crate::reactor::local::Clock;
+use crate::reactor::ring::Ring;
+use crate::reactor::socket::Socket;
+use crate::reactor::tasks::spawn;
+use crate::reactor::timer::sleep;
+use crate::reactor::{bell, blocking};
 use crate::shard::{
     FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
 };

@@ -8,14 +8,14 @@
 //! A connection's requests stay in order for each shard. The owning core learns of a disconnect
 //! only after the connection's last request.
 
-use super::bell;
 use super::connection::{Connection, Teller};
 use super::driver::Core;
-use super::lane::{Receiver, Sender, lane};
-use super::local::{Line, Signal};
-use super::tasks::{spawn, yield_if_needed};
 use crate::buffers::Buffers;
 use crate::limits;
+use crate::reactor::bell;
+use crate::reactor::lane::{Receiver, Sender, lane};
+use crate::reactor::local::{Line, Signal};
+use crate::reactor::tasks::{spawn, yield_if_needed};
 use crate::shard::{Event, Part, Request};
 use crate::types::{ConnectionId, LogId};
 use crate::wire::body::Body;

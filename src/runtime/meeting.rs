@@ -6,12 +6,12 @@
 
 use super::connection::Connection;
 use super::driver::Core;
-use super::identity;
-use super::names;
 use super::node::Node;
 use super::peer::no_log;
 use super::reader::{ReadError, Reader};
 use super::trust::{self, Distrust};
+use crate::datadir::identity;
+use crate::reactor::names;
 use crate::types::NodeId;
 use crate::wire::body::{Body, Disks};
 use crate::wire::capability::{Capabilities, Capability};

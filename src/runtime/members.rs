@@ -6,8 +6,8 @@
 //! cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks on the
 //! disk, so it runs on the admin thread.
 
-use super::identity;
 use crate::config::Config;
+use crate::datadir::identity;
 use crate::shard::status::Refused;
 use crate::types::NodeId;
 use crate::wire::capability::{Capabilities, Capability};

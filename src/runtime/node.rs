@@ -3,12 +3,12 @@
 //! After the start, each core updates counters and publishes its own snapshot here. No core waits
 //! for another core.
 
-use super::bell::Bell;
-use super::blocking::Blocking;
 use super::members::Members;
 use super::preflight::Connections;
-use super::spares::Spares;
 use crate::config::Config;
+use crate::datadir::spares::Spares;
+use crate::reactor::bell::Bell;
+use crate::reactor::blocking::Blocking;
 use crate::security::Security;
 use crate::shard::LogStatus;
 use crate::status::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};

@@ -3,10 +3,10 @@
 //! glommio panics if io_uring is missing, and prints two bare numbers if the memlock limit is low.
 //! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
-use super::files::{AlignedBytes, create_directory};
-use super::names;
 use crate::config::{Config, ConfigError};
+use crate::datadir::files::{AlignedBytes, create_directory};
 use crate::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
+use crate::reactor::names;
 use crate::types::LogId;
 use crate::wire::message::Message;
 use io_uring::opcode;

@@ -6,9 +6,9 @@
 
 use super::connection::Connection;
 use super::driver::Core;
-use super::tasks::yield_if_needed;
 use crate::buffers::Buffers;
 use crate::limits::{BLOCK_HEADER, FRAME_HEADER, READ_BUFFER_BYTES};
+use crate::reactor::tasks::yield_if_needed;
 use crate::types::{BufferId, padded};
 use crate::wire::block;
 use crate::wire::body::{Body, BodyError};

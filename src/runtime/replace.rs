@@ -3,8 +3,8 @@
 //! The command connects to each peer with the replaced node's configuration and secret, and sends a
 //! `Disks` frame (`wire/disks.rs`). The node itself may be running. The sockets are blocking.
 
-use super::identity;
 use crate::config::{Config, ConfigError};
+use crate::datadir::identity;
 use crate::limits::{FRAME_HEADER, HANDSHAKE_MS};
 use crate::security::{Security, Session, member};
 use crate::transport::Stream;

@@ -9,9 +9,7 @@ use crate::status::{LinkUsage, ShardUsage};
 use crate::types::NodeId;
 use crate::wire::body::Channel;
 use crate::wire::frame::FrameHeader;
-use rustix::time::{ClockId, clock_gettime};
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// The totals of each log of one core, in the order of the core's logs.
@@ -90,22 +88,4 @@ impl Usage {
 
 fn elapsed_ns(began: Instant) -> u64 {
     began.elapsed().as_nanos() as u64
-}
-
-/// CPU time of the calling thread.
-pub(super) fn thread_cpu_ns() -> u64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
-/// The fault `slow_5`: spins until the process has used 5 percent more CPU time than it needed.
-pub(super) fn waste_5_percent() {
-    static WASTED_NS: AtomicU64 = AtomicU64::new(0);
-    let began_ns = thread_cpu_ns();
-    let used = clock_gettime(ClockId::ProcessCPUTime);
-    let used_ns = used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64;
-    // The time used includes the time wasted: 5 parts of 105.
-    let owed_ns = (used_ns / 21).saturating_sub(WASTED_NS.load(Ordering::Relaxed));
-    while thread_cpu_ns() - began_ns < owed_ns {}
-    WASTED_NS.fetch_add(thread_cpu_ns() - began_ns, Ordering::Relaxed);
 }

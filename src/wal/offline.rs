@@ -1,7 +1,7 @@
 //! Runs the checks of `walk.rs` and `search.rs` on the files of a log that is not in service.
 //!
 //! Salvage and backup check blocks this way, so they accept exactly the blocks that recovery
-//! accepts. Nothing is written. `runtime/offline.rs` does the file I/O.
+//! accepts. Nothing is written. `offline/scan.rs` does the file I/O.
 
 use super::disk::{Disk, Work};
 use super::index::Tail;

@@ -5,7 +5,7 @@
 //! logs only if their lists are equal and name both their disks. Otherwise a replaced disk could
 //! come back, and one node id could count in two different majorities.
 //!
-//! `docs/protocol.md` has the full rule and the argument. `runtime/identity.rs` stores the list.
+//! `docs/protocol.md` has the full rule and the argument. `datadir/identity.rs` stores the list.
 
 use super::body::{Body, Disks};
 use super::code::Code;

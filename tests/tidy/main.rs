@@ -36,6 +36,12 @@ fn files_are_short_and_narrow_and_open_with_a_module_doc() {
 }
 
 #[test]
+fn folders_are_small() {
+    let is_rust = |path: &Path| path.extension().is_some_and(|end| end == "rs");
+    report(&rules::folders(&files("src", is_rust)));
+}
+
+#[test]
 fn functions_are_short() {
     apply(rules::functions);
 }

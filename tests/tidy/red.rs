@@ -3,8 +3,8 @@
 //! Every rule needs a negative test here. Without one, it could stop finding problems unnoticed.
 
 use crate::rules::{
-    FILE_LINES_MAX, FUNCTION_LINES_MAX, LINE_COLUMNS_MAX, Problem, functions, impls, imports,
-    layout, named_files, purity, run_bit, shape, words,
+    FILE_LINES_MAX, FOLDER_FILES_MAX, FUNCTION_LINES_MAX, LINE_COLUMNS_MAX, Problem, folders,
+    functions, impls, imports, layout, named_files, purity, run_bit, shape, words,
 };
 
 type Rule = fn(&str, &str) -> Vec<Problem>;
@@ -57,6 +57,13 @@ fn imports_red_for_each_row() {
         ("src/shard.rs", "use crate::runtime::X;"),
         ("src/config.rs", "use crate::wire::X;"),
         ("src/runtime/driver.rs", "use crate::replica::X;"),
+        ("src/runtime/driver.rs", "use crate::wal::X;"),
+        ("src/runtime/driver.rs", "use crate::offline::backup;"),
+        ("src/reactor/ring.rs", "use crate::datadir::X;"),
+        ("src/reactor/ring.rs", "use crate::runtime::X;"),
+        ("src/datadir/files.rs", "use crate::reactor::X;"),
+        ("src/datadir/files.rs", "use crate::offline::X;"),
+        ("src/offline/backup.rs", "use crate::runtime::X;"),
         ("src/admin/page.rs", "use crate::faults::X;"),
         ("src/admin/http.rs", "use crate::shard::X;"),
         ("src/main.rs", "use millrace::shard::X;"),
@@ -113,6 +120,44 @@ fn imports_green_for_what_the_table_allows() {
     ] {
         green(imports, path, text);
     }
+}
+
+#[test]
+fn a_released_path_is_reexported_but_not_used() {
+    let reexport = "pub use crate::offline::{backup, restore};";
+    green(imports, "src/runtime.rs", reexport);
+    green(imports, "src/runtime.rs", "fn f() { identity::lock() }");
+    green(imports, "tests/paths.rs", "use millrace::runtime::backup;");
+    for (path, text) in [
+        ("src/runtime/driver.rs", reexport),
+        ("src/runtime.rs", "use crate::offline::backup::Backup;"),
+        ("src/runtime.rs", "fn f() { backup::f() }"),
+        ("src/runtime/driver.rs", "use super::backup::Backup;"),
+        ("src/cli/check.rs", "use millrace::runtime::identity;"),
+    ] {
+        red(imports, path, text);
+    }
+}
+
+#[test]
+fn only_applications_name_the_items_of_the_root() {
+    let text = "use millrace::{Producer, blocking::Reader};";
+    green(imports, "examples/produce.rs", text);
+    green(imports, "tests/client.rs", text);
+    red(imports, "src/cli/read.rs", text);
+    red(imports, "examples/produce.rs", "use millrace::wal::Log;");
+}
+
+#[test]
+fn folders_red_for_one_product_file_too_many() {
+    let file = |number| format!("src/wal/part_{number}.rs");
+    let mut files: Vec<String> = (0..FOLDER_FILES_MAX).map(file).collect();
+    files.extend(["src/wal/log_tests.rs", "src/wal/log/inner.rs"].map(str::to_owned));
+    assert!(folders(&files).is_empty());
+    files.push(file(FOLDER_FILES_MAX));
+    let problems = folders(&files);
+    let full: Vec<&str> = problems.iter().map(|problem| &problem.path[..]).collect();
+    assert_eq!(full, ["src/wal"]);
 }
 
 #[test]

@@ -5,13 +5,14 @@
 //! that `red.rs` can show each one failing on a made-up file, and it returns every problem it
 //! finds, never just the first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::lex::{Kind, Token, comments, tokens};
 use crate::paths::{Path, paths};
 
 pub(crate) const FILE_LINES_MAX: usize = 1000;
+pub(crate) const FOLDER_FILES_MAX: usize = 32;
 pub(crate) const FUNCTION_LINES_MAX: usize = 70;
 pub(crate) const LINE_COLUMNS_MAX: usize = 100;
 
@@ -40,7 +41,7 @@ const fn shell(module: &'static str, may_name: &'static [&'static str]) -> Row {
 }
 
 /// `wal` and `replica` are siblings, unaware of each other; `shard` alone composes them, and the
-/// shells see `shard` alone. Only `runtime` also drives `wal`, on the logs of a stopped node.
+/// shells see `shard` alone. Only `offline` also drives `wal`, on the logs of a stopped node.
 const ROWS: &[Row] = &[
     pure("types", &["limits"]),
     pure("limits", &[]),
@@ -71,21 +72,31 @@ const ROWS: &[Row] = &[
     ),
     shell("config", &["types", "limits"]),
     shell(
+        "reactor",
+        &["types", "limits", "buffers", "faults", "background"],
+    ),
+    shell("datadir", &["types", "limits", "wire", "shard", "config"]),
+    shell(
+        "offline",
+        &[
+            "types", "limits", "buffers", "wire", "wal", "star", "config", "datadir",
+        ],
+    ),
+    shell(
         "runtime",
         &[
             "types",
             "limits",
             "buffers",
             "wire",
-            "wal",
             "shard",
             "config",
             "status",
             "star",
-            "faults",
             "security",
             "transport",
-            "background",
+            "reactor",
+            "datadir",
         ],
     ),
     shell(
@@ -119,6 +130,9 @@ const ROWS: &[Row] = &[
         &[
             "config",
             "runtime",
+            "datadir",
+            "offline",
+            "status",
             "admin",
             "client",
             "types",
@@ -133,7 +147,7 @@ const ROWS: &[Row] = &[
     ),
     shell(
         "loadgen",
-        &["types", "limits", "wire", "client", "transport"],
+        &["types", "limits", "wire", "client", "transport", "status"],
     ),
     shell("examples", &["types", "client"]),
     shell("tests", ENGINE),
@@ -151,6 +165,9 @@ const ENGINE: &[&str] = &[
     "client",
     "shard",
     "config",
+    "reactor",
+    "datadir",
+    "offline",
     "runtime",
     "admin",
     "cli",
@@ -163,6 +180,20 @@ const ENGINE: &[&str] = &[
     "transport",
 ];
 const SIMULATOR: &str = "tests/sim";
+
+/// Rows that may also name the client's items at the root of the library, as applications do.
+const APPLICATIONS: &[&str] = &["examples", "tests"];
+
+/// Modules that `runtime` re-exports under their released paths, each with its parent today.
+const MOVED_FROM_RUNTIME: &[(&str, &str)] = &[
+    ("backup", "offline"),
+    ("disk_check", "datadir"),
+    ("identity", "datadir"),
+    ("names", "reactor"),
+    ("restore", "offline"),
+    ("salvage", "offline"),
+];
+const RUNTIME_ROOT: &str = "src/runtime.rs";
 
 /// Shells inside a pure module.
 const SHELLS_WITHIN: &[&str] = &["src/client/driver"];
@@ -270,6 +301,17 @@ pub(crate) fn imports(path: &str, text: &str) -> Vec<Problem> {
         let Some(target) = engine_path(&named, path) else {
             continue;
         };
+        match target[..] {
+            // The re-export of a released path is no dependency.
+            [parent, name] if path == RUNTIME_ROOT && moved_to(name) == Some(parent) => continue,
+            // Only tests use a released path, to prove that it still works.
+            ["runtime", name, ..] if owner != "tests" && moved_to(name).is_some() => {
+                let fix = format!("name `{}::{name}`", moved_to(name).unwrap_or_default());
+                found.add(named.line, format!("`runtime::{name}` has moved"), fix);
+                continue;
+            }
+            _ => {}
+        }
         let whole = matches!(target.first(), None | Some(&"*" | &"self"));
         let module = if whole { "*" } else { target[0] };
         // `pub(crate)` and `in_module::item` are not imports; importing a whole root is.
@@ -373,8 +415,7 @@ pub(crate) fn functions(path: &str, text: &str) -> Vec<Problem> {
 /// Whether every inherent `impl` block is in the file that defines its type.
 pub(crate) fn impls(path: &str, text: &str) -> Vec<Problem> {
     let mut found = Found::new("impls", path);
-    let is_product = PRODUCT_FOLDERS.iter().any(|top| path.starts_with(top));
-    if !is_product || UNIT_TEST_FILES.iter().any(|end| path.ends_with(end)) {
+    if !is_product(path) {
         return found.problems;
     }
     let tokens = tokens(text);
@@ -458,6 +499,26 @@ pub(crate) fn layout(tracked: &[String]) -> Vec<Problem> {
     problems
 }
 
+/// Whether each folder of `src` is small enough to survey, given the paths of all Rust files. Unit
+/// tests and the files of subfolders do not count.
+pub(crate) fn folders(files: &[String]) -> Vec<Problem> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let product = files.iter().filter(|path| is_product(path));
+    for (folder, _) in product.filter_map(|path| path.rsplit_once('/')) {
+        *counts.entry(folder).or_default() += 1;
+    }
+    let mut problems = Vec::new();
+    for (folder, count) in counts {
+        if count > FOLDER_FILES_MAX {
+            let mut found = Found::new("folders", folder);
+            let what = format!("{count} product files, at most {FOLDER_FILES_MAX}");
+            found.add(1, what, "move one idea into a module of its own");
+            problems.append(&mut found.problems);
+        }
+    }
+    problems
+}
+
 /// Whether a script can be run, given the mode bits of its file.
 pub(crate) fn run_bit(path: &str, mode: u32) -> Vec<Problem> {
     let mut found = Found::new("run bit", path);
@@ -520,7 +581,21 @@ fn row(owner: &str) -> Option<&'static Row> {
 }
 
 fn may_name(path: &str, row: &Row, module: &str) -> bool {
-    row.may_name.contains(&module) || module == "faults" && path.starts_with(SIMULATOR)
+    let is_root_item = module == "blocking" || module.starts_with(char::is_uppercase);
+    row.may_name.contains(&module)
+        || is_root_item && APPLICATIONS.contains(&row.module)
+        || module == "faults" && path.starts_with(SIMULATOR)
+}
+
+/// The parent of a module that has moved out of `runtime`.
+fn moved_to(name: &str) -> Option<&'static str> {
+    let moved = MOVED_FROM_RUNTIME.iter().find(|(moved, _)| *moved == name);
+    moved.map(|(_, parent)| *parent)
+}
+
+fn is_product(path: &str) -> bool {
+    PRODUCT_FOLDERS.iter().any(|top| path.starts_with(top))
+        && !UNIT_TEST_FILES.iter().any(|end| path.ends_with(end))
 }
 
 /// The path inside the engine's library that a path names, if it does.
@@ -528,6 +603,13 @@ fn engine_path<'a>(named: &Path<'a>, file: &'a str) -> Option<Vec<&'a str>> {
     if named.segments[0] == "millrace" {
         let alone = named.segments.len() == 1 && !named.imported;
         return (!alone).then(|| named.segments[1..].to_vec());
+    }
+    // The re-exports bring the moved modules into the scope of the runtime's root.
+    if let [name, _, ..] = named.segments[..]
+        && file == RUNTIME_ROOT
+        && let Some(parent) = moved_to(name)
+    {
+        return Some([&[parent], &named.segments[..]].concat());
     }
     named.root_path(&module_path(file.strip_prefix("src/")?))
 }

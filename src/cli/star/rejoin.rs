@@ -2,7 +2,7 @@
 //!
 //! Those blocks are a log's *tail*. This file asks the primary for its block CRCs, and writes the
 //! tails' records to the `--dump` file. The dump is durable before any log is changed.
-//! `runtime/salvage/tails.rs` finds and moves the tails, and makes an interrupted run repeatable.
+//! `offline/salvage/tails.rs` finds and moves the tails, and makes an interrupted run repeatable.
 
 use super::end_preview;
 use super::watch::{GRACE, LOOK, PATIENCE, Watch};
@@ -13,8 +13,8 @@ use clap::Args;
 use millrace::client::codec;
 use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
-use millrace::runtime::identity;
-use millrace::runtime::salvage::tails::{self, Chain, Tail, Tails};
+use millrace::datadir::identity;
+use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::topology::{Cluster, Topology};

@@ -9,10 +9,10 @@
 //! primary: it either follows as a secondary or leaves the star.
 
 use super::backup::{Backup, Held, Look, replace, two_copies};
-use super::files::{create_directory, sync_directory};
-use super::identity;
-use super::offline::Damage;
+use super::scan::Damage;
 use crate::config::{Config, ConfigError};
+use crate::datadir::files::{create_directory, sync_directory};
+use crate::datadir::identity;
 use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::star::change::{self, Order, Plan, Planned};
 use crate::types::LogId;

@@ -45,7 +45,7 @@ struct Extents {
 }
 
 /// Warns once at startup if the data is on an in-memory file system.
-pub(super) fn warn_of_memory(directory: &Path) {
+pub(crate) fn warn_of_memory(directory: &Path) {
     if let Ok(Some(name)) = memory_file_system(directory) {
         tracing::warn!(
             path = %directory.display(),

@@ -11,7 +11,7 @@
 
 use super::files::{self, sync_directory};
 use super::filesystem::check_with_neighbours;
-use super::links::is_linked;
+use super::hard_links::is_linked;
 use crate::limits;
 use std::fs::{self, File};
 use std::io;
@@ -34,7 +34,7 @@ const LOOK_FOR_CREDIT: Duration = Duration::from_millis(10);
 
 /// The spares of one node.
 #[derive(Debug)]
-pub(super) struct Spares {
+pub(crate) struct Spares {
     directory: PathBuf,
     segment_bytes: u64,
     /// Number of spares to prepare during startup.
@@ -50,11 +50,11 @@ pub(super) struct Spares {
     /// Writes of logs that are under way.
     log_writes: AtomicUsize,
     /// Segments provided from files that were zeroed ahead.
-    pub(super) provided_ready: AtomicU64,
+    pub(crate) provided_ready: AtomicU64,
     /// Segments provided in merely allocated space.
-    pub(super) provided_cold: AtomicU64,
+    pub(crate) provided_cold: AtomicU64,
     /// Whether the last attempt to prepare a spare failed: the disk is nearly full.
-    pub(super) short: AtomicBool,
+    pub(crate) short: AtomicBool,
     /// Whether the last file could not be opened for lack of descriptors.
     pub(super) out_of_descriptors: AtomicBool,
 }
@@ -68,7 +68,7 @@ struct State {
 
 impl Spares {
     /// Opens the pool of spares in `directory`, sized for `logs` logs. Creates a missing directory.
-    pub(super) fn open(directory: &Path, segment_bytes: u64, logs: usize) -> io::Result<Spares> {
+    pub(crate) fn open(directory: &Path, segment_bytes: u64, logs: usize) -> io::Result<Spares> {
         let is_blank = !directory.exists();
         files::create_directory(directory)?;
         check_with_neighbours(directory)?;
@@ -126,7 +126,7 @@ impl Spares {
     }
 
     /// A log begins a write of `len` bytes. Call `write_ends` when it completes.
-    pub(super) fn write_begins(&self, len: usize) {
+    pub(crate) fn write_begins(&self, len: usize) {
         self.log_writes.fetch_add(1, Ordering::Relaxed);
         self.begun_writes.fetch_add(1, Ordering::Relaxed);
         if len < limits::ZERO_FOR_WRITES_BELOW {
@@ -134,7 +134,7 @@ impl Spares {
         }
     }
 
-    pub(super) fn write_ends(&self) {
+    pub(crate) fn write_ends(&self) {
         self.log_writes.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -147,12 +147,12 @@ impl Spares {
     }
 
     /// Files ready for use.
-    pub(super) fn ready(&self) -> usize {
+    pub(crate) fn ready(&self) -> usize {
         self.state().ready.len()
     }
 
     /// Zeroes files at full rate until there are enough for a start or the time is over.
-    pub(super) fn prepare(&self, longest: Duration) -> io::Result<()> {
+    pub(crate) fn prepare(&self, longest: Duration) -> io::Result<()> {
         let end = Instant::now() + longest;
         while self.ready() < self.first && Instant::now() < end {
             self.make_one(&mut || SLICE)?;
@@ -161,7 +161,7 @@ impl Spares {
     }
 
     /// The zeroing thread: never returns.
-    pub(super) fn keep_full(&self) -> ! {
+    pub(crate) fn keep_full(&self) -> ! {
         let mut turns = Turns::new();
         yield_to_others();
         loop {
@@ -272,7 +272,7 @@ impl Spares {
     }
 
     /// Puts a zeroed file at `target`, which must not exist, and syncs the directory.
-    pub(super) fn provide(&self, target: &Path) -> io::Result<()> {
+    pub(crate) fn provide(&self, target: &Path) -> io::Result<()> {
         // Open the directories first. Otherwise the rename could succeed and its sync then fail for
         // lack of a file descriptor.
         let directory = target.parent().expect("a segment lies in a directory");

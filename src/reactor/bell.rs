@@ -18,14 +18,14 @@ thread_local! {
 
 /// The bell of one core.
 #[derive(Debug)]
-pub(super) struct Bell {
+pub(crate) struct Bell {
     is_rung: AtomicBool,
     is_asleep: AtomicBool,
     eventfd: OwnedFd,
 }
 
 impl Bell {
-    pub(super) fn new() -> io::Result<Bell> {
+    pub(crate) fn new() -> io::Result<Bell> {
         Ok(Bell {
             is_rung: AtomicBool::new(false),
             is_asleep: AtomicBool::new(false),
@@ -34,7 +34,7 @@ impl Bell {
     }
 
     /// Wakes the core and its listening tasks.
-    pub(super) fn ring(&self) {
+    pub(crate) fn ring(&self) {
         // Here and in `may_sleep`, each side sets its own flag and then reads the other's. So at
         // least one side sees the other.
         if !self.is_rung.swap(true, Ordering::SeqCst) && self.is_asleep.load(Ordering::SeqCst) {
@@ -50,7 +50,7 @@ impl Bell {
     }
 
     /// The core calls this between two turns. Wakes the listening tasks if the bell has rung.
-    pub(super) fn answer(&self) {
+    pub(crate) fn answer(&self) {
         self.is_asleep.store(false, Ordering::Relaxed);
         if self.is_rung.swap(false, Ordering::SeqCst) {
             LISTENERS.with_borrow_mut(|listeners| listeners.drain(..).for_each(Waker::wake));
@@ -66,7 +66,7 @@ impl AsFd for Bell {
 }
 
 /// Calls `look` now and after every ring of this core's bell, until it returns something.
-pub(super) async fn listen<T>(mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) async fn listen<T>(mut look: impl FnMut() -> Option<T>) -> T {
     poll_fn(|context| {
         if let Some(found) = look() {
             return Poll::Ready(found);

@@ -1,6 +1,6 @@
 //! Truncates a log of a stopped node when no peer can repair it, or when replicas have diverged.
 //!
-//! The WAL's own code decides what is damaged (`offline.rs`). Nothing is deleted: the removed part
+//! The WAL's own code decides what is damaged (`scan.rs`). Nothing is deleted: the removed part
 //! goes to `data_dir/salvaged/<log>-<n>/`. The caller holds the lock of the data directory.
 //!
 //! An interrupted run can be repeated because of this order: copy the files that will change; mark
@@ -10,11 +10,11 @@
 
 pub mod tails;
 
-use super::files::{create_directory, rename_new, sync_directory};
-use super::links::open_alone;
-pub use super::offline::Damage;
-use super::offline::{Headers, Segment, dry_run, search, segments, walk};
-use super::unreadable::read_at;
+pub use super::scan::Damage;
+use super::scan::{Headers, Segment, dry_run, search, segments, walk};
+use crate::datadir::files::{create_directory, rename_new, sync_directory};
+use crate::datadir::hard_links::open_alone;
+use crate::datadir::unreadable::read_at;
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, NodeId, Offset};
 use crate::wal::{ALONE_FIX, Config};

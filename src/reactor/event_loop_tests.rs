@@ -1,11 +1,11 @@
 //! The loop on a real ring: timers, fairness, other threads, and sockets over loopback.
 
 use super::*;
-use crate::runtime::bell;
-use crate::runtime::blocking::Blocking;
-use crate::runtime::socket::Socket;
-use crate::runtime::tasks::{spawn, yield_if_needed};
-use crate::runtime::timer::sleep;
+use crate::reactor::bell;
+use crate::reactor::blocking::Blocking;
+use crate::reactor::socket::Socket;
+use crate::reactor::tasks::{spawn, yield_if_needed};
+use crate::reactor::timer::sleep;
 use futures_lite::future::{or, poll_once, yield_now};
 use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const MS: Duration = Duration::from_millis(1);
 
 /// A ring so small that its queues overflow in these tests.
-pub(in crate::runtime) fn small_ring() -> SharedRing {
+pub(crate) fn small_ring() -> SharedRing {
     let lock = tempfile::tempfile().unwrap();
     let ring = Ring::new(8, &[0], lock.as_raw_fd()).unwrap();
     Rc::new(RefCell::new(ring))

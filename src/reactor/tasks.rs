@@ -56,7 +56,7 @@ impl Wake for Handle {
 }
 
 /// Starts a task on this core. It runs after the tasks that are already ready.
-pub(super) fn spawn(future: impl Future<Output = ()> + 'static) {
+pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) {
     TASKS.with_borrow_mut(|tasks| {
         let slot = tasks.unused.pop().unwrap_or(tasks.slots.len());
         if slot == tasks.slots.len() {
@@ -71,14 +71,14 @@ pub(super) fn spawn(future: impl Future<Output = ()> + 'static) {
 }
 
 /// Lets other tasks and the I/O go first, if the turn is over.
-pub(super) async fn yield_if_needed() {
+pub(crate) async fn yield_if_needed() {
     if is_turn_over() {
         yield_now().await;
     }
 }
 
 /// Whether the running task should yield.
-pub(super) fn is_turn_over() -> bool {
+pub(crate) fn is_turn_over() -> bool {
     Instant::now() >= TURN_ENDS.get()
 }
 

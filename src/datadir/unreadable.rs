@@ -16,24 +16,24 @@ const PAGE: usize = DISK_ALIGNMENT;
 const ONES: u8 = 0xFF;
 
 /// Whether an errno means a media error: a bad sector, a bad checksum or a generic I/O error.
-pub(super) fn is_unreadable(errno: i32) -> bool {
+pub(crate) fn is_unreadable(errno: i32) -> bool {
     matches!(errno, libc::EIO | libc::ENODATA | libc::EILSEQ)
 }
 
 /// One read of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(crate) struct Span {
     /// Where in the file.
-    pub(super) position: u64,
+    pub(crate) position: u64,
     /// First byte in the buffer of the read that failed.
-    pub(super) start: usize,
+    pub(crate) start: usize,
     /// Bytes.
-    pub(super) len: usize,
+    pub(crate) len: usize,
 }
 
 /// Retries a failed read in parts, skipping unreadable pages.
 #[derive(Debug)]
-pub(super) struct Around {
+pub(crate) struct Around {
     position: u64,
     errno: i32,
     /// A stack of the parts still to read, each as start and length.
@@ -49,7 +49,7 @@ pub(super) struct Around {
 
 impl Around {
     /// A read of `len` bytes at `position` failed with `errno`.
-    pub(super) fn new(position: u64, len: usize, file_len: u64, errno: i32) -> Around {
+    pub(crate) fn new(position: u64, len: usize, file_len: u64, errno: i32) -> Around {
         let last = file_len.saturating_sub(1) / PAGE as u64 * PAGE as u64;
         let asked = position..position + len as u64;
         let mut probes = vec![last, 0];
@@ -68,7 +68,7 @@ impl Around {
     }
 
     /// A read of `len` bytes at `position` returned only `count`, before the end of the file.
-    pub(super) fn after_short(position: u64, len: usize, count: usize) -> Around {
+    pub(crate) fn after_short(position: u64, len: usize, count: usize) -> Around {
         let mut around = Around {
             position,
             errno: libc::EIO,
@@ -104,7 +104,7 @@ impl Around {
     }
 
     /// What is to be read next; none when all is known.
-    pub(super) fn next(&self) -> Option<Span> {
+    pub(crate) fn next(&self) -> Option<Span> {
         if let Some((start, len)) = self.rest.last().copied() {
             let position = self.position + start as u64;
             return Some(Span {
@@ -123,7 +123,7 @@ impl Around {
     }
 
     /// The read last named by `next` ended, with a count of bytes or a negative errno.
-    pub(super) fn ended(&mut self, count: i32) {
+    pub(crate) fn ended(&mut self, count: i32) {
         let Some((start, len)) = self.rest.pop() else {
             self.probes.pop();
             self.reads_any = count > 0;
@@ -144,13 +144,13 @@ impl Around {
     }
 
     /// Pages that cannot be read.
-    pub(super) fn lost(&self) -> usize {
+    pub(crate) fn lost(&self) -> usize {
         self.lost.len()
     }
 
     /// Fills in the unreadable pages. Returns the result of the whole read: a byte count or a
     /// negative errno.
-    pub(super) fn finish(&self, bytes: &mut [u8]) -> i32 {
+    pub(crate) fn finish(&self, bytes: &mut [u8]) -> i32 {
         if !self.reads_any {
             return -self.errno;
         }
@@ -163,7 +163,7 @@ impl Around {
 }
 
 /// Fills `bytes` from a file, blocking. An early end of file is an error.
-pub(super) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Result<()> {
+pub(crate) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Result<()> {
     let unreadable = |error: &io::Error| error.raw_os_error().filter(|errno| is_unreadable(*errno));
     let Err(error) = file.read_exact_at(bytes, position) else {
         return Ok(());

@@ -18,7 +18,7 @@ const CLASSES: usize = (2 * limits::MAX_BUFFER_BYTES / LEAST).ilog2() as usize +
 
 /// The pool of one core.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     slots: Vec<Slot>,
     unused: Vec<u32>,
     free: [Free; CLASSES],
@@ -58,7 +58,7 @@ struct Slot {
 
 impl Pool {
     /// A pool that never allocates more than `budget` bytes.
-    pub(super) fn new(budget: usize) -> Pool {
+    pub(crate) fn new(budget: usize) -> Pool {
         Pool {
             slots: Vec::new(),
             unused: Vec::new(),
@@ -74,12 +74,12 @@ impl Pool {
     }
 
     /// Bytes of the largest buffer refused since the last call; 0 if none was.
-    pub(super) fn take_shortage(&mut self) -> usize {
+    pub(crate) fn take_shortage(&mut self) -> usize {
         std::mem::take(&mut self.short)
     }
 
     /// Takes a buffer for a client's append, within the appends' own bound.
-    pub(super) fn take_for_append(&mut self, len: usize) -> Option<BufferId> {
+    pub(crate) fn take_for_append(&mut self, len: usize) -> Option<BufferId> {
         let size = LEAST << class_of(len);
         if self.append_bytes + size > limits::CORE_APPEND_BYTES {
             return None;
@@ -91,12 +91,12 @@ impl Pool {
     }
 
     /// Allows at least `budget` bytes from now on.
-    pub(super) fn raise_budget(&mut self, budget: usize) {
+    pub(crate) fn raise_budget(&mut self, budget: usize) {
         self.budget = self.budget.max(budget);
     }
 
     /// Takes a buffer, if the budget has room.
-    pub(super) fn take_any(&mut self, len: usize) -> Option<BufferId> {
+    pub(crate) fn take_any(&mut self, len: usize) -> Option<BufferId> {
         let class = class_of(len);
         let buffer = self.free[class].pop().or_else(|| self.allocate(class));
         let Some(buffer) = buffer else {
@@ -139,7 +139,7 @@ impl Pool {
     }
 
     /// Frees the buffers that have been unused since the last call.
-    pub(super) fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         for (class, free) in self.free.iter_mut().enumerate() {
             self.allocated -= free.least * (LEAST << class);
             free.buffers.drain(..free.least);
@@ -148,7 +148,7 @@ impl Pool {
     }
 
     /// The owner gives the buffer back; its memory is free once no operation holds it.
-    pub(super) fn release(&mut self, id: BufferId) {
+    pub(crate) fn release(&mut self, id: BufferId) {
         let slot = self.slot_mut(id);
         assert!(!slot.released, "buffer {id} released twice");
         slot.released = true;
@@ -156,14 +156,14 @@ impl Pool {
     }
 
     /// An operation uses the buffer's memory from now on.
-    pub(super) fn hold(&mut self, id: BufferId) {
+    pub(crate) fn hold(&mut self, id: BufferId) {
         let slot = self.slot_mut(id);
         assert!(!slot.released, "buffer {id} used after its release");
         slot.holds += 1;
     }
 
     /// An operation has ended.
-    pub(super) fn unhold(&mut self, id: BufferId) {
+    pub(crate) fn unhold(&mut self, id: BufferId) {
         let slot = self.slot_mut(id);
         slot.holds = slot.holds.checked_sub(1).expect("every hold ends once");
         self.recycle(id);
@@ -187,14 +187,14 @@ impl Pool {
     }
 
     /// Wakes this task when memory comes back.
-    pub(super) fn wait(&mut self, waker: &Waker) {
+    pub(crate) fn wait(&mut self, waker: &Waker) {
         if !self.waiters.iter().any(|known| known.will_wake(waker)) {
             self.waiters.push_back(waker.clone());
         }
     }
 
     /// Whether a log was refused a buffer and memory has been released since.
-    pub(super) fn core_may_go_on(&mut self) -> bool {
+    pub(crate) fn core_may_go_on(&mut self) -> bool {
         let may = self.core_waits && self.freed;
         if may {
             self.core_waits = false;
@@ -203,12 +203,12 @@ impl Pool {
     }
 
     /// Bytes allocated, free ones included.
-    pub(super) fn allocated(&self) -> usize {
+    pub(crate) fn allocated(&self) -> usize {
         self.allocated
     }
 
     /// Address of a byte range of a buffer, for the kernel. The caller holds the buffer.
-    pub(super) fn address(&self, id: BufferId, range: Range<usize>) -> *const u8 {
+    pub(crate) fn address(&self, id: BufferId, range: Range<usize>) -> *const u8 {
         let slot = self.slot(id);
         assert!(slot.holds > 0, "only a held buffer has an address");
         self.bytes(id)[range].as_ptr()

@@ -12,11 +12,11 @@
 //! truncates the rest. If the node trimmed blocks before they were copied, the backup moves its
 //! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
 
-use super::files::{create_directory, sync_directory};
-use super::links::open_alone;
-use super::offline::{Damage, Headers, Segment, Stop, after, segments, walk};
+use super::scan::{Damage, Headers, Segment, Stop, after, segments, walk};
+use crate::datadir::files::{create_directory, parse_log_directory, sync_directory};
+use crate::datadir::hard_links::open_alone;
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
-use crate::types::{BlockNo, LogId, OriginId, ShardId};
+use crate::types::{BlockNo, LogId, OriginId};
 use crate::wire::block;
 use crate::wire::checkpoint::{self, Checkpoint, LogStart};
 use crate::wire::segment::{self, SegmentHeader, file_name};
@@ -210,7 +210,7 @@ impl Backup {
     pub fn logs(&self) -> io::Result<Vec<LogId>> {
         let mut logs = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
-            logs.extend(entry?.file_name().to_str().and_then(log_of));
+            logs.extend(entry?.file_name().to_str().and_then(parse_log_directory));
         }
         logs.sort_unstable();
         Ok(logs)
@@ -509,16 +509,6 @@ fn lock(directory: &Path) -> io::Result<Option<File>> {
         io::Error::new(io::ErrorKind::ResourceBusy, text)
     })?;
     Ok(Some(file))
-}
-
-/// The log that a directory of this name holds.
-pub(super) fn log_of(name: &str) -> Option<LogId> {
-    let (origin, shard) = name.split_once('-')?;
-    let log = LogId {
-        origin: OriginId(origin.parse().ok()?),
-        shard: ShardId(shard.parse().ok()?),
-    };
-    (log.to_string() == name).then_some(log)
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ fn answer(address: &str, asked: Instant) -> Option<io::Result<Vec<SocketAddr>>> 
 }
 
 /// Resolves `host:port` without blocking the executor. The last address that worked comes first.
-pub(super) async fn addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(numeric) = address.parse() {
         return Ok(vec![numeric]);
     }
@@ -122,12 +122,12 @@ pub(super) async fn addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Records that a connection to `address` succeeded at the IP address `at`.
-pub(super) fn worked(address: &str, at: IpAddr) {
+pub(crate) fn worked(address: &str, at: IpAddr) {
     known().entry(address.to_owned()).or_default().worked = Some(at);
 }
 
 /// Whether a connection to the node at `address` was ever opened by this process.
-pub(super) fn ever_worked(address: &str) -> bool {
+pub(crate) fn ever_worked(address: &str) -> bool {
     known()
         .get(address)
         .is_some_and(|name| name.worked.is_some())

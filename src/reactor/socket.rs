@@ -24,7 +24,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// A listening or connected socket.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     readable: Readiness,
     writable: Readiness,
     socket: socket2::Socket,
@@ -32,7 +32,7 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Takes over a socket and makes it non-blocking.
-    pub(super) fn new(ring: &SharedRing, socket: socket2::Socket) -> io::Result<Socket> {
+    pub(crate) fn new(ring: &SharedRing, socket: socket2::Socket) -> io::Result<Socket> {
         socket.set_nonblocking(true)?;
         Ok(Socket {
             readable: Readiness::new(ring, libc::POLLIN),
@@ -42,7 +42,7 @@ impl Socket {
     }
 
     /// Opens a connection, or fails after `longest`.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         ring: &SharedRing,
         address: SocketAddr,
         longest: Duration,
@@ -69,7 +69,7 @@ impl Socket {
     }
 
     /// The next connection to this listening socket, and where it comes from.
-    pub(super) async fn accept(&self, ring: &SharedRing) -> io::Result<(Socket, SocketAddr)> {
+    pub(crate) async fn accept(&self, ring: &SharedRing) -> io::Result<(Socket, SocketAddr)> {
         let accept = || Ok(acceptfrom_with(self, SocketFlags::CLOEXEC)?);
         let accepted = poll_fn(|context| self.readable.attempt(self.as_fd(), context, accept));
         let (fd, address) = accepted.await?;
@@ -79,7 +79,7 @@ impl Socket {
     }
 
     /// Receives some bytes. 0 means that the stream has ended.
-    pub(super) fn poll_read(
+    pub(crate) fn poll_read(
         &self,
         context: &Context<'_>,
         to: &mut [u8],
@@ -94,7 +94,7 @@ impl Socket {
 
     /// Sends as much of `pieces` as the socket takes, with one system call. Fails instead of
     /// waiting if the remote end has closed its half: many kernels then end every poll at once.
-    pub(super) fn poll_write(
+    pub(crate) fn poll_write(
         &self,
         context: &Context<'_>,
         pieces: &[IoSlice<'_>],
@@ -113,7 +113,7 @@ impl Socket {
     }
 
     /// Ends one direction or both. Ending both wakes the tasks that wait for this socket.
-    pub(super) fn shut_down(&self, how: Shutdown) {
+    pub(crate) fn shut_down(&self, how: Shutdown) {
         // It fails only if the connection has ended already.
         let _ = shutdown(self, how);
     }

@@ -20,20 +20,20 @@ struct Load {
 
 /// The sending end.
 #[derive(Debug)]
-pub(super) struct Sender<T> {
+pub(crate) struct Sender<T> {
     load: Arc<Load>,
     channel: SyncSender<(T, usize)>,
 }
 
 /// The receiving end.
 #[derive(Debug)]
-pub(super) struct Receiver<T> {
+pub(crate) struct Receiver<T> {
     load: Arc<Load>,
     channel: mpsc::Receiver<(T, usize)>,
 }
 
 /// A lane of at most `HANDOFF_ENTRIES` messages and `HANDOFF_BYTES` bytes.
-pub(super) fn lane<T>() -> (Sender<T>, Receiver<T>) {
+pub(crate) fn lane<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = mpsc::sync_channel(limits::HANDOFF_ENTRIES);
     let load = Arc::new(Load::default());
     let sender = Sender {
@@ -46,7 +46,7 @@ pub(super) fn lane<T>() -> (Sender<T>, Receiver<T>) {
 
 impl<T> Sender<T> {
     /// Whether a message of `bytes` fits now. If not, the receiver will wake the sender.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         if self.load.has_room(bytes) {
             return true;
         }
@@ -57,7 +57,7 @@ impl<T> Sender<T> {
     }
 
     /// Sends a message for which `has_room` just said that there is room.
-    pub(super) fn send(&self, message: T, bytes: usize) {
+    pub(crate) fn send(&self, message: T, bytes: usize) {
         assert!(self.load.has_room(bytes), "a message is sent into room");
         self.load.entries.fetch_add(1, Ordering::SeqCst);
         self.load.bytes.fetch_add(bytes, Ordering::SeqCst);
@@ -70,7 +70,7 @@ impl<T> Sender<T> {
 
 impl<T> Receiver<T> {
     /// The next message, and whether the sender is waiting for room.
-    pub(super) fn take(&self) -> Option<(T, bool)> {
+    pub(crate) fn take(&self) -> Option<(T, bool)> {
         let (message, bytes) = self.channel.try_recv().ok()?;
         self.load.bytes.fetch_sub(bytes, Ordering::SeqCst);
         self.load.entries.fetch_sub(1, Ordering::SeqCst);
@@ -78,7 +78,7 @@ impl<T> Receiver<T> {
     }
 
     /// Whether nothing is on its way.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.load.entries.load(Ordering::SeqCst) == 0
     }
 }

@@ -8,8 +8,7 @@
 //! that older versions can still read `node.toml` until the cluster is finalized. The lock
 //! (`flock`) admits one process at a time and is released when that process ends.
 
-use super::backup::log_of;
-use super::files::{create_directory, rename_new, sync_directory};
+use super::files::{create_directory, parse_log_directory, rename_new, sync_directory};
 use crate::config::{Config, ConfigError, Kind};
 use crate::limits::CHECKPOINT_COPY;
 use crate::types::{LogId, NodeId};
@@ -170,7 +169,7 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
 fn check_origin(config: &Config) -> Result<(), ConfigError> {
     let (directory, ours) = (&config.node.data_dir, config.cluster.origin);
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let logs = entries.filter_map(|entry| log_of(entry.file_name().to_str()?));
+    let logs = entries.filter_map(|entry| parse_log_directory(entry.file_name().to_str()?));
     let origins: Vec<_> = logs.map(|log| log.origin).collect();
     match origins.first() {
         Some(theirs) if config.cluster.kind == Kind::Set && !origins.contains(&ours) => {
@@ -256,14 +255,14 @@ fn is_blank(config: &Config) -> io::Result<bool> {
 }
 
 /// A random number that is not 0.
-pub(super) fn random() -> io::Result<u64> {
+pub(crate) fn random() -> io::Result<u64> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(u64::from_le_bytes(bytes).max(1))
 }
 
 /// What `members.toml` says.
-pub(super) fn standing(config: &Config) -> io::Result<Standing> {
+pub(crate) fn standing(config: &Config) -> io::Result<Standing> {
     let text = fs::read_to_string(config.node.data_dir.join(MEMBERS))?;
     let found: Members =
         toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()))?;
@@ -294,7 +293,7 @@ pub(super) fn standing(config: &Config) -> io::Result<Standing> {
 }
 
 /// Writes `members.toml`, durably.
-pub(super) fn write_standing(config: &Config, standing: &Standing) -> io::Result<()> {
+pub(crate) fn write_standing(config: &Config, standing: &Standing) -> io::Result<()> {
     let Standing {
         node: _,
         disk,
@@ -354,7 +353,7 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
 }
 
 /// Durably records the finalized capabilities. This process must hold the directory lock.
-pub(super) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
+pub(crate) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
     let directory = &config.node.data_dir;
     let text = toml::to_string(&of(config, capabilities)).map_err(io::Error::other)?;
     let unfinished = write_unfinished(directory, "node.toml", &text)?;

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Wakes one waiting task, or the next one that waits. Several tasks may wait: each signal wakes
 /// one.
 #[derive(Debug, Default)]
-pub(super) struct Signal {
+pub(crate) struct Signal {
     given: Cell<bool>,
     waiters: RefCell<Vec<Waker>>,
 }
 
 impl Signal {
-    pub(super) fn notify(&self) {
+    pub(crate) fn notify(&self) {
         self.given.set(true);
         let waiter = self.waiters.borrow_mut().pop();
         if let Some(waiter) = waiter {
@@ -27,7 +27,7 @@ impl Signal {
         }
     }
 
-    pub(super) async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         poll_fn(|context| {
             if self.given.replace(false) {
                 return Poll::Ready(());
@@ -39,12 +39,12 @@ impl Signal {
     }
 
     /// Clears the signal. Returns whether it was pending.
-    pub(super) fn take(&self) -> bool {
+    pub(crate) fn take(&self) -> bool {
         self.given.replace(false)
     }
 
     /// Wakes this task at the next signal.
-    pub(super) fn register(&self, waker: &Waker) {
+    pub(crate) fn register(&self, waker: &Waker) {
         let mut waiters = self.waiters.borrow_mut();
         if !waiters.iter().any(|known| known.will_wake(waker)) {
             waiters.push(waker.clone());
@@ -54,18 +54,18 @@ impl Signal {
 
 /// A queue of tasks waiting for a scarce resource. It is FIFO, so no task starves.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(crate) struct Line {
     next: Cell<u64>,
     waiting: RefCell<VecDeque<(u64, Waker)>>,
 }
 
 /// A task's ticket in a `Line`; `None` while the task is not queued.
-pub(super) type Ticket = Option<u64>;
+pub(crate) type Ticket = Option<u64>;
 
 impl Line {
     /// Whether this task may proceed: no task is ahead of it and `room` returns true. Otherwise the
     /// task joins the queue.
-    pub(super) fn may_go(
+    pub(crate) fn may_go(
         &self,
         ticket: &mut Ticket,
         waker: &Waker,
@@ -91,7 +91,7 @@ impl Line {
     }
 
     /// Leaves the queue, if queued, and wakes the next task.
-    pub(super) fn leave(&self, ticket: &mut Ticket) {
+    pub(crate) fn leave(&self, ticket: &mut Ticket) {
         if let Some(number) = ticket.take() {
             self.waiting
                 .borrow_mut()
@@ -101,7 +101,7 @@ impl Line {
     }
 
     /// Wakes the first task in the queue, so that it checks for room again.
-    pub(super) fn wake_first(&self) {
+    pub(crate) fn wake_first(&self) {
         if let Some((_, waker)) = self.waiting.borrow().front() {
             waker.wake_by_ref();
         }
@@ -128,13 +128,13 @@ fn off(us: u64) -> u64 {
 
 /// The wall clock at startup plus the monotonic time elapsed since then.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
     start: Instant,
     start_us: u64,
 }
 
 impl Clock {
-    pub(super) fn new() -> Clock {
+    pub(crate) fn new() -> Clock {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         Clock {
             start: Instant::now(),
@@ -143,12 +143,12 @@ impl Clock {
         }
     }
 
-    pub(super) fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         Time(self.start_us).plus_us(self.start.elapsed().as_micros() as u64)
     }
 
     /// The time left until `time`; zero if it has passed.
-    pub(super) fn until(&self, time: Time) -> Duration {
+    pub(crate) fn until(&self, time: Time) -> Duration {
         Duration::from_micros(time.since_us(self.now()))
     }
 }

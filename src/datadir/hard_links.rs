@@ -18,7 +18,7 @@ use std::time::Instant;
 const SLICE: usize = 1 << 20;
 
 /// Whether a file has another name besides the node's.
-pub(super) fn is_linked(file: &File) -> bool {
+pub(crate) fn is_linked(file: &File) -> bool {
     file.metadata().is_ok_and(|found| found.nlink() > 1)
 }
 
@@ -34,7 +34,7 @@ pub(super) fn replace_by_copy(path: &Path, scratch: &Path) -> io::Result<()> {
 
 /// Opens a file of a stopped node or a backup for writing. A hard-linked file is first replaced
 /// with a copy, so that the other link keeps the old data.
-pub(super) fn open_alone(path: &Path) -> io::Result<File> {
+pub(crate) fn open_alone(path: &Path) -> io::Result<File> {
     if is_linked(&File::open(path)?) {
         replace_by_copy(path, &path.with_extension("copy"))?;
         sync_directory(path.parent().unwrap_or(Path::new(".")))?;
@@ -70,14 +70,14 @@ fn copy(path: &Path, to: &Path) -> io::Result<()> {
 
 /// A write with its own copy of the bytes: a blocking thread carries it out.
 #[derive(Debug)]
-pub(super) struct OwnWrite {
-    pub(super) position: u64,
-    pub(super) bytes: AlignedBytes,
-    pub(super) began: Instant,
+pub(crate) struct OwnWrite {
+    pub(crate) position: u64,
+    pub(crate) bytes: AlignedBytes,
+    pub(crate) began: Instant,
 }
 
 impl OwnWrite {
-    pub(super) fn new(bytes: &[u8], position: u64) -> OwnWrite {
+    pub(crate) fn new(bytes: &[u8], position: u64) -> OwnWrite {
         let mut own = AlignedBytes::zeroed(bytes.len());
         own.bytes_mut().copy_from_slice(bytes);
         OwnWrite {
@@ -90,7 +90,7 @@ impl OwnWrite {
 
 /// A change that waits until its file has no hard link.
 #[derive(Debug)]
-pub(super) enum Change {
+pub(crate) enum Change {
     Write(OwnWrite),
     Name(BlockNo),
     Free,
@@ -98,10 +98,10 @@ pub(super) enum Change {
 
 /// The changes to one file, carried out one after the other while it may have a hard link.
 #[derive(Debug, Default)]
-pub(super) struct Line {
-    pub(super) waiting: VecDeque<(Ticket, Change)>,
+pub(crate) struct Line {
+    pub(crate) waiting: VecDeque<(Ticket, Change)>,
     /// Whether a blocking thread is carrying out a change.
-    pub(super) is_busy: bool,
+    pub(crate) is_busy: bool,
     /// The copy failed, so the open file may no longer be the file at the path.
-    pub(super) is_unsure: bool,
+    pub(crate) is_unsure: bool,
 }

@@ -8,9 +8,9 @@
 
 use super::{cut, log_start, partial, read_checkpoint, survey, write_checkpoint};
 use crate::config::Config;
+use crate::datadir::files::{create_directory, sync_directory};
 use crate::limits::SEGMENT_HEADER;
-use crate::runtime::files::{create_directory, sync_directory};
-use crate::runtime::offline::{Headers, Segment, after, search, segments, walk};
+use crate::offline::scan::{Headers, Segment, after, search, segments, walk};
 use crate::types::{BlockNo, LogId, ShardId};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::LogStart;

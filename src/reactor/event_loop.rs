@@ -7,7 +7,7 @@
 
 use super::bell::Bell;
 use super::ring::{PollId, Ring};
-use super::{tasks, timer, usage};
+use super::{cpu_time, tasks, timer};
 use crate::faults::{self, Fault};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,11 +19,11 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// The ring, as the loop, the disk and the sockets of a core share it.
-pub(super) type SharedRing = Rc<RefCell<Ring>>;
+pub(crate) type SharedRing = Rc<RefCell<Ring>>;
 
 /// Runs `main` and the tasks that it spawns, until `main` ends. Call it once on a thread. An idle
 /// core keeps looking for work for `spin` before it sleeps.
-pub(super) fn run<T: 'static>(
+pub(crate) fn run<T: 'static>(
     ring: &SharedRing,
     bell: &Arc<Bell>,
     spin: Duration,
@@ -42,7 +42,7 @@ pub(super) fn run<T: 'static>(
             return result;
         }
         if faults::active(Fault::Slow5) {
-            usage::waste_5_percent();
+            cpu_time::waste_5_percent();
         }
         let now = Instant::now();
         if has_worked {
@@ -71,7 +71,7 @@ async fn empty_eventfd(ring: SharedRing, bell: Arc<Bell>) {
 }
 
 /// Lets one task wait until a non-blocking descriptor is ready, in one direction.
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     ring: SharedRing,
     events: u32,
     state: Cell<State>,
@@ -86,7 +86,7 @@ enum State {
 
 impl Readiness {
     /// `events` is `POLLIN` or `POLLOUT`.
-    pub(super) fn new(ring: &SharedRing, events: libc::c_short) -> Readiness {
+    pub(crate) fn new(ring: &SharedRing, events: libc::c_short) -> Readiness {
         Readiness {
             ring: ring.clone(),
             events: events as u32,
@@ -142,4 +142,4 @@ impl Drop for Readiness {
 
 #[cfg(test)]
 #[path = "event_loop_tests.rs"]
-pub(super) mod tests;
+pub(crate) mod tests;

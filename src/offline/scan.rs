@@ -4,9 +4,9 @@
 //! [`dry_run`] runs a whole recovery and discards its writes, to learn whether a node would accept
 //! the log. All reads use buffered, blocking I/O. Read `salvage.rs` and `backup.rs` next.
 
-use super::files::{disk_error, parse_name};
-use super::unreadable::read_at;
 use crate::buffers::Buffers;
+use crate::datadir::files::{disk_error, parse_name};
+use crate::datadir::unreadable::read_at;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, BufferId, FileId, LogId, Time, padded};
 use crate::wal::offline::{Offline, Shell};
@@ -90,7 +90,7 @@ fn entries(directory: &Path) -> io::Result<Vec<FileEntry>> {
 }
 
 fn path_of(directory: &Path, name: FileName) -> PathBuf {
-    directory.join(super::files::file_name(name))
+    directory.join(crate::datadir::files::file_name(name))
 }
 
 /// The segments of a log, ascending. `next.seg` counts if its header is sound.

@@ -40,6 +40,6 @@ fn a_directory_on_another_disk_is_no_neighbour() {
     std::os::unix::fs::symlink("/dev/shm", &other).unwrap();
     let refused = check_with_neighbours(&other).unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(libc::EXDEV));
-    let told = crate::runtime::files::refused_file(&other, &refused, "must be there").to_string();
+    let told = crate::datadir::files::refused_file(&other, &refused, "must be there").to_string();
     assert!(told.contains("another file system"), "{told}");
 }

@@ -19,10 +19,10 @@ thread_local! {
 
 /// A future that is ready once its time has come. Dropping it cancels it.
 #[derive(Debug)]
-pub(super) struct Timer(Key);
+pub(crate) struct Timer(Key);
 
 /// Waits for at least `time`.
-pub(super) fn sleep(time: Duration) -> Timer {
+pub(crate) fn sleep(time: Duration) -> Timer {
     LAST_NUMBER.set(LAST_NUMBER.get() + 1);
     Timer((Instant::now() + time, LAST_NUMBER.get()))
 }

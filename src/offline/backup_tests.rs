@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER};
-use crate::types::{Epoch, Offset, Tick, padded};
+use crate::types::{Epoch, Offset, ShardId, Tick, padded};
 use crate::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use crate::wire::block::{BatchesCrc, BlockHeader};
 use proptest::prelude::*;

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 /// Blocking threads of a core, and so file operations at once.
-pub(super) const THREADS: usize = 2;
+pub(crate) const THREADS: usize = 2;
 
 /// Handshakes get a tenth of a busy CPU.
 const HANDSHAKE_NICENESS: i32 = 10;
@@ -21,19 +21,19 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The blocking threads of one core. They end when this is dropped.
 #[derive(Debug)]
-pub(super) struct Blocking {
+pub(crate) struct Blocking {
     jobs: Sender<Job>,
 }
 
 impl Blocking {
     /// Starts the threads that open, rename and sync files.
-    pub(super) fn for_files(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+    pub(crate) fn for_files(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
         Blocking::start(&format!("files-{core}"), THREADS, bell, || ())
     }
 
     /// Starts the thread for TLS handshakes. Strangers can cause any number of them, so it has a
     /// low priority.
-    pub(super) fn for_handshakes(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+    pub(crate) fn for_handshakes(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
         let begin = || run_in_background(HANDSHAKE_NICENESS);
         Blocking::start(&format!("handshakes-{core}"), 1, bell, begin)
     }
@@ -57,7 +57,7 @@ impl Blocking {
     }
 
     /// Runs `job` on one of the threads and waits for its result. Call it on their core.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> T {

@@ -4,17 +4,17 @@
 //! before the first executor starts.
 //!
 //! Here "durable" means that both the file and its directory are fsynced. A rename fails if the new
-//! name exists. The one exception is in `links.rs`, which replaces a hard-linked file with a copy.
-//! Read `disk.rs` next.
+//! name exists. The one exception is in `hard_links.rs`, which replaces a hard-linked file with a
+//! copy. Read `runtime/disk.rs` next.
 
 use super::filesystem::{check_with_neighbours, settled_bytes, write_in_place};
-use super::links::{is_linked, replace_by_copy};
+use super::hard_links::{is_linked, replace_by_copy};
 use super::spares::Spares;
 use super::unreadable::is_unreadable;
 use crate::config::ConfigError;
 use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use crate::shard::{DiskError, FileEntry, FileName};
-use crate::types::BlockNo;
+use crate::types::{BlockNo, LogId, OriginId, ShardId};
 use crate::wire::segment;
 use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -26,7 +26,7 @@ use std::sync::atomic::Ordering;
 
 /// One blocking operation in the directory of a log.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Job {
+pub(crate) enum Job {
     Open(FileName),
     Provide,
     Name(BlockNo),
@@ -38,9 +38,9 @@ pub(super) enum Job {
 
 /// Where a log's files lie and how they are written.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
-    pub(super) directory: PathBuf,
-    pub(super) dsync: bool,
+pub(crate) struct Place {
+    pub(crate) directory: PathBuf,
+    pub(crate) dsync: bool,
 }
 
 impl Job {
@@ -55,12 +55,12 @@ impl Job {
 }
 
 impl Place {
-    pub(super) fn path(&self, name: FileName) -> PathBuf {
+    pub(crate) fn path(&self, name: FileName) -> PathBuf {
         self.directory.join(file_name(name))
     }
 
     /// Length of the file prefix in which writes need no sync flag.
-    pub(super) fn settled(&self, file: &File) -> u64 {
+    pub(crate) fn settled(&self, file: &File) -> u64 {
         if self.dsync {
             // The file's open flags already make every write durable.
             return u64::MAX;
@@ -69,7 +69,7 @@ impl Place {
     }
 
     /// Carries out a job. Returns the file that the job opened, if any.
-    pub(super) fn carry_out(&self, job: Job, spares: &Spares) -> Result<Option<File>, DiskError> {
+    pub(crate) fn carry_out(&self, job: Job, spares: &Spares) -> Result<Option<File>, DiskError> {
         let done = match job {
             Job::Open(name) => open_direct(&self.path(name), false, self.dsync).map(Some),
             Job::Provide => {
@@ -158,7 +158,7 @@ impl Place {
     }
 
     /// Durably creates the directory and a zeroed checkpoint if missing. Returns the log's files.
-    pub(super) fn prepare(&self) -> io::Result<Vec<FileEntry>> {
+    pub(crate) fn prepare(&self) -> io::Result<Vec<FileEntry>> {
         create_directory(&self.directory)?;
         check_with_neighbours(&self.directory)?;
         prefer_in_place(&self.directory);
@@ -211,7 +211,7 @@ fn begins_as_segment(path: &Path) -> io::Result<bool> {
 }
 
 /// The name of a file in its log's directory.
-pub(super) fn file_name(name: FileName) -> String {
+pub(crate) fn file_name(name: FileName) -> String {
     match name {
         FileName::Checkpoint => "checkpoint".to_owned(),
         FileName::Next => "next.seg".to_owned(),
@@ -219,12 +219,22 @@ pub(super) fn file_name(name: FileName) -> String {
     }
 }
 
-pub(super) fn parse_name(name: &str) -> Option<FileName> {
+pub(crate) fn parse_name(name: &str) -> Option<FileName> {
     match name {
         "checkpoint" => Some(FileName::Checkpoint),
         "next.seg" => Some(FileName::Next),
         _ => segment::base_of(name).map(FileName::Segment),
     }
+}
+
+/// The log that a directory of this name holds.
+pub(crate) fn parse_log_directory(name: &str) -> Option<LogId> {
+    let (origin, shard) = name.split_once('-')?;
+    let log = LogId {
+        origin: OriginId(origin.parse().ok()?),
+        shard: ShardId(shard.parse().ok()?),
+    };
+    (log.to_string() == name).then_some(log)
 }
 
 /// What fixes a file that the node may not use.
@@ -240,7 +250,7 @@ pub(super) fn denied(path: &Path, error: &io::Error) -> Option<String> {
 }
 
 /// Why the node cannot start: a file or directory of its data cannot be used.
-pub(super) fn refused_file(path: &Path, error: &io::Error, rule: &str) -> ConfigError {
+pub(crate) fn refused_file(path: &Path, error: &io::Error, rule: &str) -> ConfigError {
     if let Some(denied) = denied(path, error) {
         let rule = "the node's user must own these files";
         return ConfigError::new("node.data_dir", denied, rule, OWNER_FIX);
@@ -264,7 +274,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 }
 
 /// Converts an I/O error to the error that the log receives.
-pub(super) fn disk_error(error: &io::Error) -> DiskError {
+pub(crate) fn disk_error(error: &io::Error) -> DiskError {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => DiskError::NoSpace,
         errno => DiskError::Errno(errno.unwrap_or(libc::EIO)),
@@ -272,7 +282,7 @@ pub(super) fn disk_error(error: &io::Error) -> DiskError {
 }
 
 /// Opens a file for direct I/O; every write waits for the medium if `dsync`.
-pub(super) fn open_direct(path: &Path, create: bool, dsync: bool) -> io::Result<File> {
+pub(crate) fn open_direct(path: &Path, create: bool, dsync: bool) -> io::Result<File> {
     let durable = if dsync { libc::O_DSYNC } else { 0 };
     OpenOptions::new()
         .read(true)
@@ -292,7 +302,7 @@ pub(super) fn prefer_in_place(directory: &Path) {
 }
 
 /// Creates a directory if missing and syncs its parent.
-pub(super) fn create_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         fs::create_dir_all(path)?;
         if let Some(parent) = path
@@ -312,17 +322,17 @@ pub(super) fn available(path: &Path) -> io::Result<u64> {
 }
 
 /// Makes the names in a directory durable.
-pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
 /// Renames a file to a name that does not exist.
-pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }
 
 /// Gives a file its length and its space.
-pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     fallocate(file, FallocateFlags::empty(), bytes)
 }
 
@@ -344,13 +354,13 @@ fn fallocate(file: &File, mode: FallocateFlags, bytes: u64) -> io::Result<()> {
 
 /// Memory at a 4096-aligned address, outside every pool: for zeros and probes.
 #[derive(Debug)]
-pub(super) struct AlignedBytes {
+pub(crate) struct AlignedBytes {
     memory: std::ptr::NonNull<u8>,
     layout: Layout,
 }
 
 impl AlignedBytes {
-    pub(super) fn zeroed(len: usize) -> AlignedBytes {
+    pub(crate) fn zeroed(len: usize) -> AlignedBytes {
         assert!(len > 0, "memory has a size");
         let layout = Layout::from_size_align(len, DISK_ALIGNMENT).expect("a small size");
         // SAFETY: the size is not zero.
@@ -361,12 +371,12 @@ impl AlignedBytes {
         AlignedBytes { memory, layout }
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: the memory is ours, zeroed, of that size, and borrowed with `self`.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr(), self.layout.size()) }
     }
 
-    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: as above, and `self` is borrowed for changes.
         unsafe { std::slice::from_raw_parts_mut(self.memory.as_ptr(), self.layout.size()) }
     }

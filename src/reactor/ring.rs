@@ -21,7 +21,7 @@ const ALARM: u64 = 2 << 62;
 const CANCEL: u64 = 3 << 62;
 
 /// The ring of one core. Only the thread that made it may use it.
-pub(super) struct Ring {
+pub(crate) struct Ring {
     ring: IoUring,
     /// Operations that go to the kernel with the next `enter`.
     queued: VecDeque<squeue::Entry>,
@@ -40,7 +40,7 @@ pub(super) struct Ring {
 
 /// Names a poll. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PollId(u64);
+pub(crate) struct PollId(u64);
 
 struct Alarm {
     name: u64,
@@ -51,7 +51,7 @@ struct Alarm {
 
 /// One operation on a file.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Transfer {
+pub(crate) enum Transfer {
     /// Writes memory to a file.
     Write {
         /// The file.
@@ -89,7 +89,7 @@ impl Ring {
     /// default they would share the executor's CPU. The ring keeps `lock`, the data directory's
     /// lock file, open until the last operation completes. So even after a kill, no new process can
     /// use the directory while writes are in flight.
-    pub(super) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<Ring> {
+    pub(crate) fn new(depth: u32, cpus: &[usize], lock: RawFd) -> io::Result<Ring> {
         // Completions should not interrupt a running core. Linux 6.1 can hold them until `enter`,
         // and Linux 5.19 until the next system call.
         let mut deferred = IoUring::builder();
@@ -124,7 +124,7 @@ impl Ring {
 
     /// Queues a transfer whose result will carry `name`. The caller must keep the memory and the
     /// file unchanged until then.
-    pub(super) fn transfer(&mut self, transfer: Transfer, name: u64) {
+    pub(crate) fn transfer(&mut self, transfer: Transfer, name: u64) {
         assert!(name & KIND == TRANSFER, "a name has at most 62 bits");
         let entry = match transfer {
             Transfer::Write {
@@ -161,12 +161,12 @@ impl Ring {
     }
 
     /// The next transfer that has ended: its name, and bytes or a negative errno.
-    pub(super) fn transferred(&mut self) -> Option<(u64, i32)> {
+    pub(crate) fn transferred(&mut self) -> Option<(u64, i32)> {
         self.transferred.pop_front()
     }
 
     /// Wakes this task whenever a transfer ends, from now on.
-    pub(super) fn wake_on_transfers(&mut self, waker: Waker) {
+    pub(crate) fn wake_on_transfers(&mut self, waker: Waker) {
         self.transfer_waker = Some(waker);
     }
 
@@ -176,7 +176,7 @@ impl Ring {
     }
 
     /// Wakes a task once, when `fd` has one of these `poll(2)` events, an error or a hang-up.
-    pub(super) fn poll(&mut self, fd: RawFd, events: u32, waker: &Waker) -> PollId {
+    pub(crate) fn poll(&mut self, fd: RawFd, events: u32, waker: &Waker) -> PollId {
         let id = PollId(self.new_name(POLL));
         let entry = opcode::PollAdd::new(types::Fd(fd), events).build();
         self.queued.push_back(entry.user_data(id.0));
@@ -217,7 +217,7 @@ impl Ring {
 
     /// Submits the queued operations and takes in all completions. If `wait` is set, it first
     /// sleeps until an operation completes or a signal arrives.
-    pub(super) fn enter(&mut self, wait: bool) {
+    pub(crate) fn enter(&mut self, wait: bool) {
         let mut queue = self.ring.submission();
         while let Some(entry) = self.queued.front() {
             // SAFETY: the caller of `transfer` keeps memory and file alive until the completion,
