@@ -6,6 +6,8 @@
 #[cfg(feature = "node")]
 pub mod admin;
 #[cfg(feature = "node")]
+pub mod atomic_file;
+#[cfg(feature = "node")]
 mod background;
 #[cfg(feature = "node")]
 pub mod bucket;

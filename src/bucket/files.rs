@@ -3,6 +3,7 @@
 //! No file stays open. The caller holds the task's lock. Read `rings.rs` for how the files are
 //! used.
 
+use crate::atomic_file;
 use crate::forward::ring::{self, Damaged, HEADER, Reference, Ring, Totals};
 use std::fmt;
 use std::fs::{self, File};
@@ -151,11 +152,8 @@ pub(super) fn fit(path: &Path, capacity: u32, totals: Totals) -> Result<Totals> 
     create(&beside, capacity)?;
     let appended = new.append(&references, reader(&beside))?;
     write_all(&beside, &appended.writes)?;
-    let replace = || {
-        File::open(&beside)?.sync_all()?;
-        fs::rename(&beside, path)?;
-        File::open(path.parent().expect("it is in a folder"))?.sync_all()
-    };
-    replace().map_err(at(path))?;
+    let synced = File::open(&beside).and_then(|file| file.sync_all());
+    let replaced = synced.and_then(|()| atomic_file::commit(&beside, path));
+    replaced.map_err(at(path))?;
     Ok(kept)
 }

@@ -6,6 +6,7 @@
 
 use super::index::Place;
 use super::store::{Store, Trouble, lock};
+use crate::atomic_file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -81,15 +82,9 @@ impl Marks {
 
     fn write(&self, store: &Store) -> Result<(), Trouble> {
         let path = store.base.folder.join(FILE);
-        let replace = || {
-            let beside = path.with_extension("new");
-            let mut file = File::create(&beside)?;
-            file.write_all(&serde_json::to_vec(self)?)?;
-            file.sync_all()?;
-            fs::rename(beside, &path)?;
-            File::open(&store.base.folder)?.sync_all()
-        };
-        replace().map_err(|error| Trouble::Io(path, error))
+        let fill = |file: &mut File| file.write_all(&serde_json::to_vec(self)?);
+        let replaced = atomic_file::replace(&path, &path.with_extension("new"), fill);
+        replaced.map_err(|error| Trouble::Io(path, error))
     }
 
     fn of(store: &Store) -> Marks {

@@ -12,7 +12,8 @@
 use super::indexer::Indexer;
 use super::rings::{Adopted, path_of};
 use super::store::{Store, Trouble, lock, paths};
-use std::fs::{self, File};
+use crate::atomic_file;
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,8 +57,7 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
     }
     indexer.commit_durably()?;
     let [whole, new] = paths(&store.base.folder);
-    let named = fs::rename(&new, &whole).and_then(|()| File::open(&store.base.folder)?.sync_all());
-    named.map_err(|error| Trouble::Io(whole, error))?;
+    atomic_file::commit(&new, &whole).map_err(|error| Trouble::Io(whole, error))?;
     store.rebuilds.store(false, Ordering::Release);
     tracing::info!(
         entries = entries.len(),

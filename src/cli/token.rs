@@ -5,6 +5,7 @@
 
 use super::{Failure, say, table};
 use clap::{Args, Subcommand};
+use millrace::atomic_file;
 use millrace::client::driver::Credentials;
 use millrace::limits::{MAX_SHARDS, SECURITY_FILE_BYTES};
 use millrace::security::rules::{Identity, Need, Rule, Rules, hash, hex};
@@ -105,7 +106,6 @@ fn add(new: &New) -> Result<(), Failure> {
     folder.lock().map_err(unwritable)?;
     let (text, rights) = edited(&path, new, &token).map_err(|why| unusable(&path, &why))?;
     replace(&path, &text).map_err(unwritable)?;
-    folder.sync_all()?;
     if new.from.is_none() {
         say(format_args!("{token}"))?;
     }
@@ -160,19 +160,16 @@ fn edited(path: &Path, new: &New, token: &str) -> Result<(String, String), Unusa
     Ok((text, rights_of(rule)))
 }
 
+/// Replaces the file, and keeps its mode and owner.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
-    let mut file = File::create_new(&temporary)?;
-    let mut write = || {
+    atomic_file::replace(path, &temporary, |file| {
         if let Ok(before) = fs::metadata(path) {
-            fchown(&file, Some(before.uid()), Some(before.gid()))?;
+            fchown(&*file, Some(before.uid()), Some(before.gid()))?;
             file.set_permissions(before.permissions())?;
         }
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
+        file.write_all(text.as_bytes())
+    })
 }
 
 /// Such as `append=0,1 read`.

@@ -4,11 +4,12 @@
 //! copy, and the backup keeps the old file. This module copies the file and queues the changes that
 //! wait for the copy. Its file operations block. `disk.rs` checks for links before each write.
 
-use super::files::{AlignedBytes, allocate, sync_directory};
+use super::files::{AlignedBytes, allocate};
 use super::unreadable::read_at;
+use crate::atomic_file;
 use crate::types::{BlockNo, Ticket};
 use std::collections::VecDeque;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -22,14 +23,9 @@ pub(crate) fn is_linked(file: &File) -> bool {
     file.metadata().is_ok_and(|found| found.nlink() > 1)
 }
 
-/// Replaces a file with a copy made at `scratch`. The copy's contents are durable on return. The
-/// rename is durable once the directory is synced.
+/// Durably replaces a file with a copy made at `scratch`.
 pub(super) fn replace_by_copy(path: &Path, scratch: &Path) -> io::Result<()> {
-    let copied = copy(path, scratch).and_then(|()| fs::rename(scratch, path));
-    if copied.is_err() {
-        let _ = fs::remove_file(scratch);
-    }
-    copied
+    atomic_file::replace(path, scratch, |file| copy(path, file))
 }
 
 /// Opens a file of a stopped node or a backup for writing. A hard-linked file is first replaced
@@ -37,22 +33,16 @@ pub(super) fn replace_by_copy(path: &Path, scratch: &Path) -> io::Result<()> {
 pub(crate) fn open_alone(path: &Path) -> io::Result<File> {
     if is_linked(&File::open(path)?) {
         replace_by_copy(path, &path.with_extension("copy"))?;
-        sync_directory(path.parent().unwrap_or(Path::new(".")))?;
     }
     OpenOptions::new().write(true).open(path)
 }
 
-fn copy(path: &Path, to: &Path) -> io::Result<()> {
+fn copy(path: &Path, copy: &File) -> io::Result<()> {
     let from = File::open(path)?;
     let found = from.metadata()?;
-    let copy = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(to)?;
     copy.set_permissions(found.permissions())?;
     if found.len() > 0 {
-        allocate(&copy, found.len())?;
+        allocate(copy, found.len())?;
     }
     let mut bytes = vec![0; SLICE];
     let mut position = 0;
@@ -65,7 +55,7 @@ fn copy(path: &Path, to: &Path) -> io::Result<()> {
         }
         position += len as u64;
     }
-    copy.sync_all()
+    Ok(())
 }
 
 /// A write with its own copy of the bytes: a blocking thread carries it out.

@@ -9,6 +9,7 @@
 //! (`flock`) admits one process at a time and is released when that process ends.
 
 use super::files::{create_directory, parse_log_directory, rename_new, sync_directory};
+use crate::atomic_file;
 use crate::config::{Config, ConfigError, Kind};
 use crate::limits::CHECKPOINT_COPY;
 use crate::types::{LogId, NodeId};
@@ -19,7 +20,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long to wait for the lock. A killed process keeps it until its in-flight writes end. If the
@@ -319,9 +320,7 @@ pub(crate) fn write_standing(config: &Config, standing: &Standing) -> io::Result
     let directory = &config.node.data_dir;
     create_directory(directory)?;
     let text = toml::to_string(&members).map_err(io::Error::other)?;
-    let unfinished = write_unfinished(directory, MEMBERS, &text)?;
-    fs::rename(unfinished, directory.join(MEMBERS))?;
-    sync_directory(directory)
+    atomic_file::write(&directory.join(MEMBERS), text.as_bytes())
 }
 
 /// The identity that a node with this configuration records.
@@ -356,9 +355,7 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
 pub(crate) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
     let directory = &config.node.data_dir;
     let text = toml::to_string(&of(config, capabilities)).map_err(io::Error::other)?;
-    let unfinished = write_unfinished(directory, "node.toml", &text)?;
-    fs::rename(unfinished, directory.join("node.toml"))?;
-    sync_directory(directory)
+    atomic_file::write(&directory.join("node.toml"), text.as_bytes())
 }
 
 fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), ConfigError> {
@@ -391,19 +388,12 @@ fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), Co
     Ok(())
 }
 
+/// Durably creates `node.toml`. Fails if the file exists.
 fn write_down(directory: &Path, identity: &Identity) -> io::Result<()> {
     create_directory(directory)?;
     let text = toml::to_string(identity).map_err(io::Error::other)?;
-    let unfinished = write_unfinished(directory, "node.toml", &text)?;
-    rename_new(&unfinished, &directory.join("node.toml"))?;
+    let temporary = directory.join("node.toml.new");
+    atomic_file::stage(&temporary, |file| file.write_all(text.as_bytes()))?;
+    rename_new(&temporary, &directory.join("node.toml"))?;
     sync_directory(directory)
-}
-
-/// Writes a file under another name, which is returned.
-fn write_unfinished(directory: &Path, name: &str, text: &str) -> io::Result<PathBuf> {
-    let unfinished = directory.join(format!("{name}.new"));
-    let mut file = File::create(&unfinished)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    Ok(unfinished)
 }

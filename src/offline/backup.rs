@@ -13,7 +13,8 @@
 //! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
 
 use super::scan::{Damage, Headers, Segment, Stop, after, segments, walk};
-use crate::datadir::files::{create_directory, parse_log_directory, sync_directory};
+use crate::atomic_file;
+use crate::datadir::files::{create_directory, parse_log_directory};
 use crate::datadir::hard_links::open_alone;
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, OriginId};
@@ -154,7 +155,7 @@ impl Backup {
                 shards,
             };
             let text = toml::to_string(&facts).map_err(io::Error::other)?;
-            replace(&path, text.as_bytes())?;
+            atomic_file::write(&path, text.as_bytes())?;
         }
         backup.of(cluster, shards)
     }
@@ -444,7 +445,7 @@ fn save(
         clean: true,
         ..Checkpoint::default()
     };
-    replace(&directory.join("checkpoint"), &two_copies(&known))
+    atomic_file::write(&directory.join("checkpoint"), &two_copies(&known))
 }
 
 /// The bytes of a checkpoint file.
@@ -473,18 +474,6 @@ fn read_checkpoint(directory: &Path, log: LogId) -> io::Result<Result<Checkpoint
             block: BlockNo(0),
             rule: "the checkpoint is damaged, or another log's".to_owned(),
         }))
-}
-
-/// Writes a temporary file and durably renames it to `path`.
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let unfinished = path.with_file_name(name);
-    let file = File::create(&unfinished)?;
-    file.write_all_at(bytes, 0)?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)?;
-    sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
 /// Locks out other writers. A process with read-only access cannot change the backup and takes no

@@ -8,8 +8,9 @@
 //! that star may still be running with newer records. So the restored cluster never becomes its
 //! primary: it either follows as a secondary or leaves the star.
 
-use super::backup::{Backup, Held, Look, replace, two_copies};
+use super::backup::{Backup, Held, Look, two_copies};
 use super::scan::Damage;
+use crate::atomic_file;
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::datadir::identity;
@@ -79,7 +80,7 @@ pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreErr
 fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, RestoreError> {
     let directory = &config.node.data_dir;
     let identity = directory.join("node.toml");
-    replace(&identity, UNFINISHED.as_bytes())?;
+    atomic_file::write(&identity, UNFINISHED.as_bytes())?;
     clear(directory)?;
     let mut all = Vec::new();
     for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
@@ -231,7 +232,7 @@ fn copy(
         topology,
         ..Checkpoint::default()
     };
-    replace(&directory.join("checkpoint"), &two_copies(&known))
+    atomic_file::write(&directory.join("checkpoint"), &two_copies(&known))
 }
 
 /// Checks that the backup has exactly the configured logs. A log cannot be renamed, because each

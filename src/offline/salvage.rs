@@ -12,6 +12,7 @@ pub mod tails;
 
 pub use super::scan::Damage;
 use super::scan::{Headers, Segment, dry_run, search, segments, walk};
+use crate::atomic_file;
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
 use crate::datadir::hard_links::open_alone;
 use crate::datadir::unreadable::read_at;
@@ -164,6 +165,7 @@ fn cut(
     if let Some(cut) = cut {
         copy(&cut.path, aside)?;
     }
+    // An interrupted run may have renamed a copy without syncing the directory.
     sync_directory(aside)?;
     if let Some(known) = &known {
         write_checkpoint(directory, &begun(known, from, lost))?;
@@ -264,16 +266,16 @@ fn copy(path: &Path, to: &Path) -> io::Result<()> {
         return Ok(());
     }
     let from = File::open(path)?;
-    let copied = File::create(partial(&to))?;
     let len = from.metadata()?.len();
     let mut bytes = vec![0; CHUNK as usize];
-    for at in (0..len).step_by(CHUNK as usize) {
-        let piece = &mut bytes[..CHUNK.min(len - at) as usize];
-        read_at(&from, piece, at)?;
-        copied.write_all_at(piece, at)?;
-    }
-    copied.sync_all()?;
-    rename_new(&partial(&to), &to)
+    atomic_file::replace(&to, &partial(&to), |copied| {
+        for at in (0..len).step_by(CHUNK as usize) {
+            let piece = &mut bytes[..CHUNK.min(len - at) as usize];
+            read_at(&from, piece, at)?;
+            copied.write_all_at(piece, at)?;
+        }
+        Ok(())
+    })
 }
 
 /// The name of a file until it is complete.

@@ -65,6 +65,7 @@ const ROWS: &[Row] = &[
     ),
     pure("forward", &["types", "limits", "wire", "link"]),
     shell("background", &[]),
+    shell("atomic_file", &[]),
     shell("transport", &["types", "limits", "wire"]),
     shell(
         "security",
@@ -75,11 +76,22 @@ const ROWS: &[Row] = &[
         "reactor",
         &["types", "limits", "buffers", "faults", "background"],
     ),
-    shell("datadir", &["types", "limits", "wire", "shard", "config"]),
+    shell(
+        "datadir",
+        &["types", "limits", "wire", "shard", "config", "atomic_file"],
+    ),
     shell(
         "offline",
         &[
-            "types", "limits", "buffers", "wire", "wal", "star", "config", "datadir",
+            "types",
+            "limits",
+            "buffers",
+            "wire",
+            "wal",
+            "star",
+            "config",
+            "datadir",
+            "atomic_file",
         ],
     ),
     shell(
@@ -119,6 +131,7 @@ const ROWS: &[Row] = &[
             "security",
             "transport",
             "background",
+            "atomic_file",
         ],
     ),
     shell(
@@ -143,6 +156,7 @@ const ROWS: &[Row] = &[
             "star",
             "security",
             "transport",
+            "atomic_file",
         ],
     ),
     shell(

@@ -7,6 +7,7 @@
 //! directory.
 
 use super::{cut, log_start, partial, read_checkpoint, survey, write_checkpoint};
+use crate::atomic_file;
 use crate::config::Config;
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::limits::SEGMENT_HEADER;
@@ -223,9 +224,8 @@ impl<'a> Tails<'a> {
         }
         create_directory(&salvaged)?;
         let journal = salvaged.join(JOURNAL);
-        let written = write_partial(&journal, |out| Ok(serde_json::to_writer(out, &self.found)?))?;
-        fs::rename(written, &journal)?;
-        sync_directory(&salvaged)?;
+        let list = serde_json::to_vec(&self.found)?;
+        atomic_file::replace(&journal, &partial(&journal), |file| file.write_all(&list))?;
         for tail in &self.found {
             let (log, start) = (self.log(tail), self.start_before(tail)?);
             let (directory, aside) = (self.directory(log), self.aside(log, tail.number));
@@ -365,29 +365,16 @@ pub fn write_once(
     if old.as_ref().is_some_and(|it| !it.is_file()) {
         return Err(taken());
     }
-    let written = write_partial(path, fill)?;
-    if old.is_some_and(|it| it.len() > 0) && !are_equal(path, &written)? {
-        fs::remove_file(written)?;
-        return Err(taken());
-    }
-    fs::rename(written, path)?;
-    sync_directory(&path.with_file_name("."))
-}
-
-/// Writes and syncs the temporary file for `path`, and returns its path.
-fn write_partial(
-    path: &Path,
-    fill: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> io::Result<PathBuf> {
-    let path = partial(path);
-    // An interrupted run may have left the file. Recreate it, so that no symlink is followed.
-    let _ = fs::remove_file(&path);
-    let mut out = BufWriter::new(File::create_new(&path)?);
-    let written = fill(&mut out).and_then(|()| out.into_inner()?.sync_all());
-    if written.is_err() {
-        let _ = fs::remove_file(&path);
-    }
-    written.map(|()| path)
+    let temporary = partial(path);
+    atomic_file::replace(path, &temporary, |file| {
+        let mut out = BufWriter::new(file);
+        fill(&mut out)?;
+        out.flush()?;
+        if old.is_some_and(|it| it.len() > 0) && !are_equal(path, &temporary)? {
+            return Err(taken());
+        }
+        Ok(())
+    })
 }
 
 fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
