@@ -2,14 +2,18 @@
 //! functions, the placement of `impl` blocks, file names in comments, the contents of the root, and
 //! forbidden words.
 //!
-//! Each test applies one rule of `rules.rs` to the whole tree and lists every problem at once,
-//! with its place and its fix. The negative tests are in `red.rs`. It needs nothing but std, and
-//! a second at most.
+//! Each test here applies a rule of `rules.rs` to the whole tree and lists every problem at once,
+//! with its place and its fix. The negative tests are in `red.rs`. `manual.rs` checks the manual,
+//! `requirements.rs` the register, `citations.rs` the comments, and `scripts.rs` the scripts' help.
 
+mod citations;
 mod lex;
+mod manual;
 mod paths;
 mod red;
+mod requirements;
 mod rules;
+mod scripts;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -61,9 +65,9 @@ fn files_named_in_comments_exist() {
 
 #[test]
 fn no_forbidden_words() {
-    let Some(tracked) = tracked() else { return };
+    let tracked = tracked();
     let problems = tracked.iter().flat_map(|path| {
-        // Binary files, and deleted files that git still tracks, count as empty.
+        // Binary files count as empty.
         let text = fs::read_to_string(root().join(path)).unwrap_or_default();
         rules::words(path, &text)
     });
@@ -72,9 +76,7 @@ fn no_forbidden_words() {
 
 #[test]
 fn the_root_holds_what_it_should() {
-    if let Some(tracked) = tracked() {
-        report(&rules::layout(&tracked));
-    }
+    report(&rules::layout(&tracked()));
 }
 
 #[test]
@@ -93,17 +95,22 @@ fn scripts_have_the_run_bit() {
 
 /// Applies a rule to every Rust file of the tree.
 fn apply(rule: impl Fn(&str, &str) -> Vec<Problem>) {
-    let mut problems = Vec::new();
-    for folder in RUST_FOLDERS {
-        for path in files(folder, |path| {
-            path.extension().is_some_and(|end| end == "rs")
-        }) {
-            let text = fs::read_to_string(root().join(&path));
-            let text = text.unwrap_or_else(|error| panic!("{path}: {error}"));
-            problems.extend(rule(&path, &text));
-        }
-    }
-    report(&problems);
+    let files = rust_files();
+    let problems = files.iter().flat_map(|path| rule(path, &read(path)));
+    report(&problems.collect::<Vec<_>>());
+}
+
+fn rust_files() -> Vec<String> {
+    let is_rust = |path: &Path| path.extension().is_some_and(|end| end == "rs");
+    RUST_FOLDERS
+        .iter()
+        .flat_map(|folder| files(folder, is_rust))
+        .collect()
+}
+
+/// The text of a file, given its path from the root.
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 fn report(problems: &[Problem]) {
@@ -142,29 +149,38 @@ fn files(folder: &str, accept: fn(&Path) -> bool) -> Vec<String> {
     found
 }
 
-/// The files that git tracks, relative to the root. Outside a repository, prints a note and returns
-/// `None`.
-fn tracked() -> Option<Vec<String>> {
+/// The project's files, relative to the root: the files that git tracks. Without git or without a
+/// checkout, all files except those that `.gitignore` excludes at the root.
+fn tracked() -> Vec<String> {
     let root = root();
-    let output = Command::new("git")
-        .arg("-C")
-        .arg(&root)
-        .args(["ls-files", "-z"])
-        .output();
-    let output = match output {
-        Ok(output) if root.join(".git").exists() => output,
-        _ => {
-            println!("skipped: git, or its repository, is absent");
-            return None;
-        }
-    };
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "git ls-files failed: {complaint}");
-    let list = String::from_utf8_lossy(&output.stdout);
-    let list: Vec<String> = list.split_terminator('\0').map(str::to_owned).collect();
-    if list.is_empty() {
-        println!("skipped: git tracks nothing yet");
-        return None;
+    let mut git = Command::new("git");
+    git.arg("-C").arg(&root).args(["ls-files", "-z"]);
+    if root.join(".git").exists()
+        && let Ok(output) = git.output()
+        && output.status.success()
+    {
+        let list = String::from_utf8_lossy(&output.stdout);
+        let list = list
+            .split_terminator('\0')
+            .filter(|path| root.join(path).exists());
+        return list.map(str::to_owned).collect();
     }
-    Some(list)
+    let ignored = read(".gitignore") + "\n.git";
+    let mut found = Vec::new();
+    for entry in fs::read_dir(&root).expect("the root is readable").flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let mut patterns = ignored.lines().map(|line| line.trim_matches('/'));
+        if patterns.any(|pattern| match pattern.split_once('*') {
+            Some((start, end)) => name.starts_with(start) && name.ends_with(end),
+            None => name == pattern,
+        }) {
+            continue;
+        }
+        if entry.path().is_dir() {
+            found.extend(files(&name, |_| true));
+        } else {
+            found.push(name);
+        }
+    }
+    found
 }

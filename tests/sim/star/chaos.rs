@@ -4,9 +4,9 @@
 //! set survives more.
 
 use super::world::{SHARDS, World, logs_of};
-use crate::sim::options::Fault;
-use crate::sim::rng::Chance;
-use crate::sim::verdict::Checked;
+use crate::checks::verdict::Checked;
+use crate::parts::rng::Chance;
+use crate::set::options::Fault;
 use millrace::limits::DISK_ALIGNMENT;
 use millrace::shard::{Event, LogStatus};
 use millrace::star::MirrorState;

@@ -4,8 +4,8 @@
 //! each shard. The committed blocks are a single path in it, which only a forced promotion forks.
 
 use super::world::SHARDS;
-use crate::sim::facts::{BatchId, BlockFacts, block_facts};
-use crate::sim::verdict::{Checked, Name, ensure};
+use crate::checks::facts::{BatchId, BlockFacts, block_facts};
+use crate::checks::verdict::{Checked, Name, ensure};
 use millrace::types::OriginId;
 use millrace::wire::batch::Kind;
 use millrace::wire::block;

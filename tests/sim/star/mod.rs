@@ -13,9 +13,8 @@ mod scenarios;
 mod swarm;
 mod world;
 
-use crate::sim::long;
-use crate::sim::runs::run;
-use crate::{number, runs};
+use crate::runs::long;
+use crate::runs::{number, run, runs};
 
 /// Seeds of a default run.
 const SEEDS: u64 = 20;
@@ -33,8 +32,8 @@ fn swarm_of_stars() {
     }
 }
 
+/// Two seeds, or as many as `scripts/simulate --star` asks for.
 #[test]
-#[ignore = "scripts/simulate --star runs it"]
 fn long_swarm() {
     let asked = long::Asked {
         star: Some((swarm::run, swarm::KINDS)),

@@ -5,9 +5,9 @@
 
 use super::chaos::Chaos;
 use super::world::{Log, SHARDS, World, address, logs_of};
-use crate::sim::node::{LOG, node_id};
-use crate::sim::report::Report;
-use crate::sim::verdict::{Checked, Name, Verdict, ensure};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::runs::report::Report;
+use crate::set::node::{LOG, node_id};
 use millrace::shard::{Event, LogStatus, Role};
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Plan, Planned};

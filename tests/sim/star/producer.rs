@@ -3,7 +3,7 @@
 //! It follows redirects, and tries a random node after other errors. A partition never hides a node
 //! from it, so an old primary that is cut off keeps getting appends.
 
-use crate::sim::facts::{BatchId, value_of};
+use crate::checks::facts::{BatchId, value_of};
 use millrace::wire::record::{BatchBuilder, Record};
 
 /// Records in a batch.

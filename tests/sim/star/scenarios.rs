@@ -6,10 +6,10 @@ use super::chaos::damage;
 use super::operator::Operator;
 use super::swarm::quiet;
 use super::world::{Log, SHARDS, World, logs_of};
-use crate::runs;
-use crate::sim::rng::Rng;
-use crate::sim::scenarios::Traced;
-use crate::sim::verdict::{Checked, Name, Verdict, ensure};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::rng::Rng;
+use crate::runs::runs;
+use crate::scenarios::Traced;
 use millrace::limits::{MIRROR_SEGMENTS, STAR_START_MS};
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Refusal};
@@ -197,7 +197,7 @@ fn the_next_node_replaces_a_lost_gateway() {
     runs(script, "lost_gateway", 3);
 }
 
-fn stays_primary(mut it: Operator) -> Result<crate::Report, Verdict> {
+fn stays_primary(mut it: Operator) -> Result<crate::runs::report::Report, Verdict> {
     it.pass(2 * SECOND)?;
     let version = it.version();
     ensure(version.branch() == 0, Name::WrongRole, || {
@@ -407,7 +407,9 @@ fn a_discarded_tail_turns_the_ledger_red() {
         (it.world.logs[0].joins, it.world.logs[0].saved) = (true, Version(0));
         it.finish()
     };
-    let verdict = crate::run(script, 0, 0).0.expect_err("records are lost");
+    let verdict = crate::runs::run(script, 0, 0)
+        .0
+        .expect_err("records are lost");
     assert_eq!(verdict.name, Name::AckedLost);
 }
 

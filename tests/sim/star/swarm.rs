@@ -3,11 +3,11 @@
 use super::chaos::FAULTS;
 use super::operator::Operator;
 use super::world::{SHARDS, World};
-use crate::sim::options::Options;
-use crate::sim::report::Report;
-use crate::sim::rng::{Chance, Rng};
-use crate::sim::scenarios::Traced;
-use crate::sim::verdict::{Checked, Verdict};
+use crate::checks::verdict::{Checked, Verdict};
+use crate::parts::rng::{Chance, Rng};
+use crate::runs::report::Report;
+use crate::scenarios::Traced;
+use crate::set::options::Options;
 use millrace::star::MirrorState;
 
 /// The events that a swarm must reach.

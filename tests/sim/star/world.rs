@@ -6,15 +6,15 @@
 
 use super::ledger::{Key, Ledger};
 use super::producer::Producer;
-use crate::sim::framing;
-use crate::sim::image::Written;
-use crate::sim::network::{NetEvent, Network, Outgoing};
-use crate::sim::node::{Arrival, LOG, Node, Process, node_id, node_index};
-use crate::sim::options::Options;
-use crate::sim::report::Report;
-use crate::sim::rng::Rng;
-use crate::sim::scenarios::Traced;
-use crate::sim::verdict::{Checked, Name, ensure};
+use crate::checks::verdict::{Checked, Name, ensure};
+use crate::parts::framing;
+use crate::parts::network::{NetEvent, Network, Outgoing};
+use crate::parts::rng::Rng;
+use crate::runs::report::Report;
+use crate::scenarios::Traced;
+use crate::set::image::Written;
+use crate::set::node::{Arrival, LOG, Node, Process, node_id, node_index};
+use crate::set::options::Options;
 use millrace::buffers::Buffers as _;
 use millrace::shard::{Action, Event, LogStatus, Part, Request, Role};
 use millrace::star::{self, MirrorState, NodeView, Peer};
@@ -180,7 +180,7 @@ impl World {
             trace,
             produces: true,
             producers: (0..2 * SHARDS as u32).map(Producer::new).collect(),
-            traced_shard: crate::number("SHARD"),
+            traced_shard: crate::runs::number("SHARD"),
             agenda: BTreeMap::new(),
             agenda_next: 0,
         };

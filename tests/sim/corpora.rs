@@ -1,0 +1,97 @@
+//! Replays every corpus file through its fuzz target's function, on stable Rust.
+//!
+//! `cargo fuzz` is slow and needs a nightly compiler. Its interesting inputs are kept in
+//! `tests/fuzz/corpus` and replayed here in seconds, as regression tests. Read
+//! `targets/mod.rs` for the invariants, and `scripts/fuzz` for how to find more inputs.
+
+#[path = "../fuzz/src/targets/mod.rs"]
+mod fuzz;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Bytes that a file of a corpus may have, and files that a corpus may hold.
+const FILE_BYTES: usize = 4096;
+const FILES: usize = 400;
+
+fn corpus(target: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/fuzz/corpus")
+        .join(target)
+}
+
+/// Plays all files of a target, ascending by name; an input that fails is named by the panic.
+fn play_all(target: &str, play: fn(&[u8])) {
+    let folder = corpus(target);
+    let entries = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{folder:?}: {error}"));
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("listed").path()).collect();
+    files.sort();
+    assert!((10..=FILES).contains(&files.len()), "{} files", files.len());
+    for file in files {
+        let bytes = fs::read(&file).unwrap_or_else(|error| panic!("{file:?}: {error}"));
+        assert!(bytes.len() <= FILE_BYTES, "{file:?} is too long");
+        let played = std::panic::catch_unwind(|| play(&bytes));
+        assert!(played.is_ok(), "{target} does not stand {file:?}");
+    }
+}
+
+#[test]
+fn frames() {
+    play_all("frame", fuzz::frame::play);
+}
+
+#[test]
+fn blocks() {
+    play_all("block", fuzz::block::play);
+}
+
+#[test]
+fn files_that_somebody_changed() {
+    play_all("files", fuzz::files::play);
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn configurations() {
+    play_all("config", fuzz::config::play);
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn what_forwarding_reads() {
+    play_all("forward", fuzz::forward::play);
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn certificates_rules_and_tokens() {
+    play_all("security", fuzz::security::play);
+}
+
+/// The same inputs, each with a few bytes changed by a seeded generator.
+#[cfg(feature = "node")]
+#[test]
+fn damaged_certificates_rules_and_tokens() {
+    use proptest::prelude::Rng;
+    use proptest::test_runner::{RngAlgorithm, TestRng};
+    play_all("security", |bytes| {
+        let mut random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+        for round in 0..500 {
+            let mut damaged = bytes.to_vec();
+            for _ in 0..=round % 3 {
+                damaged[random.next_u32() as usize % bytes.len()] = random.next_u32() as u8;
+            }
+            fuzz::security::play(&damaged);
+        }
+    });
+}
+
+#[test]
+fn sessions_of_clients() {
+    play_all("client", fuzz::client::play);
+}
+
+#[test]
+fn peers_of_a_shard() {
+    play_all("peer", fuzz::peer::play);
+}

@@ -1,0 +1,33 @@
+//! The tests that need no real node: the real engine over simulated disks, networks and time.
+//!
+//! | module | what it holds |
+//! |---|---|
+//! | `swarm` | sets and meshes with random sizes and faults; start here |
+//! | `scenarios` | directed runs of sets and meshes, for histories that the swarm rarely reaches |
+//! | `star` | the same for stars |
+//! | `crash` | every state that a crash can leave on the disk of one log |
+//! | `corpora` | the inputs that the fuzzer has found |
+//! | `set` | the simulated nodes, clients and faults |
+//! | `checks` | the invariants of every run |
+//! | `parts` | the simulated disk, network and memory |
+//! | `runs` | seeds, traces and reports |
+//!
+//! A run is a function of its seed. These variables choose the runs:
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `THOROUGH=1` | all seeds and crash images; by default, a few |
+//! | `SEED=k` | replays one seed |
+//! | `SEEDS=n` | the number of seeds of a swarm |
+//! | `LINES=n` | the length of a failing seed's trace |
+
+mod checks;
+#[cfg(feature = "client")]
+mod corpora;
+mod crash;
+mod parts;
+mod runs;
+mod scenarios;
+mod set;
+mod star;
+mod swarm;

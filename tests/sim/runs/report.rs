@@ -1,0 +1,194 @@
+//! What a run did: how often each kind of fault happened, and how much was acknowledged.
+//!
+//! Sums over many runs show that the swarm reached every kind of fault: a kind that never happened
+//! proves nothing. `world.rs` and its siblings update these counters.
+
+use crate::checks::log_checks::Outcome;
+use core::fmt;
+use std::collections::BTreeMap;
+
+/// Counts of one run, or of many.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// Fault kind -> how often.
+    pub faults: BTreeMap<&'static str, u64>,
+    /// Acknowledged at `local`, `leader`, `quorum`.
+    pub acked: [u64; 3],
+    /// Batches acknowledged at `quorum` while the faults went on.
+    pub under_faults: u64,
+    /// Reads answered with records.
+    pub reads: u64,
+    /// Batches that producers sent again.
+    pub retries: u64,
+    /// Reads answered with the news that earlier records were truncated.
+    pub truncated_reads: u64,
+    /// Searches by time answered with an offset.
+    pub finds: u64,
+    /// Reads below the log start, answered with the log start.
+    pub below_start: u64,
+    /// Files freed.
+    pub freed: u64,
+    /// Log resets.
+    pub resets: u64,
+    /// Trace events.
+    pub events: u64,
+    /// Virtual time, microseconds.
+    pub virtual_us: u64,
+    /// Results of the final log checks.
+    pub outcome: Outcome,
+    /// Blocks that nodes reported as truncated.
+    pub blocks_cut: u64,
+    /// Epochs opened in electing sets, and the number of leader changes.
+    pub elections: [u64; 2],
+    /// Hash of the trace; of many runs, of the last one.
+    pub trace_hash: u64,
+}
+
+/// Every kind of fault that a full run must have reached.
+pub const KINDS: [&str; 33] = [
+    "delay",
+    "cut",
+    "one_way_cut",
+    "reset",
+    "head_flip",
+    "payload_flip",
+    "append_flip",
+    "kill",
+    "power_loss",
+    "power_loss_of_all",
+    "pause",
+    "clock_step",
+    "lost_write",
+    "torn_write",
+    "reordered_write",
+    "write_error",
+    "short_write",
+    "no_space",
+    "blank_disk",
+    "paused_link",
+    "full_disk",
+    "append_without_space",
+    "promoted_leader",
+    "elected_leader",
+    "flipped_at_rest",
+    "misdirected",
+    "unreadable",
+    "damaged_header",
+    "damaged_checkpoint",
+    "hung_disk",
+    "stop",
+    "foreign_disk",
+    OF_FIVE,
+];
+
+/// The fault kind that needs a set of five.
+const OF_FIVE: &str = "two_harmed_at_once";
+
+/// Fault kinds that need elections or a large set, and so never occur in a mesh.
+const OF_SETS: [&str; 4] = ["promoted_leader", "elected_leader", "foreign_disk", OF_FIVE];
+
+impl Report {
+    /// Counts a fault.
+    pub fn count(&mut self, kind: &'static str, times: u64) {
+        assert!(KINDS.contains(&kind), "{kind} has no row in the table");
+        *self.faults.entry(kind).or_default() += times;
+    }
+
+    /// One line for each of these kinds, with its count.
+    pub fn table_of(&self, kinds: &[&str]) -> String {
+        let row = |kind: &&str| format!("{kind:<24}{:>9}\n", self.faults.get(kind).unwrap_or(&0));
+        kinds.iter().map(row).collect()
+    }
+
+    /// Those of these kinds that never happened.
+    pub fn missing_among(&self, kinds: &[&'static str]) -> Vec<&'static str> {
+        let never = |kind: &&str| self.faults.get(kind).is_none_or(|times| *times == 0);
+        kinds.iter().copied().filter(never).collect()
+    }
+
+    /// Adds another run.
+    pub fn add(&mut self, other: &Report) {
+        for (kind, times) in &other.faults {
+            *self.faults.entry(kind).or_default() += times;
+        }
+        for (sum, more) in self.acked.iter_mut().zip(other.acked) {
+            *sum += more;
+        }
+        self.under_faults += other.under_faults;
+        self.reads += other.reads;
+        self.retries += other.retries;
+        self.truncated_reads += other.truncated_reads;
+        self.finds += other.finds;
+        self.below_start += other.below_start;
+        self.freed += other.freed;
+        self.resets += other.resets;
+        self.events += other.events;
+        self.virtual_us += other.virtual_us;
+        self.outcome.leader_acked_cut += other.outcome.leader_acked_cut;
+        self.outcome.local_acked_gone += other.outcome.local_acked_gone;
+        self.outcome.batches += other.outcome.batches;
+        self.outcome.records += other.outcome.records;
+        self.blocks_cut += other.blocks_cut;
+        self.elections[0] += other.elections[0];
+        self.elections[1] += other.elections[1];
+        self.trace_hash = other.trace_hash;
+    }
+
+    /// Kinds of faults that never happened.
+    pub fn missing(&self) -> Vec<&'static str> {
+        let count = |kind: &&'static str| self.faults.get(kind).copied().unwrap_or(0);
+        KINDS.into_iter().filter(|kind| count(kind) == 0).collect()
+    }
+
+    /// Fault kinds that are possible in a set of three but never occurred.
+    pub fn missing_of_three(&self) -> Vec<&'static str> {
+        let missing = self.missing().into_iter();
+        missing.filter(|kind| *kind != OF_FIVE).collect()
+    }
+
+    /// Fault kinds that are possible in a mesh but never occurred.
+    pub fn missing_in_mesh(&self) -> Vec<&'static str> {
+        let missing = self.missing().into_iter();
+        missing.filter(|kind| !OF_SETS.contains(kind)).collect()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:<20} {:>10}", "fault", "times")?;
+        for kind in KINDS {
+            let times = self.faults.get(kind).copied().unwrap_or(0);
+            writeln!(f, "{kind:<20} {times:>10}")?;
+        }
+        let [local, leader, quorum] = self.acked;
+        writeln!(
+            f,
+            "acked appends: quorum {quorum}, leader {leader}, local {local}"
+        )?;
+        writeln!(
+            f,
+            "leader-acked cut after lost history: {}, local-acked gone: {}, blocks cut: {}",
+            self.outcome.leader_acked_cut, self.outcome.local_acked_gone, self.blocks_cut
+        )?;
+        writeln!(
+            f,
+            "files given back: {}, logs begun anew: {}, reads below a log start: {}, searches: {}",
+            self.freed, self.resets, self.below_start, self.finds
+        )?;
+        let [epochs, changes] = self.elections;
+        writeln!(
+            f,
+            "epochs by election: {epochs}, changes of the leader: {changes}"
+        )?;
+        write!(
+            f,
+            "in the logs: {} batches, {} records; reads answered: {}; events: {}; \
+             virtual time: {} s",
+            self.outcome.batches,
+            self.outcome.records,
+            self.reads,
+            self.events,
+            self.virtual_us / 1_000_000
+        )
+    }
+}

@@ -1,0 +1,473 @@
+//! Fault injection: which fault hits which node, when, and for how long.
+//!
+//! Storage faults (a blank disk, corruption, a log closed by an error) have a budget. In a set, at
+//! most a minority may be damaged or down, the new victim included. In a mesh, no other node may
+//! be. Crashes, power losses (even of all nodes at once), partitions and pauses have no budget:
+//! they must only ever cost time. A temporary fault schedules its own end. Read `options.rs` for
+//! the kinds of fault, `rest.rs` for how the fault phase ends.
+
+use super::image::Image;
+use super::known_disks;
+use super::node::{Process, node_id};
+use super::options::Fault;
+use super::rot::Rot;
+use super::world::{Task, World};
+use crate::checks::verdict::Checked;
+use crate::parts::disk::DiskFault;
+use crate::parts::network::NetOptions;
+use crate::parts::rng::{Chance, Rng};
+use crate::scenarios::disks::Kept;
+use millrace::shard::Event;
+use millrace::wal::op::DiskOp;
+use std::collections::BTreeMap;
+
+/// How long a node may take to stop before it is killed: a disk may hang.
+const STOP_WITHIN_US: u64 = 5_000_000;
+/// How many times to poll for a write in flight before cutting a machine's power.
+const LOOKS: u32 = 200;
+/// Polling interval, microseconds.
+const LOOK_EVERY_US: u64 = 100;
+
+/// The fault injector's state, with its own random stream.
+#[derive(Debug)]
+pub struct Chaos {
+    pub rng: Rng,
+    /// Whether random faults are being injected.
+    pub active: bool,
+    /// Requested hand-overs that have started: epoch and target node.
+    pub promoted: Vec<(u32, usize)>,
+    /// The original disks of machines that currently run with a disk of another set.
+    pub own_disks: BTreeMap<usize, Kept>,
+}
+
+/// A scheduled step of the fault injector.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    /// The next fault.
+    Next,
+    /// A partition between two nodes heals.
+    Heal {
+        /// The sender.
+        from: usize,
+        /// The receiver.
+        to: usize,
+    },
+    /// The network returns to normal.
+    NetworkSound,
+    /// A disk returns to normal.
+    DiskSound {
+        /// The node.
+        node: usize,
+    },
+    /// An operator resumes a link.
+    ResumeLink {
+        /// At which node.
+        node: usize,
+        /// The other end of the link.
+        peer: usize,
+    },
+    /// A machine loses its power if it is writing, else a little later.
+    PowerLoss {
+        /// The node.
+        node: usize,
+        /// Polls left before the power is cut anyway.
+        looks: u32,
+    },
+    /// Polls a stopping node and restarts it once it has stopped.
+    Stopping {
+        /// The node.
+        node: usize,
+        /// Its process.
+        run: u64,
+        /// When it is killed.
+        until_us: u64,
+    },
+    /// A machine gets its own disk back.
+    OwnDisk {
+        /// The node.
+        node: usize,
+    },
+    /// An operator restarts a node whose log is closed.
+    RestartFailed {
+        /// The node.
+        node: usize,
+        /// The process that closed it.
+        run: u64,
+    },
+}
+
+impl Chaos {
+    /// No faults yet.
+    pub fn new(rng: Rng) -> Chaos {
+        Chaos {
+            rng,
+            active: false,
+            promoted: Vec::new(),
+            own_disks: BTreeMap::new(),
+        }
+    }
+
+    /// Reseeds the random stream, so that later draws depend only on `seed`.
+    pub fn reseed(&mut self, seed: u64) {
+        self.rng = Rng::new(seed);
+    }
+}
+
+impl World {
+    /// Begins the fault phase.
+    pub fn begin_faults(&mut self) {
+        self.chaos.active = true;
+        self.after(self.options.fault_every_us, Task::Chaos(Step::Next));
+    }
+
+    /// A step of the faults.
+    pub fn chaos_step(&mut self, step: Step) -> Checked {
+        match step {
+            Step::Next if self.chaos.active && !self.options.faults.is_empty() => {
+                let next = self.chaos.rng.between(1, 2 * self.options.fault_every_us);
+                self.after(next, Task::Chaos(Step::Next));
+                self.refresh_blank();
+                let fault = *self.chaos.rng.pick(&self.options.faults);
+                let node = self.chaos.rng.index(self.nodes.len());
+                return self.bring_about(fault, node);
+            }
+            Step::Next => {}
+            Step::Heal { from, to } => self.net.set_blocked(self.now_us, from, to, false),
+            Step::NetworkSound => self.net.options = self.options.network.clone(),
+            Step::DiskSound { node } => {
+                *self.nodes[node].disk.options_mut() = self.options.disk.clone();
+            }
+            Step::ResumeLink { node, peer } => return self.pause_link(node, peer, false),
+            Step::Stopping {
+                node,
+                run,
+                until_us,
+            } => self.look_at_stop(node, run, until_us),
+            Step::PowerLoss { node, looks } if self.chaos.active => self.lose_power(node, looks),
+            Step::PowerLoss { .. } => {}
+            Step::RestartFailed { node, run } if self.runs(node, run) => {
+                self.crash_node(node, false);
+                return self.start_node(node);
+            }
+            Step::RestartFailed { .. } => {}
+            Step::OwnDisk { node } => return self.give_disk_back(node),
+        }
+        Ok(())
+    }
+
+    /// Injects a fault, if the budget allows it.
+    pub fn bring_about(&mut self, fault: Fault, node: usize) -> Checked {
+        self.note(format_args!("fault {fault:?} at n{node}"));
+        let peer = (node + 1 + self.chaos.rng.index(2)) % self.nodes.len();
+        match fault {
+            Fault::Cut => self.cut(node, peer),
+            Fault::OneWayCut if node != peer => {
+                let lasting = self.chaos.rng.between(10_000, 1_000_000);
+                self.block(node, peer, lasting);
+                self.report.count("one_way_cut", 1);
+            }
+            Fault::OneWayCut => {}
+            Fault::Reset => {
+                let times = u64::from(self.net.reset_any(self.now_us));
+                self.report.count("reset", times);
+            }
+            Fault::Delay => self.network_for_a_while(|options| {
+                options.spike = Chance::percent(10);
+                options.spike_us = 100_000;
+            }),
+            Fault::Flip => {
+                let flip = Chance(*self.chaos.rng.pick(&[5_000, 50_000, 200_000]));
+                let which = self.chaos.rng.below(3);
+                self.network_for_a_while(|options| {
+                    options.head_flip = if which == 0 { Chance::NEVER } else { flip };
+                    options.payload_flip = if which == 1 { Chance::NEVER } else { flip };
+                });
+            }
+            Fault::Kill => self.crash_for_a_while(node, false),
+            Fault::PowerLoss => {
+                // All logs of a mesh node must lose power at the same moment.
+                let waits = !self.options.mesh && self.chaos.rng.flip();
+                self.lose_power(node, if waits { LOOKS } else { 0 });
+            }
+            Fault::PowerLossOfAll => {
+                self.report.count("power_loss_of_all", 1);
+                for node in 0..self.nodes.len() {
+                    self.crash_for_a_while(node, true);
+                }
+            }
+            Fault::Pause => self.pause(node),
+            Fault::ClockStep => self.step_clock(node),
+            Fault::PauseLink if node != peer => {
+                self.report.count("paused_link", 1);
+                let lasting = self.chaos.rng.between(1_000, 800_000);
+                self.after(lasting, Task::Chaos(Step::ResumeLink { node, peer }));
+                return self.pause_link(node, peer, true);
+            }
+            Fault::PauseLink => {}
+            Fault::FullDisk => {
+                // The disks of a set fill at the same rate.
+                let all = self.chaos.rng.flip();
+                for node in (0..self.nodes.len()).filter(|other| all || *other == node) {
+                    self.nodes[node].disk.options_mut().full = true;
+                    self.disk_sound_later(node, 1_500_000);
+                }
+            }
+            Fault::Promote => return self.promote(if node == self.leader() { peer } else { node }),
+            Fault::SlowDisk => {
+                let options = self.nodes[node].disk.options_mut();
+                options.slow = Chance::percent(30);
+                options.slow_us = 60_000;
+                self.disk_sound_later(node, 500_000);
+            }
+            Fault::HungDisk => self.hang_disk(node),
+            Fault::Stop => return self.stop_node(node),
+            Fault::ForeignDisk => return self.exchange_disk(node),
+            // Storage faults.
+            _ if self.budget_allows(node) => self.damage(fault, node),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether `node` may be damaged. Counting `node`, at most a minority of a set, or one node of
+    /// a mesh, may be damaged or down.
+    pub fn budget_allows(&self, node: usize) -> bool {
+        let others = self.nodes.iter().filter(|other| other.index != node);
+        let harmed = others.filter(|other| {
+            let is_down = other.failed_since_us.is_some() || other.process.is_none();
+            other.has_lost_blocks() || other.is_stranger || is_down
+        });
+        let most = match self.options.mesh {
+            true => 1,
+            false => ((self.nodes.len() - 1) / 2).max(1),
+        };
+        harmed.count() < most && !self.nodes[node].blank && !self.nodes[node].is_stranger
+    }
+
+    /// Counts the case in which two of five disks are missing data at the same time.
+    fn count_two_harmed(&mut self, node: usize) {
+        let harmed = self.nodes.iter().filter(|other| other.has_lost_blocks());
+        let two = self.nodes.len() == 5 && self.nodes[node].has_lost_blocks();
+        self.report
+            .count("two_harmed_at_once", u64::from(two && harmed.count() == 2));
+    }
+
+    fn damage(&mut self, fault: Fault, node: usize) {
+        let writes = self.chaos.rng.below(4);
+        let wide = self.chaos.rng.flip();
+        let disk = &mut self.nodes[node].disk;
+        match fault {
+            Fault::FlippedAtRest | Fault::Misdirected | Fault::Unreadable => self.rot(fault, node),
+            Fault::ShortWrite => disk.inject(writes, DiskFault::Short),
+            Fault::WriteError if !wide => disk.inject(writes, DiskFault::Error),
+            Fault::WriteError => {
+                disk.options_mut().write_error = Chance::percent(30);
+                self.disk_sound_later(node, 20_000);
+            }
+            Fault::NoSpace if !wide => disk.inject(writes, DiskFault::NoSpace),
+            Fault::NoSpace => {
+                disk.options_mut().no_space = Chance::percent(100);
+                self.disk_sound_later(node, 20_000);
+            }
+            // A set needs a majority with intact history; a mesh needs any one other node.
+            _ if self.nodes.len() >= if self.options.mesh { 2 } else { 3 } => self.lose_disk(node),
+            _ => {}
+        }
+        self.count_two_harmed(node);
+    }
+
+    /// The machine's disk is replaced by a blank one while it is down.
+    pub fn lose_disk(&mut self, node: usize) {
+        self.report.count("blank_disk", 1);
+        self.crash_for_a_while(node, true);
+        self.blank_disk(node);
+        if node == self.leader() {
+            self.checker.leader_lost_history();
+        }
+    }
+
+    /// A machine that is down gets a blank disk.
+    pub fn blank_disk(&mut self, node: usize) {
+        let at = &mut self.nodes[node];
+        at.disk.lose_everything();
+        at.rot = Rot::default();
+        at.before_loss = Some(std::mem::take(&mut at.image));
+        at.blank = true;
+        at.standing = known_disks::blank(at.index, at.run);
+        self.checker.history_lost(node);
+        if self.options.mesh {
+            // An epoch that no other node knows is lost with the disk, so it may be reused.
+            let others = self.nodes.iter().filter(|other| other.index != node);
+            let images: Vec<_> = others.map(|other| &other.image).collect();
+            self.checker.forget_written(|epoch, block| {
+                let held = |image: &&Image| {
+                    let facts = image.chained(block);
+                    facts.is_some_and(|facts| facts.epoch == epoch)
+                };
+                images.iter().copied().any(|image| held(&image))
+            });
+        }
+    }
+
+    /// Clears `blank` on each node whose disk shows that it has caught up.
+    pub fn refresh_blank(&mut self) {
+        let committed = self.checker.committed_end();
+        for node in &mut self.nodes {
+            let whole = node.remembers() && node.image.end() >= committed;
+            node.blank = node.blank && !whole;
+        }
+    }
+
+    fn cut(&mut self, node: usize, peer: usize) {
+        let lasting = self.chaos.rng.between(10_000, 1_500_000);
+        let alone = self.chaos.rng.flip();
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            if alone || other == peer {
+                self.block(node, other, lasting);
+                self.block(other, node, lasting);
+                self.report.count("cut", 1);
+            }
+        }
+    }
+
+    /// Blocks traffic in one direction for `lasting_us`.
+    pub fn block(&mut self, from: usize, to: usize, lasting_us: u64) {
+        self.net.set_blocked(self.now_us, from, to, true);
+        self.after(lasting_us, Task::Chaos(Step::Heal { from, to }));
+    }
+
+    fn network_for_a_while(&mut self, change: impl FnOnce(&mut NetOptions)) {
+        change(&mut self.net.options);
+        let lasting = self.chaos.rng.between(20_000, 500_000);
+        self.after(lasting, Task::Chaos(Step::NetworkSound));
+    }
+
+    fn disk_sound_later(&mut self, node: usize, most_us: u64) {
+        let lasting = self.chaos.rng.between(1_000, most_us);
+        self.after(lasting, Task::Chaos(Step::DiskSound { node }));
+    }
+
+    /// Cuts a machine's power. Waits briefly for a write to be in flight first.
+    fn lose_power(&mut self, node: usize, looks: u32) {
+        let in_flight = self.nodes[node].disk.in_flight();
+        let writes = in_flight.filter(|op| matches!(op, DiskOp::Write { .. }));
+        let busy = writes.count() >= 2;
+        if looks > 0 && !busy {
+            let looks = looks - 1;
+            let step = Step::PowerLoss { node, looks };
+            return self.after(LOOK_EVERY_US, Task::Chaos(step));
+        }
+        self.crash_for_a_while(node, true);
+    }
+
+    /// Makes new disk operations hang for a while.
+    fn hang_disk(&mut self, node: usize) {
+        self.report.count("hung_disk", 1);
+        let lasting = self.chaos.rng.between(100_000, 3_000_000);
+        let options = self.nodes[node].disk.options_mut();
+        options.slow = Chance::percent(100);
+        options.slow_us = lasting;
+        self.disk_sound_later(node, 2_000_000);
+    }
+
+    /// An operator restarts a node.
+    fn stop_node(&mut self, node: usize) -> Checked {
+        if self.nodes[node].awake() {
+            self.report.count("stop", 1);
+            self.deliver(node, Event::Stop)?;
+            let run = self.nodes[node].run;
+            let until_us = self.now_us + STOP_WITHIN_US;
+            self.look_at_stop(node, run, until_us);
+        }
+        Ok(())
+    }
+
+    fn look_at_stop(&mut self, node: usize, run: u64, until_us: u64) {
+        if !self.runs(node, run) {
+            return;
+        }
+        let process = self.nodes[node].process.as_ref();
+        if process.is_some_and(|process| process.stopped) || self.now_us >= until_us {
+            self.crash_node(node, false);
+            let lasting = self.chaos.rng.between(500, 50_000);
+            return self.after(lasting, Task::Restart { node });
+        }
+        let step = Step::Stopping {
+            node,
+            run,
+            until_us,
+        };
+        self.after(1_000, Task::Chaos(step));
+    }
+
+    fn crash_for_a_while(&mut self, node: usize, power_lost: bool) {
+        if self.nodes[node].process.is_none() {
+            return;
+        }
+        self.crash_node(node, power_lost);
+        self.report
+            .count(if power_lost { "power_loss" } else { "kill" }, 1);
+        let lasting = *self.chaos.rng.pick(&[1_000, 50_000, 1_000_000]);
+        let lasting = self.chaos.rng.between(500, lasting);
+        self.after(lasting, Task::Restart { node });
+    }
+
+    /// A node's process ends now.
+    pub fn crash_node(&mut self, node: usize, power_lost: bool) {
+        self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
+        let cut = self.nodes[node].crash(power_lost, &mut self.chaos.rng);
+        self.report.count("lost_write", cut.lost);
+        self.report.count("torn_write", cut.torn);
+        self.report.count("reordered_write", cut.reordered);
+        self.net.stopped(self.now_us, node, power_lost);
+        if self.options.has(Fault::ClockStep) && self.chaos.rng.flip() {
+            self.nodes[node].clock_ahead_us = self.chaos.rng.below(20_000_000);
+        }
+    }
+
+    fn pause(&mut self, node: usize) {
+        let lasting = self.chaos.rng.between(1_000, 1_200_000);
+        self.pause_for(node, lasting);
+    }
+
+    /// Pauses a node's process for `lasting_us`.
+    pub fn pause_for(&mut self, node: usize, lasting_us: u64) {
+        if !self.nodes[node].awake() {
+            return;
+        }
+        let until_us = self.now_us + lasting_us;
+        let process = self.nodes[node].process.as_mut().expect("it is awake");
+        process.paused_until_us = Some(until_us);
+        self.nodes[node].paused_us += lasting_us;
+        self.net.set_paused(self.now_us, node, true);
+        let run = self.nodes[node].run;
+        self.after(lasting_us, Task::Unpause { node, run });
+        self.report.count("pause", 1);
+    }
+
+    /// An operator pauses or resumes a link at one of its ends.
+    pub fn pause_link(&mut self, node: usize, peer: usize, pause: bool) -> Checked {
+        let peer = node_id(peer);
+        self.deliver(node, Event::PauseLink { peer, pause })
+    }
+
+    /// An operator asks the leader to hand over to `node`.
+    fn promote(&mut self, node: usize) -> Checked {
+        let leader = self.leader();
+        let to = node_id(node);
+        let awake = self.nodes[leader].awake();
+        let able = |process: &Process| process.shard.can_promote(to) == Some(true);
+        if awake && self.nodes[leader].process.as_ref().is_some_and(able) {
+            let epoch = self.checker.epoch_of(leader);
+            self.chaos.promoted.push((epoch, node));
+            self.deliver(leader, Event::Promote { to })?;
+        }
+        Ok(())
+    }
+
+    fn step_clock(&mut self, node: usize) {
+        let most = *self.chaos.rng.pick(&[10_000, 2_000_000, 86_400_000_000]);
+        self.nodes[node].clock_ahead_us += self.chaos.rng.between(1, most);
+        self.report.count("clock_step", 1);
+    }
+}

@@ -1,0 +1,108 @@
+//! Applies the disk membership rule of `wire/disks.rs` to simulated nodes.
+//!
+//! Two nodes compare their disk lists as soon as either sees a new connection. Updates are durable
+//! at once. A set starts with a complete list.
+
+use super::node::{node_id, node_index};
+use super::world::World;
+use crate::checks::verdict::{Checked, Verdict};
+use millrace::types::NodeId;
+use millrace::wire::disks::{Member, Membership, Outcome, Standing};
+
+/// The cluster id in every run.
+const CLUSTER: u64 = 7;
+/// Two nodes agree after three rounds.
+const ROUNDS: usize = 8;
+
+/// The membership state of a node in a new set.
+pub fn founded(index: usize, members: usize) -> Standing {
+    foreign(CLUSTER, index, members)
+}
+
+/// The membership state of a node in the set `cluster`.
+pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
+    let disk = |index: usize| cluster * 1000 + index as u64;
+    let member = |index| Member {
+        node: node_id(index),
+        generation: 0,
+        disk: disk(index),
+        address: String::new(),
+    };
+    Standing {
+        node: node_id(index),
+        disk: disk(index),
+        is_new: false,
+        membership: Membership::found(cluster, (0..members).map(member)),
+    }
+}
+
+/// The membership state of a node that got a blank disk after `run` process starts.
+pub fn blank(index: usize, run: u64) -> Standing {
+    Standing {
+        node: node_id(index),
+        disk: 1_000_000 + 1000 * run + index as u64,
+        is_new: true,
+        membership: Membership::default(),
+    }
+}
+
+impl World {
+    /// Whether two nodes accept each other's disks. A list update closes older connections.
+    pub fn belong_together(&mut self, one: usize, two: usize) -> Result<bool, Verdict> {
+        if !self.compares_disks {
+            return Ok(true);
+        }
+        let nodes: Vec<NodeId> = (0..self.nodes.len()).map(node_id).collect();
+        for _ in 0..ROUNDS {
+            let [first, second] = [one, two].map(|node| self.nodes[node].standing.clone());
+            let outcomes = [
+                (one, first.meet(second.node, &second.says(), &nodes, true)),
+                (two, second.meet(first.node, &first.says(), &nodes, true)),
+            ];
+            if outcomes
+                .iter()
+                .all(|(_, outcome)| *outcome == Outcome::Agree)
+            {
+                return Ok(true);
+            }
+            let mut refused = false;
+            for (node, outcome) in outcomes {
+                match outcome {
+                    Outcome::Learn(list) => self.learn(node, list)?,
+                    Outcome::Refuse(code, _) => {
+                        self.note(format_args!("n{node} refuses a disk: {code:?}"));
+                        refused = true;
+                    }
+                    Outcome::Agree | Outcome::Again => {}
+                }
+            }
+            if refused {
+                return Ok(false);
+            }
+        }
+        panic!("nodes {one} and {two} never agree on their disks");
+    }
+
+    fn learn(&mut self, node: usize, list: Membership) -> Checked {
+        self.note(format_args!("n{node} learns {list:?}"));
+        self.nodes[node].standing.membership = list;
+        let Some(process) = &self.nodes[node].process else {
+            return Ok(());
+        };
+        for connection in process.connections.clone() {
+            self.net.close(self.now_us, connection, None);
+            self.peer_down(node, connection)?;
+        }
+        Ok(())
+    }
+
+    /// The disk that the set accepts for this node, as node `at` knows.
+    pub fn accepted_disk(&self, at: usize, node: usize) -> Option<u64> {
+        let list = &self.nodes[at].standing.membership;
+        let entry = list
+            .members
+            .iter()
+            .find(|entry| node_index(entry.node) == node);
+        entry.map(|entry| entry.disk)
+    }
+}

@@ -1,0 +1,396 @@
+//! A simulated node: a disk that outlives its processes, and the process that runs now.
+//!
+//! The process is the shell around one `millrace::shard::ReplicatedLog`: its pool of buffers, the
+//! names of its open files, the connections it knows, and the events queued while it is paused. All
+//! of it is gone after a crash; the disk stays, in one of the states a crash may leave. Read
+//! `world.rs` next.
+
+use super::image::{Image, Written};
+use super::known_disks;
+use super::options::Options;
+use super::rot::Rot;
+use crate::checks::facts::BlockFacts;
+use crate::parts::buffers::SimBuffers;
+use crate::parts::disk::Disk;
+use crate::parts::disk_crash::Outcome;
+use crate::parts::rng::Rng;
+use millrace::limits::CHECKPOINT_COPY;
+use millrace::shard::{Event, LogSettings, ReplicatedLog};
+use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
+use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
+use millrace::wire::checkpoint::{self, Checkpoint, History};
+use millrace::wire::disks::Standing;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The log of every run.
+pub const LOG: LogId = LogId {
+    origin: OriginId(7),
+    shard: ShardId(0),
+};
+
+/// The wall clock when virtual time is 0, microseconds.
+const WALL_START_US: u64 = 1_700_000_000_000_000;
+
+/// The id of the node with this index.
+pub fn node_id(index: usize) -> NodeId {
+    NodeId(index as u32 + 1)
+}
+
+/// The index of the node with this id.
+pub fn node_index(id: NodeId) -> usize {
+    id.0 as usize - 1
+}
+
+/// Input that may have to wait until the process can take it.
+#[derive(Debug)]
+pub enum Arrival {
+    /// An event, ready.
+    Event(Event),
+    /// A frame from a peer.
+    Frame {
+        /// On which connection.
+        connection: ConnectionId,
+        /// Its bytes.
+        bytes: Vec<u8>,
+    },
+    /// A client's request.
+    Request {
+        /// Which client.
+        client: usize,
+        /// Its connection.
+        connection: ConnectionId,
+        /// The number of the request.
+        correlation: u64,
+        /// What it wants.
+        request: super::client::ClientRequest,
+    },
+}
+
+/// One running process.
+#[derive(Debug)]
+pub struct Process {
+    /// The system under test.
+    pub shard: ReplicatedLog,
+    /// Its memory.
+    pub buffers: SimBuffers,
+    /// Open files by id.
+    pub files: BTreeMap<FileId, FileName>,
+    /// What each disk operation in flight is, for its completion.
+    pub operations: BTreeMap<u64, DiskOp>,
+    /// Open peer connections that the shard knows about.
+    pub connections: BTreeSet<ConnectionId>,
+    /// Arrived during a pause, in order.
+    pub inbox: VecDeque<Arrival>,
+    /// Arrived when no buffer was free, in order.
+    pub starved: VecDeque<Arrival>,
+    /// When its pause ends.
+    pub paused_until_us: Option<u64>,
+    /// Whether it said that it stopped cleanly.
+    pub stopped: bool,
+    /// A virtual instant and the timer wake-ups at that instant. Detects a spinning timer.
+    pub timer_spins: (u64, u32),
+    /// Committed blocks already reported to the checkers.
+    pub told_committed: u64,
+}
+
+/// What a loss of power did to the writes in flight.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WritesCut {
+    /// Writes that persisted no sector.
+    pub lost: u64,
+    /// Writes that persisted only some sectors.
+    pub torn: u64,
+    /// Writes that persisted at least in part, although an earlier write is incomplete.
+    pub reordered: u64,
+}
+
+impl WritesCut {
+    /// The next write in flight, in the order of submission.
+    fn take_in(&mut self, outcome: &Outcome) {
+        let (some, all) = match outcome {
+            Outcome::Not => (false, false),
+            Outcome::Whole => (true, true),
+            Outcome::Sectors(which) => (which.contains(&true), !which.contains(&false)),
+        };
+        self.reordered += u64::from(some && self.lost + self.torn > 0);
+        self.lost += u64::from(!some);
+        self.torn += u64::from(some && !all);
+    }
+}
+
+/// A node.
+#[derive(Debug)]
+pub struct Node {
+    /// Its index.
+    pub index: usize,
+    /// Its disk.
+    pub disk: Disk,
+    /// What the disk durably holds.
+    pub image: Image,
+    /// The disk's corrupt pages.
+    pub rot: Rot,
+    /// Whether it dropped a damaged file at its start. Its leader may not know yet.
+    pub gave_up: bool,
+    /// The running process, if any.
+    pub process: Option<Process>,
+    /// Number of its process, or of the last one.
+    pub run: u64,
+    /// How far its wall clock is from the true one, microseconds.
+    pub clock_ahead_us: u64,
+    /// Whether it got a blank disk and has not caught up yet.
+    pub blank: bool,
+    /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
+    /// earlier acks may count towards a majority.
+    pub before_loss: Option<Image>,
+    /// Whether its log was closed by a disk error, and when it will be restarted.
+    pub failed_since_us: Option<u64>,
+    /// Number of the kernel's boot.
+    pub boot: u8,
+    /// Whether the operator says that a blank disk here is a new member.
+    pub new_member: bool,
+    /// Total time that its processes were paused.
+    pub paused_us: u64,
+    /// Its view of the set's disks. Stored on its disk, like the logs.
+    pub standing: Standing,
+    /// Whether it runs with a disk that is not part of the set. The checkers then skip it.
+    pub is_stranger: bool,
+}
+
+impl Node {
+    /// A node with an empty disk that does not run.
+    pub fn new(index: usize, options: &Options, rng: &mut Rng) -> Node {
+        let disk = Disk::new(options.disk.clone(), rng.next_u64());
+        Node {
+            index,
+            image: Image::scan(&disk, &Rot::default()),
+            disk,
+            rot: Rot::default(),
+            gave_up: false,
+            process: None,
+            run: 0,
+            clock_ahead_us: rng.below(10_000_000),
+            blank: false,
+            before_loss: None,
+            failed_since_us: None,
+            boot: 1,
+            new_member: false,
+            paused_us: 0,
+            standing: known_disks::founded(index, options.members),
+            is_stranger: false,
+        }
+    }
+
+    /// The node's clock.
+    pub fn time(&self, now_us: u64) -> Time {
+        Time(WALL_START_US + now_us + self.clock_ahead_us)
+    }
+
+    /// Virtual time when the node's clock shows `time`.
+    pub fn virtual_us(&self, time: Time) -> u64 {
+        time.0.saturating_sub(WALL_START_US + self.clock_ahead_us)
+    }
+
+    /// Whether its process is running and not paused.
+    pub fn awake(&self) -> bool {
+        let process = self.process.as_ref();
+        process.is_some_and(|process| process.paused_until_us.is_none())
+    }
+
+    /// Whether its disk has this exact block and all before it, or had them at the time of the ack.
+    pub fn holds(&self, facts: &BlockFacts) -> bool {
+        let before = self.before_loss.as_ref();
+        self.image.holds(facts) || before.is_some_and(|image| image.holds(facts))
+    }
+
+    /// Whether its checkpoint marks its history as complete.
+    pub fn remembers(&self) -> bool {
+        let newest = self.checkpoint();
+        newest.is_some_and(|copy| copy.history == History::Whole)
+    }
+
+    /// Whether its disk is blank or corrupt, or has lost its history.
+    pub fn has_lost_blocks(&self) -> bool {
+        self.blank || !self.remembers() || !self.rot.is_empty()
+    }
+
+    /// The epoch that it has promised, and to whom, as its disk says.
+    pub fn promise(&self) -> Option<(u32, Option<NodeId>)> {
+        let newest = self.checkpoint();
+        newest.map(|copy| (copy.promised.0, copy.vote))
+    }
+
+    /// The checkpoint proves that all blocks below this one existed, whatever recovery finds.
+    pub fn known_end(&self) -> u64 {
+        let newest = self.checkpoint();
+        newest.map_or(0, |copy| copy.scan_from.max(copy.high_watermark).0)
+    }
+
+    /// Whether its checkpoint names damaged blocks.
+    pub fn knows_damage(&self) -> bool {
+        self.checkpoint()
+            .is_some_and(|copy| !copy.faulty.is_empty())
+    }
+
+    /// Whether both copies of its checkpoint say the same.
+    pub fn has_two_checkpoints(&self) -> bool {
+        let [one, two] = self.checkpoints();
+        one.is_some() && one.map(|copy| copy.sequence) == two.map(|copy| copy.sequence)
+    }
+
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        let sound = self.checkpoints().into_iter().flatten();
+        sound.max_by_key(|copy| copy.sequence)
+    }
+
+    fn checkpoints(&self) -> [Option<Checkpoint>; 2] {
+        let pages = self.disk.durable_content(FileName::Checkpoint);
+        let bytes = pages.expect("always there").read(0, 2 * CHECKPOINT_COPY);
+        let (one, two) = bytes.split_at(CHECKPOINT_COPY);
+        [checkpoint::read(one), checkpoint::read(two)]
+    }
+
+    /// Starts a process on what the disk holds.
+    pub fn start(&mut self, now_us: u64, options: &Options) {
+        self.start_with(now_us, options, |_| {});
+    }
+
+    /// As `start`, with changed settings.
+    pub fn start_with(
+        &mut self,
+        now_us: u64,
+        options: &Options,
+        change: impl FnOnce(&mut LogSettings),
+    ) {
+        assert!(self.process.is_none(), "one process a node");
+        self.run += 1;
+        self.failed_since_us = None;
+        self.image = Image::scan(&self.disk, &self.rot);
+        let mut config = self.config(options);
+        change(&mut config);
+        let shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
+        self.process = Some(Process {
+            shard,
+            buffers: SimBuffers::new(options.pool_bytes()),
+            files: BTreeMap::new(),
+            operations: BTreeMap::new(),
+            connections: BTreeSet::new(),
+            inbox: VecDeque::new(),
+            starved: VecDeque::new(),
+            paused_until_us: None,
+            stopped: false,
+            timer_spins: (0, 0),
+            told_committed: 0,
+        });
+    }
+
+    fn config(&self, options: &Options) -> LogSettings {
+        let members = (0..options.members).map(node_id).collect();
+        let (me, leader) = (node_id(self.index), node_id(options.leader));
+        let mut config = LogSettings::with_defaults(me, leader, LOG, members);
+        config.link = options.link;
+        config.electing = options.electing;
+        config.seed = options.election_seed.wrapping_add(self.run << 8);
+        config.mesh = options.mesh;
+        config.new_member = self.new_member;
+        config.wal.segment_bytes = options.disk.segment_bytes;
+        config.wal.max_block_bytes = options.max_block_bytes;
+        config.wal.max_batch_bytes = options.max_batch_bytes;
+        config.wal.max_block_records = options.max_block_records;
+        config.wal.write_depth = options.write_depth;
+        config.wal.batch_timeout_us = options.batch_timeout_us;
+        config.wal.boot_id = [self.boot & 0x3F; 16];
+        config.wal.retention = options.retention;
+        config.wal.scrub_bytes_per_s = options.scrub_bytes_per_s;
+        config.wal.scrub_interval_us = 700_000;
+        config
+    }
+
+    /// Takes what a completed operation made durable into the node's image.
+    pub fn disk_changed(&mut self, op: &DiskOp) -> Vec<Written> {
+        let files = &mut self.process.as_mut().expect("it runs").files;
+        match *op {
+            DiskOp::Open { file, name, .. } => {
+                files.insert(file, name);
+            }
+            DiskOp::Provide { file, .. } => {
+                files.insert(file, FileName::Next);
+            }
+            DiskOp::Name { file, base, .. } => {
+                let name = FileName::Segment(base);
+                files.insert(file, name);
+                let pages = self
+                    .rot
+                    .sound(&self.disk, name)
+                    .expect("its name is durable");
+                // The writes were already checked. Leftovers of a crash may follow them.
+                self.image.take_in(base.0, &pages, 0, pages.len());
+            }
+            DiskOp::Free { file, .. } => {
+                if let Some(FileName::Segment(base)) = files.remove(&file) {
+                    self.gave_up |= self.rot.freed(FileName::Segment(base));
+                    self.image.freed(base.0);
+                }
+            }
+            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => {
+                self.image = Image::scan(&self.disk, &self.rot);
+            }
+            DiskOp::Write {
+                file,
+                position,
+                len,
+                ..
+            } if file == CHECKPOINT_FILE => {
+                self.rot.written(FileName::Checkpoint, position, len);
+                self.image.read_start(&self.disk);
+            }
+            DiskOp::Write {
+                file,
+                position,
+                len,
+                ..
+            } => {
+                let name = files[&file];
+                self.rot.written(name, position, len);
+                // The node gets new blocks only after its leader has learned of the loss.
+                self.gave_up = false;
+                let Some(pages) = self.rot.sound(&self.disk, name) else {
+                    return Vec::new();
+                };
+                let end = position + len as u64;
+                return match name {
+                    FileName::Segment(base) => self.image.take_in(base.0, &pages, position, end),
+                    // A file's blocks count only once the file is named.
+                    _ => Image::default().take_in(0, &pages, position, end),
+                };
+            }
+            DiskOp::Read { .. } => {}
+        }
+        Vec::new()
+    }
+
+    /// Crashes the process. Disk operations in flight get random outcomes. Returns the counts of
+    /// lost, torn and reordered writes.
+    pub fn crash(&mut self, power_lost: bool, rng: &mut Rng) -> WritesCut {
+        self.process = None;
+        let mut counts = WritesCut::default();
+        if power_lost {
+            let outcomes: Vec<Outcome> = self
+                .disk
+                .in_flight()
+                .map(|op| Outcome::any(op, rng))
+                .collect();
+            for (op, outcome) in self.disk.in_flight().zip(&outcomes) {
+                if matches!(op, DiskOp::Write { .. }) {
+                    counts.take_in(outcome);
+                }
+            }
+            self.disk = self.disk.crash_with(&outcomes, rng);
+            self.boot = self.boot.wrapping_add(1);
+        } else {
+            self.disk = self.disk.kill(rng);
+        }
+        self.gave_up |= self.rot.keep_within(&self.disk);
+        self.image = Image::scan(&self.disk, &self.rot);
+        counts
+    }
+}

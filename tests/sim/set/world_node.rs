@@ -1,0 +1,514 @@
+//! The shell around each simulated node: events in, actions carried out, facts to the checkers.
+//!
+//! One event is given to the shard, then every action is taken and done, then the node's positions
+//! go to the checkers. Answers are checked at the moment they are given, against the disks as they
+//! are then. Read `world.rs` first, `world_client.rs` next.
+
+use super::image::{Image, Written};
+use super::node::{Arrival, LOG, node_index};
+use super::world::{Task, World};
+use crate::checks::checker::{Marks, memory_held};
+use crate::checks::facts::BlockFacts;
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::framing;
+use crate::parts::network_parts::Outgoing;
+use millrace::buffers::Buffers as _;
+use millrace::limits::FRAME_HEADER;
+use millrace::shard::status::{LinkStatus, LinkView, LogStatus, Role};
+use millrace::shard::{Action, Event, Part};
+use millrace::types::{BufferId, ConnectionId, Ticket};
+use millrace::wal::op::{DiskError, DiskOp, DiskResult};
+use millrace::wire::body::{self, Body, ReplicateOk};
+use millrace::wire::code::Code;
+use millrace::wire::disks::starts_history;
+use millrace::wire::message::Message;
+
+/// Maximum actions per event. More means that the shard is looping.
+const ACTIONS_MAX: usize = 100_000;
+/// Time after which an operator restarts a node whose log is closed.
+const FAILED_RESTART_US: u64 = 150_000;
+
+impl World {
+    /// Gives an event to a node, now or when its pause is over.
+    pub fn deliver(&mut self, node: usize, event: Event) -> Checked {
+        let time = self.nodes[node].time(self.now_us);
+        let Some(process) = &mut self.nodes[node].process else {
+            return Ok(());
+        };
+        if process.paused_until_us.is_some() {
+            process.inbox.push_back(Arrival::Event(event));
+            return Ok(());
+        }
+        self.trace
+            .borrow_mut()
+            .note(self.now_us, format_args!("n{node} <- {event:?}"));
+        process.shard.handle(time, event, &mut process.buffers);
+        self.pump(node)
+    }
+
+    /// Executes the shard's pending actions.
+    pub fn pump(&mut self, node: usize) -> Checked {
+        let time = self.nodes[node].time(self.now_us);
+        for _ in 0..ACTIONS_MAX {
+            let Some(process) = &mut self.nodes[node].process else {
+                return Ok(());
+            };
+            let Some(action) = process.shard.poll_action(time, &mut process.buffers) else {
+                return self.observe(node).map(|_| ());
+            };
+            self.trace
+                .borrow_mut()
+                .note(self.now_us, format_args!("n{node} -> {action:?}"));
+            self.act(node, action)?;
+        }
+        ensure(false, Name::Stuck, || {
+            format!("node {node} wants more than {ACTIONS_MAX} actions after one event")
+        })
+    }
+
+    fn act(&mut self, node: usize, action: Action) -> Checked {
+        match action {
+            Action::Disk(op) => {
+                self.disk_op(node, op);
+                Ok(())
+            }
+            Action::Send {
+                connection,
+                body,
+                parts,
+            } => self.send(node, connection, &body, &parts),
+            Action::Reply {
+                request,
+                body,
+                part,
+            } => {
+                let payload = part.map_or(Vec::new(), |part| self.gather(node, &[part]));
+                self.payload_leaves(node, request.connection, payload.len());
+                self.reply(node, request, body, &payload)
+            }
+            Action::Dial { peer } => {
+                let (to, channel) = (node_index(peer), body::Channel::Data);
+                self.net.dial(self.now_us, node, to, channel);
+                Ok(())
+            }
+            Action::DialStar { .. } => panic!("a set without a star dials no other cluster"),
+            Action::Close { connection, code } => {
+                self.process(node).connections.remove(&connection);
+                self.close(connection, code);
+                Ok(())
+            }
+            Action::Release(buffer) => {
+                self.process(node).buffers.release(buffer);
+                Ok(())
+            }
+            Action::Log(notice) => {
+                // A leader that reports truncating at damage loses the later blocks that only it
+                // acked.
+                if notice.message == Message::BlocksCut && node == self.leader() {
+                    self.checker.leader_lost_history();
+                }
+                Ok(())
+            }
+            Action::Stopped => {
+                self.process(node).stopped = true;
+                Ok(())
+            }
+        }
+    }
+
+    pub fn process(&mut self, node: usize) -> &mut super::node::Process {
+        self.nodes[node]
+            .process
+            .as_mut()
+            .expect("it acts, so it runs")
+    }
+
+    /// A client's socket takes an answer's payload a little later.
+    fn payload_leaves(&mut self, node: usize, connection: ConnectionId, bytes: usize) {
+        if bytes > 0 {
+            let delay = self.rng.between(1, 2_000);
+            let arrival = Arrival::Event(Event::Sent { connection, bytes });
+            let run = self.nodes[node].run;
+            self.after(delay, Task::Request { node, run, arrival });
+        }
+    }
+
+    fn close(&mut self, connection: ConnectionId, code: Code) {
+        let last = Body::from(body::Error {
+            code: code.number(),
+            detail: 0,
+            detail_two: 0,
+        });
+        let last = framing::encode(&last, LOG, &[]);
+        self.net.close(self.now_us, connection, Some(last));
+    }
+
+    fn gather(&mut self, node: usize, parts: &[Part]) -> Vec<u8> {
+        let buffers = &self.process(node).buffers;
+        let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len).sum());
+        for part in parts {
+            let whole = buffers.bytes(part.buffer);
+            bytes.extend_from_slice(&whole[part.start..part.start + part.len]);
+        }
+        bytes
+    }
+
+    fn send(
+        &mut self,
+        node: usize,
+        connection: ConnectionId,
+        body: &Body,
+        parts: &[Part],
+    ) -> Checked {
+        self.check_said(node, body)?;
+        let payload = self.gather(node, parts);
+        let bytes = framing::encode(body, LOG, &payload);
+        let holds: Vec<BufferId> = parts.iter().map(|part| part.buffer).collect();
+        let run = self.nodes[node].run;
+        let process = self.process(node);
+        holds.iter().for_each(|id| process.buffers.hold(*id));
+        let outgoing = Outgoing {
+            head_len: bytes.len() - payload.len(),
+            bytes,
+            parts_len: payload.len(),
+            holds,
+            node,
+            run,
+        };
+        debug_assert!(outgoing.head_len >= FRAME_HEADER);
+        self.net.send(self.now_us, connection, outgoing);
+        Ok(())
+    }
+
+    /// Checks a replica's reported position against its disk.
+    fn check_said(&self, node: usize, body: &Body) -> Checked {
+        if self.nodes[node].is_stranger {
+            return Ok(());
+        }
+        let said = match body {
+            Body::ReplicateOk(ok) => {
+                self.checker.epoch_said(node, ok.epoch.0)?;
+                self.check_acked(node, ok)?;
+                ok.durable_end
+            }
+            Body::Pong(pong) => pong.durable_end,
+            Body::Position(position) => position.durable_end,
+            _ => return Ok(()),
+        };
+        let disk_end = self.nodes[node].image.end();
+        self.checker.position_said(node, said.0, disk_end)
+    }
+
+    /// Checks that the block a follower acknowledges matches the log of that epoch's leader.
+    fn check_acked(&self, node: usize, ok: &ReplicateOk) -> Checked {
+        let leader = match self.options.electing {
+            true => self.checker.leader_of(ok.epoch.0),
+            false => Some(self.options.leader),
+        };
+        let current = leader.filter(|leader| self.checker.epoch_of(*leader) == ok.epoch.0);
+        let Some(leader) = current else {
+            return Ok(());
+        };
+        let theirs = &self.nodes[leader].image;
+        let end = ok.durable_end.0.min(theirs.end());
+        let Some(last) = end.checked_sub(1).and_then(|last| theirs.chained(last)) else {
+            return Ok(());
+        };
+        let own = &self.nodes[node].image;
+        // The leader's disk keeps a dropped, damaged end until the blocks of its epoch replace it.
+        let epoch = own.chained(last.block).map(|facts| facts.epoch);
+        let holds = own.holds(last) || epoch == Some(ok.epoch.0) && last.epoch < ok.epoch.0;
+        self.checker.matched(node, last, holds)
+    }
+
+    /// A frame with parts has left, or was dropped.
+    pub fn sent(
+        &mut self,
+        node: usize,
+        run: u64,
+        connection: ConnectionId,
+        bytes: usize,
+        holds: &[BufferId],
+    ) -> Checked {
+        if !self.runs(node, run) {
+            return Ok(());
+        }
+        let process = self.process(node);
+        holds.iter().for_each(|id| process.buffers.unhold(*id));
+        self.deliver(node, Event::Sent { connection, bytes })
+    }
+
+    fn disk_op(&mut self, node: usize, op: DiskOp) {
+        let at = &mut self.nodes[node];
+        let process = at.process.as_mut().expect("it acts, so it runs");
+        let latency = at.disk.submit(op, &mut process.buffers);
+        process.operations.insert(op.ticket().0, op);
+        let (run, ticket) = (at.run, op.ticket());
+        self.after(latency, Task::DiskDone { node, run, ticket });
+    }
+
+    /// Completes a disk operation, even if the process is paused.
+    pub fn disk_done(&mut self, node: usize, run: u64, ticket: Ticket) -> Checked {
+        if !self.runs(node, run) {
+            return Ok(());
+        }
+        let at = &mut self.nodes[node];
+        let process = at.process.as_mut().expect("it runs");
+        let (_, result) = at.disk.complete(ticket, &mut process.buffers);
+        let op = process.operations.remove(&ticket.0).expect("submitted");
+        self.count_fault(&op, result);
+        let whole = match (&op, result) {
+            (DiskOp::Write { len, .. }, Ok(written)) => written == *len,
+            (_, result) => result.is_ok(),
+        };
+        if whole {
+            let found = self.nodes[node].disk_changed(&op);
+            self.written(node, found)?;
+        } else {
+            let at = &mut self.nodes[node];
+            // A file may be gone though its removal failed.
+            at.gave_up |= at.rot.keep_within(&at.disk);
+            at.image = Image::scan(&at.disk, &at.rot);
+        }
+        self.deliver(node, Event::Disk { ticket, result })
+    }
+
+    fn count_fault(&mut self, op: &DiskOp, result: DiskResult) {
+        match (op, result) {
+            (DiskOp::Write { len, .. }, Ok(written)) if written < *len => {
+                self.report.count("short_write", 1);
+            }
+            (_, Ok(_)) => {}
+            (DiskOp::Provide { .. }, Err(DiskError::NoSpace)) => self.report.count("full_disk", 1),
+            (_, Err(DiskError::NoSpace)) => self.report.count("no_space", 1),
+            (_, Err(DiskError::Errno(_))) => self.report.count("write_error", 1),
+        }
+    }
+
+    fn written(&mut self, node: usize, found: Vec<Written>) -> Checked {
+        if self.nodes[node].is_stranger {
+            return Ok(());
+        }
+        for written in found {
+            match written {
+                Written::Block(facts) => self.checker.block_written(node, &facts)?,
+                Written::Foreign { position } => {
+                    return ensure(false, Name::BytesDiffer, || {
+                        format!("node {node} wrote bytes at {position} that are no block")
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Nodes that hold this very block and all before it.
+    pub fn holders(&self, facts: &BlockFacts) -> usize {
+        let holding = self.nodes.iter().filter(|node| node.holds(facts));
+        holding.count()
+    }
+
+    /// Passes a node's status to the checkers.
+    pub fn observe(&mut self, node: usize) -> Result<LogStatus, Verdict> {
+        let time = self.nodes[node].time(self.now_us);
+        let at = &self.nodes[node];
+        let process = at
+            .process
+            .as_ref()
+            .expect("only a running node is observed");
+        let status = process.shard.status(time);
+        let held = process.buffers.used_bytes();
+        let bound = self.options.memory_bound();
+        memory_held(node, held, bound, "in the middle of a run")?;
+        match status.role {
+            _ if self.nodes[node].is_stranger => return Ok(status),
+            Role::Recovering => return Ok(status),
+            Role::Failed => {
+                // A closed log acknowledges nothing, so its status is not checked.
+                self.restart_failed(node);
+                return Ok(status);
+            }
+            Role::Opening | Role::Leader | Role::Follower | Role::Mirror => {}
+        }
+        let marks = Marks {
+            run: self.nodes[node].run,
+            epoch: status.epoch.0,
+            high_watermark: status.high_watermark.0,
+            durable_end: status.durable_end.0,
+            log_end: status.log_end.0,
+            blocks_cut: status.counters.blocks_cut,
+        };
+        if status.role == Role::Leader && self.options.electing {
+            self.checker.leader_seen(node, status.epoch.0)?;
+        }
+        let disk_end = self.nodes[node].image.end();
+        // A node reports lower positions until known damage is repaired. Recovery may skip damaged
+        // blocks.
+        let at = &self.nodes[node];
+        let known_end = match at.rot.is_empty() && !at.knows_damage() {
+            true => disk_end,
+            false => disk_end.min(marks.durable_end),
+        };
+        match status.damage.ranges.is_empty() {
+            true => self.checker.marks_seen(node, marks, known_end)?,
+            false => self.checker.marks_beside_damage(node, marks),
+        }
+        let told = self.process(node).told_committed;
+        for block in told..marks.high_watermark {
+            self.tell_committed(node, block)?;
+        }
+        let told = &mut self.process(node).told_committed;
+        *told = marks.high_watermark.max(*told);
+        self.check_matched(node, &status)?;
+        Ok(status)
+    }
+
+    /// Checks the leader's matched positions against its followers' disks.
+    fn check_matched(&self, node: usize, status: &LogStatus) -> Checked {
+        if self.checker.is_overtaken(status.epoch.0) {
+            // Followers of a newer leader may have truncated blocks that this leader still counts.
+            return Ok(());
+        }
+        let mine = &self.nodes[node].image;
+        let live = |link: &&LinkView| link.status != LinkStatus::Disconnected;
+        for link in status.links.iter().filter(live) {
+            // Past the durable end, the disk may still hold a damaged end that recovery dropped.
+            let end = link.matched.min(status.durable_end).0.min(mine.end());
+            let Some(last) = end.checked_sub(1).and_then(|last| mine.chained(last)) else {
+                continue;
+            };
+            let peer = node_index(link.peer);
+            let holds = self.nodes[peer].holds(last) || self.nodes[peer].gave_up;
+            self.checker.matched(peer, last, holds)?;
+        }
+        Ok(())
+    }
+
+    fn tell_committed(&mut self, node: usize, block: u64) -> Checked {
+        let image = &self.nodes[node].image;
+        if block < image.start() {
+            return Ok(());
+        }
+        let facts = image.chained(block).cloned();
+        ensure(facts.is_some(), Name::AckedBeforeDurable, || {
+            format!("node {node} counts block {block} as committed and does not hold it")
+        })?;
+        let facts = facts.expect("just ensured");
+        let holders = self.holders(&facts);
+        self.checker.committed_seen(node, &facts, holders)
+    }
+
+    /// Schedules a restart, the only way to reopen a closed log.
+    fn restart_failed(&mut self, node: usize) {
+        if self.nodes[node].failed_since_us.is_none() {
+            self.nodes[node].failed_since_us = Some(self.now_us);
+            let step = super::chaos::Step::RestartFailed {
+                node,
+                run: self.nodes[node].run,
+            };
+            self.after(FAILED_RESTART_US, Task::Chaos(step));
+        }
+    }
+
+    /// Something arrives at a node's sockets.
+    pub fn arrive(&mut self, node: usize, arrival: Arrival) -> Checked {
+        let Some(process) = &mut self.nodes[node].process else {
+            return Ok(());
+        };
+        if process.paused_until_us.is_some() {
+            process.inbox.push_back(arrival);
+            return Ok(());
+        }
+        if !process.starved.is_empty() {
+            process.starved.push_back(arrival);
+            return Ok(());
+        }
+        if let Some(refused) = self.take_in(node, arrival)? {
+            let run = self.nodes[node].run;
+            self.process(node).starved.push_back(refused);
+            self.after(1_000, Task::Starved { node, run });
+        }
+        Ok(())
+    }
+
+    /// Retries, in order, the arrivals that found no free buffer.
+    pub fn feed_starved(&mut self, node: usize) -> Checked {
+        while let Some(arrival) = self.process(node).starved.pop_front() {
+            if let Some(refused) = self.take_in(node, arrival)? {
+                let run = self.nodes[node].run;
+                self.process(node).starved.push_front(refused);
+                self.after(1_000, Task::Starved { node, run });
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives an arrival to the shard; returns it if there is no buffer for it.
+    fn take_in(&mut self, node: usize, arrival: Arrival) -> Result<Option<Arrival>, Verdict> {
+        let (connection, bytes) = match arrival {
+            Arrival::Event(event) => {
+                self.deliver(node, event)?;
+                return Ok(None);
+            }
+            Arrival::Request { .. } => return self.take_in_request(node, arrival),
+            Arrival::Frame { connection, bytes } => (connection, bytes),
+        };
+        if !self.process(node).connections.contains(&connection) {
+            return Ok(None);
+        }
+        let Some(decoded) = framing::decode(&bytes, LOG) else {
+            self.note(format_args!("n{node} cannot read a frame on {connection}"));
+            self.close(connection, Code::BadFrame);
+            self.peer_down(node, connection)?;
+            return Ok(None);
+        };
+        if let (Body::Position(_), Some((_, peer, _))) = (&decoded.body, self.net.end(connection)) {
+            // The leader now knows of the loss. A candidate does not count acks, so it does not
+            // matter.
+            if !self.options.electing || node == self.leader() {
+                self.nodes[peer].before_loss = None;
+            }
+        }
+        if starts_history(&decoded.body) {
+            self.nodes[node].standing.is_new = false;
+        }
+        let mut payload = None;
+        if let Some(laid_out) = decoded.payload {
+            let Some(buffer) = self.process(node).buffers.put(&laid_out) else {
+                let short = Event::MemoryShort {
+                    bytes: laid_out.len(),
+                };
+                self.deliver(node, short)?;
+                return Ok(Some(Arrival::Frame { connection, bytes }));
+            };
+            payload = Some((buffer, laid_out.len()));
+        }
+        self.deliver(
+            node,
+            Event::Frame {
+                connection,
+                body: decoded.body,
+                payload,
+            },
+        )?;
+        Ok(None)
+    }
+
+    /// Ends a pause and delivers the queued arrivals in order.
+    pub fn unpause(&mut self, node: usize, run: u64) -> Checked {
+        if !self.runs(node, run) || self.process(node).paused_until_us.is_none() {
+            return Ok(());
+        }
+        self.note(format_args!("n{node} goes on"));
+        self.process(node).paused_until_us = None;
+        self.net.set_paused(self.now_us, node, false);
+        let came = std::mem::take(&mut self.process(node).inbox);
+        for arrival in came {
+            if self.runs(node, run) {
+                self.arrive(node, arrival)?;
+            }
+        }
+        Ok(())
+    }
+}
