@@ -33,7 +33,7 @@ type Register = BTreeMap<String, Vec<String>>;
 /// A function with the attribute `#[test]`.
 #[derive(Debug)]
 struct Test {
-    /// `path/of/file.rs::name`, as the register writes it.
+    /// Its file and name, as the register writes it.
     name: String,
     is_ignored: bool,
 }
@@ -173,7 +173,7 @@ fn check_fields(id: &str, fields: &toml::Table) -> Vec<String> {
     problems
 }
 
-/// A decision is `docs/PAGE.md#heading: why`, `FILE: why`, or only the reason.
+/// A decision is `FILE#heading: why`, `FILE: why`, or only the reason.
 fn check_decision(decided: &str) -> Option<String> {
     if decided.contains("DESIGN") {
         return Some("cites DESIGN; name a heading of docs/ or give the reason".to_owned());

@@ -1,4 +1,4 @@
-//! Fuzz entry point for `tests/fuzz/src/config.rs`, which has the assertions.
+//! Fuzz entry point for `tests/fuzz/src/targets/config.rs`, which has the assertions.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzz entry point for `tests/fuzz/src/security.rs`, which has the assertions.
+//! Fuzz entry point for `tests/fuzz/src/targets/security.rs`, which has the assertions.
 
 #![no_main]
 

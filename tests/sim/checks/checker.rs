@@ -58,8 +58,6 @@ pub struct Marks {
 /// A read's answer.
 #[derive(Clone, Debug)]
 pub struct ReadAnswer {
-    /// Which node gave it.
-    pub node: usize,
     /// The level asked for.
     pub level: ReadLevel,
     /// The offset asked for.

@@ -372,7 +372,6 @@ fn what_never_happens_is_found() {
 #[test]
 fn wrong_reads_are_found() {
     let sound = ReadAnswer {
-        node: 1,
         level: ReadLevel::Committed,
         asked: 1,
         batches: Some(vec![batch(0, 0), batch(1, 2)]),

@@ -22,7 +22,6 @@ pub struct SimBuffers {
     budget_bytes: usize,
     used_bytes: usize,
     most_bytes: usize,
-    refused: u64,
 }
 
 #[derive(Debug)]
@@ -45,13 +44,7 @@ impl SimBuffers {
             budget_bytes,
             used_bytes: 0,
             most_bytes: 0,
-            refused: 0,
         }
-    }
-
-    /// Changes the budget. Buffers in use are not affected.
-    pub fn set_budget(&mut self, budget_bytes: usize) {
-        self.budget_bytes = budget_bytes;
     }
 
     /// Bytes lent now.
@@ -62,11 +55,6 @@ impl SimBuffers {
     /// Most bytes ever lent at a time.
     pub fn most_bytes(&self) -> usize {
         self.most_bytes
-    }
-
-    /// How many times `take` had no room.
-    pub fn refused(&self) -> u64 {
-        self.refused
     }
 
     /// Buffers not yet freed, oldest first. Empty after a clean stop.
@@ -164,7 +152,6 @@ impl Buffers for SimBuffers {
     fn take(&mut self, len: usize) -> Option<BufferId> {
         let capacity = padded(len.max(1));
         if self.used_bytes + capacity > self.budget_bytes {
-            self.refused += 1;
             return None;
         }
         let id = BufferId(self.next);

@@ -3,7 +3,7 @@
 //! Two nodes compare their disk lists as soon as either sees a new connection. Updates are durable
 //! at once. A set starts with a complete list.
 
-use super::node::{node_id, node_index};
+use super::node::node_id;
 use super::world::World;
 use crate::checks::verdict::{Checked, Verdict};
 use millrace::types::NodeId;
@@ -94,15 +94,5 @@ impl World {
             self.peer_down(node, connection)?;
         }
         Ok(())
-    }
-
-    /// The disk that the set accepts for this node, as node `at` knows.
-    pub fn accepted_disk(&self, at: usize, node: usize) -> Option<u64> {
-        let list = &self.nodes[at].standing.membership;
-        let entry = list
-            .members
-            .iter()
-            .find(|entry| node_index(entry.node) == node);
-        entry.map(|entry| entry.disk)
     }
 }

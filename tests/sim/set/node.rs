@@ -55,8 +55,6 @@ pub enum Arrival {
     },
     /// A client's request.
     Request {
-        /// Which client.
-        client: usize,
         /// Its connection.
         connection: ConnectionId,
         /// The number of the request.

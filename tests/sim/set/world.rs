@@ -376,7 +376,6 @@ impl World {
         session.last_arrival_us = at;
         let (node, run, connection) = (session.node, session.run, session.connection);
         let arrival = Arrival::Request {
-            client,
             connection,
             correlation,
             request,

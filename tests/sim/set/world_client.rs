@@ -249,7 +249,6 @@ impl World {
             connection,
             correlation,
             request,
-            ..
         } = &arrival
         else {
             unreachable!("only requests come here");
@@ -460,7 +459,6 @@ impl World {
             Body::ReadOk(ok) => {
                 self.report.reads += u64::from(!payload.is_empty());
                 let answer = ReadAnswer {
-                    node,
                     level,
                     asked,
                     batches: batches_of(payload),
