@@ -1,25 +1,22 @@
-//! Follows a shard from an application on tokio: what is there, then what comes.
+//! Follows a shard from an application on tokio: it reads the stored records, then waits for more.
 //!
 //! ```text
 //! cargo run --release --example consume_tokio -- 127.0.0.1:7200
 //! ```
 
-use millrace::client::driver::tokio::Reader;
-use millrace::client::driver::{ClientError, Message, ReaderConfig};
-use millrace::client::{Failure, Start};
-use millrace::types::Offset;
+use millrace::{Error, Failure, Message, Reader, ReaderConfig, Start};
 
-/// Hands committed records of a shard to `each`, from its first one on, until that says stop.
+/// Passes the committed records of a shard to `each`, oldest first, until it returns false.
 pub async fn consume(
     address: &str,
     shard: u16,
     mut each: impl FnMut(Message) -> bool,
-) -> Result<(), ClientError> {
-    let config = ReaderConfig::new(shard).from_offset(0).follow();
-    let mut reader = Reader::connect([address], &config).await?;
+) -> Result<(), Error> {
+    let config = ReaderConfig::new(shard).follow();
+    let mut reader = Reader::connect(address, &config).await?;
     loop {
         match reader.next_record().await {
-            // Keep the offset with what you make of the record: it is where to go on from.
+            // To continue after a restart, store the offset together with your result.
             Ok(Some(message)) => {
                 if !each(message) {
                     return Ok(());
@@ -27,11 +24,9 @@ pub async fn consume(
             }
             // Only a reader that does not follow comes to an end.
             Ok(None) => return Ok(()),
-            // Retention has passed the reader by: go on where the log begins now.
-            Err(ClientError::Failed(Failure::OutOfRange { offset, start, .. }))
-                if offset < start =>
-            {
-                reader.seek(Start::Offset(Offset(start)));
+            // Retention has trimmed unread records: continue at the oldest one that is left.
+            Err(Error::Failed(Failure::OutOfRange { offset, start, .. })) if offset < start => {
+                reader.seek(Start::First);
             }
             Err(error) => return Err(error),
         }

@@ -4,18 +4,16 @@
 //! cargo run --release --example produce_tokio -- 127.0.0.1:7200
 //! ```
 
-use millrace::client::NewRecord;
-use millrace::client::driver::tokio::Producer;
-use millrace::client::driver::{ClientError, ProducerConfig};
+use millrace::{Error, NewRecord, Producer, ProducerConfig};
 use std::time::Duration;
 
-/// Appends `count` records, those of one sensor in order; how many were acknowledged.
-pub async fn produce(address: &str, count: u32) -> Result<u32, ClientError> {
+/// Appends `count` records, in order for each sensor. Returns how many were acknowledged.
+pub async fn produce(address: &str, count: u32) -> Result<u32, Error> {
     // Any node of the cluster will do: it names the others. The level is the cluster's default.
     let config = ProducerConfig::new().timeout(Duration::from_secs(10));
-    let producer = Producer::connect([address], &config).await?;
+    let producer = Producer::connect(address, &config).await?;
 
-    // `send` waits only while there is no room; what it returns tells how the record ended.
+    // `send` waits only while the producer's buffer is full. Its result is the record's outcome.
     let mut outcomes = Vec::new();
     for number in 0..count {
         let record =
@@ -28,9 +26,9 @@ pub async fn produce(address: &str, count: u32) -> Result<u32, ClientError> {
         match outcome.await {
             Ok(ack) => {
                 acked += 1;
-                println!("shard {} offset {}", ack.shard, ack.offset);
+                println!("{ack}");
             }
-            // It may be in the log, once; the client has tried for the whole time-out.
+            // The record is in the log once or not at all. Retries did not settle it.
             Err(error) if error.is_unknown() => eprintln!("unknown: {error}"),
             Err(error) => eprintln!("not appended: {error}"),
         }

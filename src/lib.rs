@@ -1,44 +1,159 @@
-//! millrace: a replicated log for Linux on bare metal.
+//! The Rust client of millrace, a replicated log for Linux.
 //!
-//! Applications use [`client`]. For the engine, start with `docs/architecture.md`: it draws the
-//! modules, follows one append through the code, and gives the reason for each design decision.
+//! A cluster keeps its records in *shards*. Each shard is an ordered log, and a record's *offset*
+//! is its position there. A [`Producer`] appends records, and a [`Reader`] reads one shard. Both
+//! find the leaders and retry by themselves, and a retry never duplicates a record. They run on
+//! tokio; [`blocking`] has the same client for programs without an async runtime.
+//!
+//! With `default-features = false, features = ["client"]`, a program builds only the client, and
+//! not the server.
+//!
+//! # Append and read
+//!
+//! ```no_run
+//! use futures_lite::StreamExt; // or the one of futures or tokio-stream
+//! use millrace::{NewRecord, Producer, ProducerConfig, Reader, ReaderConfig};
+//!
+//! async fn example() -> millrace::Result<()> {
+//!     let nodes = "10.0.0.1:7200,10.0.0.2:7200";
+//!     let producer = Producer::connect(nodes, &ProducerConfig::new()).await?;
+//!
+//!     // The first await queues the record. The second waits until the cluster has stored it.
+//!     let ack = producer.send("hello".into()).await?.await?;
+//!     println!("stored at {ack}");
+//!
+//!     // Records that are sent without waiting share batches, which is much faster.
+//!     for number in 0..1000 {
+//!         let record = NewRecord::new(format!("reading {number}")).key("sensor-1");
+//!         producer.send(record).await?;
+//!     }
+//!     producer.finish().await?; // fails if any record failed
+//!
+//!     let reader = Reader::connect(nodes, &ReaderConfig::at(&ack).follow()).await?;
+//!     let mut messages = reader.into_stream();
+//!     while let Some(message) = messages.next().await {
+//!         println!("{}", String::from_utf8_lossy(&message?.value));
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! Records with the same key go to the same shard, so they stay in order.
+//!
+//! # Outcomes
+//!
+//! | outcome of a record | meaning |
+//! |---|---|
+//! | an [`Ack`] | It is in the log, and as durable as the producer's [`Level`] says. |
+//! | [`ErrorKind::UnknownOutcome`] | It is in the log once or not at all. |
+//! | any other [`Error`] | It is not in the log. |
+//!
+//! # Where to look next
+//!
+//! | to | use |
+//! |---|---|
+//! | choose durability, compression and timeouts | [`ProducerConfig`] |
+//! | append several records, all or none | [`Producer::transaction`] |
+//! | start at an offset or a time, or after a record | [`ReaderConfig`] |
+//! | read without copying each record | [`Reader::next_batch`] |
+//! | connect with TLS or a token | [`Credentials`] |
+//! | combine the logs of a mesh, where every node takes writes | [`merge`] |
+//!
+//! In the repository, `docs/guide.md` starts a cluster, and `docs/clients.md` describes the client
+//! in full. The server's modules are internal and hidden here. `docs/architecture.md` explains
+//! them.
 
+#[cfg(feature = "client")]
+#[doc(inline)]
+pub use {
+    client::driver::tokio::{Pending, Producer, Reader, Transaction},
+    client::driver::{
+        Ack, Addresses, ClientError as Error, ErrorKind, Message, ProducerConfig, ReaderConfig,
+        ReaderStream, blocking,
+    },
+    client::{Codec, Ends, Failure, NewRecord, RecordBatch, Start, merge, shard_of_key},
+    transport::{Credentials, CredentialsError},
+    types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick},
+    wire::body::{MetadataOk, NodeAddress},
+    wire::code::{Code, Retry},
+    wire::record::Record,
+};
+
+/// The result of a call of the client.
+#[cfg(feature = "client")]
+pub type Result<T, E = Error> = core::result::Result<T, E>;
+
+// The client and the formats.
+#[doc(hidden)]
+pub mod client;
+#[doc(hidden)]
+pub mod limits;
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub mod transport;
+#[doc(hidden)]
+pub mod types;
+#[doc(hidden)]
+pub mod wire;
+
+// The engine, which does no I/O.
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod buffers;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod faults;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod link;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod replica;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod shard;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod star;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod wal;
+
+// The node.
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod admin;
 #[cfg(feature = "node")]
 pub mod atomic_file;
 #[cfg(feature = "node")]
 mod background;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod bucket;
-pub mod buffers;
-pub mod client;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod config;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod datadir;
-pub mod faults;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod forward;
-pub mod limits;
-pub mod link;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod offline;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod reactor;
-pub mod replica;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod runtime;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod security;
-pub mod shard;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod status;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub use status as snapshot;
-pub mod star;
-#[cfg(feature = "client")]
-pub mod transport;
-pub mod types;
-pub mod wal;
-pub mod wire;

@@ -9,7 +9,7 @@ use crate::limits::BATCH_HEADER;
 use crate::types::{ShardId, Time};
 use crate::wire::record::{BatchBuilder, FIELD_MAX, HEADER, Record};
 
-/// A record to be appended.
+/// A record to be appended. Text and bytes convert into a record that has only a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord {
     /// The target shard. If none, the key decides; records without a key go round-robin.
@@ -86,6 +86,23 @@ impl NewRecord {
     }
 }
 
+macro_rules! from_value {
+    ($($value:ty),*) => {$(
+        impl From<$value> for NewRecord {
+            fn from(value: $value) -> NewRecord {
+                NewRecord::new(value)
+            }
+        }
+    )*};
+}
+from_value!(&str, String, &[u8], Vec<u8>);
+
+impl<const N: usize> From<&[u8; N]> for NewRecord {
+    fn from(value: &[u8; N]) -> NewRecord {
+        NewRecord::new(value)
+    }
+}
+
 /// The size limit of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Most {
@@ -110,7 +127,7 @@ impl Most {
     }
 }
 
-/// The shard of a key.
+/// The shard of a key in a cluster of `shards` shards: `crc32(key) % shards`.
 pub fn shard_of_key(key: &[u8], shards: usize) -> ShardId {
     // A cluster has at most 1,024 shards.
     ShardId((crc32fast::hash(key) as usize % shards) as u16)

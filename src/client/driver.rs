@@ -4,6 +4,8 @@
 //! runtime. Both take the settings of `setup.rs` and return the errors of `error.rs`.
 
 #[cfg(feature = "client")]
+mod addresses;
+#[cfg(feature = "client")]
 pub mod blocking;
 #[cfg(feature = "client")]
 mod error;
@@ -14,11 +16,17 @@ mod setup;
 #[cfg(feature = "client")]
 mod socket;
 #[cfg(feature = "client")]
+mod stream;
+#[cfg(feature = "client")]
 pub mod tokio;
 
 #[cfg(feature = "client")]
 pub use crate::transport::{Credentials, CredentialsError};
 #[cfg(feature = "client")]
-pub use error::{ClientError, in_time};
+pub use addresses::Addresses;
+#[cfg(feature = "client")]
+pub use error::{Error as ClientError, ErrorKind, in_time};
 #[cfg(feature = "client")]
 pub use setup::{Ack, Message, ProducerConfig, ReaderConfig};
+#[cfg(feature = "client")]
+pub use stream::ReaderStream;

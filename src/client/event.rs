@@ -76,7 +76,7 @@ pub trait Session {
     fn problem(&self) -> &str;
 }
 
-/// Why a request failed.
+/// Why a request failed, with the details of each case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// A node refused the request, and a retry would not help. A refused record is not in the log.
@@ -154,6 +154,8 @@ impl Failure {
         *self == Failure::Unknown
     }
 }
+
+impl core::error::Error for Failure {}
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

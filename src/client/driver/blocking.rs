@@ -1,22 +1,42 @@
-//! The client for programs without an async runtime: it runs the tokio driver on a thread.
+//! The client for programs without an async runtime.
 //!
-//! Each [`Producer`] and [`Reader`] has one background thread for its sockets and timers
-//! (`blocking/background.rs`). Calls run on the caller's thread and sleep only if they must wait
-//! for the network. They also work inside a tokio runtime, where they block the current worker.
-//! [`Client`] sends single requests to one node.
+//! Each [`Producer`] and [`Reader`] has one background thread for its sockets and timers. Calls run
+//! on the caller's thread and sleep only if they must wait for the network. They also work inside a
+//! tokio runtime, where they block the current worker. Settings, records and errors are the same as
+//! for the tokio client.
+//!
+//! ```no_run
+//! use millrace::blocking::{Producer, Reader};
+//! use millrace::{ProducerConfig, ReaderConfig};
+//!
+//! fn main() -> millrace::Result<()> {
+//!     let producer = Producer::connect("127.0.0.1:7200", &ProducerConfig::new())?;
+//!     let ack = producer.send("hello".into())?.wait()?;
+//!     producer.finish()?;
+//!
+//!     let mut reader = Reader::connect("127.0.0.1:7200", &ReaderConfig::at(&ack))?;
+//!     while let Some(message) = reader.next_record()? {
+//!         println!("{}", String::from_utf8_lossy(&message.value));
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 mod asking;
 mod background;
 
+#[doc(hidden)]
 pub use asking::Client;
 
-use super::setup::seeds;
+use super::addresses::{Addresses, seeds};
+use super::error::Error;
 use super::tokio as driver;
-use super::{Ack, ClientError, Message, ProducerConfig, ReaderConfig};
+use super::{Ack, Message, ProducerConfig, ReaderConfig};
 use crate::client::{Ends, Failure, NewRecord, RecordBatch, Start};
 use crate::wire::body::MetadataOk;
 use background::{Background, wait, wait_until};
-use std::sync::{Mutex, PoisonError};
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The future outcome of one record. Dropping it does not cancel the append.
@@ -30,13 +50,13 @@ impl Pending {
 
     /// Waits for the outcome, at most for the producer's timeout. If [`Pending::poll`] has already
     /// returned the outcome, this call reports it as unknown.
-    pub fn wait(self) -> Result<Ack, ClientError> {
+    pub fn wait(self) -> Result<Ack, Error> {
         let pending = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
         wait(pending.ok_or(Failure::Unknown)?)
     }
 
     /// Returns the outcome if it has arrived, and only once.
-    pub fn poll(&self) -> Option<Result<Ack, ClientError>> {
+    pub fn poll(&self) -> Option<Result<Ack, Error>> {
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let outcome = wait_until(pending.as_mut()?, Some(Instant::now()))?;
         *pending = None;
@@ -44,23 +64,38 @@ impl Pending {
     }
 }
 
-/// Appends records. The records of a shard reach the log in the order of `send`, each once.
-/// Dropping the producer waits until every record has its outcome, as `close` does.
+/// Appends records.
+///
+/// The records of a shard reach the log in the order of `send`, each once. Clones are cheap, and
+/// share connections, batches and limits. Dropping the last clone waits until every record has its
+/// outcome. End with [`finish`](Producer::finish) to learn whether one of them failed.
+#[derive(Clone)]
 pub struct Producer {
     inner: driver::Producer,
+    _closer: Arc<Closer>,
+}
+
+/// Flushes when a producer's last clone is dropped, and then ends the background thread.
+struct Closer {
+    producer: driver::Producer,
     _background: Background,
 }
 
 impl Producer {
-    /// Connects to a cluster through any of the addresses, each `host:port`.
-    pub fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub fn connect<A>(
+        addresses: impl Addresses<A>,
         config: &ProducerConfig,
-    ) -> Result<Producer, ClientError> {
+    ) -> Result<Producer, Error> {
         let seeds = seeds(addresses)?;
         let (inner, _background) =
             Background::start(&seeds, driver::Producer::connect(&seeds, config))?;
-        Ok(Producer { inner, _background })
+        let producer = inner.clone();
+        let _closer = Arc::new(Closer {
+            producer,
+            _background,
+        });
+        Ok(Producer { inner, _closer })
     }
 
     /// The cluster's metadata.
@@ -70,13 +105,13 @@ impl Producer {
 
     /// Adds a record to its batch. Waits while the producer's buffer (`max_held_bytes`) is full. An
     /// error means that the record was not sent.
-    pub fn send(&self, record: NewRecord) -> Result<Pending, ClientError> {
+    pub fn send(&self, record: NewRecord) -> Result<Pending, Error> {
         wait(self.inner.send(record)).map(Pending::new)
     }
 
     /// Changes the labels of the earlier record that has the same key and time as `labels`. An
     /// empty label value removes that label. Waits and fails like [`Producer::send`].
-    pub fn update(&self, labels: NewRecord) -> Result<Pending, ClientError> {
+    pub fn update(&self, labels: NewRecord) -> Result<Pending, Error> {
         wait(self.inner.update(labels)).map(Pending::new)
     }
 
@@ -91,19 +126,38 @@ impl Producer {
         wait(self.inner.flush());
     }
 
-    /// Flushes and closes the connections.
-    pub fn close(self) {}
+    /// Flushes, and closes the connections if this is the last clone. It reports no failure;
+    /// [`finish`](Producer::finish) does.
+    pub fn close(self) {
+        self.flush();
+    }
+
+    /// Like [`close`](Producer::close), but returns the first failure since `connect`.
+    ///
+    /// `Ok` means that every record sent so far, by any clone, is acknowledged. It makes no
+    /// difference whether a record's [`Pending`] was waited for or dropped. An error that `send`
+    /// itself returned is not repeated.
+    pub fn finish(self) -> Result<(), Error> {
+        wait(self.inner.finish())
+    }
 }
 
-impl Drop for Producer {
+impl fmt::Debug for Producer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
+
+impl Drop for Closer {
     fn drop(&mut self) {
-        self.flush();
+        wait(self.producer.flush());
     }
 }
 
 /// Records that are appended to one shard as one batch: all or none, once, at consecutive offsets.
 /// Nothing is sent before `commit` or `send`, so dropping a transaction aborts it.
 #[must_use = "a transaction sends nothing until `commit` or `send`"]
+#[derive(Debug)]
 pub struct Transaction<'a>(driver::Transaction<'a>);
 
 impl Transaction<'_> {
@@ -113,14 +167,14 @@ impl Transaction<'_> {
     }
 
     /// Sends the records and waits for their outcome. The ack is that of the first record.
-    pub fn commit(self) -> Result<Ack, ClientError> {
+    pub fn commit(self) -> Result<Ack, Error> {
         wait(self.0.commit())
     }
 
     /// Queues the records without waiting for their outcome. Waits only while the producer's buffer
     /// is full. An error means that nothing was sent: for example, the transaction is empty or does
     /// not fit one batch.
-    pub fn send(self) -> Result<Pending, ClientError> {
+    pub fn send(self) -> Result<Pending, Error> {
         wait(self.0.send()).map(Pending::new)
     }
 }
@@ -132,11 +186,11 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Connects to a cluster through any of the addresses, each `host:port`.
-    pub fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub fn connect<A>(
+        addresses: impl Addresses<A>,
         config: &ReaderConfig,
-    ) -> Result<Reader, ClientError> {
+    ) -> Result<Reader, Error> {
         let seeds = seeds(addresses)?;
         let (inner, _background) =
             Background::start(&seeds, driver::Reader::connect(&seeds, config))?;
@@ -151,21 +205,18 @@ impl Reader {
     /// The next batch. At the end of the log, a reader with `follow` set waits. Any other reader
     /// returns `None`, and a later call continues from there. Do not mix with `next_record`, which
     /// buffers the rest of its batch.
-    pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, ClientError> {
+    pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, Error> {
         wait(self.inner.next_batch())
     }
 
     /// As `next_batch`, but also returns none if no batch arrives within `most`.
-    pub fn next_batch_within(
-        &mut self,
-        most: Duration,
-    ) -> Result<Option<RecordBatch>, ClientError> {
+    pub fn next_batch_within(&mut self, most: Duration) -> Result<Option<RecordBatch>, Error> {
         let deadline = Instant::now().checked_add(most);
         wait_until(self.inner.next_batch(), deadline).unwrap_or(Ok(None))
     }
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
-    pub fn next_record(&mut self) -> Result<Option<Message>, ClientError> {
+    pub fn next_record(&mut self) -> Result<Option<Message>, Error> {
         wait(self.inner.next_record())
     }
 
@@ -178,5 +229,11 @@ impl Reader {
     /// Continues from another position. Call it after `Truncated` and `OutOfRange`.
     pub fn seek(&mut self, start: Start) {
         self.inner.seek(start);
+    }
+}
+
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
     }
 }

@@ -1,15 +1,20 @@
 //! The errors of the client.
 //!
-//! Each text names a fix. [`ClientError::is_unknown`] tells whether an append may have succeeded.
+//! Each text names a fix. [`Error::kind`] sorts the errors by what a program can do about them.
+//! Programs match [`Error`] and [`Failure`] without a wildcard, so a new error is a new [`Code`].
 
+use super::CredentialsError;
 use crate::client::Failure;
+use crate::wire::code::{Code, Retry};
 use std::io;
 use std::time::Duration;
-use thiserror::Error;
 
 /// Why a client could not do what it was asked.
-#[derive(Debug, Error)]
-pub enum ClientError {
+///
+/// Its text names the cause and the fix. Match on [`Error::kind`] to handle it. The variants have
+/// the details.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
     /// A failure reported by the cluster or by the client session.
     #[error("{0}")]
     Failed(Failure),
@@ -37,6 +42,80 @@ pub enum ClientError {
     Setting(&'static str, &'static str, &'static str),
 }
 
+/// The class of an [`Error`]. A record that failed is not in the log, unless the kind is
+/// [`UnknownOutcome`](ErrorKind::UnknownOutcome).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// No node answered or accepted the request in time. A retry may succeed.
+    Unavailable,
+    /// The record is in the log once or not at all. Sending it again may duplicate it.
+    UnknownOutcome,
+    /// An address, a setting, a credentials file or a request is not valid.
+    InvalidInput,
+    /// The record, its key, a label or the transaction is too large.
+    TooLarge,
+    /// The cluster has no such shard or origin.
+    NotFound,
+    /// The node requires TLS, or does not accept the token or the certificate.
+    Unauthenticated,
+    /// The access rules do not allow the request.
+    PermissionDenied,
+    /// The log has reached its size limit, or the disk is full.
+    LogFull,
+    /// The offset is below the log start or beyond the log end.
+    OutOfRange,
+    /// Records that the reader has returned are no longer in the log.
+    Truncated,
+    /// A batch cannot be decoded.
+    Damaged,
+    /// The record was not sent, because an earlier one failed and `stop_at_failure` is set.
+    Stopped,
+    /// The other side speaks another protocol, or another version of it.
+    Unsupported,
+    /// Any other refusal. A later version may give it a kind of its own.
+    Other,
+}
+
+impl ErrorKind {
+    fn of_failure(failure: &Failure) -> ErrorKind {
+        match failure {
+            Failure::Refused { code, .. } => code.map_or(ErrorKind::Other, ErrorKind::of_code),
+            Failure::NotTaken { code, .. } if *code == Some(Code::NoSpace) => ErrorKind::LogFull,
+            Failure::NotTaken { .. } => ErrorKind::Unavailable,
+            Failure::Unknown => ErrorKind::UnknownOutcome,
+            Failure::TooLarge { .. } | Failure::FieldTooLong => ErrorKind::TooLarge,
+            Failure::NoSuchShard { .. } => ErrorKind::NotFound,
+            Failure::Stopped => ErrorKind::Stopped,
+            Failure::OtherCluster { .. } => ErrorKind::InvalidInput,
+            Failure::Truncated { .. } => ErrorKind::Truncated,
+            Failure::OutOfRange { .. } => ErrorKind::OutOfRange,
+            Failure::Damaged { .. } => ErrorKind::Damaged,
+        }
+    }
+
+    fn of_code(code: Code) -> ErrorKind {
+        use Code::*;
+        match code {
+            BadBatch | EmptyBatch | UnknownLevel => ErrorKind::InvalidInput,
+            TooLarge => ErrorKind::TooLarge,
+            UnknownLog => ErrorKind::NotFound,
+            TlsRequired | WrongToken | WrongCertificate => ErrorKind::Unauthenticated,
+            NoRights | NoAppendRight | NoReadRight | NoStatusRight | NoControlRight
+            | NoMirrorRight => ErrorKind::PermissionDenied,
+            RetentionFull | NoSpace => ErrorKind::LogFull,
+            OutOfRange => ErrorKind::OutOfRange,
+            Truncated => ErrorKind::Truncated,
+            Unsupported | WrongVersion => ErrorKind::Unsupported,
+            _ => match code.retry() {
+                Retry::Later | Retry::Elsewhere => ErrorKind::Unavailable,
+                Retry::UnknownOutcome => ErrorKind::UnknownOutcome,
+                Retry::Final => ErrorKind::Other,
+            },
+        }
+    }
+}
+
 /// The general fix, unless the problem names its own.
 fn unless_fixed(problem: &impl ToString, fix: &str) -> String {
     if problem.to_string().contains("; fix: ") {
@@ -56,15 +135,35 @@ pub fn in_time(error: io::Error, most: Duration) -> io::Error {
     }
 }
 
-impl From<Failure> for ClientError {
-    fn from(failure: Failure) -> ClientError {
-        ClientError::Failed(failure)
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        Error::Failed(failure)
     }
 }
 
-impl ClientError {
+impl From<CredentialsError> for Error {
+    fn from(error: CredentialsError) -> Error {
+        let error = io::Error::new(io::ErrorKind::InvalidInput, error);
+        Error::Io("credentials".to_owned(), error)
+    }
+}
+
+impl Error {
+    /// The class of this error.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Error::Failed(failure) => ErrorKind::of_failure(failure),
+            Error::Io(_, error) if error.kind() == io::ErrorKind::InvalidInput => {
+                ErrorKind::InvalidInput
+            }
+            Error::NoNode { .. } | Error::Io(..) => ErrorKind::Unavailable,
+            Error::Protocol(..) => ErrorKind::Unsupported,
+            Error::Setting(..) => ErrorKind::InvalidInput,
+        }
+    }
+
     /// Whether the request may have taken effect despite the error.
     pub fn is_unknown(&self) -> bool {
-        matches!(self, ClientError::Failed(failure) if failure.is_unknown())
+        matches!(self, Error::Failed(failure) if failure.is_unknown())
     }
 }

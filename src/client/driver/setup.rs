@@ -2,9 +2,11 @@
 //!
 //! The blocking client and the tokio client share them.
 
-use super::{ClientError, Credentials};
+use super::Credentials;
+use super::error::Error;
 use crate::client::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, RecordBatch, Start};
 use crate::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
+use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +22,12 @@ pub struct Ack {
     pub offset: Offset,
     /// The offset of the first record of its batch.
     pub batch: Offset,
+}
+
+impl fmt::Display for Ack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "shard {} offset {}", self.shard, self.offset)
+    }
 }
 
 /// One record as read.
@@ -58,14 +66,14 @@ pub(super) fn messages(batch: &RecordBatch) -> impl Iterator<Item = Message> {
 }
 
 /// Checks a label update: it needs the key and time of the record to change, and has no value.
-pub(super) fn check_update(update: &NewRecord) -> Result<(), ClientError> {
+pub(super) fn check_update(update: &NewRecord) -> Result<(), Error> {
     let names_record = !update.key.is_empty() && update.timestamp_us.is_some();
     if names_record && !update.labels.is_empty() && update.value.is_empty() {
         return Ok(());
     }
     let rule = "it needs the key and the time of a record, and labels; it has no value";
     let fix = "read the record for its time, or send a new one";
-    Err(ClientError::Setting("update", rule, fix))
+    Err(Error::Setting("update", rule, fix))
 }
 
 /// How a producer works. Every setting has a default; durations are rounded to microseconds.
@@ -171,12 +179,12 @@ impl ProducerConfig {
     }
 
     /// The settings for a new session, with a fresh producer id.
-    pub(super) fn options(&self) -> Result<ProducerOptions, ClientError> {
+    pub(super) fn options(&self) -> Result<ProducerOptions, Error> {
         let options = ProducerOptions {
             producer_id: random_id(),
             ..self.options.clone()
         };
-        let wrong = |key, rule, fix| Err(ClientError::Setting(key, rule, fix));
+        let wrong = |key, rule, fix| Err(Error::Setting(key, rule, fix));
         if options.max_batch_records == 0 {
             return wrong("max_batch_records", "must not be 0", "name at least 1");
         }
@@ -214,6 +222,18 @@ impl ReaderConfig {
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
+    }
+
+    /// Reads the shard of `ack`, from the acknowledged record on.
+    pub fn at(ack: &Ack) -> ReaderConfig {
+        ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0)
+    }
+
+    /// Reads the shard of `message`, from the next record on. If the log has dropped `message`,
+    /// reading fails with `Truncated`. In a mesh, also set the [`origin`](Self::origin) again.
+    pub fn after(message: &Message) -> ReaderConfig {
+        let next = message.offset.0.saturating_add(1);
+        ReaderConfig::new(message.shard.0).resume(next, message.epoch)
     }
 
     /// Begin at this offset.
@@ -291,18 +311,6 @@ impl ReaderConfig {
         self.connect_timeout = timeout;
         self
     }
-}
-
-/// Collects the seeds: the bootstrap addresses through which a session finds its cluster.
-pub(super) fn seeds<A: Into<String>>(
-    seeds: impl IntoIterator<Item = A>,
-) -> Result<Vec<String>, ClientError> {
-    let seeds: Vec<String> = seeds.into_iter().map(Into::into).collect();
-    if seeds.is_empty() {
-        let fix = "name at least one host:port";
-        return Err(ClientError::Setting("seeds", "there is no address", fix));
-    }
-    Ok(seeds)
 }
 
 /// The wall-clock time at start plus the monotonic time since then.

@@ -4,10 +4,12 @@
 //! the session under a lock that is never held across an await. Connect inside a runtime with I/O
 //! and time enabled. `producing.rs` and `reading.rs` make all decisions.
 
+use super::addresses::{Addresses, seeds};
+use super::error::Error;
 use super::frames::{Frames, READ_BYTES};
-use super::setup::{Clock, check_update, messages, seeds};
+use super::setup::{Clock, check_update, messages};
 use super::socket::Socket;
-use super::{Ack, ClientError, Credentials, Message, ProducerConfig, ReaderConfig};
+use super::{Ack, Credentials, Message, ProducerConfig, ReaderConfig, ReaderStream};
 use crate::client::{
     Action, Ends, Event, Failure, NewRecord, Next, Producing, Reading, RecordBatch, Session, Start,
 };
@@ -15,6 +17,7 @@ use crate::types::{ConnectionId, Offset, ShardId, Time};
 use crate::wire::body::MetadataOk;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,13 +32,14 @@ type Outgoing = (Vec<u8>, Bytes);
 
 /// What the driver needs from a session beyond `Session`: delivering outcomes after each event.
 trait Machine: Session + Send + 'static {
-    fn settle(&mut self);
+    /// Delivers the outcomes, and notes the first failure among them.
+    fn settle(&mut self, first_failure: &mut Option<Failure>);
     /// Whether no record waits for its outcome.
     fn is_idle(&self) -> bool;
 }
 
 impl Machine for Reading {
-    fn settle(&mut self) {}
+    fn settle(&mut self, _: &mut Option<Failure>) {}
 
     fn is_idle(&self) -> bool {
         true
@@ -43,8 +47,11 @@ impl Machine for Reading {
 }
 
 impl Machine for Producing<Token> {
-    fn settle(&mut self) {
+    fn settle(&mut self, first_failure: &mut Option<Failure>) {
         while let Some(done) = self.poll_done() {
+            if let Err(failure) = &done.outcome {
+                first_failure.get_or_insert_with(|| failure.clone());
+            }
             for (token, number) in done.tokens.into_iter().zip(0..) {
                 // The send fails only if the application dropped its `Pending`.
                 let _ = token.send(done.outcome.clone().map(|batch| Ack {
@@ -71,7 +78,9 @@ struct Core<S> {
     links: BTreeMap<ConnectionId, Link>,
     /// The deadline that the timer task sleeps until.
     timer_at: Option<Time>,
-    /// The application dropped its handle. The session ends once no outcome is pending.
+    /// The first outcome of a record that was not an ack.
+    first_failure: Option<Failure>,
+    /// The application dropped its last handle. The session ends once no outcome is pending.
     dropped: bool,
     closed: bool,
 }
@@ -83,6 +92,8 @@ struct Engine<S> {
     /// Signals that the next deadline may be earlier, or that the session has ended.
     timer: Notify,
     clock: Clock,
+    /// The addresses that the application gave.
+    seeds: String,
     credentials: Credentials,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
     runtime: Handle,
@@ -95,11 +106,12 @@ impl<S: Machine> Engine<S> {
         seeds: &str,
         timeout: Duration,
         credentials: &Credentials,
-    ) -> Result<Arc<Engine<S>>, ClientError> {
+    ) -> Result<Arc<Engine<S>>, Error> {
         let core = Core {
             session,
             links: BTreeMap::new(),
             timer_at: None,
+            first_failure: None,
             dropped: false,
             closed: false,
         };
@@ -108,6 +120,7 @@ impl<S: Machine> Engine<S> {
             changed: Notify::new(),
             timer: Notify::new(),
             clock: Clock::new(),
+            seeds: seeds.to_owned(),
             credentials: credentials.clone(),
             runtime: Handle::current(),
         });
@@ -115,13 +128,13 @@ impl<S: Machine> Engine<S> {
         tokio::spawn(Arc::clone(&engine).keep_time());
         let known = engine.until(|core| {
             if let Some(failure) = core.session.fatal() {
-                return Some(Err(ClientError::Failed(failure.clone())));
+                return Some(Err(Error::Failed(failure.clone())));
             }
             core.session.cluster().map(|_| Ok(()))
         });
         let known = tokio::time::timeout(timeout, known).await;
         let known = known.unwrap_or_else(|_| {
-            Err(ClientError::NoNode {
+            Err(Error::NoNode {
                 seeds: seeds.to_owned(),
                 waited_ms: timeout.as_millis(),
                 problem: engine.lock().session.problem().to_owned(),
@@ -191,7 +204,7 @@ impl<S: Machine> Engine<S> {
                 Action::Close(connection) => core.close(connection),
             }
         }
-        core.session.settle();
+        core.session.settle(&mut core.first_failure);
         if core.dropped && core.session.is_idle() {
             self.shut(core);
         }
@@ -304,7 +317,7 @@ impl<S> Core<S> {
 pub struct Pending(oneshot::Receiver<Result<Ack, Failure>>);
 
 impl Future for Pending {
-    type Output = Result<Ack, ClientError>;
+    type Output = Result<Ack, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         // A dropped sender means that the runtime shut down: the outcome is unknown.
@@ -313,25 +326,34 @@ impl Future for Pending {
     }
 }
 
-/// Appends records. The records of a shard reach the log in the order of `send`, each once. A
-/// dropped producer runs in the background until every record has its outcome or the runtime shuts
-/// down. `close` waits for the outcomes.
+/// Appends records, on tokio.
+///
+/// The records of a shard reach the log in the order of `send`, each once. Clones are cheap, and
+/// share connections, batches and limits. After the last clone is dropped, the producer runs in the
+/// background until every record has its outcome or the runtime shuts down. So end with
+/// [`finish`](Producer::finish), which waits for the outcomes.
+#[derive(Clone)]
 pub struct Producer {
     engine: Arc<Engine<Producing<Token>>>,
+    _closer: Arc<Closer>,
 }
 
+/// Closes a producer's session when its last clone is dropped.
+struct Closer(Arc<Engine<Producing<Token>>>);
+
 impl Producer {
-    /// Connects to a cluster through any of the addresses, each `host:port`.
-    pub async fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub async fn connect<A>(
+        addresses: impl Addresses<A>,
         config: &ProducerConfig,
-    ) -> Result<Producer, ClientError> {
+    ) -> Result<Producer, Error> {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
         let session = Producing::new(seeds, config.options()?);
         let engine =
             Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
-        Ok(Producer { engine })
+        let _closer = Arc::new(Closer(Arc::clone(&engine)));
+        Ok(Producer { engine, _closer })
     }
 
     /// The cluster's metadata.
@@ -340,8 +362,8 @@ impl Producer {
     }
 
     /// Adds a record to its batch. Waits while the producer's buffer (`max_held_bytes`) is full. An
-    /// error means that the record was not sent.
-    pub async fn send(&self, record: NewRecord) -> Result<Pending, ClientError> {
+    /// error means that the record was not sent. Await the [`Pending`] for the record's [`Ack`].
+    pub async fn send(&self, record: NewRecord) -> Result<Pending, Error> {
         self.give(record.encoded_len(), |session, now, token| {
             session.push(now, &record, token)
         })
@@ -350,7 +372,7 @@ impl Producer {
 
     /// Changes the labels of the earlier record that has the same key and time as `labels`. An
     /// empty label value removes that label. Waits and fails like [`Producer::send`].
-    pub async fn update(&self, labels: NewRecord) -> Result<Pending, ClientError> {
+    pub async fn update(&self, labels: NewRecord) -> Result<Pending, Error> {
         check_update(&labels)?;
         self.give(labels.encoded_len(), |session, now, token| {
             session.push_update(now, &labels, token)
@@ -372,7 +394,7 @@ impl Producer {
         &self,
         bytes: usize,
         push: impl Fn(&mut Producing<Token>, Time, Token) -> Result<(), Failure>,
-    ) -> Result<Pending, ClientError> {
+    ) -> Result<Pending, Error> {
         let (token, outcome) = oneshot::channel();
         let mut token = Some(token);
         let engine = &self.engine;
@@ -403,21 +425,42 @@ impl Producer {
         self.engine.until(flushed).await;
     }
 
-    /// Flushes and closes the connections.
+    /// Flushes, and closes the connections if this is the last clone. It reports no failure;
+    /// [`finish`](Producer::finish) does.
     pub async fn close(self) {
         self.flush().await;
     }
+
+    /// Like [`close`](Producer::close), but returns the first failure since `connect`.
+    ///
+    /// `Ok` means that every record sent so far, by any clone, is acknowledged. It makes no
+    /// difference whether a record's [`Pending`] was awaited or dropped. An error that `send`
+    /// itself returned is not repeated.
+    pub async fn finish(self) -> Result<(), Error> {
+        self.flush().await;
+        let failure = self.engine.lock().first_failure.clone();
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
+    }
 }
 
-impl Drop for Producer {
+impl fmt::Debug for Producer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Producer")
+            .field("addresses", &self.engine.seeds)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Closer {
     fn drop(&mut self) {
-        let mut core = self.engine.lock();
+        let engine = &self.0;
+        let mut core = engine.lock();
         core.dropped = true;
         if core.session.is_idle() {
-            self.engine.shut(&mut core);
+            engine.shut(&mut core);
         } else {
-            core.session.flush(self.engine.clock.now());
-            self.engine.act(&mut core);
+            core.session.flush(engine.clock.now());
+            engine.act(&mut core);
         }
     }
 }
@@ -425,6 +468,7 @@ impl Drop for Producer {
 /// Records that are appended to one shard as one batch: all or none, once, at consecutive offsets.
 /// Nothing is sent before `commit` or `send`, so dropping a transaction aborts it.
 #[must_use = "a transaction sends nothing until `commit` or `send`"]
+#[derive(Debug)]
 pub struct Transaction<'a> {
     producer: &'a Producer,
     shard: ShardId,
@@ -438,14 +482,14 @@ impl Transaction<'_> {
     }
 
     /// Sends the records and waits for their outcome. The ack is that of the first record.
-    pub async fn commit(self) -> Result<Ack, ClientError> {
+    pub async fn commit(self) -> Result<Ack, Error> {
         self.send().await?.await
     }
 
     /// Queues the records without waiting for their outcome. Waits only while the producer's buffer
     /// is full. An error means that nothing was sent: for example, the transaction is empty or does
     /// not fit one batch.
-    pub async fn send(self) -> Result<Pending, ClientError> {
+    pub async fn send(self) -> Result<Pending, Error> {
         let Transaction {
             producer,
             shard,
@@ -454,7 +498,7 @@ impl Transaction<'_> {
         if records.iter().any(|it| it.shard.unwrap_or(shard) != shard) {
             let rule = "one of its records names another shard";
             let fix = "use one transaction for each shard";
-            return Err(ClientError::Setting("transaction", rule, fix));
+            return Err(Error::Setting("transaction", rule, fix));
         }
         let engine = &producer.engine;
         let bytes = engine.lock().session.check_transaction(shard, &records)?;
@@ -465,18 +509,18 @@ impl Transaction<'_> {
     }
 }
 
-/// Reads one shard, forward only.
+/// Reads one shard, forward only, on tokio.
 pub struct Reader {
     engine: Arc<Engine<Reading>>,
     messages: VecDeque<Message>,
 }
 
 impl Reader {
-    /// Connects to a cluster through any of the addresses, each `host:port`.
-    pub async fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub async fn connect<A>(
+        addresses: impl Addresses<A>,
         config: &ReaderConfig,
-    ) -> Result<Reader, ClientError> {
+    ) -> Result<Reader, Error> {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
         let session = Reading::new(seeds, config.options.clone()).after(config.last_epoch);
@@ -496,7 +540,7 @@ impl Reader {
     /// The next batch. At the end of the log, a reader with `follow` set waits. Any other reader
     /// returns `None`, and a later call continues from there. Cancelling a call loses no batch. Do
     /// not mix with `next_record`, which buffers the rest of its batch.
-    pub async fn next_batch(&mut self) -> Result<Option<RecordBatch>, ClientError> {
+    pub async fn next_batch(&mut self) -> Result<Option<RecordBatch>, Error> {
         let engine = &self.engine;
         {
             let mut core = engine.lock();
@@ -518,7 +562,7 @@ impl Reader {
     }
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
-    pub async fn next_record(&mut self) -> Result<Option<Message>, ClientError> {
+    pub async fn next_record(&mut self) -> Result<Option<Message>, Error> {
         while self.messages.is_empty() {
             match self.next_batch().await? {
                 Some(batch) => self.messages.extend(messages(&batch)),
@@ -526,6 +570,11 @@ impl Reader {
             }
         }
         Ok(self.messages.pop_front())
+    }
+
+    /// The remaining records as a `Stream`.
+    pub fn into_stream(mut self) -> ReaderStream {
+        ReaderStream::new(std::mem::take(&mut self.messages), self)
     }
 
     /// Where the log ended when the reader last reached its end. None before that, or if the node
@@ -538,6 +587,14 @@ impl Reader {
     pub fn seek(&mut self, start: Start) {
         self.messages.clear();
         self.engine.lock().session.seek(start);
+    }
+}
+
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reader")
+            .field("addresses", &self.engine.seeds)
+            .finish_non_exhaustive()
     }
 }
 

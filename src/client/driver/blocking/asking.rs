@@ -3,9 +3,10 @@
 //! It needs no session and no thread: it uses one socket and never retries.
 
 use crate::client::Failure;
+use crate::client::driver::error::Error;
 use crate::client::driver::frames::{Frames, READ_BYTES};
 use crate::client::driver::setup::CONNECT_TIMEOUT;
-use crate::client::driver::{ClientError, Credentials, in_time};
+use crate::client::driver::{Credentials, in_time};
 use crate::transport::Stream;
 use crate::types::{BlockNo, LogId};
 use crate::wire::body::{Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Star, Status};
@@ -25,19 +26,19 @@ pub struct Client {
 
 impl Client {
     /// Connects to a node.
-    pub fn connect(address: &str) -> Result<Client, ClientError> {
+    pub fn connect(address: &str) -> Result<Client, Error> {
         Client::connect_with(address, &Credentials::default())
     }
 
     /// Connects to a node that needs TLS or a token.
-    pub fn connect_with(address: &str, credentials: &Credentials) -> Result<Client, ClientError> {
-        let fail = |error| ClientError::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
+    pub fn connect_with(address: &str, credentials: &Credentials) -> Result<Client, Error> {
+        let fail = |error| Error::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
         let mut stream = credentials.open(address, CONNECT_TIMEOUT).map_err(fail)?;
         let question = Body::from(Metadata { protocol: PROTOCOL });
         let (body, _) = ask(&mut stream, address, 1, LogId::default(), &question)?;
         let Body::MetadataOk(cluster) = body else {
             let what = "no answer to Metadata";
-            return Err(ClientError::Protocol(address.to_owned(), what));
+            return Err(Error::Protocol(address.to_owned(), what));
         };
         Ok(Client {
             stream,
@@ -53,10 +54,10 @@ impl Client {
     }
 
     /// The status of the node, as JSON.
-    pub fn status(&mut self) -> Result<String, ClientError> {
+    pub fn status(&mut self) -> Result<String, Error> {
         self.asked += 1;
         let question = Body::from(Status {});
-        let bad = |what| ClientError::Protocol(self.address.clone(), what);
+        let bad = |what| Error::Protocol(self.address.clone(), what);
         match ask(
             &mut self.stream,
             &self.address,
@@ -73,16 +74,13 @@ impl Client {
 
     /// The newest star topology that the node knows. `None` if its cluster is in no star, or if its
     /// release does not support stars.
-    pub fn topology(&mut self) -> Result<Option<Topology>, ClientError> {
+    pub fn topology(&mut self) -> Result<Option<Topology>, Error> {
         self.asked += 1;
         let (log, question) = (LogId::default(), Body::from(Star {}));
         match ask(&mut self.stream, &self.address, self.asked, log, &question) {
             Ok((Body::StarOk(ok), _)) => Ok(ok.topology),
-            Ok(_) => Err(ClientError::Protocol(
-                self.address.clone(),
-                "no answer to Star",
-            )),
-            Err(ClientError::Failed(Failure::Refused {
+            Ok(_) => Err(Error::Protocol(self.address.clone(), "no answer to Star")),
+            Err(Error::Failed(Failure::Refused {
                 code: Some(Code::Unsupported),
                 ..
             })) => Ok(None),
@@ -98,15 +96,12 @@ impl Client {
         log: LogId,
         first: BlockNo,
         max_bytes: u32,
-    ) -> Result<(BlocksOk, Bytes), ClientError> {
+    ) -> Result<(BlocksOk, Bytes), Error> {
         self.asked += 1;
         let question = Body::from(Blocks { first, max_bytes });
         match ask(&mut self.stream, &self.address, self.asked, log, &question)? {
             (Body::BlocksOk(ok), payload) => Ok((ok, payload)),
-            _ => Err(ClientError::Protocol(
-                self.address.clone(),
-                "no answer to Blocks",
-            )),
+            _ => Err(Error::Protocol(self.address.clone(), "no answer to Blocks")),
         }
     }
 }
@@ -118,16 +113,16 @@ fn ask(
     number: u64,
     log: LogId,
     question: &Body,
-) -> Result<(Body, Bytes), ClientError> {
-    let fail = |error| ClientError::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
+) -> Result<(Body, Bytes), Error> {
+    let fail = |error| Error::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
     let head = question.encode(number, log, 0);
     stream.write_all(&head).map_err(fail)?;
     let (mut frames, mut bytes) = (Frames::default(), vec![0; READ_BYTES]);
     loop {
-        let bad = |what| ClientError::Protocol(address.to_owned(), what);
+        let bad = |what| Error::Protocol(address.to_owned(), what);
         if let Some((_, body, payload)) = frames.next().map_err(bad)? {
             return match body {
-                Body::Error(error) => Err(ClientError::Failed(Failure::Refused {
+                Body::Error(error) => Err(Error::Failed(Failure::Refused {
                     code: Code::from_number(error.code),
                     details: [error.detail, error.detail_two],
                 })),

@@ -4,7 +4,7 @@
 //! arrived, or adding a record to a batch, costs no thread switch. tokio's `block_on` is not used
 //! for this because it panics inside another runtime.
 
-use crate::client::driver::ClientError;
+use crate::client::driver::error::Error;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -25,9 +25,9 @@ impl Background {
     /// Starts the thread and waits for `connect`, whose tasks run there.
     pub(super) fn start<T>(
         seeds: &[String],
-        connect: impl Future<Output = Result<T, ClientError>>,
-    ) -> Result<(T, Background), ClientError> {
-        let failed = |error| ClientError::Io(seeds.join(", "), error);
+        connect: impl Future<Output = Result<T, Error>>,
+    ) -> Result<(T, Background), Error> {
+        let failed = |error| Error::Io(seeds.join(", "), error);
         let (runtime, background) = Background::spawn().map_err(failed)?;
         let _entered = runtime.enter();
         Ok((wait(connect)?, background))
