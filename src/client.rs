@@ -4,15 +4,17 @@
 //! deduplicated, so a record is in the log once or not at all. [`Reading`] reads one shard.
 //! [`merge`] combines the logs of several writing nodes into one application state.
 //!
-//! Applications start at [`driver`]. To follow a record, read `producing.rs`, `batching.rs`,
-//! `lane.rs` and `hub.rs`. `scouts.rs` moves a session between the clusters of a star (a primary
-//! cluster and the secondary clusters that mirror it).
+//! Applications use the [`driver`], which the crate root exports. To follow a record, read
+//! `producing.rs`, `batching.rs`, `lane.rs` and `hub.rs`. `scouts.rs` moves a session between the
+//! clusters of a star (a primary cluster and the secondary clusters that mirror it).
 
 mod batching;
 pub mod codec;
 pub mod driver;
 mod event;
 mod hub;
+#[cfg(feature = "node")]
+pub mod json;
 mod lane;
 pub mod merge;
 mod outbox;

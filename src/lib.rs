@@ -124,6 +124,7 @@ pub mod wal;
 #[doc(hidden)]
 pub mod admin;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod atomic_file;
 #[cfg(feature = "node")]
 mod background;

@@ -1,10 +1,10 @@
 //! `millrace append`: appends each line of standard input as one record, in order and only once.
 //!
-//! A batch closes when it is full or no line arrives within the linger time. Offsets follow the
-//! order of the lines, without gaps: after the first failed or unknown line nothing more is sent,
-//! and the remaining input counts as failed. A signal stops the reading and gives batches in flight
-//! a moment to finish. The client library does the batching and retries; `lines.rs` reads the
-//! input.
+//! A batch closes when it is full or no line arrives within the linger time. A shard's offsets
+//! follow the order of the lines, without gaps: after the first failed or unknown line nothing more
+//! is sent, and the remaining input counts as failed. A signal stops the reading and gives batches
+//! in flight a moment to finish. The client library does the batching and retries; `lines.rs` reads
+//! the input, and `client/json.rs` parses it for `--format json`.
 
 use super::credentials::credentials;
 use super::lines::{Line, Lines, Next};
@@ -13,8 +13,9 @@ use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::driver::blocking::{Pending, Producer};
 use millrace::client::driver::{Ack, ClientError, ProducerConfig};
+use millrace::client::json::{self, BadLine};
 use millrace::client::{Codec, Failure as Refused, NewRecord};
-use millrace::types::{Level, whole};
+use millrace::types::{Level, ShardId, whole};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::VecDeque;
@@ -41,10 +42,13 @@ const REST: Duration = Duration::from_secs(1);
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// The shard.
-    #[arg(long, default_value_t = 0, value_parser = whole(0, u16::MAX))]
-    shard: u16,
-    /// The key of all records. Its hash selects the shard.
+    /// The shard of all records; default: the shard of a record's key, or 0 without a key.
+    #[arg(long, value_parser = whole(0, u16::MAX))]
+    shard: Option<u16>,
+    /// What a line holds.
+    #[arg(long, value_enum, default_value_t = Format::Raw)]
+    format: Format,
+    /// The key of all records that have none of their own. Its hash selects the shard.
     #[arg(long, conflicts_with = "shard")]
     key: Option<String>,
     /// A label for all records; repeat the option for each label.
@@ -68,6 +72,39 @@ pub(super) struct Arguments {
     /// Maximum batches in flight; never more than 5 for one shard.
     #[arg(long, default_value_t = 8, value_parser = whole(1_u32, 64))]
     in_flight: u32,
+}
+
+impl Arguments {
+    /// The record of an input line. A blank line of JSON has none.
+    fn record(&self, line: Vec<u8>) -> Result<Option<NewRecord>, BadLine> {
+        let record = match self.format {
+            Format::Raw => Some(NewRecord::new(line)),
+            Format::Json => json::parse(&line)?,
+        };
+        let Some(mut record) = record else {
+            return Ok(None);
+        };
+        if let Some(key) = &self.key
+            && record.key.is_empty()
+        {
+            record = record.key(key.as_bytes());
+        }
+        for (name, value) in &self.labels {
+            record = record.label(name.as_bytes(), value.as_bytes());
+        }
+        let unkeyed = (record.key.is_empty() && self.key.is_none()).then_some(ShardId(0));
+        record.shard = self.shard.map(ShardId).or(record.shard).or(unkeyed);
+        Ok(Some(record))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// The value of a record.
+    Raw,
+    /// An object as `read --format json` prints it: value, and optionally key, labels, timestamp
+    /// and shard.
+    Json,
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -131,6 +168,12 @@ impl Counts {
         }
     }
 
+    /// Counts a line that was not sent.
+    fn refuse(&mut self, why: String) {
+        self.failed += 1;
+        self.why.get_or_insert(why);
+    }
+
     fn any_bad(&self) -> bool {
         self.failed + self.unknown > 0 || self.why.is_some()
     }
@@ -151,13 +194,18 @@ impl Counts {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let producer = Producer::connect(arguments.nodes.addresses.clone(), &config(arguments)?)?;
     let shards = producer.cluster().leaders.len();
-    if usize::from(arguments.shard) >= shards {
-        let shard = arguments.shard;
+    if let Some(shard) = arguments.shard
+        && usize::from(shard) >= shards
+    {
         let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));
     }
-    // A line longer than the batch limit can never be sent, so it need not be read in full.
-    let most = producer.cluster().max_batch_bytes as usize;
+    // A line that is too long for any batch can never be sent, so it need not be read in full.
+    let batch_bytes = producer.cluster().max_batch_bytes as usize;
+    let most = match arguments.format {
+        Format::Raw => batch_bytes,
+        Format::Json => json::max_line_bytes(batch_bytes),
+    };
     catch_signals();
     let lines = Lines::of_standard_input(most);
     let mut counts = Counts::default();
@@ -173,7 +221,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let mut rest = "";
     // Even if all batches succeeded, a line may have been skipped or an offset not printed.
-    if counts.any_bad() && !count_rest(&lines, &mut counts) {
+    if counts.any_bad() && !count_rest(arguments.format, &lines, &mut counts) {
         rest = " (plus any further input)";
     }
     if counts.any_bad() {
@@ -254,7 +302,7 @@ fn send_lines(
     let mut waiting: VecDeque<Pending> = VecDeque::new();
     let mut number = 0_u64;
     loop {
-        // All lines go to one shard, so their outcomes arrive in the order of the lines.
+        // Outcomes are reported in the order of the lines.
         while let Some(outcome) = waiting.front().and_then(Pending::poll) {
             waiting.pop_front();
             counts.take(outcome);
@@ -265,8 +313,7 @@ fn send_lines(
         let line = match lines.next(if waiting.is_empty() { IDLE } else { LOOK }) {
             Next::Line(Line::Whole(line)) => line,
             Next::Line(Line::TooLong { most }) => {
-                counts.failed += 1;
-                counts.why.get_or_insert(format!(
+                counts.refuse(format!(
                     "line {} has more than {most} bytes and does not fit into a batch; fix: make \
                      it smaller or raise link.max_batch_bytes on all nodes",
                     number + 1
@@ -282,30 +329,33 @@ fn send_lines(
         };
         number += 1;
         let len = line.len();
-        let mut record = match &arguments.key {
-            Some(key) => NewRecord::new(line).key(key.as_bytes()),
-            None => NewRecord::new(line).shard(arguments.shard),
+        let record = match arguments.record(line) {
+            Ok(Some(record)) => record,
+            Ok(None) => continue,
+            Err(error) => {
+                counts.refuse(format!("line {number}: {error}"));
+                return waiting;
+            }
         };
-        for (name, value) in &arguments.labels {
-            record = record.label(name.as_bytes(), value.as_bytes());
-        }
         match producer.send(record) {
             Ok(pending) => waiting.push_back(pending),
             Err(error @ ClientError::Failed(Refused::TooLarge { .. })) => {
-                counts.failed += 1;
-                let why = format!("line {number} has {len} bytes: {error}");
-                counts.why.get_or_insert(why);
+                counts.refuse(format!("line {number} has {len} bytes: {error}"));
             }
+            Err(ClientError::Failed(
+                failure @ (Refused::FieldTooLong | Refused::NoSuchShard { .. }),
+            )) => counts.refuse(format!("line {number}: {failure}")),
             Err(error) => counts.take(Err(error)),
         }
     }
 }
 
 /// Counts the lines that were not sent. Returns false if the input does not end within `REST`.
-fn count_rest(lines: &Lines, counts: &mut Counts) -> bool {
+fn count_rest(format: Format, lines: &Lines, counts: &mut Counts) -> bool {
     let until = Instant::now() + REST;
     while Instant::now() < until && !is_interrupted() {
         match lines.next(IDLE) {
+            Next::Line(Line::Whole(line)) if format == Format::Json && json::is_blank(&line) => {}
             Next::Line(line) => counts.failed += u64::from(!matches!(line, Line::Failed(_))),
             Next::End => return true,
             Next::Waiting => {}

@@ -40,6 +40,15 @@ impl Committed {
         }
     }
 
+    /// Waits until the node being read has reached `end`, which the leader has reported.
+    pub(super) fn known(end: u64, patience: Duration) -> Committed {
+        Committed {
+            end,
+            patience,
+            ..Committed::nothing()
+        }
+    }
+
     /// Starts querying a shard's leader. `patience` is the timeout of that query. It is also how
     /// long the node being read may go without progress.
     pub(super) fn ask(nodes: Vec<String>, shard: u16, patience: Duration) -> Committed {
@@ -95,14 +104,22 @@ pub(super) fn behind(ends: Ends) -> String {
 }
 
 /// Asks the leader for the offset after its last committed record.
-fn committed_end(nodes: Vec<String>, shard: u16, patience: Duration) -> Result<u64, ClientError> {
+pub(super) fn committed_end(
+    nodes: Vec<String>,
+    shard: u16,
+    patience: Duration,
+) -> Result<u64, ClientError> {
     let config = ReaderConfig::new(shard)
         .credentials(credentials())
         .level(ReadLevel::Committed)
-        .from_offset(u64::MAX)
         .timeout(patience)
         .connect_timeout(patience);
-    let mut reader = Reader::connect(nodes, &config)?;
+    readable_end(nodes, config)
+}
+
+/// The offset after the last record that a reader with `config` may read. `config` must not follow.
+pub(super) fn readable_end(nodes: Vec<String>, config: ReaderConfig) -> Result<u64, ClientError> {
+    let mut reader = Reader::connect(nodes, &config.from_offset(u64::MAX))?;
     let mut is_open = false;
     // The log end from the leader's last `OutOfRange` error.
     let mut log_end = None;

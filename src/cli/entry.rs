@@ -89,6 +89,6 @@ fn print(
         value: &found.value,
         is_update: false,
     };
-    shown.print(format, out)?;
+    format.print(&shown, out)?;
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! `millrace read`: records of one log, one line each.
 //!
-//! It starts at the given offset or time, and stops at the log's end unless `--to` or `--follow` is
-//! set. With one node it reads that node's copy; with several it reads at the leader. On a follower
-//! it waits for all records that were committed when the command began (`committed.rs`).
+//! It starts at the given position or time. It stops at `--to`, after `--count` records, or without
+//! `--follow` at the log's end. With one node it reads that node's copy; with several it reads at
+//! the leader. On a follower it waits for all records that were committed when the command began
+//! (`committed.rs`).
 
-use super::committed::{Committed, EMPTY, behind};
+use super::committed::{Committed, EMPTY, behind, committed_end, readable_end};
 use super::credentials::credentials;
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
@@ -37,9 +38,10 @@ pub(super) struct Arguments {
     /// read. Not needed in a set, which has only one log per shard.
     #[arg(long, value_parser = whole(0, u32::MAX))]
     origin: Option<u32>,
-    /// First offset; default: the first one that the log keeps.
-    #[arg(long, value_parser = whole(0, u64::MAX))]
-    from: Option<u64>,
+    /// Where to begin: an offset, `start` (the oldest record kept), `end` (only new records), or -N
+    /// (the last N records).
+    #[arg(long, default_value = "start", allow_negative_numbers = true, value_parser = position)]
+    from: Position,
     /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, or a
     /// number since 1970 with its unit (s, ms, us). A plain number counts microseconds.
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
@@ -47,7 +49,7 @@ pub(super) struct Arguments {
     /// Print only the records with this key (an entry of the node's bucket), in time order, with
     /// their current labels. Needs node.admin.
     #[arg(long, value_name = "NAME")]
-    #[arg(conflicts_with_all = ["shard", "origin", "from", "to", "follow", "level"])]
+    #[arg(conflicts_with_all = ["shard", "origin", "from", "to", "count", "follow", "level"])]
     entry: Option<String>,
     /// With --entry, the end of the time range, inclusive.
     #[arg(long, value_name = "TIME", requires = "entry", value_parser = time_us)]
@@ -56,6 +58,9 @@ pub(super) struct Arguments {
     /// log ends earlier.
     #[arg(long, value_parser = whole(0, u64::MAX))]
     to: Option<u64>,
+    /// Stop after this many records. Without --follow, the log may end earlier.
+    #[arg(long, value_parser = whole(0, u64::MAX))]
+    count: Option<u64>,
     /// Wait for more when the end is reached.
     #[arg(long)]
     follow: bool,
@@ -79,12 +84,64 @@ enum At {
     Local,
 }
 
+/// A value of `--from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Position {
+    Start,
+    Offset(u64),
+    /// So many offsets before the end of the readable records, or the log start if that is later.
+    BeforeEnd(u64),
+}
+
+impl Position {
+    /// The offset if it is given as a number, else 0.
+    fn offset(self) -> u64 {
+        match self {
+            Position::Offset(offset) => offset,
+            Position::Start | Position::BeforeEnd(_) => 0,
+        }
+    }
+}
+
+fn position(text: &str) -> Result<Position, String> {
+    let position = match (text, text.strip_prefix('-')) {
+        ("start", _) => Ok(Position::Start),
+        ("end", _) => Ok(Position::BeforeEnd(0)),
+        (_, Some(records)) => records.parse().map(Position::BeforeEnd),
+        (_, None) => text.parse().map(Position::Offset),
+    };
+    position.map_err(|_| {
+        let most = u64::MAX;
+        format!("must be start, end, -N for the last N records, or an offset from 0 to {most}")
+    })
+}
+
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if let Some(entry) = &arguments.entry {
         let from = arguments.from_time.unwrap_or(0);
         let times = (from, arguments.to_time.unwrap_or(u64::MAX));
         return super::entry::read(&arguments.nodes, entry, times, arguments.format);
     }
+    let nodes = &arguments.nodes.addresses;
+    let mut config = config(arguments);
+    if arguments.follow {
+        config = config.follow();
+    }
+    let mut reader = Reader::connect(nodes, &config)?;
+    let cluster = reader.cluster();
+    refuse_bad_range(arguments, cluster.leaders.len())?;
+    refuse_unknown_origin(arguments, &cluster.origins)?;
+    super::star::diverged::warn_if_diverged(nodes, &cluster, arguments.shard, arguments.follow);
+    let (first, mut committed) = begin(arguments, &cluster, &mut reader)?;
+    let mut out = BufWriter::new(io::stdout().lock());
+    let done = print_all(arguments, first, &mut reader, &mut committed, &mut out);
+    // What was read before a failure is printed too.
+    out.flush()?;
+    done
+}
+
+/// Which log to read, where, and at which level.
+fn config(arguments: &Arguments) -> ReaderConfig {
     let patience = Duration::from_millis(arguments.timeout_ms);
     let mut config = ReaderConfig::new(arguments.shard)
         .credentials(credentials())
@@ -93,42 +150,51 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if arguments.nodes.addresses.len() == 1 {
         config = config.at_seed();
     }
-    config = match arguments.level {
-        Some(At::Committed) => config.level(ReadLevel::Committed),
-        Some(At::Local) => config.level(ReadLevel::Local),
-        None => config,
-    };
     if let Some(origin) = arguments.origin {
         config = config.origin(origin);
     }
-    config = match (arguments.from_time, arguments.from) {
-        (Some(time_us), _) => config.from_time_us(time_us),
-        (None, Some(offset)) => config.from_offset(offset),
-        (None, None) => config,
+    match arguments.level {
+        Some(At::Committed) => config.level(ReadLevel::Committed),
+        Some(At::Local) => config.level(ReadLevel::Local),
+        None => config,
+    }
+}
+
+/// Moves the reader to its start. Returns a lower bound of the first offset, and how far the node
+/// must catch up.
+fn begin(
+    arguments: &Arguments,
+    cluster: &MetadataOk,
+    reader: &mut Reader,
+) -> Result<(u64, Committed), Failure> {
+    let (nodes, shard) = (arguments.nodes.addresses.clone(), arguments.shard);
+    let patience = Duration::from_millis(arguments.timeout_ms);
+    let may_be_behind = may_be_behind(arguments, cluster);
+    let (first, committed) = match arguments.from {
+        // A follower's own end may be stale, so count back from the leader's.
+        Position::BeforeEnd(records) if may_be_behind => {
+            let end = committed_end(nodes, shard, patience)?;
+            (end.saturating_sub(records), Committed::known(end, patience))
+        }
+        Position::BeforeEnd(records) => {
+            let end = readable_end(nodes, config(arguments))?;
+            (end.saturating_sub(records), Committed::nothing())
+        }
+        from if may_be_behind && !arguments.follow => {
+            (from.offset(), Committed::ask(nodes, shard, patience))
+        }
+        from => (from.offset(), Committed::nothing()),
     };
-    if arguments.follow {
-        config = config.follow();
-    }
-    let mut reader = Reader::connect(arguments.nodes.addresses.clone(), &config)?;
-    let cluster = reader.cluster();
-    refuse_bad_range(arguments, cluster.leaders.len())?;
-    refuse_unknown_origin(arguments, &cluster.origins)?;
-    let seeds = &arguments.nodes.addresses;
-    super::star::diverged::warn_if_diverged(seeds, &cluster, arguments.shard, arguments.follow);
-    let mut out = BufWriter::new(io::stdout().lock());
-    let mut committed = Committed::nothing();
-    if asks_leader(arguments, &cluster) {
-        let nodes = arguments.nodes.addresses.clone();
-        committed = Committed::ask(nodes, arguments.shard, patience);
-    }
-    let done = print_all(arguments, &mut reader, &mut committed, &mut out);
-    // What was read before a failure is printed too.
-    out.flush()?;
-    done
+    reader.seek(match (arguments.from_time, arguments.from) {
+        (Some(time_us), _) => Start::Time(time_us),
+        (None, Position::Start) => Start::First,
+        (None, _) => Start::Offset(Offset(first)),
+    });
+    Ok((first, committed))
 }
 
 /// Whether the node being read may still lack committed records.
-fn asks_leader(arguments: &Arguments, cluster: &MetadataOk) -> bool {
+fn may_be_behind(arguments: &Arguments, cluster: &MetadataOk) -> bool {
     let is_committed = match arguments.level {
         Some(At::Committed) => true,
         Some(At::Local) => false,
@@ -137,29 +203,32 @@ fn asks_leader(arguments: &Arguments, cluster: &MetadataOk) -> bool {
     let in_set = cluster.origins.len() == 1;
     let leader = cluster.leaders.get(usize::from(arguments.shard));
     let is_one_node = arguments.nodes.addresses.len() == 1;
-    is_committed && in_set && is_one_node && !arguments.follow && leader != Some(&cluster.node)
+    is_committed && in_set && is_one_node && leader != Some(&cluster.node)
 }
 
 fn print_all(
     arguments: &Arguments,
+    first: u64,
     reader: &mut Reader,
     committed: &mut Committed,
     out: &mut impl Write,
 ) -> Result<ExitCode, Failure> {
-    let mut next = arguments.from.unwrap_or(0);
+    let mut next = first;
+    let mut left = arguments.count.unwrap_or(u64::MAX);
     let mut is_first = true;
-    while arguments.to.is_none_or(|to| next < to) {
-        let Some(batch) = next_batch(reader, committed)? else {
+    while left > 0 && arguments.to.is_none_or(|to| next < to) {
+        let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
+        let Some(batch) = next_batch(reader, committed, skips_trimmed)? else {
             return at_end(arguments, reader.ends(), next);
         };
-        if is_first && arguments.from.is_none() && arguments.from_time.is_none() {
+        if is_first && arguments.from == Position::Start && arguments.from_time.is_none() {
             tell_start(arguments, batch.first().0)?;
         }
         is_first = false;
         for (offset, record) in batch.records() {
-            if arguments.to.is_none_or(|to| offset.0 < to) {
+            if left > 0 && arguments.to.is_none_or(|to| offset.0 < to) {
                 let shown = Shown::new(&record, offset.0, batch.is_update());
-                shown.print(arguments.format, out)?;
+                left -= u64::from(arguments.format.print(&shown, out)?);
             }
         }
         next = batch.end().0;
@@ -171,16 +240,24 @@ fn print_all(
 }
 
 /// The next batch. Returns `None` at the end of the log, but first waits until the node has all
-/// records that were committed when the command began.
+/// records that were committed when the command began. With `skips_trimmed`, a position below the
+/// log start moves to the log start.
 fn next_batch(
     reader: &mut Reader,
     committed: &mut Committed,
+    skips_trimmed: bool,
 ) -> Result<Option<RecordBatch>, Failure> {
     loop {
         let (ends, failure) = match reader.next_batch() {
             Ok(Some(batch)) => return Ok(Some(batch)),
             // A node reports no end offsets for an empty log.
             Ok(None) => (reader.ends().unwrap_or(EMPTY), None),
+            Err(ClientError::Failed(OutOfRange { offset, start, .. }))
+                if skips_trimmed && offset < start =>
+            {
+                reader.seek(Start::First);
+                continue;
+            }
             // The node may still be behind the first record that is wanted.
             Err(ClientError::Failed(failure @ OutOfRange { end, .. })) => {
                 let end = Offset(end);
@@ -258,7 +335,7 @@ fn refuse_unknown_origin(arguments: &Arguments, known: &[OriginId]) -> Result<()
 
 /// Validates the shard against the cluster, and the range's bounds against each other.
 fn refuse_bad_range(arguments: &Arguments, shards: usize) -> Result<(), Failure> {
-    let (shard, from) = (arguments.shard, arguments.from.unwrap_or(0));
+    let (shard, from) = (arguments.shard, arguments.from.offset());
     if usize::from(shard) >= shards {
         let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));

@@ -13,6 +13,8 @@ pub mod files;
 #[cfg(feature = "node")]
 pub mod forward;
 pub mod frame;
+#[cfg(feature = "node")]
+pub mod json;
 pub mod peer;
 #[cfg(feature = "node")]
 pub mod security;

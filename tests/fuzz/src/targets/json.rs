@@ -1,0 +1,41 @@
+//! JSON lines: any input line of `append --format json`, and any record that `read` prints.
+
+use super::input::Input;
+use millrace::client::NewRecord;
+use millrace::client::json::{Shown, max_line_bytes, parse};
+use millrace::limits::BATCH_HEADER;
+
+/// The input is parsed as a line, and then cut into the fields of a record.
+pub fn play(bytes: &[u8]) {
+    match parse(bytes) {
+        Ok(Some(record)) => round_trip(record),
+        Ok(None) => {}
+        Err(error) => assert!(!error.to_string().contains(['\n', '\r']), "{error:?}"),
+    }
+    let mut input = Input::new(bytes);
+    let record = NewRecord::default().timestamp_us(input.u64());
+    let record = record.key(input.run()).label(input.run(), input.run());
+    let value = input.rest().to_vec();
+    round_trip(NewRecord { value, ..record });
+}
+
+/// A printed record is one line within the limit, and parses to the same record.
+fn round_trip(mut record: NewRecord) {
+    record.shard = None;
+    let timestamp = *record.timestamp_us.get_or_insert(0);
+    let labels = record.labels.iter();
+    let shown = Shown {
+        offset: 0,
+        timestamp,
+        key: &record.key,
+        labels: labels
+            .map(|(name, value)| (&name[..], &value[..]))
+            .collect(),
+        value: &record.value,
+        is_update: false,
+    };
+    let line = shown.json().to_string();
+    assert!(!line.contains(['\n', '\r']), "{line:?}");
+    assert!(line.len() <= max_line_bytes(BATCH_HEADER + record.encoded_len()));
+    assert_eq!(parse(line.as_bytes()), Ok(Some(record)));
+}
