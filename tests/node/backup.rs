@@ -1,0 +1,345 @@
+//! Backup and restore on real processes: `millrace backup` beside running nodes, `millrace restore`
+//! into new ones.
+
+use crate::support::{
+    self, Node, Place, assert_appended, copies, finish, millrace, ports, prints, text, wait_until,
+};
+use millrace::limits::FRAME_HEADER;
+use millrace::wire::body::{Body, Error};
+use millrace::wire::code::Code;
+use millrace::wire::frame;
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+fn append(address: &str, lines: &[String]) {
+    assert_appended(&support::append(address, 0, lines.join("\n") + "\n", &[]));
+}
+
+fn lines(range: std::ops::Range<u32>) -> Vec<String> {
+    range.map(|number| format!("record {number}")).collect()
+}
+
+fn path(path: &Path) -> &str {
+    path.to_str().expect("a path of a test is text")
+}
+
+fn flip(file: &Path, at: u64) {
+    let file = fs::File::options().read(true).write(true).open(file);
+    let file = file.expect("the file is there");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at).expect("readable");
+    file.write_all_at(&[byte[0] ^ 1], at).expect("writable");
+}
+
+/// A second run adds what is new, the files equal the node's, and what is restored goes on.
+#[test]
+fn a_backup_goes_on_and_is_restored() {
+    let place = Place::new();
+    let config = place.write_config(1, "");
+    let node = Node::start(&config, &place.address());
+    let backup = place.directory.path().join("backup");
+    append(&node.address, &lines(0..10));
+    let run = ["backup", "--node", &node.address, "--to", path(&backup)];
+    let said = prints(&run, 0);
+    assert!(said.contains("offsets 0 to 10, "), "{said}");
+    // As those do who keep a backup of each day.
+    let yesterday = place.directory.path().join("yesterday");
+    copies::link_all(&backup, &yesterday);
+    let of_yesterday = copies::files(&yesterday);
+    append(&node.address, &lines(10..30));
+    let said = prints(&run, 0);
+    copies::assert_unchanged(&yesterday, &of_yesterday);
+    assert!(said.contains("offsets 0 to 30, "), "{said}");
+    let said = prints(&run, 0);
+    assert!(said.contains("offsets 0 to 30, 0 blocks new"), "{said}");
+    let said = prints(&["backup", "--verify", path(&backup)], 0);
+    assert!(said.contains("offsets 0 to 30, sound"), "{said}");
+
+    assert!(node.stop().success());
+    let name = format!("7-0/{:020}.seg", 0);
+    let copied = fs::read(backup.join(&name)).expect("copied");
+    let own = fs::read(place.data().join(&name)).expect("there");
+    assert!(
+        copied.len() > 4096 && copied == own[..copied.len()],
+        "not verbatim"
+    );
+
+    let restored = Place::new();
+    let config = restored.write_config(1, "");
+    let restore = [
+        "restore",
+        "--from",
+        path(&backup),
+        "--config",
+        path(&config),
+    ];
+    let said = prints(&restore, 0);
+    assert!(said.contains("offsets 0 to 30, restored"), "{said}");
+    let said = prints(&restore, 2);
+    assert!(said.contains("into an empty directory only"), "{said}");
+    let node = Node::start(&config, &restored.address());
+    append(&node.address, &lines(30..31));
+    let read = prints(&["read", "--node", &node.address], 0);
+    assert_eq!(read, lines(0..31).join("\n") + "\n");
+}
+
+/// The check, the next backup and the restore all report the file and block of a flipped byte. The
+/// failed restore leaves no files.
+#[test]
+fn a_flipped_byte_of_a_backup_is_named() {
+    let place = Place::new();
+    let node = Node::start(&place.write_config(1, ""), &place.address());
+    for line in lines(0..5) {
+        append(&node.address, &[line]);
+    }
+    let backup = place.directory.path().join("backup");
+    let run = ["backup", "--node", &node.address, "--to", path(&backup)];
+    prints(&run, 0);
+    let segment = backup.join(format!("7-0/{:020}.seg", 0));
+    // The header's page, the block that opens the epoch, two records: the third one's, a page each.
+    flip(&segment, 4 * 4096 + 300);
+    let restored = Place::new();
+    let config = restored.write_config(1, "");
+    for command in [
+        &["backup", "--verify", path(&backup)][..],
+        &run,
+        &[
+            "restore",
+            "--from",
+            path(&backup),
+            "--config",
+            path(&config),
+        ],
+    ] {
+        let said = prints(command, 1);
+        let place = format!("{} is damaged at 16384, block 3", segment.display());
+        assert!(said.contains(&place), "{command:?}: {said}");
+    }
+    assert!(!restored.data().exists(), "something half-made is left");
+    flip(&segment, 4 * 4096 + 300);
+    flip(&backup.join("7-0/checkpoint"), 5000);
+    let said = prints(&["backup", "--verify", path(&backup)], 1);
+    assert!(said.contains("checkpoint is damaged at 4096"), "{said}");
+}
+
+/// Killed again and again, a backup goes on, and ends with the node's own bytes.
+#[test]
+fn a_killed_backup_goes_on() {
+    let place = Place::new();
+    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let long: Vec<String> = (0..3000).map(|n| format!("{n:04000}")).collect();
+    append(&node.address, &long);
+    let backup = place.directory.path().join("backup");
+    let run = ["backup", "--node", &node.address, "--to", path(&backup)];
+    for after_ms in [5, 20, 40, 80, 160, 320, 640] {
+        let mut child = millrace()
+            .args(run)
+            .args(["--bytes-per-s", "12000000"])
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("the command runs");
+        std::thread::sleep(Duration::from_millis(after_ms));
+        child.kill().expect("the child is ours");
+        child.wait().expect("the child is ours");
+    }
+    // As a write that a kill cut short leaves it.
+    let mut newest: Vec<PathBuf> = fs::read_dir(backup.join("7-0"))
+        .expect("begun")
+        .map(|entry| entry.expect("an entry").path())
+        .filter(|path| path.extension().is_some_and(|end| end == "seg"))
+        .collect();
+    newest.sort();
+    let newest = fs::File::options()
+        .append(true)
+        .open(&newest[newest.len() - 1]);
+    let half = newest.and_then(|mut file| file.write_all(&[0x5A; 5000]));
+    half.expect("writable");
+    let said = prints(&run, 0);
+    assert!(said.contains("offsets 0 to 3000, "), "{said}");
+    prints(&["backup", "--verify", path(&backup)], 0);
+    assert!(node.stop().success());
+    let mut segments = 0;
+    for entry in fs::read_dir(backup.join("7-0")).expect("there") {
+        let copied = entry.expect("an entry").path();
+        if copied.extension().is_some_and(|end| end == "seg") {
+            let own = place
+                .data()
+                .join("7-0")
+                .join(copied.file_name().expect("a name"));
+            let (copied, own) = (fs::read(copied), fs::read(own).expect("there"));
+            let copied = copied.expect("readable");
+            assert!(copied == own[..copied.len()], "not verbatim");
+            segments += 1;
+        }
+    }
+    assert!(segments > 2, "{segments} segments");
+}
+
+/// The backup reports records that were trimmed before it could copy them. The run that finds the
+/// gap also signals it in its exit code. Records copied earlier are kept.
+#[test]
+fn a_gap_is_named() {
+    let place = Place::new();
+    let more = "retention = \"fifo\"\nretention_bytes = 8388608\n";
+    let node = Node::start(&place.write_config(1, more), &place.address());
+    append(&node.address, &lines(0..7));
+    let backup = place.directory.path().join("backup");
+    let run = ["backup", "--node", &node.address, "--to", path(&backup)];
+    prints(&run, 0);
+    let long: Vec<String> = (0..2500).map(|n| format!("{n:04000}")).collect();
+    wait_until("the log is trimmed", || {
+        append(&node.address, &long);
+        node.status()["shards"][0]["log_start"] != 0
+    });
+    let said = prints(&run, 1);
+    assert!(said.contains("log 7-0: offsets 7 to "), "{said}");
+    assert!(said.contains("are missing"), "{said}");
+    assert!(backup.join("7-0.offsets-0-7/checkpoint").is_file());
+    let said = prints(&run, 0);
+    assert!(said.contains("are missing"), "{said}");
+    let said = prints(&["backup", "--verify", path(&backup)], 0);
+    assert!(said.contains("are missing"), "{said}");
+
+    let restored = Place::new();
+    let config = restored.write_config(1, "");
+    let restore = [
+        "restore",
+        "--from",
+        path(&backup),
+        "--config",
+        path(&config),
+    ];
+    prints(&restore, 0);
+    let node = Node::start(&config, &restored.address());
+    let read = prints(&["read", "--node", &node.address], 0);
+    assert!(read.contains(&long[long.len() - 1]) && read.contains("the log begins at"));
+}
+
+/// Directories that are not a backup's, other clusters and blank places are refused or named.
+#[test]
+fn wrong_places_are_refused() {
+    let place = Place::new();
+    let config = place.write_config(1, "");
+    let node = Node::start(&config, &place.address());
+    let data = place.data();
+    let said = prints(&["backup", "--node", &node.address, "--to", path(&data)], 1);
+    assert!(said.contains("is not a backup"), "{said}");
+    let said = prints(&["backup", "--verify", path(&data)], 1);
+    assert!(said.contains("is not a backup"), "{said}");
+    let to_file = ["backup", "--node", &node.address, "--to", path(&config)];
+    let said = prints(&to_file, 1);
+    assert!(said.contains("is not a directory; fix: "), "{said}");
+    let backup = place.directory.path().join("backup");
+    let nobody = format!("127.0.0.1:{}", ports::reserve(1));
+    let said = prints(&["backup", "--node", &nobody, "--to", path(&backup)], 1);
+    assert!(said.contains("no node answered"), "{said}");
+    // A node that is down beside one that answers costs nothing.
+    let both = ["backup", "--node", &nobody, "--node", &node.address];
+    prints(&[&both[..], &["--to", path(&backup)]].concat(), 0);
+    let other = Place::new();
+    let config = other.write_config(1, "");
+    let restore = [
+        "restore",
+        "--from",
+        path(&backup),
+        "--config",
+        path(&config),
+    ];
+    let said = prints(&[&restore[..], &["--cluster-id", "8"]].concat(), 2);
+    assert!(said.contains("cluster.id"), "{said}");
+    assert!(!other.data().exists());
+}
+
+/// `loadgen verify` proves the acknowledged records of a run from a backup.
+#[test]
+fn the_load_generator_verifies_a_backup() {
+    let place = Place::new();
+    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let backup = place.directory.path().join("backup");
+    let ledger = place.directory.path().join("ledger");
+    let mut run = crate::support::loadgen::loadgen();
+    run.args(["run", "--warmup", "0", "--seconds", "2", "--rate", "2000"]);
+    run.args([
+        "--batch-records",
+        "10",
+        "--nodes",
+        &node.address,
+        "--ledger",
+    ]);
+    let output = finish({
+        run.arg(&ledger);
+        run
+    });
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    prints(
+        &["backup", "--node", &node.address, "--to", path(&backup)],
+        0,
+    );
+    let mut verify = crate::support::loadgen::loadgen();
+    verify.args(["verify", "--data", path(&backup), "--ledger", path(&ledger)]);
+    let output = finish(verify);
+    let said = text(&output.stdout) + &text(&output.stderr);
+    assert!(
+        output.status.success() && said.contains("missing 0"),
+        "{said}"
+    );
+}
+
+/// Carries frames between clients and a node, and knows no `Blocks`, as an older node.
+fn older_node(address: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let own = listener.local_addr().expect("bound").to_string();
+    std::thread::spawn(move || {
+        for client in listener.incoming() {
+            let node = TcpStream::connect(&address);
+            // Ends with the connection.
+            let _ = client.and_then(|client| carry(client, node?));
+        }
+    });
+    own
+}
+
+fn carry(mut client: TcpStream, mut node: TcpStream) -> io::Result<()> {
+    loop {
+        let (header, frame) = read_frame(&mut client)?;
+        if header.kind == 0x1A {
+            let refusal = Body::from(Error {
+                code: Code::Unsupported.number(),
+                detail: 0,
+                detail_two: 0,
+            });
+            client.write_all(&refusal.encode(header.correlation, header.log, 0))?;
+            continue;
+        }
+        node.write_all(&frame)?;
+        client.write_all(&read_frame(&mut node)?.1)?;
+    }
+}
+
+fn read_frame(from: &mut TcpStream) -> io::Result<(frame::FrameHeader, Vec<u8>)> {
+    let mut head = [0; FRAME_HEADER];
+    from.read_exact(&mut head)?;
+    let header = frame::read_header(&head).expect("a frame");
+    let mut whole = head.to_vec();
+    whole.resize(FRAME_HEADER + header.body_len + header.payload_len, 0);
+    from.read_exact(&mut whole[FRAME_HEADER..])?;
+    Ok((header, whole))
+}
+
+/// An older node is named as such; a newer one beside it gives what is needed.
+#[test]
+fn an_older_node_is_named() {
+    let place = Place::new();
+    let node = Node::start(&place.write_config(1, ""), &place.address());
+    append(&node.address, &lines(0..3));
+    let older = older_node(node.address.clone());
+    let backup = place.directory.path().join("backup");
+    let said = prints(&["backup", "--node", &older, "--to", path(&backup)], 1);
+    assert!(said.contains("an older version of millrace"), "{said}");
+    assert!(said.contains("no node returned the whole log"), "{said}");
+}

@@ -1,0 +1,31 @@
+//! Tests with real processes on loopback: real binaries, signals, sockets and disks.
+//!
+//! They need nothing but an ordinary user and two CPUs, and each takes less than ten seconds. Other
+//! tests belong in `tests/slow`. Start with `tests/support/cluster.rs`.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod admin;
+mod backup;
+mod bucket_api;
+mod cli;
+mod client;
+mod commands;
+mod config;
+mod cores;
+mod damage;
+mod disks;
+mod examples;
+mod hard_links;
+mod mesh;
+mod preflight;
+mod protocol;
+mod restore;
+mod salvage;
+mod set;
+mod single;
+mod stalled;
+mod star;
+mod starts;
+mod verbatim;

@@ -1,0 +1,107 @@
+//! Disaster recovery: a backup is taken under load, then every node loses its disk.
+
+use crate::support::{Cluster, Node, finish, millrace, prints, wait_until};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+/// Appends numbered lines to a shard until it is killed.
+fn load(address: &str, shard: usize) -> Child {
+    let mut child = millrace()
+        .args(["append", "--node", address, "--shard", &shard.to_string()])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("the command runs");
+    let mut stdin = child.stdin.take().expect("piped");
+    std::thread::spawn(move || {
+        let mut number = 0;
+        while writeln!(stdin, "{}", line(number)).is_ok() {
+            number += 1;
+            if number % 200 == 0 {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
+    });
+    child
+}
+
+fn line(number: usize) -> String {
+    format!("{number:0200}")
+}
+
+/// Each log's end offset, as reported by the backup.
+fn named_ends(said: &str) -> Vec<usize> {
+    let logs = said.lines().filter(|line| line.starts_with("log 7-"));
+    let end = |line: &str| {
+        let offsets = line.split_once("offsets 0 to ").expect("from the start").1;
+        offsets.split(',').next().and_then(|end| end.parse().ok())
+    };
+    logs.map(|line| end(line).expect("a number")).collect()
+}
+
+fn is_led(node: &Node) -> bool {
+    let status = node.status();
+    let shards = status["shards"].as_array().expect("shards").clone();
+    shards.iter().all(|shard| shard["open"] == true)
+}
+
+/// Each line of a shard from the first one on.
+fn holds(node: &Node, shard: usize, end: usize) -> bool {
+    let mut command = millrace();
+    let (shard, to) = (shard.to_string(), end.to_string());
+    command.args([
+        "read",
+        "--node",
+        &node.address,
+        "--shard",
+        &shard,
+        "--to",
+        &to,
+    ]);
+    let output = finish(command);
+    let lines = BufReader::new(&output.stdout[..]).lines();
+    let right = lines
+        .zip(0..)
+        .take_while(|(found, number)| found.as_deref().ok() == Some(&line(*number)));
+    output.status.success() && right.count() == end
+}
+
+#[test]
+fn a_backup_under_load_brings_an_erased_set_back() {
+    let mut set = Cluster::new(3).shards(2).started();
+    wait_until("all logs are open", || {
+        set.ids().all(|node| is_led(set.node(node)))
+    });
+    let mut loads = [0, 1].map(|shard| load(&set.address(1), shard));
+    let to = set.file("backup").display().to_string();
+    let backup = || prints(&["backup", "--node", &set.address(2), "--to", &to], 0);
+    let mut ends = named_ends(&backup());
+    wait_until("the backup has enough records", || {
+        ends = named_ends(&backup());
+        ends.len() == 2 && ends.iter().all(|end| *end > 20_000)
+    });
+    for load in &mut loads {
+        load.kill().expect("the child is ours");
+        load.wait().expect("the child is ours");
+    }
+    set.kill_all();
+    set.ids().for_each(|node| set.erase(node));
+
+    let config = set.config(1).display().to_string();
+    let said = prints(&["restore", "--from", &to, "--config", &config], 0);
+    assert_eq!(named_ends(&said), ends);
+    assert!(said.contains("start 1 of the other 2 nodes"), "{said}");
+    set.start_node(1);
+    set.start_node_with(2, "serve --new-member");
+    wait_until("the restored logs are open", || is_led(set.node(1)));
+    set.start_node(3);
+    for node in set.ids() {
+        for (shard, end) in ends.iter().enumerate() {
+            wait_until("the node has all records", || {
+                holds(set.node(node), shard, *end)
+            });
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Starting and stopping a node process: every stop signal, and systemd notification.
+
+use crate::support::{Node, PATIENCE, Place, millrace, text, wait_until};
+use std::net::TcpStream;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::Duration;
+
+fn serve(place: &Place) -> Command {
+    let mut command = millrace();
+    command.arg("serve").arg("--config");
+    command.arg(place.write_config(1, ""));
+    command
+}
+
+/// Sets what a signal does to a child, which would otherwise inherit that from the test. A test
+/// under `nohup` ignores SIGHUP, and one in the background of a script ignores SIGQUIT.
+fn set_action(command: &mut Command, signal: libc::c_int, action: libc::sighandler_t) {
+    let set = move || {
+        // SAFETY: sets the action of a signal in the child, between fork and exec.
+        unsafe { libc::signal(signal, action) };
+        Ok(())
+    };
+    // SAFETY: the closure makes one system call and touches no memory of the parent.
+    unsafe { command.pre_exec(set) };
+}
+
+#[test]
+fn signals_stop_a_node_cleanly_or_not_at_all() {
+    let place = Place::new();
+    for signal in [libc::SIGHUP, libc::SIGQUIT, libc::SIGINT, libc::SIGTERM] {
+        let mut command = serve(&place);
+        set_action(&mut command, signal, libc::SIG_DFL);
+        let node = Node::spawn(command, &place.address());
+        node.signal(libc::SIGUSR1);
+        node.signal(libc::SIGUSR2);
+        std::thread::sleep(Duration::from_millis(50));
+        assert_eq!(node.status()["stopping"], false);
+        node.signal(signal);
+        // Impatience costs nothing.
+        node.signal(signal);
+        wait_until("the signal stops the node", || {
+            TcpStream::connect(&node.address).is_err()
+        });
+        let ended = node.stop();
+        assert!(ended.success(), "signal {signal}: {ended}");
+    }
+}
+
+/// `nohup millrace serve &`, and the terminal closes.
+#[test]
+fn a_hangup_that_was_ignored_before_the_start_stays_ignored() {
+    let place = Place::new();
+    let mut command = serve(&place);
+    set_action(&mut command, libc::SIGHUP, libc::SIG_IGN);
+    let node = Node::spawn(command, &place.address());
+    node.signal(libc::SIGHUP);
+    std::thread::sleep(Duration::from_millis(300));
+    assert_eq!(node.status()["stopping"], false);
+    assert!(node.stop().success());
+}
+
+#[test]
+fn systemd_is_told_when_the_logs_are_open_and_when_the_node_stops() {
+    let place = Place::new();
+    let path = place.directory.path().join("notify");
+    let name = format!("millrace-test-{}", std::process::id());
+    let hidden = SocketAddr::from_abstract_name(&name).expect("a short name");
+    for (variable, socket) in [
+        (path.as_os_str().to_owned(), UnixDatagram::bind(&path)),
+        (format!("@{name}").into(), UnixDatagram::bind_addr(&hidden)),
+    ] {
+        let socket = socket.expect("a socket");
+        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        let next = || {
+            let mut bytes = [0; 64];
+            let len = socket.recv(&mut bytes).expect("a notification");
+            text(&bytes[..len])
+        };
+        let mut command = serve(&place);
+        command.env("NOTIFY_SOCKET", variable);
+        let node = Node::spawn(command, &place.address());
+        assert_eq!(next(), "READY=1");
+        assert_ne!(node.status()["shards"][0]["role"], "recovering");
+        assert!(node.stop().success());
+        assert_eq!(next(), "STOPPING=1");
+    }
+}

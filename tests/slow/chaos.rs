@@ -1,0 +1,100 @@
+//! `scripts/chaos` for half a minute: real nodes in network namespaces, disturbed under load.
+//!
+//! The script's checker gives the verdict. As a control, it must also reject two falsified copies
+//! of the history. Needs root, network namespaces and loop devices. Longer runs are for
+//! people: see `scripts/chaos --help`.
+
+use crate::support::{loadgen::loadgen, text};
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+/// Seconds that the script may take for everything.
+const LIMIT_S: &str = "400";
+
+/// Failure messages that only mean that the run was slow, as it can be on a busy machine.
+const SLOW: [&str; 4] = [
+    "appends were acked, below",
+    "appends/s were acked",
+    "was without an ack for",
+    "changes of leader happened",
+];
+
+/// One at a time: two sets of nodes on a small machine slow one another.
+static ONE: Mutex<()> = Mutex::new(());
+
+/// Runs the script and returns its output. Retries once if slowness
+/// was the only failure. A wrong answer is never retried.
+fn chaos(flags: &[&str]) -> String {
+    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let (said, all, code) = run(flags);
+    let mut failed = all.lines().filter(|line| line.starts_with("FAILED"));
+    let slow = code == Some(1)
+        && all.contains("\nFAILED")
+        && failed.all(|line| SLOW.iter().any(|words| line.contains(words)));
+    let (said, all, code) = match slow {
+        true => {
+            println!("tried once more: {all}");
+            run(flags)
+        }
+        false => (said, all, code),
+    };
+    assert_eq!(code, Some(0), "{all}");
+    assert!(!said.starts_with("skipped: "), "{said}");
+    println!("{all}");
+    said
+}
+
+/// One run: the standard output, all that was printed, and the code.
+fn run(flags: &[&str]) -> (String, String, Option<i32>) {
+    let below = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let programs = tempfile::tempdir().expect("a folder");
+    let program = |name: &str, path: &Path| {
+        let link = programs.path().join(name);
+        std::os::unix::fs::symlink(path, link).expect("a link");
+    };
+    let built = loadgen();
+    program("millrace", Path::new(env!("CARGO_BIN_EXE_millrace")));
+    program("loadgen", Path::new(built.get_program()));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut command = Command::new("timeout");
+    command
+        .arg(LIMIT_S)
+        .arg(root.join("scripts/chaos"))
+        .args(flags)
+        // Tests share their machine with others; what a leader's death costs is measured elsewhere.
+        .args(["--gap-ms", "20000"])
+        .arg("--dir")
+        .arg(below.path())
+        .env("CHAOS_BIN", programs.path())
+        .stdin(Stdio::null());
+    let output = command.output().expect("the script runs");
+    let said = text(&output.stdout);
+    let all = format!("{said}{}", text(&output.stderr));
+    let left = fs::read_dir(below.path()).expect("the folder").count();
+    assert_eq!(left, 0, "something is left: {all}");
+    (said, all, output.status.code())
+}
+
+/// Every answer to a client stays true through kills, suspensions, partitions, slow links and full
+/// disks under load.
+#[test]
+fn what_clients_were_told_survives_everything() {
+    let said = chaos(&["--seconds", "30", "--seed", "1"]);
+    for line in [
+        "checker     an invented ack: found\n",
+        "checker     a removed record: found\n",
+        "\nok          ",
+    ] {
+        assert!(said.contains(line), "no `{}`", line.trim());
+    }
+}
+
+/// Leaders change one after the other under load, and no account of credit is wrong.
+#[test]
+fn leaders_change_under_load() {
+    let said = chaos(&["--leader-changes", "10", "--rate", "1200"]);
+    assert!(said.contains("exact") && !said.contains("DIFFER"));
+    assert!(said.contains("\nok          "));
+}

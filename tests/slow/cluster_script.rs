@@ -1,0 +1,243 @@
+//! `scripts/cluster` as a user runs it: its output is accurate and reports failures.
+//!
+//! The script starts and stops all nodes. Read `scripts/cluster --help` first.
+
+use crate::need_strace;
+use crate::support::{PATIENCE, finish, loadgen::loadgen, ports, text, wait_until};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// The script with a folder and ports of its own. Its nodes end with the test.
+struct Script {
+    folder: tempfile::TempDir,
+    base_port: u16,
+}
+
+struct Said {
+    code: Option<i32>,
+    text: String,
+}
+
+impl Script {
+    fn new(nodes: u16) -> Script {
+        let below = Path::new(env!("CARGO_TARGET_TMPDIR"));
+        Script {
+            folder: tempfile::tempdir_in(below).expect("a temporary directory"),
+            // Node i listens 100 * i above this one.
+            base_port: ports::reserve(100 * nodes + 1) - 1,
+        }
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.folder.path().join("cluster")
+    }
+
+    fn address(&self, node: u16) -> String {
+        format!("127.0.0.1:{}", self.base_port + 100 * node)
+    }
+
+    fn script(&self, words: &[&str]) -> Said {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let mut command = Command::new(root.join("scripts/cluster"));
+        command
+            .args(words)
+            .arg("--dir")
+            .arg(self.dir())
+            .env("MILLRACE_BIN", env!("CARGO_BIN_EXE_millrace"))
+            .env("LOADGEN_BIN", loadgen().get_program());
+        let output = finish(command);
+        Said {
+            code: output.status.code(),
+            text: text(&output.stdout) + &text(&output.stderr),
+        }
+    }
+
+    fn up(&self, words: &[&str]) -> Said {
+        let port = self.base_port.to_string();
+        let settings = ["--base-port", &port, "--set", "log.segment_bytes=4194304"];
+        self.script(&[&["up"], words, &settings].concat())
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        self.script(&["down"]);
+    }
+}
+
+impl Said {
+    fn is(&self, code: i32, words: &[&str]) {
+        assert_eq!(self.code, Some(code), "{}", self.text);
+        for word in words {
+            assert!(self.text.contains(word), "no `{word}` in: {}", self.text);
+        }
+    }
+}
+
+#[test]
+fn a_node_that_dies_at_its_start_is_not_said_to_be_started() {
+    let cluster = Script::new(1);
+    cluster.up(&["1"]).is(0, &["every log led"]);
+    cluster.script(&["kill", "1"]).is(0, &["killed"]);
+    let other = take(&cluster.address(1));
+    let words = ["ended as soon as it was started", "node-1.log", "in use"];
+    cluster.script(&["start", "1"]).is(1, &words);
+    drop(other);
+    let file = cluster.dir().join("node-1.toml");
+    let good = std::fs::read_to_string(&file).expect("a configuration");
+    std::fs::write(&file, good.replace("[link]", "[link]\nsink = 1")).expect("written");
+    let words = ["ended as soon as it was started", "link.sink"];
+    cluster.script(&["start", "1"]).is(1, &words);
+    std::fs::write(&file, good).expect("written");
+    let address = cluster.address(1);
+    cluster
+        .script(&["start", "1"])
+        .is(0, &["node 1 started", &address]);
+    cluster.script(&["start", "1"]).is(1, &["runs already"]);
+}
+
+/// On a busy machine the shell's copy needs a while to become the node's program.
+#[test]
+fn a_node_whose_program_begins_late_is_not_said_to_have_ended() {
+    let cluster = Script::new(1);
+    need_strace();
+    cluster.up(&["1"]).is(0, &["every log led"]);
+    cluster.script(&["kill", "1"]).is(0, &["killed"]);
+    let trace = cluster.folder.path().join("trace");
+    let path = cluster.folder.path().join("said");
+    let said = std::fs::File::create(&path).expect("a file");
+    let mut command = Command::new("strace");
+    command
+        .args(["-f", "-e", "trace=execve", "-o"])
+        .arg(&trace)
+        .args(["-P", env!("CARGO_BIN_EXE_millrace")])
+        .args(["-e", "inject=execve:delay_enter=1000000"])
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster"))
+        .args(["start", "1", "--dir"])
+        .arg(cluster.dir())
+        .stderr(said.try_clone().expect("the same file"))
+        .stdout(said);
+    let mut strace = command.spawn().expect("strace runs");
+    let until = Instant::now() + PATIENCE;
+    let said = || std::fs::read_to_string(&path).expect("text");
+    while !said().contains("node 1 ") && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let said = said();
+    cluster.script(&["down"]).is(0, &[]);
+    let started = said.contains("node 1 started");
+    if !started {
+        // The script has left its node behind.
+        let trace = std::fs::read_to_string(&trace).expect("text");
+        let node = trace.lines().find(|line| line.contains("\"serve\""));
+        let pid = node.and_then(|line| line.split(' ').next());
+        let killed = Command::new("kill").arg("-KILL").args(pid).status();
+        assert!(killed.is_ok_and(|status| status.success()), "{trace}");
+    }
+    // It traces the node too, and so ends after it.
+    strace.wait().expect("the child is ours");
+    assert!(started, "{said}");
+}
+
+/// Takes a port as soon as the kernel has let go of that of a killed node.
+fn take(address: &str) -> TcpListener {
+    let mut listener = None;
+    wait_until("the port is free", || {
+        listener = TcpListener::bind(address).ok();
+        listener.is_some()
+    });
+    listener.expect("waited for")
+}
+
+#[test]
+fn the_list_of_nodes_is_the_scripts_own() {
+    let cluster = Script::new(1);
+    let said = cluster.up(&["1", "--set", "cluster.nodes=[]"]);
+    said.is(2, &["cluster.nodes", "up N and --base-port"]);
+}
+
+#[test]
+fn a_refused_up_leaves_the_configuration_as_it_was() {
+    let cluster = Script::new(1);
+    cluster.up(&["1"]).is(0, &[]);
+    cluster.script(&["down"]).is(0, &[]);
+    let said = cluster.up(&["1", "--set", "cores.spin_us=abc"]);
+    said.is(2, &["cores.spin_us"]);
+    cluster.script(&["start", "1"]).is(0, &[]);
+}
+
+/// Every node of a mesh takes load on its own logs, at the default ack level of a mesh. Every
+/// acknowledged record reaches all nodes.
+#[test]
+fn the_load_generator_drives_and_proves_a_mesh() {
+    for (nodes, shards) in [(3, 1), (2, 2)] {
+        let cluster = Script::new(nodes);
+        let (count, shards_text) = (nodes.to_string(), shards.to_string());
+        let kind = ["--kind", "mesh", "--shards", &shards_text];
+        cluster
+            .up(&[&[&count[..]], &kind[..]].concat())
+            .is(0, &["every log led"]);
+        cluster.script(&["status"]).is(0, &["(mesh)"]);
+        let addresses: Vec<String> = (1..=nodes).map(|node| cluster.address(node)).collect();
+        let file = |name: &str| cluster.folder.path().join(name);
+        let mut load = loadgen();
+        load.args(["run", "--nodes", &addresses.join(",")])
+            .args(["--seconds", "1", "--warmup", "0.2", "--rate", "4000"])
+            .args([
+                "--batch-records",
+                "20",
+                "--connections",
+                "8",
+                "--key-count",
+                "100",
+            ])
+            .arg("--ledger")
+            .arg(file("run.ledger"))
+            .arg("--json")
+            .arg(file("run.json"));
+        let output = finish(load);
+        let said = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.success(), "{said}");
+        let report = json(&file("run.json"));
+        assert_eq!(
+            (&report["level"], &report["settled"]),
+            (&"leader".into(), &true.into())
+        );
+        assert_eq!(
+            (&report["failed"], &report["unknown"]),
+            (&0.into(), &0.into()),
+            "{said}"
+        );
+        let logs = report["shards"].as_array().expect("a row for each log");
+        let named = logs
+            .iter()
+            .map(|log| (log["origin"].as_u64(), log["shard"].as_u64()));
+        let all = (1..=u64::from(nodes)).flat_map(|node| (0..shards).map(move |s| (node, s)));
+        let all = all.map(|(node, shard)| (Some(node), Some(shard)));
+        assert_eq!(named.collect::<Vec<_>>(), all.collect::<Vec<_>>());
+        assert!(
+            logs.iter().all(|log| log["acked"].as_u64() > Some(0)),
+            "{report}"
+        );
+        cluster.script(&["down"]).is(0, &[]);
+        let mut verify = loadgen();
+        let data = cluster.script(&["data"]).text;
+        verify
+            .args(["verify", "--data", data.trim()])
+            .arg("--ledger")
+            .arg(file("run.ledger"));
+        verify.arg("--json").arg(file("verify.json"));
+        let output = finish(verify);
+        assert!(output.status.success(), "{}", text(&output.stdout));
+        let verdict = json(&file("verify.json"));
+        assert_eq!(verdict["checked"], report["acked"], "{verdict}");
+        assert_eq!(verdict["replicas_identical"], true, "{verdict}");
+    }
+}
+
+fn json(path: &Path) -> serde_json::Value {
+    let bytes = std::fs::read(path).expect("written");
+    serde_json::from_slice(&bytes).expect("JSON")
+}

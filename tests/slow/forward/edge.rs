@@ -1,0 +1,186 @@
+//! An edge node with a bucket and forward tasks, as a real process, and access to its status.
+
+use crate::forward::kit::store::Store;
+use crate::support::{Node, Place, finish, millrace, ports, text, wait_until};
+use millrace::client::NewRecord;
+use millrace::client::driver::ProducerConfig;
+use millrace::client::driver::blocking::Producer;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::Output;
+use std::time::Duration;
+
+/// One node with its configuration.
+pub struct Edge {
+    pub place: Place,
+    pub config: PathBuf,
+    pub node: Option<Node>,
+}
+
+/// A `[[forward]]` to a bucket `central`.
+pub fn task(name: &str, url: &str, store: &Store, more: &str) -> String {
+    let token = store.token_file();
+    format!(
+        "[[forward]]\nname = {name:?}\nurl = {url:?}\nbucket = \"central\"\n\
+         token_file = {token:?}\n{more}\n"
+    )
+}
+
+impl Edge {
+    /// Starts a node whose bucket is `edge`. `log` has extra lines for `[log]`.
+    pub fn start(log: &str, tasks: &str) -> Edge {
+        let place = Place::new();
+        let admin = ports::reserve(1);
+        let more = format!("{log}\n[bucket]\nname = \"edge\"\nlisten = \"off\"\n{tasks}");
+        let config = place.write_config(1, &more);
+        let written = std::fs::read_to_string(&config).expect("written above");
+        let node = format!("[node]\nadmin = \"127.0.0.1:{admin}\"\nadmin_control = true\n");
+        let written = written.replacen("[node]\n", &node, 1);
+        std::fs::write(&config, written).expect("the configuration is written");
+        let mut edge = Edge {
+            place,
+            config,
+            node: None,
+        };
+        edge.go_on();
+        edge
+    }
+
+    /// Starts the node again.
+    pub fn go_on(&mut self) {
+        self.node = Some(Node::start(&self.config, &self.place.address()));
+    }
+
+    pub fn kill(&mut self) {
+        self.node.take().expect("it runs").kill();
+    }
+
+    pub fn stop(&mut self) {
+        let status = self.node.take().expect("it runs").stop();
+        assert!(status.success(), "{status}");
+    }
+
+    /// Changes the configuration of a node that is down.
+    pub fn change(&self, from: &str, to: &str) {
+        let text = std::fs::read_to_string(&self.config).expect("it was written");
+        assert!(text.contains(from), "{text}");
+        std::fs::write(&self.config, text.replace(from, to)).expect("it can be written");
+    }
+
+    pub fn producer(&self) -> Producer {
+        let config = ProducerConfig::new();
+        Producer::connect([self.place.address()], &config).expect("the node runs")
+    }
+
+    /// Appends records to an entry and waits for their acknowledgement.
+    pub fn append(&self, entry: &str, times: impl IntoIterator<Item = u64>) {
+        let producer = self.producer();
+        let sent: Vec<_> = times
+            .into_iter()
+            .map(|time| producer.send(record(entry, time)).expect("it fits"))
+            .collect();
+        for pending in sent {
+            pending.wait().expect("it is acknowledged");
+        }
+    }
+
+    /// What the status says of a task.
+    pub fn task(&self, name: &str) -> Value {
+        let status = self.node.as_ref().expect("it runs").status();
+        let tasks = status["bucket"]["tasks"].as_array().cloned();
+        let mut tasks = tasks.into_iter().flatten();
+        tasks.find(|task| task["name"] == name).unwrap_or_default()
+    }
+
+    /// Waits until a task has nothing pending, and everything that was committed is indexed.
+    pub fn wait_until_sent(&self, name: &str, queued: u64) -> Value {
+        let mut task = Value::Null;
+        wait_until("everything is sent", || {
+            task = self.task(name);
+            let counts = &task["counts"];
+            let done = counts["queued"].as_u64() >= Some(queued) && task["pending"] == 0;
+            if !done {
+                std::thread::sleep(Duration::from_millis(200));
+            }
+            done
+        });
+        task
+    }
+
+    /// A page of the node's HTTP port.
+    pub fn page(&self, name: &str) -> String {
+        let status = self.node.as_ref().expect("it runs").status();
+        let address = status["admin"]["address"].as_str().expect("it has a port");
+        let config = ureq::Agent::config_builder().proxy(None).build();
+        let page = config
+            .new_agent()
+            .get(format!("http://{address}/{name}"))
+            .call();
+        let mut page = page.expect("the port answers");
+        page.body_mut().read_to_string().expect("a page is text")
+    }
+
+    /// Runs a command at the node; its output.
+    pub fn run(&self, arguments: &[&str]) -> String {
+        let output = self.ends(arguments);
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        text(&output.stdout)
+    }
+
+    /// Runs a command at the node, without checking its exit status.
+    pub fn ends(&self, arguments: &[&str]) -> Output {
+        let mut command = millrace();
+        let node = ["--node", &self.place.address()];
+        command.args(arguments).args(node);
+        finish(command)
+    }
+
+    /// The queue file of an entry as `millrace forward ring` prints it.
+    pub fn ring(&self, entry: &str, task: &str) -> String {
+        let mut command = millrace();
+        let file = self.place.data().join(format!("edge/{entry}/{task}.log"));
+        command.args(["forward", "ring"]).arg(file);
+        text(&finish(command).stdout)
+    }
+}
+
+/// A record whose content follows from entry and time.
+pub fn record(entry: &str, time: u64) -> NewRecord {
+    NewRecord::new(value(entry, time))
+        .key(entry)
+        .timestamp_us(time)
+        .label("even", time.is_multiple_of(2).to_string())
+        .label("number", time.to_string())
+        .label("content-type", "text/plain")
+}
+
+pub fn value(entry: &str, time: u64) -> Vec<u8> {
+    let size = 10 + time as usize * 37 % 3000;
+    let text = format!("{entry} {time} ");
+    text.bytes().cycle().take(size).collect()
+}
+
+/// Asserts that the store has exactly these records of an entry, each complete, in the entry or
+/// under `resent`. An extra copy that ReductStore left incomplete is allowed.
+pub fn assert_has(store: &Store, entry: &str, times: impl IntoIterator<Item = u64>) {
+    let mut missing: BTreeSet<u64> = times.into_iter().collect();
+    let mut strange = Vec::new();
+    for place in [entry, &format!("{entry}/resent")] {
+        for stored in store.records("central", place) {
+            let time = stored.time;
+            let whole = stored.value == value(entry, time)
+                && stored.labels.get("number") == Some(&time.to_string());
+            if !whole || !missing.remove(&time) {
+                strange.push((place.to_owned(), time, whole));
+            }
+        }
+    }
+    assert!(
+        missing.is_empty(),
+        "verdict: missing_at_target {} records: {missing:?}; strange: {strange:?}",
+        missing.len()
+    );
+    let twice = strange.iter().filter(|(.., whole)| *whole);
+    assert_eq!(twice.count(), 0, "there twice, or too many: {strange:?}");
+}

@@ -1,0 +1,48 @@
+//! Tests with real processes that need root, another program, or more than ten seconds.
+//!
+//! `scripts/check` runs them, and `scripts/setup` installs their tools. A test that lacks something
+//! fails and says so. The longest runs are ignored: `-- --ignored` starts them.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod bounds;
+mod broken_disk;
+mod chaos;
+mod cluster_script;
+mod elections;
+mod forward;
+mod hostile;
+mod hung_core;
+mod hung_disk;
+mod kills;
+mod load;
+mod monitoring;
+mod mount;
+mod names;
+mod ordinary_user;
+mod pki;
+mod repair;
+mod rolling;
+mod secret;
+mod security;
+mod space;
+mod star;
+mod starts;
+mod versions;
+
+/// Fails the test unless root runs it.
+#[track_caller]
+fn need_root() {
+    // SAFETY: the call only reads the user id.
+    let is_root = unsafe { libc::geteuid() } == 0;
+    assert!(is_root, "this test needs root; fix: run it as root");
+}
+
+/// Fails the test unless strace is installed and may trace children.
+#[track_caller]
+fn need_strace() {
+    let mut command = std::process::Command::new("strace");
+    command.args(["-o", "/dev/null", "true"]);
+    support::succeeds(command);
+}

@@ -1,0 +1,69 @@
+//! A node runs as a user without rights, who may lock 8 MiB of memory.
+
+use crate::need_root;
+use crate::support::{Node, Place, assert_appended, die_with_us, feed, finish, lines, text};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::{fs, io};
+
+/// Who runs the node in `an_ordinary_user_can_run_it`.
+const NOBODY: u32 = 65_534;
+
+/// Makes the child an ordinary user who may lock 8 MiB.
+fn as_nobody(command: &mut Command) {
+    command.uid(NOBODY).gid(NOBODY);
+    let limit = || {
+        let limit = libc::rlimit {
+            rlim_cur: 8 << 20,
+            rlim_max: 8 << 20,
+        };
+        // SAFETY: the call reads the struct that it is given.
+        match unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    };
+    // SAFETY: the closure makes one system call and touches no memory of the parent.
+    unsafe { command.pre_exec(limit) };
+    die_with_us(command);
+}
+
+#[test]
+fn an_ordinary_user_can_run_it() {
+    need_root();
+    // The build directory may lie in a folder that other users cannot enter.
+    let place = Place {
+        directory: tempfile::tempdir_in("/var/tmp").expect("a directory"),
+        ..Place::new()
+    };
+    let program = place.directory.path().join("millrace");
+    // A child of another test could inherit a file that this process writes, and keep it busy.
+    let mut copy = Command::new("cp");
+    copy.arg(env!("CARGO_BIN_EXE_millrace")).arg(&program);
+    crate::support::succeeds(copy);
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("ours");
+    let millrace = || Command::new(&program);
+    let config = place.write_config(1, "");
+    for path in [place.directory.path(), &config] {
+        chown(path, Some(NOBODY), Some(NOBODY)).expect("root may");
+    }
+    let mut command = millrace();
+    command.arg("serve").arg("--config").arg(&config);
+    as_nobody(&mut command);
+    let node = Node::spawn(command, &place.address());
+    let owner = fs::metadata(place.data().join("node.toml")).expect("written");
+    assert_eq!(owner.uid(), NOBODY);
+
+    let mut command = millrace();
+    command.args(["append", "--node", &node.address]);
+    as_nobody(&mut command);
+    assert_appended(&feed(command, lines(0, 5000)));
+    let mut command = millrace();
+    command.args(["read", "--node", &node.address]);
+    as_nobody(&mut command);
+    let output = finish(command);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(output.stdout == lines(0, 5000));
+    assert!(node.stop().success());
+}

@@ -1,0 +1,10 @@
+//! TLS and access rules on real nodes, with certificates that openssl makes.
+//!
+//! `security/wire.rs` looks at the bytes between the processes, `security/rights.rs` at who is
+//! refused, and `security/files.rs` at the files that operators write. `hostile.rs` attacks a node
+//! that has TLS.
+
+mod files;
+mod kit;
+mod rights;
+mod wire;

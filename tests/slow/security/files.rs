@@ -1,0 +1,298 @@
+//! The files that operators write: certificates, keys, the access file, and the settings for them.
+
+use crate::pki;
+use crate::security::kit::{CERTIFIED, Plan, Site, http};
+use crate::support::{finish, text, wait_until};
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
+use std::time::Duration;
+
+const MANUAL: &str = include_str!("../../../docs/security.md");
+
+/// The indented lines of the manual from the one that begins with `first`, up to a line of text.
+fn example(first: &str) -> String {
+    let lines = MANUAL
+        .lines()
+        .skip_while(|line| !line.trim().starts_with(first));
+    let lines = lines.take_while(|line| line.is_empty() || line.starts_with("    "));
+    lines.map(|line| format!("{}\n", line.trim())).collect()
+}
+
+#[test]
+fn the_ca_of_the_manual_works_and_openssl_verifies_every_port() {
+    let site = Site::new();
+    let mut shell = Command::new("bash");
+    shell
+        .current_dir(site.path())
+        .args(["-ec", &example("new=")]);
+    let made = finish(shell);
+    assert!(made.status.success(), "{}", text(&made.stderr));
+    site.write("access.toml", example("# access.toml"));
+    site.token("billing", "--status");
+    let more = example("[tls]") + &example("[access]");
+    let [plan] = Plan::cluster(1, &more.replace("/etc/millrace/", ""));
+    let _node = site.start(&plan);
+    for address in [&plan.address, &plan.admin] {
+        let check = "-CAfile ca.pem -verify_return_error -verify_ip 127.0.0.1";
+        let said = pki::openssl(site.path(), &format!("s_client -connect {address} {check}"));
+        assert!(said.contains("TLSv1.3") && said.contains("Verification: OK"));
+        let mut old = Command::new("openssl");
+        old.args(["s_client", "-tls1_2", "-connect", address]);
+        assert!(!finish(old).status.success());
+    }
+    let billing = "--ca-file ca.pem --cert-file billing.pem --key-file billing.key";
+    assert_eq!(
+        site.status(&plan, billing)["security"]["failed_handshakes"],
+        2
+    );
+    let serial = pki::openssl(site.path(), "x509 -in node.pem -noout -serial");
+    let line = format!(
+        "millrace_tls_certificate_expiry_seconds{{file=\"tls.cert_file\",serial=\"{}\"}} ",
+        &serial.trim()["serial=".len()..]
+    );
+    let metrics = http(&site.tls_as("billing"), &plan.admin, "GET /metrics", "", "").1;
+    let found = metrics.lines().find_map(|it| it.strip_prefix(&line));
+    let expiry: u64 = found
+        .unwrap_or_else(|| panic!("{line}\n{metrics}"))
+        .parse()
+        .unwrap();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    assert_eq!((expiry - now + 3600) / 86_400, 365);
+}
+
+#[test]
+fn unusable_changes_are_reported_and_change_nothing() {
+    let site = Site::new();
+    site.token("admin", "--status");
+    let more = format!("[tls]\nmode = \"require\"\n{CERTIFIED}[access]\nfile = \"access.toml\"\n");
+    let [plan] = Plan::cluster(1, &more);
+    let _node = site.start(&plan);
+    let flags = "--ca-file ca.pem --token-file admin.token";
+    let security = || site.status(&plan, flags)["security"].clone();
+    let problems = || security()["problems"].as_array().unwrap().len();
+    let (before, rules) = (security()["certificates"].clone(), site.read("access.toml"));
+    pki::issue(site.path(), "next", "ca", "IP:127.0.0.1");
+    site.write("node.pem", site.read("next.pem"));
+    fs::remove_file(site.file("access.toml")).unwrap();
+    wait_until("both are reported", || problems() == 2);
+    assert_eq!(security()["certificates"], before);
+    let shown = site.run(&format!("status --node {} {flags}", plan.address));
+    assert!(
+        shown.code == 1 && shown.out.contains("does not belong"),
+        "{shown:?}"
+    );
+    assert_eq!(site.said(&plan).matches("NotReloaded").count(), 2);
+    fs::remove_file(site.file("node.key")).unwrap();
+    symlink("next.key", site.file("node.key")).unwrap();
+    site.write("access.toml", rules);
+    wait_until("both are fixed", || problems() == 0);
+    let renewed = security()["certificates"].clone();
+    assert_ne!(renewed, before);
+    pki::issue(site.path(), "node", "ca", "DNS:elsewhere.example");
+    let problem = || security()["problems"].to_string();
+    wait_until("another host is refused", || {
+        problem().contains("does not name")
+    });
+    assert_eq!(security()["certificates"], renewed);
+}
+
+/// Writes `node.pem` and `node.key`, valid for these seconds since the Unix epoch.
+fn certify(site: &Site, from_s: u64, to_s: u64) {
+    let mut wanted = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let at = |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    (wanted.not_before, wanted.not_after) = (at(from_s), at(to_s));
+    let key = rcgen::KeyPair::generate().unwrap();
+    site.write("new.der", wanted.self_signed(&key).unwrap().der());
+    site.write("key.der", key.serialize_der());
+    pki::openssl(site.path(), "x509 -inform der -in new.der -out node.pem");
+    pki::openssl(site.path(), "pkey -inform der -in key.der -out node.key");
+}
+
+#[test]
+fn a_new_certificate_is_used_only_while_it_is_valid() {
+    let site = Site::new();
+    let [plan] = Plan::cluster(1, &format!("[tls]\nmode = \"accept\"\n{CERTIFIED}"));
+    let _node = site.start(&plan);
+    let security = || site.status(&plan, "")["security"].clone();
+    let now_s = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let before = security()["certificates"].clone();
+    certify(&site, now_s() - 7200, now_s() - 3600);
+    wait_until("it is refused", || {
+        security()["problems"].to_string().contains("has expired")
+    });
+    assert_eq!(security()["certificates"], before);
+    let begins_s = now_s() + 4;
+    certify(&site, begins_s, begins_s + 3600);
+    wait_until("it is used", || security()["certificates"] != before);
+    assert!(now_s() >= begins_s);
+}
+
+#[test]
+fn check_names_what_was_probably_not_meant() {
+    let site = Site::new();
+    let rules = "[a]\ncertificates = [\"a.example\"]\nread = [2]\n[Anonymous]\n";
+    site.write("access.toml", rules);
+    site.token("b", "--read");
+    pki::issue(site.path(), "node", "ca", "DNS:elsewhere.example");
+    let check = |mode: &str| {
+        let more = format!("[access]\nfile = \"access.toml\"\n[tls]\n{CERTIFIED}{mode}");
+        let [plan] = Plan::cluster(1, &more);
+        site.run(&format!("check --config {}", site.configure(&plan)))
+            .ok()
+    };
+    let said = check("") + &check("mode = \"accept\"");
+    for doubt in [
+        "nothing is encrypted",
+        "clients will refuse",
+        "[b] has a token",
+        "[a] has a certificate",
+        "[a] lists a shard",
+        "[Anonymous] applies to nobody",
+    ] {
+        assert!(said.contains(doubt), "{doubt}: {said}");
+    }
+    let token = site.read("b.token");
+    let pasted = site.run(&format!("status --node 127.0.0.1:1 --token-file {token}"));
+    assert!(
+        pasted.code == 2 && !pasted.err.contains(token.trim()),
+        "{pasted:?}"
+    );
+}
+
+#[test]
+fn unsafe_settings_and_unusable_files_stop_the_start() {
+    let site = Site::new();
+    site.write("rules.toml", "[anonymous]");
+    site.write("empty.toml", "# Nobody.");
+    pki::issue(site.path(), "elsewhere", "ca", "DNS:elsewhere.example");
+    pki::openssl(site.path(), "x509 -in node.pem -outform der -out node.der");
+    pki::openssl(
+        site.path(),
+        "pkey -in node.key -aes128 -passout pass:word -out locked.key",
+    );
+    let tls = format!("[tls]\nmode = \"require\"\n{CERTIFIED}");
+    let (rules, with_ca) = (
+        "[access]\nfile = \"rules.toml\"\n",
+        tls.clone() + "node_ca_file = \"ca.pem\"\n",
+    );
+    let bucket = "[bucket]\nname = \"a\"\ntoken_file = \"secret\"\n";
+    for (has_secret, more, word) in [
+        (true, tls.replace("require", "on"), "off, accept or require"),
+        (true, "[tls]\nmode = \"accept\"\n".to_owned(), "tls.clients"),
+        (true, tls.replace("key_file", "#"), "tls.key_file"),
+        (false, tls.clone(), "impostor"),
+        (false, rules.to_owned(), "posing as a node"),
+        (
+            false,
+            with_ca.replace("require", "accept") + rules,
+            "posing as a node",
+        ),
+        (true, format!("{rules}{bucket}"), "bucket.token_file"),
+        (true, rules.replace("rules.toml", ""), "must not be empty"),
+        (true, rules.replace("rules", "empty"), "no names"),
+        (true, tls.replace("node.pem", "node.key"), "holds a key"),
+        (true, rules.replace("rules", "missing"), "missing.toml"),
+        (true, rules.replace("rules.toml", "."), "not a regular file"),
+        (
+            true,
+            tls.replace("node.pem", "node.der"),
+            "holds no certificate",
+        ),
+        (true, tls.replace("node.key", "locked.key"), "passphrase"),
+        (true, tls.replace("node.key", "ca.key"), "does not belong"),
+        (
+            true,
+            with_ca.replace("\"node.", "\"elsewhere."),
+            "other nodes would refuse it",
+        ),
+    ] {
+        let [mut plan, _] = Plan::cluster(1, &more);
+        plan.has_secret = has_secret;
+        let serve = site.command(&format!("serve --config {}", site.configure(&plan)));
+        crate::support::refuses(serve, &[word]);
+        assert_eq!(site.run("check --config 1-1.toml").code, 2, "{more}");
+        assert!(!site.file("data-1-1").exists());
+    }
+}
+
+#[test]
+fn files_work_as_people_save_them() {
+    let site = Site::new();
+    let rsa = "req -x509 -newkey rsa:2048 -nodes -subj /CN=n -keyout rsa.key -out rsa.pem \
+               -CA mid.pem -CAkey mid.key -addext basicConstraints=CA:FALSE \
+               -addext subjectAltName=IP:127.0.0.1";
+    let mid = "req -x509 -newkey ed25519 -nodes -subj /CN=mid -keyout mid.key -out mid.pem \
+               -CA ca.pem -CAkey ca.key";
+    pki::openssl(site.path(), mid);
+    pki::openssl(site.path(), rsa);
+    let key = pki::openssl(site.path(), "rsa -in rsa.key -traditional");
+    let described = pki::openssl(site.path(), "x509 -in rsa.pem -text");
+    site.write("all.pem", key + &described + &site.read("mid.pem"));
+    site.token("admin", "--status");
+    for name in ["all.pem", "ca.pem", "access.toml", "admin.token"] {
+        let text = site.read(name).trim_end().replace('\n', "\r\n");
+        site.write(name, format!("\u{feff}{text}"));
+    }
+    site.token("admin", "--read");
+    let more = "[tls]\nmode = \"require\"\ncert_file = \"all.pem\"\nkey_file = \"all.pem\"\n\
+                node_ca_file = \"ca.pem\"\n[access]\nfile = \"access.toml\"\n";
+    let [plan] = Plan::cluster(1, more);
+    let _node = site.start(&plan);
+    let status = site.status(&plan, "--ca-file ca.pem --token-file admin.token");
+    assert_eq!(
+        status["security"]["certificates"][1]["file"],
+        "tls.node_ca_file"
+    );
+}
+
+#[test]
+fn token_new_keeps_the_rest_of_the_file() {
+    let site = Site::new();
+    let before = "# Who may do what.\n[billing]\nread = [2, 0] # not 1\n";
+    site.write("real.toml", before);
+    fs::set_permissions(site.file("real.toml"), fs::Permissions::from_mode(0o640)).unwrap();
+    symlink("real.toml", site.file("access.toml")).unwrap();
+    for (words, why) in [
+        ("a", "no right"),
+        ("a.b --read", "letters"),
+        ("anonymous --read", "without token"),
+    ] {
+        site.run(&format!("token new {words} --file access.toml"))
+            .refused(2, &[why]);
+        assert_eq!(site.read("access.toml"), before);
+    }
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                site.run("token new billing --file access.toml --append=1")
+                    .ok()
+            });
+        }
+    });
+    site.write("old.token", "test\n");
+    assert_eq!(
+        site.run("token new edge --from old.token --file access.toml --append")
+            .ok(),
+        ""
+    );
+    let after = site.read("real.toml");
+    assert!(
+        after.starts_with(before) && !after.contains("mr_"),
+        "{after}"
+    );
+    assert_eq!(after.matches("sha256:").count(), 9);
+    assert_eq!(
+        fs::metadata(site.file("real.toml"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
+        0o640
+    );
+    let list = site.run("token list --file access.toml").ok();
+    assert!(
+        list.contains("append=1 read=0,2") && list.contains("sha256:9f86d081"),
+        "{list}"
+    );
+}

@@ -1,0 +1,55 @@
+//! Finds the load generator for end-to-end tests. It is a binary of another package.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Once;
+
+/// The load generator: the one beside the node's binary, brought up to date first, or
+/// `LOADGEN_BIN`.
+pub fn loadgen() -> Command {
+    static BUILT: Once = Once::new();
+    if let Some(path) = std::env::var_os("LOADGEN_BIN") {
+        return Command::new(path);
+    }
+    let path = Path::new(env!("CARGO_BIN_EXE_millrace")).with_file_name("loadgen");
+    // A stale binary may speak another protocol, or pass where the current one would fail.
+    BUILT.call_once(|| build(&path));
+    Command::new(path)
+}
+
+fn build(path: &Path) {
+    let folder = path.parent().expect("a folder");
+    let profile = folder.file_name().and_then(|name| name.to_str());
+    let profile = match profile.expect("the folder of a profile") {
+        "debug" => "dev",
+        other => other,
+    };
+    let mut command = Command::new(env!("CARGO"));
+    command
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        // With the features of `cargo test --workspace`, so that nothing is built twice.
+        .args([
+            "test",
+            "--quiet",
+            "--workspace",
+            "--no-run",
+            "--test",
+            "loadgen",
+        ])
+        .args(["--profile", profile, "--target-dir"])
+        .arg(folder.parent().expect("the build directory"));
+    // Cargo sets these for a test. Build scripts watch them, and would run again.
+    let is_of_test = |name: &String| {
+        let starts = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+        starts.iter().any(|start| name.starts_with(start))
+    };
+    for name in std::env::vars().map(|(name, _)| name).filter(is_of_test) {
+        command.env_remove(name);
+    }
+    let status = command.status().expect("cargo runs");
+    assert!(
+        status.success() && path.exists(),
+        "{}: not built",
+        path.display()
+    );
+}
