@@ -155,6 +155,9 @@ pub mod security;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod status;
+#[cfg(feature = "status-json")]
+#[doc(hidden)]
+pub mod status_json;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use status as snapshot;

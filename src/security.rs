@@ -18,13 +18,13 @@ pub use pass::{Denial, Pass};
 pub use rules::Need;
 
 use crate::config::{Config, ConfigError, Tls, TlsMode};
+use crate::status_json::{self, Certificate, Denials, PlainConnections};
 use crate::transport::pem::Unusable;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::trust::{Secret, Secrets};
 use reload::{Contents, Followed, lock};
 use rules::Rules;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -214,30 +214,36 @@ impl Security {
     }
 
     /// The part `security` of the node's status.
-    pub fn json(&self) -> Value {
+    pub fn status(&self, plain_connections: PlainConnections) -> status_json::Security {
         let keys = self.keys();
-        let certificates = keys.iter().flat_map(|keys| keys.facts()).map(|(key, facts)| {
-            json!({ "file": key, "serial": facts.serial, "expires_at_s": facts.expires_at_s })
+        let certificates = keys.iter().flat_map(|keys| keys.facts());
+        let certificates = certificates.map(|(key, facts)| Certificate {
+            file: (*key).to_owned(),
+            serial: facts.serial.clone(),
+            expires_at_s: facts.expires_at_s,
         });
-        let denials = lock(&self.denials)
-            .clone()
-            .into_iter()
-            .map(|((name, right), count)| json!({ "name": name, "right": right, "count": count }));
+        let denials = lock(&self.denials).clone().into_iter();
+        let denials = denials.map(|((name, right), count)| Denials {
+            name,
+            right: right.to_owned(),
+            count,
+        });
         let problems = [
             self.keys.as_ref().and_then(Followed::problem),
             self.rules.as_ref().and_then(Followed::problem),
         ];
-        json!({
-            "tls_mode": self.tls().mode.name(),
-            "tls_clients": self.tls().clients.name(),
-            "certificates": certificates.collect::<Vec<_>>(),
-            "failed_handshakes": self.failed_handshakes.load(Ordering::Relaxed),
-            "plain_http_requests": self.plain_requests.load(Ordering::Relaxed),
-            "anonymous_requests": self.anonymous_requests.load(Ordering::Relaxed),
-            "rules_version": self.rules_version(),
-            "denials": denials.collect::<Vec<_>>(),
-            "problems": problems.into_iter().flatten().collect::<Vec<_>>(),
-        })
+        status_json::Security {
+            tls_mode: self.tls().mode.name().to_owned(),
+            tls_clients: self.tls().clients.name().to_owned(),
+            certificates: certificates.collect(),
+            failed_handshakes: self.failed_handshakes.load(Ordering::Relaxed),
+            plain_connections,
+            plain_http_requests: self.plain_requests.load(Ordering::Relaxed),
+            anonymous_requests: self.anonymous_requests.load(Ordering::Relaxed),
+            rules_version: self.rules_version(),
+            denials: denials.collect(),
+            problems: problems.into_iter().flatten().collect(),
+        }
     }
 }
 

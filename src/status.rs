@@ -13,11 +13,13 @@ pub use crate::shard::status::{Counters, Following, LinkStatus, LinkView, LogSta
 use crate::wire::capability::Capabilities;
 pub use behind::Behind;
 pub use bucket::{
-    BUCKET_THREADS, BucketAnswer, BucketDesk, BucketOrder, BucketReport, BucketWish, TaskReport,
+    BUCKET_THREADS, BackfillProgress, BucketAnswer, BucketDesk, BucketOrder, BucketReport,
+    BucketWish, EntryPage, TaskReport,
 };
 
 use crate::security::Security;
 use crate::star::change;
+use crate::status_json::{self, Status};
 use crate::types::{Buckets, LogId, NodeId, ShardId};
 use crate::wire::topology::Version;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,8 +58,8 @@ pub trait Board: Send + Sync {
 /// A node's state as last published by its cores.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// The status, as JSON: what `millrace status --json` prints.
-    pub status: serde_json::Value,
+    /// The status document: what `millrace status --json` prints.
+    pub status: Status,
     /// The status of every log, including its links to followers, sorted by log id.
     pub shards: Vec<LogStatus>,
     /// Every core, by index.
@@ -66,6 +68,17 @@ pub struct Snapshot {
     pub resources: Option<Resources>,
     /// The bucket, if the node has one.
     pub bucket: Arc<Option<BucketReport>>,
+}
+
+impl From<LinkStatus> for status_json::LinkState {
+    fn from(status: LinkStatus) -> Self {
+        match status {
+            LinkStatus::Replicating => Self::Replicating,
+            LinkStatus::WaitingForCredit => Self::WaitingForCredit,
+            LinkStatus::Paused => Self::Paused,
+            LinkStatus::Disconnected => Self::Disconnected,
+        }
+    }
 }
 
 /// What a node can run out of, or lose while it runs.

@@ -141,7 +141,7 @@ fn verdict(reasons: &[String]) -> Response {
 }
 
 async fn status(State(desk): State<Desk>) -> Response {
-    json_page(StatusCode::OK, &desk.board.snapshot().status)
+    json_page(StatusCode::OK, &json!(desk.board.snapshot().status))
 }
 
 async fn metrics_page(State(desk): State<Desk>) -> Response {
@@ -218,7 +218,7 @@ async fn promote(
                 format!("this node does not lead shard {shard}; fix: ask node {leader}, which does")
             }
         }),
-        Ok(_) if desk.board.snapshot().status["node"] == to.0 => {
+        Ok(_) if desk.board.snapshot().status.node == to.0 => {
             conflict(format!("node {to} leads shard {shard} already"))
         }
         Ok(logs) if logs.iter().any(|(_, begun)| *begun) => {
@@ -239,11 +239,8 @@ async fn promote(
 }
 
 /// The leader of a shard: `None` if there is no such shard, `Some(None)` if no leader is known.
-fn leader_of(desk: &Desk, shard: ShardId) -> Option<Option<u64>> {
-    let snapshot = desk.board.snapshot();
-    let mut shards = snapshot.status["shards"].as_array()?.iter();
-    let found = shards.find(|one| one["shard"] == shard.0)?;
-    Some(found["leader"].as_u64())
+fn leader_of(desk: &Desk, shard: ShardId) -> Option<Option<u32>> {
+    Some(desk.board.snapshot().status.shard(shard.0)?.leader)
 }
 
 /// Sets this node's catch-up rate.

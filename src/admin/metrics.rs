@@ -10,6 +10,7 @@ mod security;
 mod star;
 
 use crate::status::{LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot};
+use crate::status_json::Counters;
 use crate::types::{Buckets, LogId, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
@@ -27,70 +28,72 @@ enum Sample {
     Counts(Buckets),
 }
 
-/// Metrics of the process: key in the status, metric name, whether it is a counter, help text.
-const PROCESS: &[(&str, &str, bool, &str)] = &[
+type ProcessCounter = (fn(&Counters) -> u64, &'static str, bool, &'static str);
+
+/// Counters of the process: value, name on the page, whether it only grows, help.
+const PROCESS: &[ProcessCounter] = &[
     (
-        "records_encoded",
+        |counters| counters.records_encoded,
         "records_encoded",
         true,
         "Records that this node encoded: always 0, clients encode and nobody else does",
     ),
     (
-        "bad_frames",
+        |counters| counters.bad_frames,
         "bad_frames",
         true,
         "Frames refused for their CRC or lengths",
     ),
     (
-        "unknown_frames",
+        |counters| counters.unknown_frames,
         "unknown_frames",
         true,
         "Frames of a type not known here",
     ),
     (
-        "refused_peers",
+        |counters| counters.refused_peers,
         "refused_peers",
         true,
         "Nodes refused at their first frame",
     ),
     (
-        "connections_accepted",
+        |counters| counters.connections_accepted,
         "connections_accepted",
         true,
         "Connections accepted",
     ),
     (
-        "connections_refused",
+        |counters| counters.connections_refused,
         "connections_refused",
         true,
         "Connections closed because a core reached its connection limit",
     ),
     (
-        "handoffs",
+        |counters| counters.handoffs,
         "handoffs",
         true,
         "Client requests handed to another core",
     ),
     (
-        "connections_open",
+        |counters| counters.connections_open,
         "connections_open",
         false,
         "Connections open now",
     ),
     (
-        "segments_ready",
+        |counters| counters.segments_ready,
         "spare_segments",
         false,
         "Zeroed segment files ready for use",
     ),
     (
-        "segments_provided_ready",
+        |counters| counters.segments_provided_ready,
         "segments_provided_ready",
         true,
         "Segment files that were ready when a log needed one",
     ),
     (
-        "segments_provided_cold",
+        |counters| counters.segments_provided_cold,
         "segments_provided_cold",
         true,
         "Segment files that had to be made when a log needed one",
@@ -312,40 +315,31 @@ fn seconds_of_ns(ns: u64) -> f64 {
 
 fn process(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     let status = &look.status;
-    let text = |key: &str| status[key].as_str().unwrap_or_default().to_owned();
-    let number = |key: &str| status[key].as_u64().unwrap_or_default().to_string();
     let labels = vec![
-        ("node", number("node")),
-        ("cluster", number("cluster")),
-        ("version", text("version")),
-        ("protocol", number("protocol")),
+        ("node", status.node.to_string()),
+        ("cluster", status.cluster.to_string()),
+        ("version", status.version.clone()),
+        ("protocol", status.protocol.to_string()),
     ];
     let one = vec![(labels, Sample::Whole(1))];
     page.gauge("node_info", None, "The node: always 1", one)?;
-    let uptime = status["uptime_s"].as_f64().unwrap_or_default();
-    let rows = vec![(Vec::new(), Sample::Real(uptime))];
+    let rows = vec![(Vec::new(), Sample::Real(status.uptime_s))];
     page.gauge("uptime", Some(Unit::Seconds), "Time since the start", rows)?;
-    let reasons = status["reasons"].as_array().map_or(0, Vec::len) as u64;
+    let reasons = status.reasons.len() as u64;
     let rows = vec![(Vec::new(), Sample::Whole(reasons))];
     let help = "Reasons why the node is unhealthy: /healthz lists them";
     page.gauge("health_reasons", None, help, rows)?;
-    let names = |key: &str| status[key].as_array().into_iter().flatten();
-    let names = |key: &str| {
-        names(key)
-            .filter_map(|name| name.as_str())
-            .collect::<Vec<_>>()
-    };
-    let finalized = names("finalized");
-    let rows = names("capabilities").into_iter().map(|name| {
+    let rows = status.capabilities.iter().map(|name| {
         let labels = vec![("capability", name.to_owned())];
-        (labels, Sample::Whole(u64::from(finalized.contains(&name))))
+        (
+            labels,
+            Sample::Whole(u64::from(status.finalized.contains(name))),
+        )
     });
     let help = "Capabilities of this node: 1 if finalized";
     page.gauge("capability_finalized", None, help, rows.collect())?;
-    for (key, name, grows, help) in PROCESS {
-        let value = status["counters"][key].as_u64();
-        let rows = value.map(|value| (Vec::new(), Sample::Whole(value)));
-        let rows = rows.into_iter().collect();
+    for (value, name, grows, help) in PROCESS {
+        let rows = vec![(Vec::new(), Sample::Whole(value(&status.counters)))];
         match grows {
             true => page.counter(name, None, help, rows)?,
             false => page.gauge(name, None, help, rows)?,

@@ -12,7 +12,9 @@ use super::tally::Tally;
 use crate::forward::filter::Entries;
 use crate::forward::ring::Operation;
 use crate::forward::verdict::Loss;
-use crate::status::{BucketAnswer, BucketOrder, BucketReport, BucketWish, TaskReport};
+use crate::status::{
+    BackfillProgress, BucketAnswer, BucketOrder, BucketReport, BucketWish, EntryPage, TaskReport,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -239,7 +241,7 @@ pub(super) fn open(bucket: &Bucket) -> Result<std::sync::Arc<Store>, String> {
     })
 }
 
-fn place_of(bucket: &Bucket, task: &str) -> Result<usize, String> {
+fn task_index(bucket: &Bucket, task: &str) -> Result<usize, String> {
     let mut tasks = bucket.base.tasks.iter();
     let place = tasks.position(|known| known.config.name == task);
     place.ok_or_else(|| {
@@ -253,7 +255,7 @@ fn place_of(bucket: &Bucket, task: &str) -> Result<usize, String> {
 }
 
 fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
-    let task = &bucket.base.tasks[place_of(bucket, name)?];
+    let task = &bucket.base.tasks[task_index(bucket, name)?];
     let before = task.is_paused.swap(pause, Ordering::AcqRel);
     task.hurry.store(!pause, Ordering::Release);
     let text = match (pause, before) {
@@ -267,7 +269,7 @@ fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
 
 /// Deletes the rings of a task that was taken out of the configuration.
 fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
-    if place_of(bucket, name).is_ok() {
+    if task_index(bucket, name).is_ok() {
         return Err(format!(
             "{name} is configured; fix: remove its [[forward]] and restart the node first"
         ));
@@ -312,7 +314,7 @@ fn backfill(
     entries: &[String],
     (from, to): (u64, u64),
 ) -> BucketAnswer {
-    let task = place_of(bucket, name)?;
+    let task = task_index(bucket, name)?;
     let store = open(bucket)?;
     if from > to {
         return Err("the first time is after the last one; fix: exchange them".to_owned());
@@ -345,7 +347,7 @@ fn lost(rings: &Rings) -> u64 {
 
 /// How far a backfill is; it is done when everything that it queued has arrived or is lost.
 fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
-    let task = place_of(bucket, name)?;
+    let task = task_index(bucket, name)?;
     let store = open(bucket)?;
     let copies = lock(&store.copies);
     let copying = copies.iter().find(|copying| copying.task == task);
@@ -357,13 +359,14 @@ fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
         .last
         .iter()
         .all(|(entry, end)| rings.read(entry) >= *end);
-    Ok(json!({
-        "task": name,
-        "seen": copying.seen,
-        "queued": copying.queued,
-        "lost": lost(&rings).saturating_sub(copying.lost_before),
-        "done": copying.is_queued && arrived,
-    }))
+    let progress = BackfillProgress {
+        task: name.to_owned(),
+        seen: copying.seen,
+        queued: copying.queued,
+        lost: lost(&rings).saturating_sub(copying.lost_before),
+        done: copying.is_queued && arrived,
+    };
+    Ok(json!(progress))
 }
 
 /// Waits until the index has all records committed before this call, as reported by the cores.
@@ -381,8 +384,11 @@ fn rows(store: &Store, entry: &str, (from, to): (u64, u64)) -> Result<Value, Tro
     let rows = store.index(|index| index.look()?.records(entry, None, (from, to), ROWS))?;
     let row = |row: &Row| {
         let is_update = row.operation == Operation::Update;
-        json!([row.time, row.place.shard, row.place.offset, is_update])
+        (row.time, row.place.shard, row.place.offset, is_update)
     };
-    let more = rows.len() >= ROWS;
-    Ok(json!({ "rows": rows.iter().map(row).collect::<Vec<_>>(), "more": more }))
+    let page = EntryPage {
+        rows: rows.iter().map(row).collect(),
+        more: rows.len() >= ROWS,
+    };
+    Ok(json!(page))
 }

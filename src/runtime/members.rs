@@ -9,12 +9,12 @@
 use crate::config::Config;
 use crate::datadir::identity;
 use crate::shard::status::Refused;
+use crate::status_json;
 use crate::types::NodeId;
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use crate::wire::disks::{Member as Entry, Membership, Standing};
 use crate::wire::message::Message;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -332,7 +332,7 @@ impl Members {
     }
 
     /// The address, connection state and announced capabilities of each configured node.
-    pub(super) fn json(&self, config: &Config) -> Value {
+    pub(super) fn status(&self, config: &Config) -> Vec<status_json::Member> {
         let standing = self.standing();
         let row = |node: NodeId| {
             let entry = standing.membership.of(node);
@@ -342,14 +342,14 @@ impl Members {
                 None => Some(Capabilities::HERE),
             };
             let connected = |member: &Member| member.connections.load(Ordering::SeqCst) > 0;
-            json!({
-                "node": node.0,
-                "address": self.address(config, node),
-                "connected": other.is_none_or(connected),
-                "capabilities": said.map(Capabilities::names),
-                "disk": entry.map(|entry| format!("{:016x}", entry.disk)),
-                "replaced": entry.map(|entry| entry.generation),
-            })
+            status_json::Member {
+                node: node.0,
+                address: self.address(config, node),
+                connected: other.is_none_or(connected),
+                capabilities: said.map(Capabilities::names),
+                disk: entry.map(|entry| format!("{:016x}", entry.disk)),
+                replaced: entry.map(|entry| entry.generation),
+            }
         };
         let nodes = config.cluster.nodes.iter();
         nodes.map(|node| row(node.id)).collect()

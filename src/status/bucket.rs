@@ -8,7 +8,9 @@
 
 use super::Slot;
 use crate::link::LinkStatus;
-use serde_json::{Value, json};
+use crate::status_json::{Bucket, Task};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
@@ -92,47 +94,55 @@ impl TaskReport {
         }
     }
 
-    fn json(&self) -> Value {
+    fn status(&self) -> Task {
         let entries = self.pending.iter().filter(|(_, pending)| **pending > 0);
-        let entries = entries.map(|(entry, pending)| (entry.to_string(), *pending));
-        json!({
-            "name": self.name,
-            "status": self.status.name(),
-            "since_s": self.since_s,
-            "cause": self.cause,
-            "fix": self.fix,
-            "pending": self.pending(),
-            "capacity": self.capacity,
-            "oldest_s": self.oldest_s,
-            "trimmed_in_s": self.trimmed_in_s,
-            "sent_per_s": self.rates.0,
-            "new_per_s": self.rates.1,
-            "caught_up_in_s": self.caught_up_in_s(),
-            "counts": self.counts,
-            "lost": self.lost,
-            "last_loss": self.last_loss,
-            "requeues": self.requeues,
-            "errors": self.errors,
-            "entries": entries.collect::<BTreeMap<_, _>>(),
-        })
+        Task {
+            name: self.name.clone(),
+            status: self.status.into(),
+            since_s: self.since_s,
+            cause: self.cause.clone(),
+            fix: self.fix.clone(),
+            pending: self.pending(),
+            capacity: self.capacity,
+            oldest_s: self.oldest_s,
+            trimmed_in_s: self.trimmed_in_s,
+            sent_per_s: self.rates.0,
+            new_per_s: self.rates.1,
+            caught_up_in_s: self.caught_up_in_s(),
+            counts: by_name(&self.counts),
+            lost: by_name(&self.lost),
+            last_loss: self.last_loss.clone(),
+            requeues: self.requeues,
+            errors: self.errors.clone(),
+            entries: by_name(entries),
+        }
     }
 }
 
 impl BucketReport {
-    /// As the status shows it.
-    pub fn json(&self) -> Value {
-        json!({
-            "name": self.name,
-            "listen": self.listen,
-            "problem": self.problem,
-            "rebuilds": self.rebuilds,
-            "index_lag": self.index_lag,
-            "removed": self.removed,
-            "left_out": self.left_out,
-            "restarts": self.restarts,
-            "tasks": self.tasks.iter().map(TaskReport::json).collect::<Vec<_>>(),
-        })
+    /// The part `bucket` of the node's status.
+    pub fn status(&self) -> Bucket {
+        Bucket {
+            name: self.name.clone(),
+            listen: self.listen.clone(),
+            problem: self.problem.clone(),
+            rebuilds: self.rebuilds,
+            index_lag: self.index_lag,
+            removed: self.removed,
+            left_out: by_name(&self.left_out),
+            restarts: self.restarts,
+            tasks: self.tasks.iter().map(TaskReport::status).collect(),
+        }
     }
+}
+
+fn by_name<'a>(
+    counts: impl IntoIterator<Item = (impl ToString, &'a u64)>,
+) -> BTreeMap<String, u64> {
+    let counts = counts.into_iter();
+    counts
+        .map(|(name, count)| (name.to_string(), *count))
+        .collect()
 }
 
 /// What an operator wants of the bucket.
@@ -173,6 +183,32 @@ pub enum BucketWish {
         /// The rows must include every record committed so far.
         is_first: bool,
     },
+}
+
+/// The answer to [`BucketWish::Progress`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct BackfillProgress {
+    /// The task.
+    pub task: String,
+    /// Records in the time range that the backfill has looked at.
+    pub seen: u64,
+    /// Records that it has queued.
+    pub queued: u64,
+    /// References that the task has lost since the backfill began.
+    pub lost: u64,
+    /// Whether every queued record has arrived or is lost.
+    pub done: bool,
+}
+
+/// The answer to [`BucketWish::Rows`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct EntryPage {
+    /// Each record's time, shard and offset, and whether it only updates labels.
+    pub rows: Vec<(u64, u16, u64, bool)>,
+    /// Whether the time range may have more records.
+    pub more: bool,
 }
 
 /// The result of an order. An error gives the reason and the fix.

@@ -37,8 +37,7 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         let gone = Message::DataGone;
         reasons.push(format!("{}; fix: {}", gone.meaning(), gone.fix()));
     }
-    let problems = snapshot.status["security"]["problems"].as_array();
-    for problem in problems.into_iter().flatten().filter_map(|it| it.as_str()) {
+    for problem in snapshot.status.security.iter().flat_map(|it| &it.problems) {
         reasons.push(format!("a changed file is not in force: {problem}"));
     }
     let bucket = snapshot.bucket.as_ref().as_ref();
@@ -50,12 +49,15 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     }
     for shard in &snapshot.shards {
         let log = shard.log;
-        if shard.role == Role::Leader && is_set(snapshot) {
+        if shard.role == Role::Leader && snapshot.status.is_set() {
             reasons.extend(cannot_commit(snapshot, shard));
         }
         reasons.extend(damaged(snapshot, shard));
         for (link, block) in shard.links.iter().filter_map(|l| Some((l, l.diverged_at?))) {
-            let (here, peer) = (at(snapshot, None), at(snapshot, Some(link.peer)));
+            let (here, peer) = (
+                node_flag(snapshot, None),
+                node_flag(snapshot, Some(link.peer)),
+            );
             reasons.push(format!(
                 "log {log}: node {} holds other blocks at {block} or before; fix: see `millrace \
                  diverge show{here}{peer}`",
@@ -108,7 +110,7 @@ pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
             Role::Opening => {
                 reasons.push(format!("log {log} has no open epoch: {}", shard.waits_for));
             }
-            Role::Follower if is_set(snapshot) => {
+            Role::Follower if snapshot.status.is_set() => {
                 let gone = leader_is_gone(snapshot, shard);
                 reasons.extend(gone.or_else(|| is_behind(snapshot, shard, now)));
             }
@@ -136,16 +138,10 @@ pub fn hung(snapshot: &Snapshot, now: Instant) -> Vec<String> {
 
 /// The ` --node ADDRESS` argument for a suggested command; `None` means this node. Empty if the
 /// address is not known.
-fn at(snapshot: &Snapshot, node: Option<NodeId>) -> String {
-    let id = node.map_or(snapshot.status["node"].clone(), |node| node.0.into());
-    let mut members = snapshot.status["members"].as_array().into_iter().flatten();
-    let address = members.find(|member| member["node"] == id);
-    let address = address.and_then(|member| member["address"].as_str());
+fn node_flag(snapshot: &Snapshot, node: Option<NodeId>) -> String {
+    let id = node.map_or(snapshot.status.node, |node| node.0);
+    let address = snapshot.status.address_of(id);
     address.map_or_else(String::new, |address| format!(" --node {address}"))
-}
-
-fn is_set(snapshot: &Snapshot) -> bool {
-    snapshot.status["kind"] == "set"
 }
 
 fn damaged(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
@@ -158,7 +154,7 @@ fn damaged(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
         true => String::new(),
         false => format!(": {waits_for}"),
     };
-    let (log, here) = (shard.log, at(snapshot, None));
+    let (log, here) = (shard.log, node_flag(snapshot, None));
     Some(format!(
         "log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{why}; fix: \
          if it lasts, start the other nodes, then `millrace scrub --repair{here}`"
@@ -171,13 +167,13 @@ fn is_behind(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<Str
     let (blocks, age) = (behind.blocks()?, behind.age(now));
     let following = shard.following.as_ref()?;
     let leader = shard.leader?;
-    let (here, there) = (at(snapshot, None), at(snapshot, Some(leader)));
+    let (here, there) = (node_flag(snapshot, None), node_flag(snapshot, Some(leader)));
     let why = match &following.cause[..] {
         "" if shard.catches_up => ": it is catching up".to_owned(),
         "" => format!("; fix: see `millrace status{there}`"),
         PAUSED_THERE => format!(
             ": its leader was told to pause the link; fix: `millrace link resume {}{there}`",
-            snapshot.status["node"]
+            snapshot.status.node
         ),
         "manual" => {
             format!(": the link was paused here; fix: `millrace link resume {leader}{here}`")
@@ -220,7 +216,7 @@ fn stale_mirror(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<
     }
     Some(format!(
         "{reason}; fix: see `millrace star show{}`",
-        at(snapshot, None)
+        node_flag(snapshot, None)
     ))
 }
 
@@ -242,10 +238,14 @@ fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let fix = match links.find(|link| link.cause.ends_with("manual")) {
         // A pause must be resumed on the node that requested it.
         Some(link) if link.cause == "manual" => {
-            format!("`millrace link resume {}{}`", link.peer, at(snapshot, None))
+            format!(
+                "`millrace link resume {}{}`",
+                link.peer,
+                node_flag(snapshot, None)
+            )
         }
         Some(link) => {
-            let (here, there) = (&snapshot.status["node"], at(snapshot, Some(link.peer)));
+            let (here, there) = (snapshot.status.node, node_flag(snapshot, Some(link.peer)));
             format!("`millrace link resume {here}{there}`")
         }
         None => "start the other nodes, and check that this node reaches them".to_owned(),
@@ -268,7 +268,7 @@ fn leader_is_gone(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
             Some(leader) => format!(
                 "log {log} follows node {leader}, which has not been heard for {seconds} s; fix: \
                  start that node, or see `millrace status{}`",
-                at(snapshot, Some(leader))
+                node_flag(snapshot, Some(leader))
             ),
             None if following.cause.starts_with("refused: ") => {
                 format!(

@@ -2,14 +2,30 @@
 
 use super::*;
 use crate::status::{CoreReport, Counters, Following, Resources, ShardUsage};
+use crate::status_json::{Member, Status, tests::primary};
 use crate::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 use std::sync::Arc;
+
+fn status(kind: &str, node: u32, members: &[(u32, &str)]) -> Status {
+    let real = primary();
+    let member = |(node, address): &(u32, &str)| Member {
+        node: *node,
+        address: (*address).to_owned(),
+        ..real.members[0].clone()
+    };
+    Status {
+        kind: kind.to_owned(),
+        node,
+        members: members.iter().map(member).collect(),
+        ..real
+    }
+}
 
 fn node(report: CoreReport) -> Snapshot {
     Snapshot {
         resources: None,
         bucket: std::sync::Arc::default(),
-        status: serde_json::Value::Null,
+        status: status("mesh", 1, &[]),
         shards: Vec::new(),
         cores: vec![Arc::new(report)],
     }
@@ -118,7 +134,7 @@ fn said(kind: &str, shard: LogStatus) -> Vec<String> {
         at: Some(now),
         ..CoreReport::default()
     });
-    node.status = serde_json::json!({ "kind": kind });
+    node.status = status(kind, 1, &[]);
     node.shards.push(shard);
     let reasons = reasons(&node, now).into_iter();
     let what = |reason: String| reason.split("; fix: ").next().map(str::to_owned);
@@ -212,8 +228,7 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
         };
         let mut node = node(CoreReport::default());
         let members = [(1, "a:1"), (2, "b:1")];
-        let members = members.map(|(id, at)| serde_json::json!({ "node": id, "address": at }));
-        node.status = serde_json::json!({ "kind": "set", "node": 1, "members": members });
+        node.status = status("set", 1, &members);
         node.shards.push(led);
         let reasons = reasons(&node, Instant::now());
         reasons
@@ -252,8 +267,7 @@ fn a_follower_that_lacks_what_was_committed_is_unwell() {
         };
         let mut node = node(report);
         let members = [(1, "a:1"), (3, "c:1")];
-        let members = members.map(|(id, at)| serde_json::json!({ "node": id, "address": at }));
-        node.status = serde_json::json!({ "kind": "set", "node": 3, "members": members });
+        node.status = status("set", 3, &members);
         node.shards.push(shard);
         assert_eq!(reasons(&node, now), unready(&node, now));
         reasons(&node, now)

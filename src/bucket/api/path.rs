@@ -4,6 +4,7 @@
 //! as in ReductStore: an entry `a/batch` cannot be reached. `api.rs` lists the routes.
 
 use super::answer::Refusal;
+use percent_encoding::percent_decode_str;
 
 const ROOT: &str = "/api/v1/";
 
@@ -67,16 +68,12 @@ impl Address {
 
 /// Decodes percent-encoding. None if the encoding is invalid or the result is not text.
 fn decode(path: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(path.len());
-    let mut rest = path.bytes();
-    while let Some(byte) = rest.next() {
-        let mut digit = || char::from(rest.next()?).to_digit(16);
-        bytes.push(match byte {
-            b'%' => (digit()? * 16 + digit()?) as u8,
-            other => other,
-        });
+    // `percent_decode_str` would keep a `%` that no two hexadecimal digits follow.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !path.split('%').skip(1).all(is_escape) {
+        return None;
     }
-    String::from_utf8(bytes).ok()
+    Some(percent_decode_str(path).decode_utf8().ok()?.into_owned())
 }
 
 /// Parses a numeric query parameter.

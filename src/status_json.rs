@@ -1,0 +1,200 @@
+//! The status document of a node: what `millrace status --json` and `GET /status` return.
+//!
+//! The node serializes these structs (`runtime/status.rs`); the commands and `loadgen` parse them.
+//! A field's name is its JSON key. Scripts rely on the keys: add new keys, but never rename one.
+//!
+//! A reader meets nodes of other versions. It ignores unknown keys, and keeps an unknown state as
+//! `Other`. A key that a released version lacks is an `Option` or an empty list. Every other key is
+//! required, so a missing number is an error and never a 0. A new key must therefore be optional.
+
+mod bucket;
+mod link;
+mod log;
+mod security;
+mod star;
+
+pub use bucket::{Bucket, Task};
+pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
+pub use log::{
+    Behind, CatchUp, Damage, DamagedRange, Following, Granted, Log, LogCounters, Role, ScrubPass,
+};
+pub use security::{Certificate, Denials, PlainConnections, Security};
+pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The status of one node. `Display` writes it as one line of JSON with sorted keys.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The node's id.
+    pub node: u32,
+    /// The id of its cluster.
+    pub cluster: u32,
+    /// The kind of its cluster: `set` or `mesh`.
+    pub kind: String,
+    /// The version of its program.
+    pub version: String,
+    /// The version of its wire protocol.
+    pub protocol: u16,
+    /// The capabilities that its program has.
+    pub capabilities: Vec<String>,
+    /// The capabilities that it requires of its peers.
+    pub finalized: Vec<String>,
+    /// Every node of its cluster, itself included.
+    pub members: Vec<Member>,
+    /// Time since its start.
+    pub uptime_s: f64,
+    /// The number of its cores.
+    pub cores: u64,
+    /// Client requests that each core has handed to another core.
+    pub core_handoffs: Vec<u64>,
+    /// Whether it is stopping.
+    pub stopping: bool,
+    /// Its HTTP port, if it has one.
+    pub admin: Option<Admin>,
+    /// Disk space and open files; `None` without a recent measurement.
+    pub resources: Option<Resources>,
+    /// Its logs, sorted by origin and shard.
+    pub shards: Vec<Log>,
+    /// The links from the logs that it leads to their followers.
+    pub links: Vec<Link>,
+    /// The links on which it sends blocks to mirrors.
+    #[serde(default)]
+    pub feeds: Vec<Link>,
+    /// The counters of its process.
+    pub counters: Counters,
+    /// The newest topology that it knows; `None` without a star.
+    pub star: Option<Star>,
+    /// The settings that matter to a star; `None` if its version has no stars.
+    pub settings: Option<Settings>,
+    /// TLS and access rules; `None` if its version has neither.
+    pub security: Option<Security>,
+    /// Its bucket, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<Bucket>,
+    /// Why it is unhealthy: the lines of `/healthz`.
+    #[serde(default)]
+    pub reasons: Vec<String>,
+}
+
+/// A node of the cluster, as the answering node sees it.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Member {
+    /// The member's id.
+    pub node: u32,
+    /// Its client address.
+    pub address: String,
+    /// Whether the answering node is connected to it, or is this member.
+    pub connected: bool,
+    /// The capabilities that it has announced, if it has.
+    pub capabilities: Option<Vec<String>>,
+    /// The id of its disk in hexadecimal, if known.
+    pub disk: Option<String>,
+    /// How often its disk was replaced, if known.
+    pub replaced: Option<u32>,
+}
+
+/// A node's HTTP port.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Admin {
+    /// The address on which it listens.
+    pub address: String,
+    /// Whether it accepts orders.
+    pub control: bool,
+}
+
+/// What a node can run out of.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Resources {
+    /// Bytes that the node may still take on the disk of its data directory.
+    pub disk_free_bytes: u64,
+    /// Size of that file system.
+    pub disk_bytes: u64,
+    /// Open files of the process, connections included.
+    pub open_files: u64,
+    /// The limit on open files.
+    pub open_files_limit: u64,
+}
+
+/// The counters of a node's process, since its start.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Counters {
+    /// Records that the node encoded; always 0, because only clients encode.
+    pub records_encoded: u64,
+    /// Blocks or batches refused for a CRC, in all logs.
+    pub crc_failures: u64,
+    /// Frames refused for their CRC or lengths.
+    pub bad_frames: u64,
+    /// Frames of an unknown type.
+    pub unknown_frames: u64,
+    /// Nodes refused at their first frame.
+    pub refused_peers: u64,
+    /// Connections accepted.
+    pub connections_accepted: u64,
+    /// Connections closed because a core had reached its limit.
+    pub connections_refused: u64,
+    /// Client requests handed to another core.
+    pub handoffs: u64,
+    /// Connections open now.
+    pub connections_open: u64,
+    /// Size of the cores' buffers now.
+    pub buffer_bytes: u64,
+    /// Zeroed segment files that are ready for use now.
+    pub segments_ready: u64,
+    /// Whether the disk lacks the space for more of these files.
+    pub disk_nearly_full: bool,
+    /// Segment files that were ready when a log needed one.
+    pub segments_provided_ready: u64,
+    /// Segment files that had to be made when a log needed one.
+    pub segments_provided_cold: u64,
+    /// Counters that a later version has added.
+    #[serde(flatten)]
+    pub other: BTreeMap<String, Value>,
+}
+
+impl Status {
+    /// Whether the cluster is a set, which commits by majority.
+    pub fn is_set(&self) -> bool {
+        self.kind == "set"
+    }
+
+    /// Whether the node has an HTTP port that accepts orders.
+    pub fn takes_orders(&self) -> bool {
+        self.admin.as_ref().is_some_and(|admin| admin.control)
+    }
+
+    /// The client address of a member.
+    pub fn address_of(&self, node: u32) -> Option<&str> {
+        let member = self.members.iter().find(|member| member.node == node)?;
+        Some(&member.address)
+    }
+
+    /// The first log of a shard. In a set it is the only one.
+    pub fn shard(&self, shard: u16) -> Option<&Log> {
+        self.shards.iter().find(|log| log.shard == shard)
+    }
+
+    /// The log with this origin and shard.
+    pub fn log(&self, id: (u32, u16)) -> Option<&Log> {
+        self.shards.iter().find(|log| log.id() == id)
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A `Value` sorts its keys.
+        serde_json::to_value(self).map_err(|_| fmt::Error)?.fmt(f)
+    }
+}
+
+#[cfg(test)]
+#[path = "status_json_tests.rs"]
+pub(crate) mod tests;

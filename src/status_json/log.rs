@@ -1,0 +1,232 @@
+//! One log in the status document: an element of `shards`.
+//!
+//! End positions are exclusive. Positions count blocks, unless their name ends in `offset`.
+
+use super::{LinkState, LogStar, Mirror, MirrorState, Units};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A node's copy of one log.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Log {
+    /// The log's origin.
+    pub origin: u32,
+    /// The log's shard.
+    pub shard: u16,
+    /// The node's role.
+    pub role: Role,
+    /// The leader, as far as the node knows.
+    pub leader: Option<u32>,
+    /// The node's current epoch.
+    pub epoch: u32,
+    /// Whether the leader takes appends, as far as the node knows.
+    pub open: bool,
+    /// The first block that is kept.
+    pub log_start: u64,
+    /// The offset of its first record.
+    pub log_start_offset: u64,
+    /// The end of the committed blocks.
+    pub high_watermark: u64,
+    /// The end of the durable blocks.
+    pub durable_end: u64,
+    /// The end of all blocks.
+    pub log_end: u64,
+    /// The offset after the last durable record.
+    pub durable_offset: u64,
+    /// The offset after the last committed record.
+    pub committed_offset: u64,
+    /// Whether the disk has no space for the next segment file.
+    pub disk_full: bool,
+    /// Age of the oldest unfinished disk operation that appends or elections wait for.
+    pub disk_waits_us: Option<u64>,
+    /// Below this block, a follower's log is known to match its leader's.
+    pub verified_end: u64,
+    /// The link to the leader; `None` on the leader.
+    pub following: Option<Following>,
+    /// How far the node is behind the leader; `None` on the leader.
+    pub behind: Option<Behind>,
+    /// Time since the node last heard from the leader.
+    pub leader_silence_us: Option<u64>,
+    /// The log's part in a star, if it has one.
+    pub star: Option<LogStar>,
+    /// Why the log is closed, and the fix; empty while it is not.
+    pub failed: String,
+    /// What the node waits for before it can lead; empty if it is not waiting.
+    pub waits_for: String,
+    /// The limit on the catch-up rate.
+    pub catch_up: CatchUp,
+    /// Damage on the disk, and the state of the scrub.
+    pub damage: Damage,
+    /// The credit that the node has granted to the leader.
+    pub granted: Granted,
+    /// CPU time of the log's own code since the start.
+    pub cpu_s: f64,
+    /// Counters since the start.
+    pub counters: LogCounters,
+}
+
+/// A node's role for a log.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Role {
+    /// Recovery is reading the log.
+    Recovering,
+    /// About to lead, but its epoch is not open yet.
+    Opening,
+    /// Leader with an open epoch.
+    Leader,
+    /// Replicates from the leader, or waits for one.
+    Follower,
+    /// Copies the primary of a star.
+    Mirror,
+    /// Closed until the node restarts.
+    Failed,
+    /// A name that a later version has added.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A follower's link to its leader.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Following {
+    /// The leader, if one is known.
+    pub leader: Option<u32>,
+    /// The state of the link.
+    pub status: LinkState,
+    /// Why the link is in this state; empty if nothing is wrong.
+    pub cause: String,
+}
+
+/// The committed blocks that a node lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Behind {
+    /// Their number.
+    pub blocks: u64,
+    /// How long ago the node learned of the oldest one.
+    pub seconds: f64,
+}
+
+/// The limit on a node's catch-up rate for one log.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct CatchUp {
+    /// The limit; 0 for none.
+    pub bytes_per_s: u64,
+    /// Whether the node is catching up at that rate now.
+    pub active: bool,
+}
+
+/// Damage in the files of a log.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The ranges that are not repaired yet.
+    pub faulty: Vec<DamagedRange>,
+    /// What their repair waits for.
+    pub waits_for: String,
+    /// Whether the log is scrubbed: it is open and has other members.
+    pub scrubbed: bool,
+    /// The pass in progress.
+    pub running: Option<ScrubPass>,
+    /// The last pass that ended since the start.
+    pub last: Option<ScrubPass>,
+    /// Size of the log's files, without the unused part of the newest segment.
+    pub bytes: u64,
+}
+
+/// A range of damaged blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct DamagedRange {
+    /// Its first block.
+    pub from: u64,
+    /// The block after its last.
+    pub end: u64,
+    /// Time since the damage was found.
+    pub since_us: u64,
+}
+
+/// One pass of the scrub.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct ScrubPass {
+    /// Time since the pass ended, or since it began if it is still running.
+    pub since_us: u64,
+    /// Its duration so far.
+    pub lasted_us: u64,
+    /// Bytes read.
+    pub bytes: u64,
+    /// Damaged places found.
+    pub found: u64,
+}
+
+/// A follower's account of the credit on its present connection.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Granted {
+    /// What has arrived.
+    pub used: Units,
+    /// What was granted so far.
+    pub limit: Units,
+    /// What has arrived and is still in memory.
+    pub held: Units,
+}
+
+/// The counters of a log, since the start of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct LogCounters {
+    /// Batches accepted from clients.
+    pub appends: u64,
+    /// Retries of batches that were in the log already.
+    pub retries: u64,
+    /// Blocks sealed as leader.
+    pub blocks_sealed: u64,
+    /// Blocks admitted as follower.
+    pub blocks_admitted: u64,
+    /// Blocks or batches refused for a CRC.
+    pub crc_failures: u64,
+    /// Blocks truncated, torn tails included.
+    pub blocks_cut: u64,
+    /// Times that the log was discarded and reset to the leader's log start.
+    pub resets: u64,
+    /// Bytes handed to the disk, padding included.
+    pub bytes_written: u64,
+    /// Damaged ranges of blocks, segment headers and checkpoint copies.
+    pub damage_found: u64,
+    /// Blocks written again with the right bytes.
+    pub blocks_repaired: u64,
+    /// Segment headers and checkpoint copies rewritten from memory.
+    pub rewritten: u64,
+    /// Passes of the scrub that ended.
+    pub scrubs: u64,
+    /// Bytes that these passes read.
+    pub scrub_bytes: u64,
+}
+
+impl Log {
+    /// The log's origin and shard.
+    pub fn id(&self) -> (u32, u16) {
+        (self.origin, self.shard)
+    }
+
+    /// The mirror, if the node copies this log from the primary of a star.
+    pub fn mirror(&self) -> Option<&Mirror> {
+        self.star.as_ref()?.mirror.as_ref()
+    }
+
+    /// Whether the log has a mirror in this state.
+    pub fn mirror_is(&self, state: MirrorState) -> bool {
+        self.mirror().is_some_and(|mirror| mirror.state == state)
+    }
+}

@@ -1,0 +1,130 @@
+//! The parts of the status document that concern a star: a primary cluster and its secondaries.
+//!
+//! A topology's version is text of the form `BRANCH.NUMBER`.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The topology of a star.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Star {
+    /// Its version.
+    pub version: String,
+    /// The cluster that takes appends.
+    pub primary: u32,
+    /// Every cluster, the primary and removed clusters included.
+    pub clusters: Vec<StarCluster>,
+    /// The topology in its wire format, in hexadecimal.
+    pub encoded: String,
+}
+
+/// A cluster in a topology.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct StarCluster {
+    /// The cluster's id.
+    pub id: u32,
+    /// Whether it was removed from the star.
+    pub removed: bool,
+    /// Where its copy of the logs begins: `start` or `now`.
+    pub from: String,
+    /// Its nodes.
+    pub nodes: Vec<StarNode>,
+}
+
+/// A node in a topology.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct StarNode {
+    /// The node's id.
+    pub id: u32,
+    /// Its client address.
+    pub address: String,
+}
+
+/// The settings that `millrace star` checks.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The origin of the node's logs.
+    pub origin: u32,
+    /// The number of shards.
+    pub shards: u16,
+    /// A checksum of the settings that all clusters of a star must share.
+    pub star_fingerprint: u32,
+    /// The connection limit of each core.
+    pub core_connections: u64,
+}
+
+/// A log's part in a star.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct LogStar {
+    /// The version of the newest topology that the log knows.
+    pub version: Option<String>,
+    /// The primary in that topology.
+    pub primary: Option<u32>,
+    /// The highest topology version that is committed in this copy of the log.
+    pub held: String,
+    /// Whether this copy could vote if its cluster became the primary.
+    pub can_vote: bool,
+    /// Why the leader refuses appends; empty if it does not.
+    pub refuses: String,
+    /// The mirror; `None` in the primary.
+    pub mirror: Option<Mirror>,
+}
+
+/// A secondary's copy of a log.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Mirror {
+    /// Its state.
+    pub state: MirrorState,
+    /// What the state means, and the fix; empty if nothing is wrong.
+    pub cause: String,
+    /// Time since the state changed.
+    pub since_ms: u64,
+    /// The node that sends it blocks.
+    pub source: Option<Source>,
+    /// Records that it lacks; `None` unless it is connected to the primary's leader.
+    pub lag_records: Option<u64>,
+}
+
+/// The state of a mirror.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MirrorState {
+    /// Receives the primary's blocks.
+    Replicating,
+    /// No node sends it blocks.
+    NoSource,
+    /// Has a source, but makes no progress.
+    Stalled,
+    /// Its source has trimmed blocks that it lacks.
+    Gap,
+    /// Holds blocks that the primary does not have.
+    Diverged,
+    /// Its cluster was removed from the star.
+    Removed,
+    /// A name that a later version has added.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl fmt::Display for MirrorState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The node that feeds a mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Source {
+    /// The node's cluster.
+    pub cluster: u32,
+    /// The node's id.
+    pub node: u32,
+}
