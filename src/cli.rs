@@ -14,6 +14,7 @@ mod diverge;
 mod entry;
 mod finalize;
 mod forward;
+mod http;
 mod lines;
 mod link;
 mod log;
@@ -39,6 +40,7 @@ use millrace::bucket;
 use millrace::config::{Config, ConfigError, Overrides, Value, list, load};
 use millrace::datadir::identity;
 use millrace::runtime::{self, ServeOptions, preflight};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -236,12 +238,8 @@ fn node_address(text: &str) -> Result<String, String> {
 
 /// Percent-encodes every byte except letters, digits, `-`, `_` and `.`.
 fn encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let each = text.bytes().map(|byte| match plain(byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    });
-    each.collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 /// Parses the arguments and does what they say.

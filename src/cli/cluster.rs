@@ -7,7 +7,7 @@
 use super::Failure;
 use super::nodes::{Nodes, statuses};
 use super::table::{age, aligned, cell};
-use serde_json::Value;
+use millrace::status_json::{Link, LinkState, Log, MirrorState, Role, Status};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -17,21 +17,17 @@ const BEHIND_S: f64 = 3.0;
 
 /// A node of the cluster.
 pub(super) struct Member {
-    pub(super) id: u64,
+    pub(super) id: u32,
     /// Where it was asked.
     pub(super) address: String,
     /// Its status, or why there is none.
-    pub(super) said: Result<Value, String>,
+    pub(super) status: Result<Status, String>,
     /// Another node is connected to it.
     pub(super) is_connected: bool,
 }
 
-/// One log: its origin and its shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Log {
-    origin: u64,
-    shard: u64,
-}
+/// A log's origin and shard.
+pub(super) type LogId = (u32, u16);
 
 /// See the module.
 pub(super) struct Cluster {
@@ -46,36 +42,38 @@ impl Cluster {
     /// Asks every member for its status. Fails if no node given on the command line answers.
     pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
         let named = statuses(&nodes.addresses);
-        let Some(first) = named.iter().find_map(|said| said.as_ref().ok()).cloned() else {
+        let Some(first) = named
+            .iter()
+            .find_map(|status| status.as_ref().ok())
+            .cloned()
+        else {
             let errors: Vec<String> = named.into_iter().filter_map(Result::err).collect();
             return Err(Failure::Failed(errors.join("; ")));
         };
-        let mut named: Vec<(&String, Result<Value, String>)> =
+        let mut named: Vec<(&String, Result<Status, String>)> =
             nodes.addresses.iter().zip(named).collect();
-        let rows = first["members"].as_array().cloned().unwrap_or_default();
         let mut members = Vec::new();
-        for row in &rows {
-            let id = row["node"].as_u64().unwrap_or_default();
-            let listed = row["address"].as_str().unwrap_or_default();
+        for member in &first.members {
+            let (id, listed) = (member.node, member.address.as_str());
             // Prefer a member's command-line address to its configured one: it may be the only
             // address that this machine can reach.
-            let is_it = |(address, said): &(&String, Result<Value, String>)| match said {
-                Ok(said) => said["node"] == id && said["cluster"] == first["cluster"],
+            let is_member = |(address, status): &(&String, Result<Status, String>)| match status {
+                Ok(status) => status.node == id && status.cluster == first.cluster,
                 Err(_) => *address == listed,
             };
-            let place = named.iter().position(is_it);
-            let (address, said) = match place.map(|place| named.remove(place)) {
-                Some((address, said)) => (address.clone(), Some(said)),
+            let index = named.iter().position(is_member);
+            let (address, status) = match index.map(|index| named.remove(index)) {
+                Some((address, status)) => (address.clone(), Some(status)),
                 None => (listed.to_owned(), None),
             };
-            members.push((id, address, said));
+            members.push((id, address, status));
         }
-        let missing = members.iter().filter(|(.., said)| said.is_none());
+        let missing = members.iter().filter(|(.., status)| status.is_none());
         let missing: Vec<String> = missing.map(|(_, address, _)| address.clone()).collect();
         let mut answers = statuses(&missing).into_iter();
-        let members = members.into_iter().map(|(id, address, said)| Member {
+        let members = members.into_iter().map(|(id, address, status)| Member {
             id,
-            said: said.or_else(|| answers.next()).expect("each was asked"),
+            status: status.or_else(|| answers.next()).expect("each was asked"),
             address,
             is_connected: false,
         });
@@ -85,110 +83,105 @@ impl Cluster {
                 .into_iter()
                 .filter_map(|one| stranger(one, &first))
                 .collect(),
-            is_set: first["kind"] == "set",
+            is_set: first.is_set(),
         };
-        cluster.note_strangers(&first);
-        cluster.note_connected();
+        cluster.reject_strangers(&first);
+        cluster.mark_connected();
         Ok(cluster)
     }
 
     /// Replaces a member's status with an error if a different node answered at its address.
-    fn note_strangers(&mut self, first: &Value) {
+    fn reject_strangers(&mut self, first: &Status) {
         for member in &mut self.members {
-            let Ok(said) = &member.said else { continue };
-            if said["node"] != member.id || said["cluster"] != first["cluster"] {
-                member.said = Err(format!(
+            let Ok(status) = &member.status else { continue };
+            if status.node != member.id || status.cluster != first.cluster {
+                member.status = Err(format!(
                     "{}: node {} of cluster {} answers there; correct the address in cluster.nodes",
-                    member.address,
-                    cell(&said["node"]),
-                    cell(&said["cluster"])
+                    member.address, status.node, status.cluster
                 ));
             }
         }
     }
 
-    fn note_connected(&mut self) {
-        let said = self
-            .members
-            .iter()
-            .filter_map(|member| Some((member.id, member.said.as_ref().ok()?)));
-        let connected: BTreeSet<u64> = said
-            .flat_map(|(id, said)| {
-                let rows = said["members"].as_array().into_iter().flatten();
-                let others = rows.filter(move |row| row["connected"] == true && row["node"] != id);
-                others.filter_map(|row| row["node"].as_u64())
-            })
-            .collect();
+    fn mark_connected(&mut self) {
+        let peers = self.answering().flat_map(|(member, status)| {
+            let peers = status.members.iter();
+            peers.filter(|peer| peer.connected && peer.node != member.id)
+        });
+        let connected: BTreeSet<u32> = peers.map(|peer| peer.node).collect();
         for member in &mut self.members {
             member.is_connected = connected.contains(&member.id);
         }
     }
 
     /// Members that answered, with their status.
-    pub(super) fn answering(&self) -> impl Iterator<Item = (&Member, &Value)> {
+    pub(super) fn answering(&self) -> impl Iterator<Item = (&Member, &Status)> {
         let members = self.members.iter();
-        members.filter_map(|member| Some((member, member.said.as_ref().ok()?)))
+        members.filter_map(|member| Some((member, member.status.as_ref().ok()?)))
     }
 
     /// Every log that an answering node has.
-    pub(super) fn logs(&self) -> BTreeSet<Log> {
-        let shards = self.answering().flat_map(|(_, said)| rows(said, "shards"));
-        shards.filter_map(Log::of).collect()
+    pub(super) fn logs(&self) -> BTreeSet<LogId> {
+        let shards = self.answering().flat_map(|(_, status)| &status.shards);
+        shards.map(Log::id).collect()
     }
 
-    /// The row for a log in a member's status.
-    pub(super) fn replica<'a>(&self, member: &'a Member, log: Log) -> Option<&'a Value> {
-        let said = member.said.as_ref().ok()?;
-        rows(said, "shards").find(|row| Log::of(row) == Some(log))
+    /// A member's copy of a log.
+    pub(super) fn replica<'a>(&self, member: &'a Member, log: LogId) -> Option<&'a Log> {
+        member.status.as_ref().ok()?.log(log)
     }
 
     /// The leader of a log. If several members claim to lead, the highest epoch wins.
-    pub(super) fn leader(&self, log: Log) -> Option<&Member> {
+    pub(super) fn leader(&self, log: LogId) -> Option<&Member> {
         let replicas = self
             .members
             .iter()
             .filter_map(|member| Some((member, self.replica(member, log)?)));
-        let leaders = replicas.filter(|(_, replica)| replica["role"] == "leader");
-        let latest = leaders.max_by_key(|(_, replica)| replica["epoch"].as_u64());
+        let leaders = replicas.filter(|(_, replica)| replica.role == Role::Leader);
+        let latest = leaders.max_by_key(|(_, replica)| replica.epoch);
         latest.map(|(member, _)| member)
     }
 
     /// The replicas of a log that mirror it from the primary cluster.
-    pub(super) fn mirrors(&self, log: Log) -> impl Iterator<Item = &Value> {
+    pub(super) fn mirrors(&self, log: LogId) -> impl Iterator<Item = &Log> {
         let replicas = self
             .members
             .iter()
             .filter_map(move |it| self.replica(it, log));
-        replicas.filter(|replica| replica["role"] == "mirror")
+        replicas.filter(|replica| replica.role == Role::Mirror)
     }
 
     /// The link from a log's leader to a follower, as the leader sees it.
-    pub(super) fn link(&self, log: Log, to: &Member) -> Option<&Value> {
-        let said = self.leader(log)?.said.as_ref().ok()?;
-        rows(said, "links").find(|row| Log::of(row) == Some(log) && row["peer"] == to.id)
+    pub(super) fn link(&self, log: LogId, to: &Member) -> Option<&Link> {
+        let status = self.leader(log)?.status.as_ref().ok()?;
+        let mut links = status.links.iter();
+        links.find(|link| link.log() == log && link.peer == to.id)
     }
 
     /// A log's display name. In a set it is just the shard.
-    pub(super) fn name(&self, log: Log) -> String {
+    pub(super) fn name(&self, (origin, shard): LogId) -> String {
         if self.is_set {
-            log.shard.to_string()
+            shard.to_string()
         } else {
-            format!("{}-{}", log.origin, log.shard)
+            format!("{origin}-{shard}")
         }
     }
 
     /// A line for each node, then one for each log with a column for each node.
     pub(super) fn print(&self) -> io::Result<()> {
-        if let Some(line) = self.answering().find_map(|(_, said)| place_in_star(said)) {
+        if let Some(line) = self
+            .answering()
+            .find_map(|(_, status)| role_in_star(status))
+        {
             super::say(format_args!("{line}\n"))?;
         }
         let texts = |texts: [&str; 4]| texts.map(str::to_owned).to_vec();
         let mut lines = vec![texts(["node", "address", "millrace", "up"])];
         for member in &self.members {
-            let (version, up) = match &member.said {
-                Ok(said) => {
-                    let up_ms = said["uptime_s"].as_f64().unwrap_or_default() * 1000.0;
-                    (cell(&said["version"]), age(up_ms as u64))
+            let (version, up) = match &member.status {
+                Ok(status) => {
+                    let up_ms = status.uptime_s * 1000.0;
+                    (cell(&status.version), age(up_ms as u64))
                 }
                 Err(_) => ("-".to_owned(), "no answer".to_owned()),
             };
@@ -212,12 +205,10 @@ impl Cluster {
             let leader = self
                 .leader(log)
                 .and_then(|leader| self.replica(leader, log));
-            let furthest = self
-                .mirrors(log)
-                .max_by_key(|it| it["committed_offset"].as_u64());
+            let furthest = self.mirrors(log).max_by_key(|it| it.committed_offset);
             let records = leader
                 .or(furthest)
-                .map_or("?".to_owned(), |said| cell(&said["committed_offset"]));
+                .map_or("?".to_owned(), |it| it.committed_offset.to_string());
             let states = self.members.iter().map(|member| self.state(log, member));
             lines.push(
                 [self.name(log), records]
@@ -230,103 +221,85 @@ impl Cluster {
     }
 
     /// The state of a node's replica of a log, in a word or two.
-    fn state(&self, log: Log, member: &Member) -> String {
-        if member.said.is_err() {
+    fn state(&self, log: LogId, member: &Member) -> String {
+        if member.status.is_err() {
             return "no answer".to_owned();
         }
         let Some(replica) = self.replica(member, log) else {
             return "-".to_owned();
         };
-        match replica["role"].as_str() {
-            Some("leader")
+        match &replica.role {
+            Role::Leader
                 if self
                     .leader(log)
                     .is_some_and(|leader| leader.id != member.id) =>
             {
                 "was leader".to_owned()
             }
-            Some("mirror") => mirroring(replica),
-            Some("failed") => "closed".to_owned(),
-            Some("follower") => match self.link(log, member) {
+            Role::Mirror => mirroring(replica),
+            Role::Failed => "closed".to_owned(),
+            Role::Follower => match self.link(log, member) {
                 None => "follower".to_owned(),
                 Some(link) => following(link),
             },
-            role => role.unwrap_or("?").to_owned(),
+            role => role.to_string(),
         }
     }
 }
 
 /// The role of a node's cluster in its star; none without a star.
-pub(super) fn place_in_star(said: &Value) -> Option<String> {
-    let (star, id) = (&said["star"], &said["cluster"]);
-    let own = rows(star, "clusters").find(|it| it["id"] == *id)?;
-    let place = if star["primary"] == *id {
+pub(super) fn role_in_star(status: &Status) -> Option<String> {
+    let (star, id) = (status.star.as_ref()?, status.cluster);
+    let own = star.clusters.iter().find(|it| it.id == id)?;
+    let role = if star.primary == id {
         "is the primary of a star".to_owned()
-    } else if own["removed"] == true {
+    } else if own.removed {
         "was removed from its star".to_owned()
     } else {
-        format!("is a secondary of cluster {}", star["primary"])
+        format!("is a secondary of cluster {}", star.primary)
     };
-    Some(format!(
-        "cluster {id} {place} (topology {})",
-        cell(&star["version"])
-    ))
+    Some(format!("cluster {id} {role} (topology {})", star.version))
 }
 
-fn mirroring(replica: &Value) -> String {
-    let mirror = &replica["star"]["mirror"];
-    if mirror["state"] != "replicating" {
-        cell(&mirror["state"])
-    } else if replica["behind"]["seconds"].as_f64() > Some(BEHIND_S) {
-        format!("{} behind", cell(&mirror["lag_records"]))
+fn mirroring(replica: &Log) -> String {
+    let mirror = replica.mirror();
+    if !replica.mirror_is(MirrorState::Replicating) {
+        cell(mirror.map(|it| &it.state))
+    } else if replica.behind.is_some_and(|it| it.seconds > BEHIND_S) {
+        format!("{} behind", cell(mirror.map(|it| it.lag_records)))
     } else {
         "mirror".to_owned()
     }
 }
 
 /// A follower's state, as its leader sees the link to it.
-fn following(link: &Value) -> String {
-    match link["status"].as_str() {
-        Some("replicating" | "waiting_for_credit") if is_behind(link) => {
-            format!("{} behind", cell(&link["lag"]["records"]))
+fn following(link: &Link) -> String {
+    match &link.status {
+        LinkState::Replicating | LinkState::WaitingForCredit if is_behind(link) => {
+            format!("{} behind", link.lag.records)
         }
-        Some("replicating" | "waiting_for_credit") => "follower".to_owned(),
-        status => status.unwrap_or("?").to_owned(),
+        LinkState::Replicating | LinkState::WaitingForCredit => "follower".to_owned(),
+        other => other.to_string(),
     }
 }
 
 /// Whether a follower lacks records that it should have by now.
-pub(super) fn is_behind(link: &Value) -> bool {
-    let lag = &link["lag"];
-    let is_old = lag["seconds"]
-        .as_f64()
-        .is_none_or(|seconds| seconds > BEHIND_S);
-    lag["records"].as_u64().is_some_and(|records| records > 0) && is_old
-}
-
-/// The rows of a list in a node's status.
-pub(super) fn rows<'a>(said: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    said[key].as_array().into_iter().flatten()
-}
-
-impl Log {
-    /// The log that a row of a status is about.
-    pub(super) fn of(row: &Value) -> Option<Log> {
-        let (origin, shard) = (row["origin"].as_u64()?, row["shard"].as_u64()?);
-        Some(Log { origin, shard })
-    }
+pub(super) fn is_behind(link: &Link) -> bool {
+    link.lag.records > 0 && link.lag.seconds.is_none_or(|seconds| seconds > BEHIND_S)
 }
 
 /// The message for a node on the command line that is not a member.
-fn stranger((address, said): (&String, Result<Value, String>), first: &Value) -> Option<String> {
-    match said {
+fn stranger(
+    (address, status): (&String, Result<Status, String>),
+    first: &Status,
+) -> Option<String> {
+    match status {
         Err(why) => Some(why),
         // A member of this cluster, given again under another address.
-        Ok(said) if said["cluster"] == first["cluster"] => None,
-        Ok(said) => Some(format!(
+        Ok(status) if status.cluster == first.cluster => None,
+        Ok(status) => Some(format!(
             "{address} belongs to cluster {}, not to cluster {}: leave it out",
-            cell(&said["cluster"]),
-            cell(&first["cluster"])
+            status.cluster, first.cluster
         )),
     }
 }

@@ -1,152 +1,160 @@
 //! `millrace status --detail`: one node's full status, as tables.
 
-use super::cluster::{place_in_star, rows};
+use super::cluster::role_in_star;
 use super::say;
-use super::table::{cell, short, table};
-use serde_json::Value;
+use super::table::{Column, age, cell, short, table};
+use millrace::status_json::{Link, Log, Role, Source, Status};
+use serde_json::json;
 use std::io;
 
-/// Prints the node's identity, version and capabilities.
-fn print_node(status: &Value) -> io::Result<()> {
-    say(format_args!(
-        "node {} of cluster {} ({}), millrace {}, up {} s",
-        cell(&status["node"]),
-        cell(&status["cluster"]),
-        cell(&status["kind"]),
-        cell(&status["version"]),
-        status["uptime_s"].as_f64().unwrap_or(0.0).round()
-    ))?;
-    let names = |key: &str| {
-        let names = status[key].as_array().into_iter().flatten();
-        let names: Vec<&str> = names.filter_map(Value::as_str).collect();
-        match names.is_empty() {
-            true => "nothing".to_owned(),
-            false => names.join(" "),
-        }
-    };
-    say(format_args!(
-        "protocol {}, knows {}, finalized with {}",
-        cell(&status["protocol"]),
-        names("capabilities"),
-        names("finalized")
-    ))
+const LOGS: &[Column<Log>] = &[
+    ("origin", |log| cell(log.origin)),
+    ("shard", |log| cell(log.shard)),
+    ("role", |log| cell(&log.role)),
+    ("leader", |log| cell(log.leader)),
+    ("epoch", |log| cell(log.epoch)),
+    ("start block", |log| cell(log.log_start)),
+    ("committed block", |log| cell(log.high_watermark)),
+    ("durable block", |log| cell(log.durable_end)),
+    ("end block", |log| cell(log.log_end)),
+    ("committed offset", |log| cell(log.committed_offset)),
+    ("from leader", |log| {
+        cell(log.following.as_ref().map(|it| &it.status))
+    }),
+    ("cause", |log| {
+        cell(log.following.as_ref().map(|it| short(&it.cause)))
+    }),
+];
+
+const LINKS: &[Column<Link>] = &[
+    ("origin", |link| cell(link.origin)),
+    ("shard", |link| cell(link.shard)),
+    ("peer", |link| cell(link.peer)),
+    ("status", |link| cell(&link.status)),
+    ("cause", |link| cell(short(&link.cause))),
+    ("since", |link| age(link.since_ms)),
+    ("lag records", |link| cell(link.lag.records)),
+    ("lag bytes", |link| cell(link.lag.bytes)),
+    ("lag s", |link| cell(link.lag.seconds)),
+    ("credit records", |link| cell(link.credit.records)),
+    ("credit bytes", |link| cell(link.credit.bytes)),
+    ("sent", |link| cell(link.sent)),
+    ("matched", |link| cell(link.matched)),
+];
+
+const MIRRORS: &[Column<Log>] = &[
+    ("shard", |log| cell(log.shard)),
+    ("mirror", |log| cell(log.mirror().map(|it| &it.state))),
+    ("from cluster", |log| cell(source(log).map(|it| it.cluster))),
+    ("node", |log| cell(source(log).map(|it| it.node))),
+    ("lag records", |log| {
+        cell(log.mirror().map(|it| it.lag_records))
+    }),
+    ("cause", |log| cell(log.mirror().map(|it| short(&it.cause)))),
+];
+
+const FEEDS: &[Column<Link>] = &[
+    ("shard", |feed| cell(feed.shard)),
+    ("feed to cluster", |feed| cell(feed.cluster)),
+    ("node", |feed| cell(feed.peer)),
+    ("status", |feed| cell(&feed.status)),
+    ("cause", |feed| cell(short(&feed.cause))),
+    ("since", |feed| age(feed.since_ms)),
+    ("lag records", |feed| cell(feed.lag.records)),
+    ("lag bytes", |feed| cell(feed.lag.bytes)),
+    ("lag s", |feed| cell(feed.lag.seconds)),
+];
+
+fn source(log: &Log) -> Option<Source> {
+    log.mirror()?.source
 }
 
-pub(super) fn print(status: &Value) -> io::Result<()> {
+pub(super) fn print(status: &Status) -> io::Result<()> {
     print_node(status)?;
-    let shards = [
-        ("origin", &["origin"][..]),
-        ("shard", &["shard"]),
-        ("role", &["role"]),
-        ("leader", &["leader"]),
-        ("epoch", &["epoch"]),
-        ("start block", &["log_start"]),
-        ("committed block", &["high_watermark"]),
-        ("durable block", &["durable_end"]),
-        ("end block", &["log_end"]),
-        ("committed offset", &["committed_offset"]),
-        ("from leader", &["following", "status"]),
-        ("cause", &["following", "cause"]),
-    ];
     say(format_args!(""))?;
-    table(&shards, &status["shards"])?;
-    for shard in status["shards"].as_array().into_iter().flatten() {
-        if let Some(why) = shard["failed"].as_str().filter(|why| !why.is_empty()) {
-            let (origin, shard) = (cell(&shard["origin"]), cell(&shard["shard"]));
-            say(format_args!("log {origin}-{shard} is closed: {why}"))?;
-        }
-        if let Some(why) = shard["waits_for"].as_str().filter(|why| !why.is_empty()) {
-            let (origin, shard) = (cell(&shard["origin"]), cell(&shard["shard"]));
-            say(format_args!("log {origin}-{shard} {why}"))?;
-        }
-    }
-    let links = [
-        ("origin", &["origin"][..]),
-        ("shard", &["shard"]),
-        ("peer", &["peer"]),
-        ("status", &["status"]),
-        ("cause", &["cause"]),
-        ("since", &["since_ms"]),
-        ("lag records", &["lag", "records"]),
-        ("lag bytes", &["lag", "bytes"]),
-        ("lag s", &["lag", "seconds"]),
-        ("credit records", &["credit", "records"]),
-        ("credit bytes", &["credit", "bytes"]),
-        ("sent", &["sent"]),
-        ("matched", &["matched"]),
-    ];
-    if status["links"]
-        .as_array()
-        .is_some_and(|links| !links.is_empty())
-    {
-        say(format_args!(""))?;
-        table(&links, &status["links"])?;
-    }
-    print_star(status)?;
-    refusals(status)?;
-    say(format_args!(""))?;
-    if let Some(counters) = status["counters"].as_object() {
-        for (name, value) in counters {
+    table(LOGS, &status.shards)?;
+    for log in &status.shards {
+        let (origin, shard) = log.id();
+        if !log.failed.is_empty() {
             say(format_args!(
-                "{:<26}{}",
-                name.replace('_', " "),
-                cell(value)
+                "log {origin}-{shard} is closed: {}",
+                log.failed
             ))?;
         }
+        if !log.waits_for.is_empty() {
+            say(format_args!("log {origin}-{shard} {}", log.waits_for))?;
+        }
+    }
+    if !status.links.is_empty() {
+        say(format_args!(""))?;
+        table(LINKS, &status.links)?;
+    }
+    print_star(status)?;
+    print_long_causes(status)?;
+    say(format_args!(""))?;
+    let counters = json!(status.counters);
+    for (name, value) in counters.as_object().into_iter().flatten() {
+        let name = name.replace('_', " ");
+        say(format_args!("{name:<26}{}", cell(value)))?;
     }
     Ok(())
 }
 
+/// Prints the node's identity, version and capabilities.
+fn print_node(status: &Status) -> io::Result<()> {
+    say(format_args!(
+        "node {} of cluster {} ({}), millrace {}, up {} s",
+        status.node,
+        status.cluster,
+        status.kind,
+        status.version,
+        status.uptime_s.round()
+    ))?;
+    let list = |names: &[String]| match names {
+        [] => "nothing".to_owned(),
+        _ => names.join(" "),
+    };
+    say(format_args!(
+        "protocol {}, knows {}, finalized with {}",
+        status.protocol,
+        list(&status.capabilities),
+        list(&status.finalized)
+    ))
+}
+
 /// Prints the node's mirrors (logs copied from the primary) and feeds (links that supply mirrors).
-fn print_star(status: &Value) -> io::Result<()> {
-    if let Some(line) = place_in_star(status) {
+fn print_star(status: &Status) -> io::Result<()> {
+    if let Some(line) = role_in_star(status) {
         say(format_args!("\n{line}"))?;
     }
-    let mirrors = [
-        ("shard", &["shard"][..]),
-        ("mirror", &["star", "mirror", "state"]),
-        ("from cluster", &["star", "mirror", "source", "cluster"]),
-        ("node", &["star", "mirror", "source", "node"]),
-        ("lag records", &["star", "mirror", "lag_records"]),
-        ("cause", &["star", "mirror", "cause"]),
-    ];
-    if rows(status, "shards").any(|shard| shard["role"] == "mirror") {
+    if status.shards.iter().any(|log| log.role == Role::Mirror) {
         say(format_args!(""))?;
-        table(&mirrors, &status["shards"])?;
+        table(MIRRORS, &status.shards)?;
     }
-    let feeds = [
-        ("shard", &["shard"][..]),
-        ("feed to cluster", &["cluster"]),
-        ("node", &["peer"]),
-        ("status", &["status"]),
-        ("cause", &["cause"]),
-        ("since", &["since_ms"]),
-        ("lag records", &["lag", "records"]),
-        ("lag bytes", &["lag", "bytes"]),
-        ("lag s", &["lag", "seconds"]),
-    ];
-    if rows(status, "feeds").next().is_some() {
+    if !status.feeds.is_empty() {
         say(format_args!(""))?;
-        table(&feeds, &status["feeds"])?;
+        table(FEEDS, &status.feeds)?;
     }
     Ok(())
 }
 
 /// Prints in full the causes that the tables abbreviate: what was refused, and the fix.
-fn refusals(status: &Value) -> io::Result<()> {
-    let rows = |key: &str| status[key].as_array().into_iter().flatten();
-    let of = |row: &Value| format!("log {}-{}", cell(&row["origin"]), cell(&row["shard"]));
-    let links = rows("links").map(|link| {
-        let whose = format!("{}, link to node {}", of(link), cell(&link["peer"]));
-        (whose, &link["cause"])
+fn print_long_causes(status: &Status) -> io::Result<()> {
+    let following = status.shards.iter().filter_map(|log| {
+        let cause = &log.following.as_ref()?.cause;
+        Some((log.id(), "from its leader".to_owned(), cause))
     });
-    let following = rows("shards").map(|shard| {
-        let whose = format!("{}, from its leader", of(shard));
-        (whose, &shard["following"]["cause"])
+    let links = status.links.iter();
+    let links = links.map(|link| {
+        (
+            link.log(),
+            format!("link to node {}", link.peer),
+            &link.cause,
+        )
     });
-    for (whose, cause) in following.chain(links) {
-        if let Some(cause) = cause.as_str().filter(|cause| short(cause) != *cause) {
-            say(format_args!("{whose}: {cause}"))?;
+    for ((origin, shard), link, cause) in following.chain(links) {
+        if short(cause) != cause {
+            say(format_args!("log {origin}-{shard}, {link}: {cause}"))?;
         }
     }
     Ok(())

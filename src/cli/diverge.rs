@@ -13,8 +13,8 @@ use clap::{Args, Subcommand};
 use millrace::client::Start;
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
+use millrace::status_json::Status;
 use millrace::types::{Epoch, LogId, Offset, ReadLevel, Tick};
-use serde_json::Value;
 use std::process::ExitCode;
 
 /// Arguments of `diverge`.
@@ -65,10 +65,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 
 /// A leader and a follower whose copies of a log differ, as reported by the leader.
 struct Differing {
-    origin: u64,
-    shard: u64,
-    leader: u64,
-    peer: u64,
+    origin: u32,
+    shard: u16,
+    leader: u32,
+    peer: u32,
     /// The logs diverge at or before this block.
     block: u64,
 }
@@ -77,8 +77,8 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
     let asked = &show.nodes.addresses;
     let (mut addresses, mut statuses) = (Vec::new(), Vec::new());
     let mut errors = Vec::new();
-    for (address, said) in asked.iter().zip(ask_all(asked)) {
-        match said {
+    for (address, answer) in asked.iter().zip(ask_all(asked)) {
+        match answer {
             Ok(status) => {
                 addresses.push(address);
                 statuses.push(status);
@@ -101,8 +101,8 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
         for node in [one.leader, one.peer] {
             say(format_args!("  {}", side(&statuses, one, node)))?;
         }
-        let address = |node: u64| {
-            let at = statuses.iter().position(|status| status["node"] == node);
+        let address = |node: u32| {
+            let at = statuses.iter().position(|status| status.node == node);
             at.map(|at| addresses[at].as_str())
         };
         let (Some(leader), Some(peer)) = (address(one.leader), address(one.peer)) else {
@@ -131,40 +131,28 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
     Ok(ExitCode::from(1))
 }
 
-fn differing(status: &Value) -> Vec<Differing> {
-    let links = status["links"].as_array();
-    let links = links.map(Vec::as_slice).unwrap_or_default();
-    let found = links.iter().filter_map(|link| {
+fn differing(status: &Status) -> Vec<Differing> {
+    let found = status.links.iter().filter_map(|link| {
         Some(Differing {
-            block: link["diverged_at"].as_u64()?,
-            origin: link["origin"].as_u64()?,
-            shard: link["shard"].as_u64()?,
-            peer: link["peer"].as_u64()?,
-            leader: status["node"].as_u64()?,
+            block: link.diverged_at?,
+            origin: link.origin,
+            shard: link.shard,
+            peer: link.peer,
+            leader: status.node,
         })
     });
     found.collect()
 }
 
 /// What one node holds of the log.
-fn side(statuses: &[Value], one: &Differing, node: u64) -> String {
-    let status = statuses.iter().find(|status| status["node"] == node);
-    let shards = status.and_then(|status| status["shards"].as_array());
-    let shard = shards.and_then(|all| {
-        let this = |shard: &&Value| shard["origin"] == one.origin && shard["shard"] == one.shard;
-        all.iter().find(this)
-    });
-    let Some(shard) = shard else {
+fn side(statuses: &[Status], one: &Differing, node: u32) -> String {
+    let status = statuses.iter().find(|status| status.node == node);
+    let Some(log) = status.and_then(|it| it.log((one.origin, one.shard))) else {
         return format!("node {node}: not asked (--node with its address shows its side)");
     };
     format!(
         "node {node}: {} of epoch {}, blocks {} to {}, committed below {}, offsets end at {}",
-        shard["role"].as_str().unwrap_or("unknown"),
-        shard["epoch"],
-        shard["log_start"],
-        shard["log_end"],
-        shard["high_watermark"],
-        shard["durable_offset"],
+        log.role, log.epoch, log.log_start, log.log_end, log.high_watermark, log.durable_offset,
     )
 }
 
@@ -192,21 +180,18 @@ struct Side {
 
 impl Side {
     fn open(one: &Differing, address: &str) -> Result<Side, Failure> {
-        let shard = u16::try_from(one.shard).map_err(|_| no_such(one))?;
-        let origin = u32::try_from(one.origin).map_err(|_| no_such(one))?;
         let status = status(address).map_err(Failure::Failed)?;
-        let shards = status["shards"].as_array().cloned().unwrap_or_default();
-        let this = |held: &&Value| held["origin"] == one.origin && held["shard"] == one.shard;
-        let held = shards.iter().find(this).ok_or_else(|| no_such(one))?;
-        let config = ReaderConfig::new(shard)
+        let log = status.log((one.origin, one.shard));
+        let log = log.ok_or_else(|| no_such(one))?;
+        let config = ReaderConfig::new(one.shard)
             .credentials(credentials())
             .at_seed()
-            .origin(origin)
+            .origin(one.origin)
             .level(ReadLevel::Local);
         Ok(Side {
             reader: Reader::connect([address], &config)?,
-            start: held["log_start_offset"].as_u64().unwrap_or_default(),
-            end: held["durable_offset"].as_u64().unwrap_or_default(),
+            start: log.log_start_offset,
+            end: log.durable_offset,
         })
     }
 

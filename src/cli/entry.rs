@@ -4,13 +4,13 @@
 //! HTTP port, then reads the records at the client port.
 
 use super::credentials::credentials;
-use super::link::{admin_port, json};
+use super::http::{admin_port, get};
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
 use super::{Failure, encoded};
 use millrace::bucket::records::{At, Records};
 use millrace::bucket::{Operation, Place, Row};
-use serde_json::Value;
+use millrace::status::EntryPage;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 
@@ -33,38 +33,28 @@ pub(super) fn read(
         let name = encoded(entry);
         let path = format!("/entry?name={name}&from={from}&to={to}&goes_on={goes_on}");
         goes_on = true;
-        let answer = json("GET", &port, &path)?;
-        let rows: Vec<Row> = answer["rows"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(row)
-            .collect();
+        let page: EntryPage = get(&port, &path)?;
+        let rows: Vec<Row> = page.rows.into_iter().map(row).collect();
         for rows in rows.chunk_by(|one, other| one.time == other.time) {
             print(&mut records, entry, rows, format, &mut out)?;
         }
-        let is_more = answer["more"] == true;
-        let last = rows.last().filter(|_| is_more);
+        let last = rows.last().filter(|_| page.more);
         next = last.and_then(|last| last.time.checked_add(1));
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(row: &Value) -> Option<Row> {
-    let place = Place {
-        shard: u16::try_from(row[1].as_u64()?).ok()?,
-        offset: row[2].as_u64()?,
-    };
-    Some(Row {
-        time: row[0].as_u64()?,
-        place,
-        operation: if row[3] == true {
+fn row((time, shard, offset, is_update): (u64, u16, u64, bool)) -> Row {
+    Row {
+        time,
+        place: Place { shard, offset },
+        operation: if is_update {
             Operation::Update
         } else {
             Operation::Write
         },
-    })
+    }
 }
 
 fn print(

@@ -3,14 +3,15 @@
 //! The subcommands read the tasks' state from the node's status, and send changes to its HTTP port.
 //! The exception is `ring`: it reads a task's queue file, so it also works on a stopped node.
 
-use super::link::{admin_port, json, order};
+use super::http::{admin_port, get, order, post};
 use super::nodes::Nodes;
-use super::table::{age, aligned, cell};
+use super::table::{Column, age, cell, table};
 use super::time::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
 use millrace::forward::ring::{HEADER, Ring};
-use serde_json::Value;
+use millrace::status::BackfillProgress;
+use millrace::status_json;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -90,43 +91,45 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
 }
 
+const COLUMNS: &[Column<status_json::Task>] = &[
+    ("task", |task| cell(&task.name)),
+    ("status", |task| cell(&task.status)),
+    ("since", |task| duration(Some(task.since_s))),
+    ("cause", |task| cell(&task.cause)),
+    ("pending", |task| cell(task.pending)),
+    ("oldest", |task| duration(task.oldest_s)),
+    ("trimmed in", |task| duration(task.trimmed_in_s)),
+    ("sent/s", |task| format!("{:.0}", task.sent_per_s)),
+    ("new/s", |task| format!("{:.0}", task.new_per_s)),
+    ("caught up in", |task| match task.caught_up_in_s {
+        Some(0.0) => "now".to_owned(),
+        seconds => duration(seconds),
+    }),
+];
+
+fn duration(seconds: Option<f64>) -> String {
+    cell(seconds.map(|seconds| age((seconds * 1000.0) as u64)))
+}
+
 fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
-    let status = nodes.first()?.status;
-    let bucket = &status["bucket"];
-    if bucket.is_null() {
+    let Some(bucket) = nodes.first()?.status.bucket else {
         let text = "this node has no bucket; fix: set bucket.name and restart it";
         return Err(Failure::Failed(text.to_owned()));
-    }
-    if let Some(problem) = bucket["problem"].as_str() {
+    };
+    if let Some(problem) = &bucket.problem {
         eprintln!("millrace: nothing is forwarded: {problem}");
     }
-    let tasks = bucket["tasks"].as_array();
-    let tasks = tasks.into_iter().flatten();
-    let title = [
-        "task",
-        "status",
-        "since",
-        "cause",
-        "pending",
-        "oldest",
-        "trimmed in",
-        "sent/s",
-        "new/s",
-        "caught up in",
-    ];
-    let mut lines = vec![title.map(str::to_owned).to_vec()];
-    lines.extend(tasks.clone().map(line));
-    aligned(&lines)?;
-    for task in tasks {
+    table(COLUMNS, &bucket.tasks)?;
+    for task in &bucket.tasks {
         losses(task)?;
     }
-    if let Some(removed) = bucket["removed"].as_u64().filter(|removed| *removed > 0) {
+    if bucket.removed > 0 {
         say(format_args!(
-            "removed with their tasks: {removed} pending records"
+            "removed with their tasks: {} pending records",
+            bucket.removed
         ))?;
     }
-    let left_out = bucket["left_out"].as_object().into_iter().flatten();
-    for (reason, count) in left_out.filter(|(_, count)| count.as_u64() != Some(0)) {
+    for (reason, count) in bucket.left_out.iter().filter(|(_, count)| **count > 0) {
         let text = match reason.as_str() {
             "key" => "records whose key is missing or not a valid entry name",
             "taken" => "records whose time was already taken in their entry",
@@ -140,61 +143,36 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn line(task: &Value) -> Vec<String> {
-    let seconds = |key: &str| match task[key].as_f64() {
-        None => "-".to_owned(),
-        Some(seconds) => age((seconds * 1000.0) as u64),
-    };
-    let rate = |key: &str| format!("{:.0}", task[key].as_f64().unwrap_or(0.0));
-    let caught_up = match task["caught_up_in_s"].as_f64() {
-        Some(0.0) => "now".to_owned(),
-        _ => seconds("caught_up_in_s"),
-    };
-    vec![
-        cell(&task["name"]),
-        cell(&task["status"]),
-        seconds("since_s"),
-        cell(&task["cause"]),
-        cell(&task["pending"]),
-        seconds("oldest_s"),
-        seconds("trimmed_in_s"),
-        rate("sent_per_s"),
-        rate("new_per_s"),
-        caught_up,
-    ]
-}
-
 /// Prints a task's lost records by cause, and any advice for the operator.
-fn losses(task: &Value) -> Result<(), Failure> {
-    let name = cell(&task["name"]);
-    let lost = task["lost"].as_object().into_iter().flatten();
-    let lost = lost.filter(|(_, count)| count.as_u64() != Some(0));
+fn losses(task: &status_json::Task) -> Result<(), Failure> {
+    let name = &task.name;
+    let lost = task.lost.iter().filter(|(_, count)| **count > 0);
     let lost: Vec<String> = lost
         .map(|(cause, count)| format!("{cause} {count}"))
         .collect();
     if !lost.is_empty() {
-        let requeued = cell(&task["counts"]["requeued"]);
-        let last = cell(&task["last_loss"]);
+        let requeued = cell(task.counts.get("requeued"));
+        let last = cell(&task.last_loss);
         let lost = lost.join(", ");
         say(format_args!(
             "{name} lost: {lost}; queued again: {requeued}; last: {last}"
         ))?;
     }
-    if task["requeues"] == true {
+    if task.requeues {
         say(format_args!(
             "{name}: records that did not fit a queue wait in the log, and are queued once it is \
              half empty"
         ))?;
     }
-    let conflicts = task["counts"]["conflicts"].as_u64();
+    let conflicts = task.counts.get("conflicts").copied();
     if let Some(conflicts) = conflicts.filter(|conflicts| *conflicts > 0) {
         say(format_args!(
             "{name}: {conflicts} records conflict with different records of the same time at the \
              target; set prefix if several devices write the same entries"
         ))?;
     }
-    if let Some(fix) = task["fix"].as_str().filter(|fix| !fix.is_empty()) {
-        say(format_args!("{name}: {fix}"))?;
+    if !task.fix.is_empty() {
+        say(format_args!("{name}: {}", task.fix))?;
     }
     Ok(())
 }
@@ -205,15 +183,14 @@ fn backfill(wanted: &Backfill) -> Result<ExitCode, Failure> {
     let (from, to) = (wanted.from_time, wanted.to_time);
     let range = format!("from={}&to={}", from.unwrap_or(0), to.unwrap_or(u64::MAX));
     let entries = encoded(wanted.entries.as_deref().unwrap_or(""));
-    json("POST", &port, &format!("{path}?{range}&entries={entries}"))?;
+    post(&port, &format!("{path}?{range}&entries={entries}"), "")?;
     loop {
         thread::sleep(LOOK);
-        let progress = json("GET", &port, &path)?;
-        if progress["done"] != true {
+        let progress: BackfillProgress = get(&port, &path)?;
+        if !progress.done {
             continue;
         }
-        let count = |key: &str| progress[key].as_u64().unwrap_or(0);
-        let (queued, seen, lost) = (count("queued"), count("seen"), count("lost"));
+        let (queued, seen, lost) = (progress.queued, progress.seen, progress.lost);
         say(format_args!(
             "queued {queued} of {seen} records; the target has them, {lost} were lost meanwhile"
         ))?;

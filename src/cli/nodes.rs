@@ -8,7 +8,7 @@ use super::credentials::credentials;
 use super::{Failure, node_address};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
-use serde_json::Value;
+use millrace::status_json::Status;
 use std::sync::mpsc;
 use std::thread;
 
@@ -31,8 +31,8 @@ pub(super) struct Nodes {
 pub(super) struct Answer {
     /// Where it was asked.
     pub(super) address: String,
-    /// Its status, as JSON.
-    pub(super) status: Value,
+    /// Its status.
+    pub(super) status: Status,
 }
 
 impl Nodes {
@@ -42,15 +42,15 @@ impl Nodes {
         for address in self.addresses.clone() {
             let sender = sender.clone();
             thread::spawn(move || {
-                let said = status(&address);
+                let answer = status(&address);
                 // The send fails if another node answered first and the receiver is gone.
-                let _ = sender.send((address, said));
+                let _ = sender.send((address, answer));
             });
         }
         drop(sender);
         let mut errors = Vec::new();
-        for (address, said) in answers {
-            match said {
+        for (address, answer) in answers {
+            match answer {
                 Ok(status) => return Ok(Answer { address, status }),
                 Err(why) => errors.push(why),
             }
@@ -84,19 +84,24 @@ impl Nodes {
 
 /// The status of a node as it sends it, or why there is none.
 pub(super) fn status_text(address: &str) -> Result<String, String> {
-    let said = Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
-    said.map_err(|error| error.to_string())
+    let answer =
+        Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
+    answer.map_err(|error| error.to_string())
 }
 
 /// The status of a node, or why there is none.
-pub(super) fn status(address: &str) -> Result<Value, String> {
+pub(super) fn status(address: &str) -> Result<Status, String> {
     let text = status_text(address)?;
-    serde_json::from_str(&text)
-        .map_err(|error| format!("{address}: its status is not JSON: {error}"))
+    serde_json::from_str(&text).map_err(|error| {
+        format!(
+            "{address}: its status cannot be read: {error}; fix: use the `millrace` of that \
+             node's version"
+        )
+    })
 }
 
 /// The statuses of several nodes, asked at the same time, in the order of the addresses.
-pub(super) fn statuses(addresses: &[String]) -> Vec<Result<Value, String>> {
+pub(super) fn statuses(addresses: &[String]) -> Vec<Result<Status, String>> {
     thread::scope(|scope| {
         let asked = addresses
             .iter()
@@ -108,11 +113,4 @@ pub(super) fn statuses(addresses: &[String]) -> Vec<Result<Value, String>> {
             .map(|one| one.join().expect(ended))
             .collect()
     })
-}
-
-/// The client address of member `node`, from the member list in `status`.
-pub(super) fn address_of(status: &Value, node: u64) -> Option<String> {
-    let members = status["members"].as_array()?;
-    let member = members.iter().find(|member| member["node"] == node)?;
-    member["address"].as_str().map(str::to_owned)
 }

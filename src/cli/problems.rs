@@ -3,9 +3,9 @@
 //! The input is the status of all nodes (`cluster.rs`). A problem that several logs share takes one
 //! line.
 
-use super::cluster::{Cluster, Log, Member, is_behind, rows};
+use super::cluster::{Cluster, LogId, Member, is_behind};
 use super::table::cell;
-use serde_json::Value;
+use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
 
 /// Most logs listed by name in one line. Beyond that they are only counted.
 const NAMED: usize = 8;
@@ -21,8 +21,8 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
         found.add(stranger.clone());
     }
     for member in &cluster.members {
-        match &member.said {
-            Ok(said) => node(&mut found, member, said),
+        match &member.status {
+            Ok(status) => node_problems(&mut found, member, status),
             Err(why) if member.is_connected => found.add(format!(
                 "node {} runs and other nodes are connected to it, but it does not answer here: \
                  {why}",
@@ -35,18 +35,18 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
             )),
         }
     }
-    unguarded(&mut found, cluster);
+    missing_rules(&mut found, cluster);
     for log in cluster.logs() {
         for (member, _) in cluster.answering() {
             if let Some(replica) = cluster.replica(member, log) {
-                disk(&mut found, cluster, (log, member), replica);
+                replica_problems(&mut found, cluster, member, replica);
             }
         }
         leadership(&mut found, cluster, log);
     }
     let found_any = !found.0.is_empty();
-    for (member, said) in cluster.answering() {
-        let reasons = rows(said, "reasons").filter_map(Value::as_str);
+    for (member, status) in cluster.answering() {
+        let reasons = status.reasons.iter();
         // Log problems were already checked above, using the status of all nodes.
         for reason in reasons.filter(|reason| !found_any || !reason.starts_with("log ")) {
             found.add(format!("node {}: {reason}", member.id));
@@ -83,11 +83,11 @@ impl Problems {
 }
 
 /// Finds the problems that concern a whole node instead of one log.
-fn node(found: &mut Problems, member: &Member, said: &Value) {
-    if said["stopping"] == true {
+fn node_problems(found: &mut Problems, member: &Member, status: &Status) {
+    if status.stopping {
         found.add(format!("node {} is stopping", member.id));
     }
-    if said["counters"]["disk_nearly_full"] == true {
+    if status.counters.disk_nearly_full {
         found.add(format!(
             "the disk of node {} is nearly full: free space, or bound the logs with log.retention",
             member.id
@@ -96,12 +96,15 @@ fn node(found: &mut Problems, member: &Member, said: &Value) {
 }
 
 /// Finds the nodes without access rules in a cluster in which others have them.
-fn unguarded(found: &mut Problems, cluster: &Cluster) {
-    let has_rules = |said: &Value| !said["security"]["rules_version"].is_null();
-    if !cluster.answering().any(|(_, said)| has_rules(said)) {
+fn missing_rules(found: &mut Problems, cluster: &Cluster) {
+    let has_rules = |status: &Status| {
+        let security = status.security.as_ref();
+        security.is_some_and(|it| it.rules_version.is_some())
+    };
+    if !cluster.answering().any(|(_, status)| has_rules(status)) {
         return;
     }
-    for (member, _) in cluster.answering().filter(|(_, said)| !has_rules(said)) {
+    for (member, _) in cluster.answering().filter(|(_, status)| !has_rules(status)) {
         found.add(format!(
             "node {} has no access rules, unlike other nodes, so anyone can use it: set \
              access.file and restart it",
@@ -111,41 +114,37 @@ fn unguarded(found: &mut Problems, cluster: &Cluster) {
 }
 
 /// Finds why a node's copy of a log is incomplete or closed.
-fn disk(found: &mut Problems, cluster: &Cluster, (log, member): (Log, &Member), replica: &Value) {
+fn replica_problems(found: &mut Problems, cluster: &Cluster, member: &Member, replica: &Log) {
     let (id, address) = (member.id, &member.address);
-    let mut add = |text: String| found.add_log(cluster.name(log), text);
-    let text = |key: &str| replica[key].as_str().filter(|text| !text.is_empty());
-    match (replica["role"].as_str(), text("waits_for")) {
-        (Some("failed"), _) => {
-            let why = text("failed").unwrap_or("see the log of the node");
-            add(format!("closed on node {id}: {why}"));
+    let mut add = |text: String| found.add_log(cluster.name(replica.id()), text);
+    let (failed, waits_for) = (&replica.failed, &replica.waits_for);
+    match replica.role {
+        Role::Failed if failed.is_empty() => {
+            add(format!("closed on node {id}: see the log of the node"));
         }
-        (Some("recovering"), _) => add(format!("node {id} is still recovering after its start")),
-        (_, Some(waits_for)) => add(format!("node {id} {waits_for}")),
-        (Some("opening"), None) => add(format!("node {id} is opening its epoch")),
+        Role::Failed => add(format!("closed on node {id}: {failed}")),
+        Role::Recovering => add(format!("node {id} is still recovering after its start")),
+        _ if !waits_for.is_empty() => add(format!("node {id} {waits_for}")),
+        Role::Opening => add(format!("node {id} is opening its epoch")),
         _ => {}
     }
-    let (refuses, mirror) = (&replica["star"]["refuses"], &replica["star"]["mirror"]);
-    if replica["role"] == "mirror" && mirror["state"] != "replicating" {
-        add(format!(
-            "node {id} does not mirror: {}",
-            cell(&mirror["cause"])
-        ));
+    if replica.role == Role::Mirror && !replica.mirror_is(MirrorState::Replicating) {
+        let cause = cell(replica.mirror().map(|it| &it.cause));
+        add(format!("node {id} does not mirror: {cause}"));
     }
-    if let Some(why) = refuses.as_str().filter(|why| !why.is_empty()) {
-        add(format!("node {id} refuses appends: {why}"));
+    if let Some(star) = replica.star.as_ref().filter(|it| !it.refuses.is_empty()) {
+        add(format!("node {id} refuses appends: {}", star.refuses));
     }
-    if replica["disk_full"] == true {
+    if replica.disk_full {
         add(format!(
             "the disk of node {id} is full, so it takes no records: free space, or bound the logs \
              with log.retention"
         ));
     }
-    let damaged: u64 = rows(&replica["damage"], "faulty")
-        .map(|range| range["end"].as_u64().unwrap_or(0) - range["from"].as_u64().unwrap_or(0))
-        .sum();
+    let ranges = replica.damage.faulty.iter();
+    let damaged: u64 = ranges.map(|range| range.end - range.from).sum();
     if damaged > 0 {
-        let why = cell(&replica["damage"]["waits_for"]);
+        let why = cell(&replica.damage.waits_for);
         add(format!(
             "{damaged} blocks are damaged on node {id} and not repaired yet ({why}): `millrace \
              scrub --repair --node {address}` asks the other nodes for them again"
@@ -154,7 +153,7 @@ fn disk(found: &mut Problems, cluster: &Cluster, (log, member): (Log, &Member), 
 }
 
 /// Checks that a log has a leader, and that each follower keeps up with it.
-fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
+fn leadership(found: &mut Problems, cluster: &Cluster, log: LogId) {
     let name = cluster.name(log);
     let Some(leader) = cluster.leader(log) else {
         if let Some(text) = no_leader(cluster, log) {
@@ -170,7 +169,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
     };
     let takes = |follower: &&Member| {
         let link = cluster.link(log, follower);
-        link.is_some_and(|link| link["status"] != "disconnected" && link["status"] != "paused")
+        link.is_some_and(|link| !matches!(link.status, LinkState::Disconnected | LinkState::Paused))
     };
     let (nodes, there) = (cluster.members.len(), 1 + followers().filter(takes).count());
     let needed = nodes / 2 + 1;
@@ -188,14 +187,14 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
             continue;
         };
         let (from, to) = (leader.id, follower.id);
-        let cause = cell(&link["cause"]);
-        let text = match link["status"].as_str() {
-            _ if !link["diverged_at"].is_null() => format!(
+        let cause = cell(&link.cause);
+        let text = match link.status {
+            _ if link.diverged_at.is_some() => format!(
                 "nodes {from} and {to} hold different records: `millrace diverge show --node {} \
                  --node {}` shows the first difference",
                 leader.address, follower.address
             ),
-            Some("paused") => {
+            LinkState::Paused => {
                 // Only the node that paused the link can resume it.
                 let resume =
                     |peer, at| format!(": `millrace link resume {peer} --node {at}` resumes it");
@@ -207,8 +206,10 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
                 format!("replication from node {from} to node {to} is paused ({cause}){fix}")
             }
             // An unreachable node is reported once, above.
-            Some("disconnected") if follower.said.is_err() && !follower.is_connected => continue,
-            Some("disconnected") => {
+            LinkState::Disconnected if follower.status.is_err() && !follower.is_connected => {
+                continue;
+            }
+            LinkState::Disconnected => {
                 format!("node {from} has no connection to node {to}: {cause}")
             }
             _ if is_behind(link) => format!(
@@ -221,28 +222,34 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: Log) {
 }
 
 /// Why a log has no leader. `None` if it has a leader that cannot be queried.
-fn no_leader(cluster: &Cluster, log: Log) -> Option<String> {
+fn no_leader(cluster: &Cluster, log: LogId) -> Option<String> {
     let replicas = cluster
         .answering()
         .filter_map(|(member, _)| cluster.replica(member, log));
-    let replicas: Vec<&Value> = replicas.collect();
-    let told = |state: &str| replicas.iter().any(|replica| replica["role"] == state);
+    let replicas: Vec<&Log> = replicas.collect();
+    let has_role = |role: Role| replicas.iter().any(|replica| replica.role == role);
     // A secondary has no leaders.
-    if told("mirror") && !told("follower") {
+    if has_role(Role::Mirror) && !has_role(Role::Follower) {
         return None;
     }
-    let follows = |replica: &&&Value| replica["following"]["status"] == "replicating";
+    let follows = |replica: &&&Log| {
+        let link = replica.following.as_ref();
+        link.is_some_and(|link| link.status == LinkState::Replicating)
+    };
     let followed = replicas
         .iter()
         .find(follows)
-        .and_then(|replica| replica["leader"].as_u64());
-    let is_silent = |member: &Member| Some(member.id) == followed && member.said.is_err();
-    let leads_unasked = cluster
+        .and_then(|replica| replica.leader);
+    let is_silent = |member: &Member| Some(member.id) == followed && member.status.is_err();
+    let has_silent_leader = cluster
         .members
         .iter()
         .any(|one| is_silent(one) && one.is_connected);
     // In a mesh each node leads its own logs, and an unreachable node is already reported.
-    if leads_unasked || !cluster.is_set || told("opening") || told("failed") && replicas.len() == 1
+    if has_silent_leader
+        || !cluster.is_set
+        || has_role(Role::Opening)
+        || has_role(Role::Failed) && replicas.len() == 1
     {
         return None;
     }

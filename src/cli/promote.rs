@@ -4,11 +4,11 @@
 //! leader. The old leader holds appends back meanwhile, so none fails. The move is temporary: the
 //! shard later returns to its preferred leader, which the configuration determines.
 
-use super::link::{admin_port, order};
-use super::nodes::{Nodes, address_of};
+use super::http::{admin_port, order};
+use super::nodes::Nodes;
 use super::{Failure, say};
 use clap::Args;
-use serde_json::Value;
+use millrace::status_json::Status;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     )?;
     let until = Instant::now() + PATIENCE;
     while Instant::now() < until {
-        if leader(&nodes.first()?.status, *shard) == Some(u64::from(*to)) {
+        if leader(&nodes.first()?.status, *shard) == Some(*to) {
             say(format_args!(
                 "node {to} leads shard {shard}; where leaders are elected, the shard's preferred \
                  node gets it back once it has been caught up for 10 s"
@@ -56,14 +56,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 fn leaders_port(nodes: &Nodes, shard: u16) -> Result<String, Failure> {
     let answer = nodes.first()?;
     let leader = leader(&answer.status, shard);
-    let other = leader.filter(|leader| answer.status["node"] != *leader);
-    let address = other.and_then(|leader| address_of(&answer.status, leader));
-    admin_port(&address.unwrap_or(answer.address))
+    let other = leader.filter(|leader| answer.status.node != *leader);
+    let address = other.and_then(|leader| answer.status.address_of(leader));
+    admin_port(address.unwrap_or(&answer.address))
 }
 
-/// Who leads the shard, as a node says.
-fn leader(status: &Value, shard: u16) -> Option<u64> {
-    let shards = status["shards"].as_array()?;
-    let found = shards.iter().find(|one| one["shard"] == shard)?;
-    found["leader"].as_u64()
+/// The leader of a shard, as far as a node knows.
+fn leader(status: &Status, shard: u16) -> Option<u32> {
+    status.shard(shard)?.leader
 }

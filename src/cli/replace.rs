@@ -4,16 +4,14 @@
 //! the node's address to every peer. Each peer stores them and refuses the old disk from then on.
 //! The command then waits until the new node has caught up. It is safe to repeat.
 
-use super::credentials::credentials;
-use super::table::cell;
+use super::nodes::status;
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
-use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::runtime::{replace, secret};
 use millrace::security::{Security, member};
+use millrace::status_json::Status;
 use millrace::types::NodeId;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -50,13 +48,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
     super::credentials::set(member::credentials(&security));
-    tell_all(&config, &security)?;
+    announce_disk(&config, &security)?;
     wait_for_records(&config, Duration::from_secs(arguments.wait))
 }
 
 /// Sends the new disk id to all other nodes. So many must accept it that the old disk can no longer
 /// be part of a majority. The remaining nodes learn the id from the nodes that accepted it.
-fn tell_all(config: &Config, security: &Security) -> Result<(), Failure> {
+fn announce_disk(config: &Config, security: &Security) -> Result<(), Failure> {
     let standing = replace::standing(config)?;
     let until = Instant::now() + ORDER;
     let nodes = config.cluster.nodes.iter();
@@ -99,27 +97,17 @@ fn tell_all(config: &Config, security: &Security) -> Result<(), Failure> {
     Ok(())
 }
 
-fn status(address: &str) -> Option<Value> {
-    let status =
-        Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
-    serde_json::from_str(&status.ok()?).ok()
-}
-
 /// The high watermark of each log in a node's status.
-fn committed(status: &Value) -> BTreeMap<(String, String), u64> {
-    let shards = status["shards"].as_array().into_iter().flatten();
-    let end = |shard: &Value| {
-        let log = (cell(&shard["origin"]), cell(&shard["shard"]));
-        Some((log, shard["high_watermark"].as_u64()?))
-    };
-    shards.filter_map(end).collect()
+fn committed(status: &Status) -> BTreeMap<(u32, u16), u64> {
+    let logs = status.shards.iter();
+    logs.map(|log| (log.id(), log.high_watermark)).collect()
 }
 
 /// Waits until the new node reaches the high watermarks that its peers had when the wait began.
 fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failure> {
     let node = config.node.id;
     let own = config.cluster.address(node).unwrap_or_default();
-    let mut wanted: BTreeMap<(String, String), u64> = BTreeMap::new();
+    let mut wanted: BTreeMap<(u32, u16), u64> = BTreeMap::new();
     for other in config.cluster.nodes.iter().filter(|other| other.id != node) {
         for (log, end) in status(&other.address).iter().flat_map(committed) {
             let most = wanted.entry(log).or_default();
@@ -129,17 +117,17 @@ fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failur
     let began = Instant::now();
     let mut answered = false;
     while began.elapsed() < limit {
-        let said = status(own);
-        answered |= said.is_some();
+        let answer = status(own).ok();
+        answered |= answer.is_some();
         if !answered && began.elapsed() >= ANSWER {
             say(format_args!(
                 "node {node} does not run yet; start it: it gets all records by itself"
             ))?;
             return Ok(ExitCode::SUCCESS);
         }
-        let has = said.as_ref().map(committed).unwrap_or_default();
+        let has = answer.as_ref().map(committed).unwrap_or_default();
         let behind = wanted.iter().filter(|(log, end)| has.get(log) < Some(end));
-        if said.is_some() && behind.count() == 0 {
+        if answer.is_some() && behind.count() == 0 {
             say(format_args!("node {node} has all records"))?;
             return Ok(ExitCode::SUCCESS);
         }

@@ -3,18 +3,18 @@
 //! A node scrubs and repairs its logs by itself. `--now` and `--repair` start that work at once,
 //! through the node's HTTP port, and wait for the result.
 
-use super::link::{admin_port, order};
+use super::http::{admin_port, order};
 use super::nodes::{Nodes, status};
 use super::{Failure, say};
 use clap::Args;
-use serde_json::Value;
+use millrace::status_json::Log;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// Poll interval.
 const LOOK: Duration = Duration::from_millis(200);
 /// Time between two progress lines.
-const TELL: Duration = Duration::from_secs(2);
+const PROGRESS: Duration = Duration::from_secs(2);
 /// How long to wait for repairs after a finished pass or a repair request.
 const REPAIR: Duration = Duration::from_secs(30);
 
@@ -70,11 +70,11 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
         order(&address, "/scrub/repair")?;
     }
     let until = Instant::now() + REPAIR;
-    let mut told = Instant::now();
+    let mut printed_at = Instant::now();
     loop {
         let shards = shards(node)?;
-        if told.elapsed() >= TELL {
-            told = Instant::now();
+        if printed_at.elapsed() >= PROGRESS {
+            printed_at = Instant::now();
             for shard in shards.iter().filter(|shard| is_damaged(shard)) {
                 say(format_args!("{}", line(shard)))?;
             }
@@ -92,23 +92,20 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
 
 /// Waits until every log that is scrubbed has ended one more pass than before.
 fn follow(node: &str, before: &[u64]) -> Result<(), Failure> {
-    let mut told = Instant::now();
+    let mut printed_at = Instant::now();
     loop {
         std::thread::sleep(LOOK);
         let shards = shards(node)?;
-        let scrubbed = |shard: &&Value| shard["damage"]["scrubbed"] == true;
         let mut all = shards
             .iter()
             .zip(before)
-            .filter(|(shard, _)| scrubbed(shard));
+            .filter(|(shard, _)| shard.damage.scrubbed);
         if all.all(|(shard, before)| passes(shard) > *before) {
             return Ok(());
         }
-        if told.elapsed() >= TELL {
-            told = Instant::now();
-            let running = shards
-                .iter()
-                .filter(|one| !one["damage"]["running"].is_null());
+        if printed_at.elapsed() >= PROGRESS {
+            printed_at = Instant::now();
+            let running = shards.iter().filter(|one| one.damage.running.is_some());
             for shard in running {
                 say(format_args!("{}", line(shard)))?;
             }
@@ -116,76 +113,59 @@ fn follow(node: &str, before: &[u64]) -> Result<(), Failure> {
     }
 }
 
-fn shards(node: &str) -> Result<Vec<Value>, Failure> {
-    let mut status = status(node).map_err(Failure::Failed)?;
-    match status["shards"].take() {
-        Value::Array(shards) => Ok(shards),
-        _ => Ok(Vec::new()),
-    }
+fn shards(node: &str) -> Result<Vec<Log>, Failure> {
+    Ok(status(node).map_err(Failure::Failed)?.shards)
 }
 
-fn passes(shard: &Value) -> u64 {
-    shard["counters"]["scrubs"].as_u64().unwrap_or_default()
+fn passes(log: &Log) -> u64 {
+    log.counters.scrubs
 }
 
-fn is_damaged(shard: &Value) -> bool {
-    let ranges = shard["damage"]["faulty"].as_array();
-    ranges.is_some_and(|ranges| !ranges.is_empty())
+fn is_damaged(log: &Log) -> bool {
+    !log.damage.faulty.is_empty()
 }
 
 /// One log on one line.
-fn line(shard: &Value) -> String {
-    let damage = &shard["damage"];
-    let number = |value: &Value| value.as_u64().unwrap_or_default();
-    let seconds = |value: &Value| number(value) as f64 / 1e6;
+fn line(log: &Log) -> String {
+    let (damage, counters) = (&log.damage, &log.counters);
+    let seconds = |us: u64| us as f64 / 1e6;
     let mut parts = Vec::new();
-    let failed = shard["failed"].as_str().unwrap_or_default();
-    if !failed.is_empty() {
-        parts.push(format!("closed: {failed}"));
-    } else if damage["scrubbed"] != true {
+    if !log.failed.is_empty() {
+        parts.push(format!("closed: {}", log.failed));
+    } else if !damage.scrubbed {
         parts.push("not scrubbed: no other node holds it".to_owned());
     }
-    if let Some(pass) = damage["running"].as_object() {
-        let (read, all) = (number(&pass["bytes"]), number(&damage["bytes"]));
+    if let Some(pass) = damage.running {
+        let (read, all) = (pass.bytes, damage.bytes);
         let percent = (read * 100).checked_div(all).unwrap_or(100).min(100);
         parts.push(format!("reading: {read} of {all} bytes ({percent} %)"));
     }
-    match damage["last"].as_object() {
+    match damage.last {
         Some(pass) => parts.push(format!(
             "last read {:.0} s ago: {} bytes in {:.1} s, {} damaged",
-            seconds(&pass["since_us"]),
-            number(&pass["bytes"]),
-            seconds(&pass["lasted_us"]),
-            number(&pass["found"]),
+            seconds(pass.since_us),
+            pass.bytes,
+            seconds(pass.lasted_us),
+            pass.found,
         )),
-        None if damage["scrubbed"] == true => parts.push("not read since the start".to_owned()),
+        None if damage.scrubbed => parts.push("not read since the start".to_owned()),
         None => {}
     }
-    let counters = &shard["counters"];
     parts.push(format!(
         "since the start: {} found, {} blocks repaired, {} rewritten",
-        number(&counters["damage_found"]),
-        number(&counters["blocks_repaired"]),
-        number(&counters["rewritten"]),
+        counters.damage_found, counters.blocks_repaired, counters.rewritten,
     ));
-    for range in damage["faulty"].as_array().into_iter().flatten() {
-        let waits_for = damage["waits_for"].as_str().unwrap_or_default();
-        let why = if waits_for.is_empty() {
-            "being looked into"
-        } else {
-            waits_for
-        };
+    let why = match damage.waits_for.as_str() {
+        "" => "being looked into",
+        waits_for => waits_for,
+    };
+    for range in &damage.faulty {
         parts.push(format!(
             "DAMAGED: blocks {} up to {} for {:.0} s ({why})",
-            number(&range["from"]),
-            number(&range["end"]),
-            seconds(&range["since_us"]),
+            range.from,
+            range.end,
+            seconds(range.since_us),
         ));
     }
-    format!(
-        "log {}-{}: {}",
-        shard["origin"],
-        shard["shard"],
-        parts.join("; ")
-    )
+    format!("log {}-{}: {}", log.origin, log.shard, parts.join("; "))
 }

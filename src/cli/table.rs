@@ -1,7 +1,8 @@
-//! Renders JSON as text tables.
+//! Renders text tables.
 
 use super::say;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::io;
 
 /// Shortens a cause to its leading code, if it has one.
@@ -15,12 +16,12 @@ pub(super) fn short(cause: &str) -> &str {
     }
 }
 
-/// A value as text; `-` for none.
-pub(super) fn cell(value: &Value) -> String {
-    match value {
+/// A value as text; `-` for none and for empty text.
+pub(super) fn cell(value: impl Serialize) -> String {
+    match json!(value) {
         Value::Null => "-".to_owned(),
         Value::String(text) if text.is_empty() => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => text,
         other => other.to_string(),
     }
 }
@@ -37,23 +38,15 @@ pub(super) fn age(ms: u64) -> String {
     }
 }
 
-/// Prints a JSON list as a table. Each column has a title and the JSON path of its value in a row.
-pub(super) fn table(columns: &[(&str, &[&str])], rows: &Value) -> io::Result<()> {
-    let mut lines = vec![
-        columns
-            .iter()
-            .map(|(title, _)| (*title).to_owned())
-            .collect::<Vec<_>>(),
-    ];
-    for row in rows.as_array().into_iter().flatten() {
-        let found = |path: &[&str]| path.iter().fold(row, |value, key| &value[*key]).clone();
-        let shown = |path: &[&str]| match path {
-            ["since_ms"] => age(found(path).as_u64().unwrap_or(0)),
-            [.., "cause"] => short(&cell(&found(path))).to_owned(),
-            _ => cell(&found(path)),
-        };
-        lines.push(columns.iter().map(|(_, path)| shown(path)).collect());
-    }
+/// A column's title, and its cell for a row.
+pub(super) type Column<Row> = (&'static str, fn(&Row) -> String);
+
+/// Prints the titles, then a line for each row.
+pub(super) fn table<Row>(columns: &[Column<Row>], rows: &[Row]) -> io::Result<()> {
+    let titles = columns.iter().map(|(title, _)| (*title).to_owned());
+    let line = |row| columns.iter().map(|(_, cell)| cell(row)).collect();
+    let mut lines: Vec<Vec<String>> = vec![titles.collect()];
+    lines.extend(rows.iter().map(line));
     aligned(&lines)
 }
 

@@ -7,10 +7,10 @@
 
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use super::{end_preview, file, order};
-use crate::cli::cluster::rows;
 use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::star::change::{self, Order, Plan, Planned, Refusal};
+use millrace::status_json::{Role, Settings};
 use millrace::types::OriginId;
 use millrace::wire::code::Code;
 use millrace::wire::topology::{Topology, Version};
@@ -30,7 +30,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut plan = file::read(&arguments.file)?;
     let mut watch = find_primary(&plan)?;
     for cluster in &mut plan.clusters {
-        cluster.shards = watch.shards().end as u16;
+        cluster.shards = watch.shards().end;
     }
     let (current, version) = (watch.topology().ok().cloned(), watch.version());
     let order = Order::Apply(plan.clone());
@@ -42,7 +42,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         next => next?,
     };
-    if current.is_none() && !rows(&watch.first().status, "finalized").any(|it| it == "star") {
+    if current.is_none() && !watch.first().status.finalized.iter().any(|it| it == "star") {
         say(format_args!(
             "warning: the primary needs `millrace finalize --yes` first"
         ))?;
@@ -93,7 +93,7 @@ fn find_primary(plan: &Plan) -> Result<Watch, Failure> {
     let centre = centre.expect("the centre is listed");
     let mut watch = Watch::star(&addresses(centre))?;
     check_identity(watch.first(), centre)?;
-    if watch.first().shard(0)["role"] == "mirror" && watch.find_topology().is_err() {
+    if watch.first().has_role(0, Role::Mirror) && watch.find_topology().is_err() {
         return Err(Failure::Failed(format!(
             "cluster {id} has star.join set, so it cannot found a star; fix: name the cluster \
              that takes appends as the primary"
@@ -153,9 +153,8 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
         status,
         ..
     } = seen;
-    let members = rows(status, "members").filter_map(|it| it["node"].as_u64());
-    let members: BTreeSet<u64> = members.collect();
-    let listed: BTreeSet<u64> = planned.nodes.iter().map(|it| it.id.0.into()).collect();
+    let members: BTreeSet<u32> = status.members.iter().map(|it| it.node).collect();
+    let listed: BTreeSet<u32> = planned.nodes.iter().map(|it| it.id.0).collect();
     let is_there = planned
         .nodes
         .iter()
@@ -171,9 +170,9 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
             "cluster {cluster} has the nodes {members:?}, and the file lists {listed:?}; fix: list \
              each node of its [[cluster.nodes]]"
         )
-    } else if status["kind"] != "set" {
+    } else if !status.is_set() {
         Refusal::Mesh.to_string()
-    } else if seen.setting("shards") == 0 {
+    } else if status.settings.is_none() {
         format!("the release at {address} does not support stars; fix: upgrade that node")
     } else {
         return Ok(());
@@ -183,7 +182,7 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
 
 /// The refusal that a joining node gets if its secret is not the primary's.
 fn secret_refusal(node: &Seen) -> Option<&str> {
-    let cause = node.shard(0)["star"]["mirror"]["cause"].as_str()?;
+    let cause = node.shard(0)?.mirror()?.cause.as_str();
     let codes = [Code::WrongSecret, Code::SecretMissing];
     codes
         .iter()
@@ -193,46 +192,54 @@ fn secret_refusal(node: &Seen) -> Option<&str> {
 
 /// Why a node cannot mirror the primary, whose topology has this version.
 fn misfit(node: &Seen, primary: &Seen, version: Version) -> Option<String> {
-    let differs = |key| Some((node.setting(key), primary.setting(key))).filter(|it| it.0 != it.1);
+    let differs = |of: fn(Settings) -> u32| {
+        let (here, there) = (node.setting(of), primary.setting(of));
+        (here != there).then_some((here, there))
+    };
     let (own, anew) = (
         node.version(),
         "start its nodes with empty data directories",
     );
-    Some(if let Some((here, there)) = differs("shards") {
-        format!(
-            "and the primary differ in shard count: it has {here} shards, and the primary has \
+    Some(
+        if let Some((here, there)) = differs(|it| it.shards.into()) {
+            format!(
+                "and the primary differ in shard count: it has {here} shards, and the primary has \
              {there}; fix: set cluster.shards = {there}, and {anew}"
-        )
-    } else if let Some((here, there)) = differs("origin") {
-        format!(
-            "has logs of origin {here}, and the star's origin is {there}; fix: set star.origin = \
+            )
+        } else if let Some((here, there)) = differs(|it| it.origin) {
+            format!(
+                "has logs of origin {here}, and the star's origin is {there}; fix: set star.origin = \
              {there} and star.join, and {anew}"
-        )
-    } else if differs("star_fingerprint").is_some() {
-        format!("does not fit: {}", Code::WrongStar.explain([0; 2]))
-    } else if let Some(cause) = secret_refusal(node) {
-        format!("is refused by {cause}")
-    } else if !node.is_recovered() {
-        "is still recovering its logs; fix: retry when it has finished".to_owned()
-    } else if own > version || node.topology.is_some() && own.branch() != version.branch() {
-        format!(
-            "has topology {own}, and this star has {version}: one of them was promoted without \
+            )
+        } else if differs(|it| it.star_fingerprint).is_some() {
+            format!("does not fit: {}", Code::WrongStar.explain([0; 2]))
+        } else if let Some(cause) = secret_refusal(node) {
+            format!("is refused by {cause}")
+        } else if !node.is_recovered() {
+            "is still recovering its logs; fix: retry when it has finished".to_owned()
+        } else if own > version || node.topology.is_some() && own.branch() != version.branch() {
+            format!(
+                "has topology {own}, and this star has {version}: one of them was promoted without \
              the other, so the cluster could take over or diverge; fix: {anew}"
-        )
-    } else if rows(&node.status, "shards").any(|it| it["role"] != "mirror") {
-        format!("has a log that is closed or is not a mirror; fix: set star.join, and {anew}")
-    } else {
-        return None;
-    })
+            )
+        } else if node.status.shards.iter().any(|it| it.role != Role::Mirror) {
+            format!("has a log that is closed or is not a mirror; fix: set star.join, and {anew}")
+        } else {
+            return None;
+        },
+    )
 }
 
 /// Checks that the star needs at most half of a core's connection limit; the rest is for clients.
 /// Each log needs two connections to every other node of the star, one opened by each side.
 fn check_connections(node: &Seen, plan: &Plan) -> Result<(), Failure> {
     let nodes: u64 = plan.clusters.iter().map(|it| it.nodes.len() as u64).sum();
-    let cores = node.status["cores"].as_u64().unwrap_or(1).max(1);
-    let logs = node.setting("shards").div_ceil(cores);
-    let (needed, limit) = (2 * logs * (nodes - 1), node.setting("core_connections"));
+    let cores = node.status.cores.max(1);
+    let logs = u64::from(node.setting(|it| it.shards)).div_ceil(cores);
+    let (needed, limit) = (
+        2 * logs * (nodes - 1),
+        node.setting(|it| it.core_connections),
+    );
     if needed <= limit / 2 {
         return Ok(());
     }

@@ -2,8 +2,9 @@
 //!
 //! Such a log stays readable, but its last records are not in the primary, and it gets no new ones.
 
-use crate::cli::cluster::rows;
 use crate::cli::nodes::status;
+use crate::cli::table::cell;
+use millrace::status_json::{MirrorState, Role};
 use millrace::types::Epoch;
 use millrace::wire::body::MetadataOk;
 use std::io::{self, Write};
@@ -37,15 +38,15 @@ fn check(address: &str, shard: u16) -> bool {
     let Ok(status) = status(address) else {
         return true;
     };
-    let log = rows(&status, "shards").find(|log| log["shard"] == shard);
-    if log.is_some_and(|log| log["star"]["mirror"]["state"] == "diverged") {
+    let log = status.shard(shard);
+    if log.is_some_and(|log| log.mirror_is(MirrorState::Diverged)) {
         let _ = writeln!(
             io::stderr(),
             "millrace: warning: shard {shard} at {address} has diverged: it gets no new records, \
              and the primary may lack its last ones; fix: read from cluster {}",
-            status["star"]["primary"]
+            cell(status.star.as_ref().map(|star| star.primary))
         );
         return false;
     }
-    !status["star"].is_null() || log.is_none_or(|log| log["role"] == "recovering")
+    status.star.is_some() || log.is_none_or(|log| log.role == Role::Recovering)
 }

@@ -5,10 +5,11 @@
 //! would create a new topology version.
 
 use super::watch::{GRACE, LOOK, Seen, Watch};
-use crate::cli::link::{admin_port_of, request};
+use crate::cli::http::{admin_port_of, post};
 use crate::cli::{Failure, say};
 use millrace::limits::STAR_START_MS;
 use millrace::star::change::{self, Order, Plan, Planned, Refusal};
+use millrace::status_json::Role;
 use millrace::types::OriginId;
 use millrace::wire::topology::Version;
 use serde_json::{Value, json};
@@ -28,14 +29,12 @@ pub(super) fn send(node: &Seen, order: &Order) -> Result<(), Failure> {
         Order::Force => ("/star/force".to_owned(), String::new()),
     };
     let port = admin_port_of(&node.address, &node.status)?;
-    request("POST", &port, &path, &body).map(|_| ())
+    post(&port, &path, &body)
 }
 
 /// Warns of nodes that take no orders. Their cluster may be unable to take over or to hand back.
 pub(super) fn warn_without_control(watch: &Watch, cluster: OriginId) -> std::io::Result<()> {
-    let mut closed = watch
-        .nodes(cluster)
-        .filter(|it| it.status["admin"]["control"] != true);
+    let mut closed = watch.nodes(cluster).filter(|it| !it.status.takes_orders());
     closed.try_for_each(|Seen { node, .. }| {
         say(format_args!(
             "warning: node {node} of cluster {cluster} takes no orders, which a later switch or \
@@ -102,8 +101,9 @@ pub(super) fn await_appends(
     let closed = |watch: &Watch| {
         watch.shards().find(|shard| {
             !watch.nodes(cluster).any(|node| {
-                let log = node.shard(*shard);
-                log["role"] == "leader" && log["star"]["refuses"] == "" && node.held(*shard) >= from
+                node.has_role(*shard, Role::Leader)
+                    && node.star(*shard).is_some_and(|it| it.refuses.is_empty())
+                    && node.held(*shard) >= from
             })
         })
     };

@@ -6,12 +6,12 @@
 
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use super::{end_preview, order};
-use crate::cli::cluster::rows;
 use crate::cli::nodes::Nodes;
 use crate::cli::table::aligned;
 use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::star::change::{self, Order, Refusal};
+use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::OriginId;
 
 #[derive(Args, Debug)]
@@ -99,15 +99,16 @@ fn has_leader(watch: &Watch) -> bool {
 
 /// Whether the node is connected to the primary's leader of shard 0. It reports a lag only then.
 fn hears_leader(node: &Seen) -> bool {
-    !node.shard(0)["star"]["mirror"]["lag_records"].is_null()
+    let mirror = node.shard(0).and_then(Log::mirror);
+    mirror.is_some_and(|mirror| mirror.lag_records.is_some())
 }
 
 /// Checks that cluster `here` can be promoted, and chooses the node to send the request to.
 fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
     let (count, needed) = (watch.nodes(here).count(), watch.majority(here));
     let rank = |it: &&Seen| {
-        let is_open = it.shard(0)["role"] == "mirror";
-        let takes_orders = it.status["admin"]["control"] == true;
+        let is_open = it.has_role(0, Role::Mirror);
+        let takes_orders = it.status.takes_orders();
         // On a tie, prefer the node given on the command line: its HTTP port may be the only one
         // that the operator can reach.
         (
@@ -128,13 +129,8 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
     };
     // A replica that lost its data cannot vote. It regains its vote once all nodes of its cluster
     // run as mirrors, so the voters need counting only if some node does not answer.
-    let all_answer = count == rows(&node.status, "members").count();
-    let voters = |shard| {
-        watch
-            .nodes(here)
-            .filter(|it| it.shard(shard)["star"]["can_vote"] == true)
-            .count()
-    };
+    let all_answer = count == node.status.members.len();
+    let voters = |shard| watch.nodes(here).filter(|it| it.can_vote(shard)).count();
     if !all_answer && let Some(shard) = watch.shards().find(|it| voters(*it) < needed) {
         return Err(Failure::Failed(format!(
             "fewer than {needed} nodes of cluster {here} can vote in shard {shard}; fix: start all \
@@ -161,9 +157,12 @@ fn compare(watch: &Watch, here: OriginId) -> Result<(), Failure> {
     let mut warnings = Vec::new();
     for shard in watch.shards() {
         // After a crash, a mirror holds more records than it knows to be committed.
-        let held = |it: &Seen| it.shard(shard)["durable_offset"].as_u64();
+        let held = |it: &Seen| it.shard(shard).map(|log| log.durable_offset);
         let end = |id| watch.nodes(id).filter_map(held).max();
-        let has_diverged = |it: &Seen| it.shard(shard)["star"]["mirror"]["state"] == "diverged";
+        let has_diverged = |it: &Seen| {
+            let log = it.shard(shard);
+            log.is_some_and(|log| log.mirror_is(MirrorState::Diverged))
+        };
         let mut line = vec![shard.to_string()];
         for &id in &clusters {
             line.push(end(id).map_or("no answer".to_owned(), |end| end.to_string()));

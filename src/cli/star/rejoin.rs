@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let known = tails.topology().map_err(at(data))?;
     let watch = find_primary(&arguments.primary, &config, &known)?;
     for log in config.cluster.logs() {
-        let shard = log.shard.0.into();
+        let shard = log.shard.0;
         let leader = watch.leader(shard).ok_or_else(|| watch.no_leader(shard))?;
         let mut client = Client::connect_with(&leader.address, &credentials())?;
         let tail = tails.find(log, |end| chain(&mut client, log, end));
@@ -126,7 +126,7 @@ fn find_primary(addresses: &[String], config: &Config, known: &Topology) -> Resu
             .cluster(it.id)
             .is_some_and(|old| old.nodes == it.nodes)
     };
-    let is_same_star = named.setting("star_fingerprint") == u64::from(config.star_fingerprint())
+    let is_same_star = named.setting(|it| it.star_fingerprint) == config.star_fingerprint()
         && (known.clusters.is_empty() || topology.clusters.iter().any(is_related));
     let known = known.version;
     let is_named = |it: &String| watch.at(it).is_ok_and(|it| it.cluster == primary);

@@ -3,14 +3,16 @@
 //! Problems do not affect the exit code, which says only whether a node of a star answered.
 
 use super::watch::{GRACE, Watch};
-use crate::cli::cluster::rows;
 use crate::cli::nodes::Nodes;
 use crate::cli::table::{age, aligned, cell};
 use crate::cli::{Failure, say};
 use clap::Args;
+use millrace::star::change::Refusal;
+use millrace::status_json::{Link, Log, LogStar, Role, StarCluster};
 use millrace::types::OriginId;
 use millrace::wire::topology::Node;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use std::io;
 
 #[derive(Args, Debug)]
@@ -22,50 +24,86 @@ pub(super) struct Arguments {
     json: bool,
 }
 
+/// What the command shows. The names of the fields, here and below, are the keys of `--json`.
+#[derive(Serialize)]
+struct Overview<'a> {
+    version: &'a str,
+    primary: u32,
+    clusters: &'a [StarCluster],
+    nodes: Vec<NodeRow<'a>>,
+}
+
+#[derive(Serialize)]
+struct NodeRow<'a> {
+    cluster: u32,
+    node: u32,
+    address: &'a str,
+    /// Why the node has no status.
+    error: Option<String>,
+    shards: Vec<LogRow<'a>>,
+    feeds: &'a [Link],
+}
+
+#[derive(Serialize)]
+struct LogRow<'a> {
+    shard: u16,
+    role: &'a Role,
+    committed_offset: u64,
+    star: Option<&'a LogStar>,
+}
+
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut watch = Watch::star(&arguments.nodes.addresses)?;
     watch.find_topology()?;
     watch.wait(2 * GRACE, Watch::is_complete);
     let newest = watch.all().max_by_key(|it| it.version());
-    let star = &newest.unwrap_or(watch.first()).status["star"];
+    let star = newest.unwrap_or(watch.first()).status.star.as_ref();
+    let star = star.ok_or(Refusal::NoStar)?;
     let mut nodes = Vec::new();
     for cluster in &watch.topology()?.clusters {
         if !cluster.removed || cluster.id == watch.first().cluster {
             nodes.extend(cluster.nodes.iter().map(|it| node(&watch, cluster.id, it)));
         }
     }
-    let star = json!({
-        "version": star["version"],
-        "primary": star["primary"],
-        "clusters": star["clusters"],
-        "nodes": nodes,
-    });
+    let star = Overview {
+        version: &star.version,
+        primary: star.primary,
+        clusters: &star.clusters,
+        nodes,
+    };
     if arguments.json {
-        return Ok(say(format_args!("{star}"))?);
+        return Ok(say(format_args!("{}", json!(star)))?);
     }
     print_clusters(&star)?;
     Ok(print_logs(&star)?)
 }
 
-fn node(watch: &Watch, cluster: OriginId, node: &Node) -> Value {
+fn node<'a>(watch: &'a Watch, cluster: OriginId, node: &'a Node) -> NodeRow<'a> {
     let seen = watch.nodes(cluster).find(|it| it.node == node.id);
     let stranger = format!("{}: another node answers there", node.address);
     let error = watch.at(&node.address).err().unwrap_or(stranger);
-    let status = seen.map_or(&Value::Null, |it| &it.status);
-    let keys = ["shard", "role", "committed_offset", "star"];
-    let shard = |log: &Value| Value::from_iter(keys.map(|key| (key, log[key].clone())));
-    json!({
-        "cluster": cluster.0,
-        "node": node.id.0,
-        "address": node.address,
-        "error": seen.is_none().then_some(error),
-        "shards": rows(status, "shards").map(shard).collect::<Vec<_>>(),
-        "feeds": rows(status, "feeds").collect::<Vec<_>>(),
-    })
+    let row = |log: &'a Log| LogRow {
+        shard: log.shard,
+        role: &log.role,
+        committed_offset: log.committed_offset,
+        star: log.star.as_ref(),
+    };
+    NodeRow {
+        cluster: cluster.0,
+        node: node.id.0,
+        address: &node.address,
+        error: seen.is_none().then_some(error),
+        shards: seen
+            .iter()
+            .flat_map(|it| &it.status.shards)
+            .map(row)
+            .collect(),
+        feeds: seen.map_or(&[], |it| &it.status.feeds),
+    }
 }
 
-fn print_clusters(star: &Value) -> io::Result<()> {
-    let (version, primary) = (cell(&star["version"]), &star["primary"]);
+fn print_clusters(star: &Overview<'_>) -> io::Result<()> {
+    let (version, primary) = (star.version, star.primary);
     say(format_args!(
         "topology {version}: cluster {primary} is the primary\n"
     ))?;
@@ -74,58 +112,55 @@ fn print_clusters(star: &Value) -> io::Result<()> {
             .map(str::to_owned)
             .to_vec(),
     ];
-    for cluster in rows(star, "clusters") {
-        let role = if cluster["id"] == *primary {
+    for cluster in star.clusters {
+        let role = if cluster.id == primary {
             "primary"
-        } else if cluster["removed"] == true {
+        } else if cluster.removed {
             "removed"
         } else {
             "secondary"
         };
-        let nodes: Vec<_> = rows(cluster, "nodes")
-            .map(|it| cell(&it["address"]))
-            .collect();
-        let (id, from) = (cell(&cluster["id"]), cell(&cluster["from"]));
+        let nodes: Vec<_> = cluster.nodes.iter().map(|it| cell(&it.address)).collect();
+        let (id, from) = (cell(cluster.id), cell(&cluster.from));
         lines.push(vec![id, role.to_owned(), from, nodes.join(",")]);
     }
     aligned(&lines)?;
     say(format_args!(""))
 }
 
-fn print_logs(star: &Value) -> io::Result<()> {
+fn print_logs(star: &Overview<'_>) -> io::Result<()> {
     let titles = "cluster,node,shard,topology,state,since,records,lag records,feed lag";
     let mut lines = vec![titles.split(',').map(str::to_owned).collect()];
     let mut problems = Vec::new();
-    for node in rows(star, "nodes") {
-        let name = format!("node {} of cluster {}", node["node"], node["cluster"]);
+    for node in &star.nodes {
+        let name = format!("node {} of cluster {}", node.node, node.cluster);
         problems.extend(
-            node["error"]
-                .as_str()
+            node.error
+                .as_ref()
                 .map(|why| format!("{name} does not answer: {why}")),
         );
-        for log in rows(node, "shards") {
-            let (shard, mirror) = (&log["shard"], &log["star"]["mirror"]);
-            let state = if log["role"] == "mirror" {
-                &mirror["state"]
-            } else {
-                &log["role"]
+        for log in &node.shards {
+            let (shard, mirror) = (log.shard, log.star.and_then(|it| it.mirror.as_ref()));
+            let state = match log.role {
+                Role::Mirror => cell(mirror.map(|it| &it.state)),
+                role => cell(role),
             };
             lines.push(vec![
-                cell(&node["cluster"]),
-                cell(&node["node"]),
+                cell(node.cluster),
+                cell(node.node),
                 cell(shard),
-                cell(&log["star"]["version"]),
-                cell(state),
-                mirror["since_ms"].as_u64().map_or("-".to_owned(), age),
-                cell(&log["committed_offset"]),
-                cell(&mirror["lag_records"]),
-                feed_lag(star, node, shard).unwrap_or("-".to_owned()),
+                cell(log.star.map(|it| &it.version)),
+                state,
+                cell(mirror.map(|it| age(it.since_ms))),
+                cell(log.committed_offset),
+                cell(mirror.map(|it| it.lag_records)),
+                cell(feed_lag(star, node, shard)),
             ]);
-            let cannot_vote = (log["star"]["can_vote"] == false).then_some("it cannot vote yet");
+            let cannot_vote = log.star.is_some_and(|it| !it.can_vote);
             let causes = [
-                mirror["cause"].as_str(),
-                log["star"]["refuses"].as_str(),
-                cannot_vote,
+                mirror.map(|it| it.cause.as_str()),
+                log.star.map(|it| it.refuses.as_str()),
+                cannot_vote.then_some("it cannot vote yet"),
             ];
             let cause = causes.into_iter().flatten().find(|it| !it.is_empty());
             problems.extend(cause.map(|cause| format!("{name}, shard {shard}: {cause}")));
@@ -138,11 +173,10 @@ fn print_logs(star: &Value) -> io::Result<()> {
 }
 
 /// A mirror's lag, as measured by the node that sends it blocks.
-fn feed_lag(star: &Value, to: &Value, shard: &Value) -> Option<String> {
-    let mut feeds = rows(star, "nodes").flat_map(|node| rows(node, "feeds"));
-    let feed = feeds.find(|it| {
-        it["cluster"] == to["cluster"] && it["peer"] == to["node"] && it["shard"] == *shard
-    })?;
-    let (bytes, seconds) = (&feed["lag"]["bytes"], feed["lag"]["seconds"].as_f64()?);
+fn feed_lag(star: &Overview<'_>, to: &NodeRow<'_>, shard: u16) -> Option<String> {
+    let mut feeds = star.nodes.iter().flat_map(|node| node.feeds);
+    let wanted = (Some(to.cluster), to.node, shard);
+    let feed = feeds.find(|it| (it.cluster, it.peer, it.shard) == wanted)?;
+    let (bytes, seconds) = (cell(feed.lag.bytes), feed.lag.seconds?);
     Some(format!("{bytes} B, {}", age((seconds * 1000.0) as u64)))
 }

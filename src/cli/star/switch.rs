@@ -10,6 +10,7 @@ use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::limits::SWITCH_LAG_MS;
 use millrace::star::change::{self, Order, Refusal};
+use millrace::status_json::{MirrorState, Role};
 use millrace::types::{OriginId, whole};
 use std::time::Duration;
 
@@ -90,12 +91,12 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
 fn obstacle(node: &Seen, ends: &[u64]) -> Option<String> {
     (0..).zip(ends).find_map(|(shard, end)| {
         let (log, lag) = (node.shard(shard), end.saturating_sub(node.committed(shard)));
-        let state = &log["star"]["mirror"]["state"];
-        let why = if state == "diverged" {
+        let mirror_is = |state| log.is_some_and(|log| log.mirror_is(state));
+        let why = if mirror_is(MirrorState::Diverged) {
             "has diverged and needs `millrace star rejoin`".to_owned()
-        } else if log["role"] != "mirror" || state != "replicating" {
+        } else if !node.has_role(shard, Role::Mirror) || !mirror_is(MirrorState::Replicating) {
             "is not replicating".to_owned()
-        } else if log["star"]["can_vote"] != true {
+        } else if !node.can_vote(shard) {
             "cannot vote yet".to_owned()
         } else if lag > 0 {
             format!("lacks {lag} records")

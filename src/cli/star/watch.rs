@@ -4,12 +4,11 @@
 //! the condition that it needs, so a dead or frozen node delays nothing else.
 
 use crate::cli::Failure;
-use crate::cli::cluster::rows;
 use crate::cli::nodes::status;
 use millrace::star::change::Refusal;
+use millrace::status_json::{Log, LogStar, Role, Settings, Status};
 use millrace::types::{NodeId, OriginId};
 use millrace::wire::topology::{Topology, Version};
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
@@ -22,7 +21,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for nodes that a command needs, or for an election.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
-type Polled = (String, Result<Value, String>);
+type Polled = (String, Result<Status, String>);
 
 /// A node that answers.
 #[derive(Clone)]
@@ -31,17 +30,16 @@ pub(super) struct Seen {
     pub(super) cluster: OriginId,
     pub(super) node: NodeId,
     pub(super) topology: Option<Topology>,
-    pub(super) status: Value,
+    pub(super) status: Status,
 }
 
 impl Seen {
-    fn new(address: String, status: Value) -> Seen {
-        let id = |key: &str| status[key].as_u64().unwrap_or_default() as u32;
+    fn new(address: String, status: Status) -> Seen {
         Seen {
             address,
-            cluster: OriginId(id("cluster")),
-            node: NodeId(id("node")),
-            topology: status["star"]["encoded"].as_str().and_then(decode),
+            cluster: OriginId(status.cluster),
+            node: NodeId(status.node),
+            topology: status.star.as_ref().and_then(|star| decode(&star.encoded)),
             status,
         }
     }
@@ -51,30 +49,42 @@ impl Seen {
     }
 
     /// A setting that matters to a star; 0 if the node's release has no stars.
-    pub(super) fn setting(&self, key: &str) -> u64 {
-        self.status["settings"][key].as_u64().unwrap_or_default()
+    pub(super) fn setting<T: Default>(&self, of: fn(Settings) -> T) -> T {
+        self.status.settings.map(of).unwrap_or_default()
     }
 
-    /// The status of a shard; null if the node has not published it yet.
-    pub(super) fn shard(&self, shard: u64) -> &Value {
-        let found = rows(&self.status, "shards").find(|row| row["shard"] == shard);
-        found.unwrap_or(&Value::Null)
+    /// The status of a shard; `None` if the node has not published it yet.
+    pub(super) fn shard(&self, shard: u16) -> Option<&Log> {
+        self.status.shard(shard)
+    }
+
+    pub(super) fn has_role(&self, shard: u16, role: Role) -> bool {
+        self.shard(shard).is_some_and(|log| log.role == role)
+    }
+
+    /// A shard's part in the star, if it has one.
+    pub(super) fn star(&self, shard: u16) -> Option<&LogStar> {
+        self.shard(shard)?.star.as_ref()
+    }
+
+    pub(super) fn can_vote(&self, shard: u16) -> bool {
+        self.star(shard).is_some_and(|star| star.can_vote)
     }
 
     /// Whether every log has read its checkpoint, so that the node's topology is known.
     pub(super) fn is_recovered(&self) -> bool {
-        let mut roles = (0..self.setting("shards")).map(|it| &self.shard(it)["role"]);
-        roles.all(|role| !role.is_null() && role != "recovering")
+        let mut logs = (0..self.setting(|it| it.shards)).map(|it| self.shard(it));
+        logs.all(|log| log.is_some_and(|log| log.role != Role::Recovering))
     }
 
     /// The offset after the shard's last committed record.
-    pub(super) fn committed(&self, shard: u64) -> u64 {
-        self.shard(shard)["committed_offset"].as_u64().unwrap_or(0)
+    pub(super) fn committed(&self, shard: u16) -> u64 {
+        self.shard(shard).map_or(0, |log| log.committed_offset)
     }
 
     /// The highest topology version that is committed in this node's copy of the shard.
-    pub(super) fn held(&self, shard: u64) -> Version {
-        let text = self.shard(shard)["star"]["held"].as_str();
+    pub(super) fn held(&self, shard: u16) -> Version {
+        let text = self.star(shard).map(|star| &star.held);
         let (high, low) = text.and_then(|it| it.split_once('.')).unwrap_or_default();
         let half = |text: &str| u64::from(text.parse::<u32>().unwrap_or(0));
         Version((half(high) << 32) | half(low))
@@ -162,7 +172,7 @@ impl Watch {
     /// Learns a node's topology, unless the node belongs to another star.
     fn follow(&mut self, seen: Seen) -> Result<Seen, String> {
         let first = self.first.get_or_insert_with(|| seen.clone());
-        if seen.setting("star_fingerprint") != first.setting("star_fingerprint") {
+        if seen.setting(|it| it.star_fingerprint) != first.setting(|it| it.star_fingerprint) {
             return Err(format!(
                 "{}: a node of another star answers there",
                 seen.address
@@ -191,8 +201,8 @@ impl Watch {
         self.first.as_ref().expect("a star starts with an answer")
     }
 
-    pub(super) fn shards(&self) -> std::ops::Range<u64> {
-        0..self.first().setting("shards")
+    pub(super) fn shards(&self) -> std::ops::Range<u16> {
+        0..self.first().setting(|it| it.shards)
     }
 
     /// The topology with the highest version that any node has reported.
@@ -244,10 +254,10 @@ impl Watch {
     }
 
     /// The primary's leader of a shard.
-    pub(super) fn leader(&self, shard: u64) -> Option<&Seen> {
+    pub(super) fn leader(&self, shard: u16) -> Option<&Seen> {
         let nodes = self.nodes(self.primary());
-        let leaders = nodes.filter(|it| it.shard(shard)["role"] == "leader");
-        leaders.max_by_key(|it| it.shard(shard)["epoch"].as_u64())
+        let leaders = nodes.filter(|it| it.has_role(shard, Role::Leader));
+        leaders.max_by_key(|it| it.shard(shard).map(|log| log.epoch))
     }
 
     /// Waits until every shard has a leader that holds the newest topology.
@@ -263,7 +273,7 @@ impl Watch {
         unled(self).map_or(Ok(()), |shard| Err(self.no_leader(shard)))
     }
 
-    pub(super) fn no_leader(&self, shard: u64) -> Failure {
+    pub(super) fn no_leader(&self, shard: u16) -> Failure {
         Failure::Failed(format!(
             "shard {shard} has no leader with the current topology in the primary, cluster {}; \
              fix: run `millrace status` there, and start a majority of its nodes; if it is lost, \
