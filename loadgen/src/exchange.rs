@@ -7,6 +7,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use millrace::limits::FRAME_HEADER;
+use millrace::status_json;
 use millrace::transport::Stream;
 use millrace::types::{LogId, NodeId, ShardId};
 use millrace::wire::body::{Body, Metadata, MetadataOk, PROTOCOL, Status};
@@ -100,12 +101,16 @@ pub fn any_metadata(nodes: &[String]) -> io::Result<MetadataOk> {
     Err(last)
 }
 
-/// A node's status, as the JSON that it sends.
-pub fn status(address: &str) -> io::Result<serde_json::Value> {
+/// A node's status.
+pub fn status(address: &str) -> io::Result<status_json::Status> {
     let mut stream = connect(address, 0)?;
     metadata(&mut stream)?;
     let (_, payload) = request(&mut stream, &Body::Status(Status {}))?;
-    serde_json::from_slice(&payload).map_err(io::Error::other)
+    serde_json::from_slice(&payload).map_err(|error| {
+        io::Error::other(format!(
+            "the status cannot be read: {error}; fix: use the `loadgen` of that node's version"
+        ))
+    })
 }
 
 /// A connection to the leader of `log`, at the port of the core that owns it, Metadata exchanged.

@@ -1,6 +1,5 @@
 //! Reads the status of nodes and the resource use of their processes.
 //!
-//! A key that is missing from the status JSON counts as 0, so nodes of other versions work too.
 //! `/proc` is read only for nodes whose pid was given. Read `report.rs` next.
 
 use std::fs;
@@ -8,8 +7,8 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use millrace::status_json::{Link, Role, Status, Units};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::exchange;
 use crate::report::{Lag, LinkReport};
@@ -83,7 +82,7 @@ pub struct Books {
 
 /// One node's status.
 #[derive(Clone, Debug)]
-pub struct NodeStatus(Value);
+pub struct NodeStatus(pub Status);
 
 impl NodeStatus {
     /// Asks the node at this address.
@@ -93,103 +92,76 @@ impl NodeStatus {
 
     /// The node's id.
     pub fn node(&self) -> u64 {
-        self.0["node"].as_u64().unwrap_or(0)
-    }
-
-    /// The entries of a top-level list, such as `shards` or `feeds`.
-    pub fn list(&self, key: &str) -> &[Value] {
-        self.0[key].as_array().map_or(&[], Vec::as_slice)
+        self.0.node.into()
     }
 
     /// Origin and shard of the logs that this node leads with an open epoch.
     pub fn leads(&self) -> Vec<(u64, u64)> {
-        let shards = self.0["shards"].as_array().into_iter().flatten();
-        let led = shards.filter(|shard| {
-            let role = shard["role"].as_str().unwrap_or("");
-            role.eq_ignore_ascii_case("leader")
-        });
-        let log = |shard: &Value| Some((shard["origin"].as_u64()?, shard["shard"].as_u64()?));
-        led.filter_map(log).collect()
+        let led = self.0.shards.iter().filter(|log| log.role == Role::Leader);
+        led.map(|log| (log.origin.into(), log.shard.into()))
+            .collect()
     }
 
     /// Bytes of blocks that came on the connections of its leaders, of all logs.
     pub fn granted_used_bytes(&self) -> u64 {
-        let shards = self.0["shards"].as_array().into_iter().flatten();
-        let used = shards.filter_map(|shard| shard["granted"]["used"]["bytes"].as_u64());
-        used.sum()
-    }
-
-    /// One of the process's own counters.
-    pub fn counter(&self, key: &str) -> u64 {
-        self.0["counters"][key].as_u64().unwrap_or(0)
+        self.0.shards.iter().map(|log| log.granted.used.bytes).sum()
     }
 
     /// Replication lag of each link that this node leads, since its process started.
     pub fn lags(&self) -> Vec<Lag> {
-        let lag = |link: &Value| {
-            let of = |key| link["lag_percentiles_us"][key].as_u64().unwrap_or(0);
-            let [p50, p95, p99, blocks] = ["p50", "p95", "p99", "count"].map(of);
-            Lag {
-                p50,
-                p95,
-                p99,
-                blocks,
-            }
-        };
-        self.raw_links().map(lag).collect()
+        let percentiles = self.0.links.iter().map(|link| link.lag_percentiles_us);
+        let lags = percentiles.map(|it| Lag {
+            p50: it.p50,
+            p95: it.p95,
+            p99: it.p99,
+            blocks: it.count,
+        });
+        lags.collect()
     }
 
     /// Each link that this node leads.
     pub fn links(&self) -> Vec<LinkReport> {
-        let report = |link: &Value| {
-            let number = |value: &Value| value.as_u64().unwrap_or(0);
-            LinkReport {
-                shard: number(&link["shard"]),
-                peer: number(&link["peer"]),
-                status: link["status"].as_str().unwrap_or("").to_owned(),
-                sent_bytes: number(&link["sent_bytes"]),
-                connections: number(&link["connections"]),
-                credit_records: number(&link["credit"]["records"]),
-                credit_bytes: number(&link["credit"]["bytes"]),
-                lag_records: number(&link["lag"]["records"]),
-            }
+        let report = |link: &Link| LinkReport {
+            shard: link.shard.into(),
+            peer: link.peer.into(),
+            status: link.status.to_string(),
+            sent_bytes: link.sent_bytes,
+            connections: link.connections,
+            credit_records: link.credit.records,
+            credit_bytes: link.credit.bytes,
+            lag_records: link.lag.records,
         };
-        self.raw_links().map(report).collect()
+        self.0.links.iter().map(report).collect()
     }
 
-    /// The sender's account of a link that this node leads; none if the node shows none.
+    /// The sender's account of a link that this node leads; none if there is no such link.
     pub fn sender(&self, shard: u64, peer: u64) -> Option<Books> {
-        let same = |link: &&Value| link["shard"] == shard && link["peer"] == peer;
-        books(&self.raw_links().find(same)?["credit"])
+        let same = |link: &&Link| (link.shard.into(), link.peer.into()) == (shard, peer);
+        let credit = self.0.links.iter().find(same)?.credit;
+        Some(books(credit.used, credit.limit))
     }
 
     /// This node's credit counters as the receiver of `shard`, and the credit still in use.
     pub fn receiver(&self, shard: u64) -> Option<(Books, [u64; 2])> {
-        let shards = self.0["shards"].as_array()?;
-        let granted = &shards.iter().find(|other| other["shard"] == shard)?["granted"];
-        Some((books(granted)?, units(&granted["held"])?))
+        let granted = self.0.shard(shard.try_into().ok()?)?.granted;
+        Some((books(granted.used, granted.limit), units(granted.held)))
     }
 
     /// Records that this node's followers lack, over all links.
     pub fn records_behind(&self) -> u64 {
-        let behind = |link: &Value| link["lag"]["records"].as_u64().unwrap_or(0);
-        self.raw_links().map(behind).sum()
-    }
-
-    fn raw_links(&self) -> impl Iterator<Item = &Value> {
-        self.0["links"].as_array().into_iter().flatten()
+        self.0.links.iter().map(|link| link.lag.records).sum()
     }
 }
 
-fn books(account: &Value) -> Option<Books> {
-    Some(Books {
-        used: units(&account["used"])?,
-        limit: units(&account["limit"])?,
-    })
+fn books(used: Units, limit: Units) -> Books {
+    Books {
+        used: units(used),
+        limit: units(limit),
+    }
 }
 
-fn units(credit: &Value) -> Option<[u64; 2]> {
-    Some([credit["records"].as_u64()?, credit["bytes"].as_u64()?])
+fn units(credit: Units) -> [u64; 2] {
+    [credit.records, credit.bytes]
 }
 
 /// Waits until every follower holds what its leader holds; says whether that came within `limit`.

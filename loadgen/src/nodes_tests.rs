@@ -1,7 +1,5 @@
 //! Tests of what is read from `/proc` and from a status.
 
-use serde_json::json;
-
 use super::*;
 
 #[test]
@@ -26,43 +24,37 @@ fn this_process_can_be_read() {
 
 #[test]
 fn a_status_is_read_by_key() {
-    let status = NodeStatus(json!({
-        "node": 2,
-        "counters": {"crc_failures": 5},
-        "shards": [
-            {"origin": 7, "shard": 0, "role": "leader", "counters": {"crc_failures": 2}},
-            {"origin": 7, "shard": 1, "role": "follower", "counters": {"crc_failures": 3},
-              "granted": {"used": {"records": 1, "bytes": 2}, "limit": {"records": 3, "bytes": 4},
-                "held": {"records": 5, "bytes": 6}}},
-        ],
-        "links": [
-            {"shard": 0, "peer": 1, "lag": {"records": 4}, "status": "replicating",
-              "sent_bytes": 77, "connections": 2,
-                "credit": {"records": 8, "bytes": 9, "used": {"records": 2, "bytes": 3},
-                "limit": {"records": 10, "bytes": 12}},
-              "lag_percentiles_us": {"p50": 1, "p95": 2, "p99": 3, "count": 12}},
-            {"shard": 0, "peer": 3, "lag": {"records": 5},
-              "lag_percentiles_us": {"p50": 4, "p95": 5, "p99": 6}},
-        ],
-    }));
-    assert_eq!(status.node(), 2);
-    assert_eq!(status.leads(), [(7, 0)]);
-    assert_eq!(
-        (status.counter("crc_failures"), status.counter("absent")),
-        (5, 0)
-    );
-    assert_eq!(status.records_behind(), 9);
-    let lag = |p50, p95, p99, blocks| Lag {
-        p50,
-        p95,
-        p99,
-        blocks,
+    let text = include_str!("../../tests/data/status/f92b274.json");
+    let mut status: Status = serde_json::from_str(text).expect("a status");
+    let link = &mut status.links[0];
+    (link.lag.records, link.sent_bytes, link.connections) = (4, 77, 2);
+    let lag = &mut link.lag_percentiles_us;
+    (lag.p50, lag.p95, lag.p99, lag.count) = (1, 2, 3, 12);
+    let credit = &mut link.credit;
+    (credit.records, credit.used.records, credit.limit.records) = (8, 2, 10);
+    (credit.bytes, credit.used.bytes, credit.limit.bytes) = (9, 3, 12);
+    let granted = &mut status.shards[1].granted;
+    (
+        granted.used.records,
+        granted.limit.records,
+        granted.held.records,
+    ) = (1, 3, 5);
+    (granted.used.bytes, granted.limit.bytes, granted.held.bytes) = (2, 4, 6);
+
+    let status = NodeStatus(status);
+    assert_eq!(status.node(), 1);
+    assert_eq!(status.leads(), [(1, 0)]);
+    assert_eq!(status.records_behind(), 4);
+    let lag = Lag {
+        p50: 1,
+        p95: 2,
+        p99: 3,
+        blocks: 12,
     };
-    assert_eq!(status.lags(), [lag(1, 2, 3, 12), lag(4, 5, 6, 0)]);
-    let links = status.links();
-    let expected = LinkReport {
+    assert_eq!(status.lags(), [lag]);
+    let link = LinkReport {
         shard: 0,
-        peer: 1,
+        peer: 2,
         status: "replicating".to_owned(),
         sent_bytes: 77,
         connections: 2,
@@ -70,11 +62,10 @@ fn a_status_is_read_by_key() {
         credit_bytes: 9,
         lag_records: 4,
     };
-    assert_eq!(links[0], expected);
-    assert_eq!((links[1].peer, links[1].sent_bytes), (3, 0));
+    assert_eq!(status.links(), [link]);
     let books = |used, limit| Books { used, limit };
-    assert_eq!(status.sender(0, 1), Some(books([2, 3], [10, 12])));
+    assert_eq!(status.sender(0, 2), Some(books([2, 3], [10, 12])));
     assert_eq!(status.sender(0, 3), None);
     assert_eq!(status.receiver(1), Some((books([1, 2], [3, 4]), [5, 6])));
-    assert_eq!(status.receiver(0), None);
+    assert_eq!(status.receiver(2), None);
 }

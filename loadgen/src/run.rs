@@ -498,8 +498,8 @@ fn node_reports(
             cpu_s: processes.map(|both| (cpu_s(both) * 100.0).round() / 100.0),
             write_bytes: processes.map(written),
             rss_max: processes.map(|(_, is)| is.rss_max),
-            records_encoded: status.counter("records_encoded"),
-            crc_failures: status.counter("crc_failures"),
+            records_encoded: status.0.counters.records_encoded,
+            crc_failures: status.0.counters.crc_failures,
             links: link_reports(status, earlier.iter().find(|other| other.node() == id)),
         }
     };

@@ -12,11 +12,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use millrace::status_json::{Log, Status};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::driver::Plan;
-use crate::nodes::{NodeStatus, Process};
+use crate::exchange;
+use crate::nodes::Process;
 
 /// How far the load has come, for other threads.
 #[derive(Debug, Default)]
@@ -164,13 +165,13 @@ struct Reading {
     processes: Vec<Process>,
     /// Of the machine: idle, and all.
     ticks: [u64; 2],
-    statuses: Vec<NodeStatus>,
+    statuses: Vec<Status>,
 }
 
 impl Reading {
     fn take(progress: &Progress, pids: &[u32], nodes: &[String]) -> Option<Reading> {
         let processes = pids.iter().map(|pid| Process::read(*pid).ok());
-        let statuses = nodes.iter().map(|node| NodeStatus::ask(node).ok());
+        let statuses = nodes.iter().map(|node| exchange::status(node).ok());
         // The slow part, asking the nodes, comes last.
         Some(Reading {
             seconds: progress.begin().elapsed().as_secs_f64() - progress.waited().as_secs_f64(),
@@ -183,18 +184,11 @@ impl Reading {
 
     fn since(&self, first: &Reading) -> Window {
         let grown = |count: &dyn Fn(&Reading) -> u64| count(self).saturating_sub(count(first));
-        let of_nodes = |count: &dyn Fn(&NodeStatus) -> u64| {
+        let of_nodes = |count: &dyn Fn(&Status) -> u64| {
             grown(&|reading| reading.statuses.iter().map(count).sum())
         };
-        let of_list = |list: &str, paths: &[&str]| {
-            let count = |entry: &Value| -> u64 {
-                paths
-                    .iter()
-                    .filter_map(|path| entry.pointer(path)?.as_u64())
-                    .sum()
-            };
-            of_nodes(&|status| status.list(list).iter().map(count).sum())
-        };
+        let of_logs =
+            |count: fn(&Log) -> u64| of_nodes(&|status| status.shards.iter().map(count).sum());
         let cpu_s = |reading: &Reading| reading.processes.iter().map(|one| one.cpu_s).sum::<f64>();
         let [idle, all] = [0, 1].map(|index| grown(&|reading| reading.ticks[index]));
         Window {
@@ -205,17 +199,16 @@ impl Reading {
             write_bytes: grown(&|reading| {
                 reading.processes.iter().map(|one| one.write_bytes).sum()
             }),
-            link_bytes: of_list("links", &["/sent_bytes"]),
+            link_bytes: of_nodes(&|status| status.links.iter().map(|link| link.sent_bytes).sum()),
             idle_share: idle as f64 / all.max(1) as f64,
             rolls: of_nodes(&|status| {
-                status.counter("segments_provided_ready") + status.counter("segments_provided_cold")
+                status.counters.segments_provided_ready + status.counters.segments_provided_cold
             }),
             // The counter omits the pass in progress.
-            scrub_bytes: of_list(
-                "shards",
-                &["/counters/scrub_bytes", "/damage/running/bytes"],
-            ),
-            trimmed_blocks: of_list("shards", &["/log_start"]),
+            scrub_bytes: of_logs(|log| {
+                log.counters.scrub_bytes + log.damage.running.map_or(0, |pass| pass.bytes)
+            }),
+            trimmed_blocks: of_logs(|log| log.log_start),
         }
     }
 }

@@ -197,9 +197,13 @@ fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Resu
 fn renew(cluster: &Cluster) -> Result<(), Failure> {
     let look = |address: &String| {
         let status = exchange::status(address).map_err(Failure::failed)?;
-        let links = status["links"].as_array().into_iter().flatten();
-        let links = links.map(|it| [&it["status"], &it["connections"]].map(ToString::to_string));
-        let serial = status["security"]["certificates"][0]["serial"].to_string();
+        let links = status.links.into_iter();
+        let links = links.map(|link| (link.status, link.connections));
+        let certificate = status
+            .security
+            .and_then(|it| it.certificates.into_iter().next());
+        let missing = || Failure::Failed(format!("{address} shows no certificate"));
+        let serial = certificate.ok_or_else(missing)?.serial;
         Ok((serial, links.collect::<Vec<_>>()))
     };
     let all = || {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use millrace::client::codec;
 use millrace::limits::{BATCH_HEADER, FRAME_HEADER};
+use millrace::status_json::Status;
 use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 use millrace::wire::batch;
 use millrace::wire::body::{AppendOk, Body, Error, MetadataOk, NodeAddress, PROTOCOL, StatusOk};
@@ -187,11 +188,12 @@ impl Inner {
     }
 
     fn status(&self) -> Vec<u8> {
-        let lag = serde_json::json!({"p50": 3, "p95": 6, "p99": 9});
-        let links = [serde_json::json!({"lag": {"records": 0}, "lag_percentiles_us": lag})];
-        serde_json::json!({"node": self.id.0, "links": links})
-            .to_string()
-            .into_bytes()
+        let real = include_str!("../../../tests/data/status/f92b274.json");
+        let mut status: Status = serde_json::from_str(real).expect("a status");
+        status.node = self.id.0;
+        let lag = &mut status.links[0].lag_percentiles_us;
+        (lag.p50, lag.p95, lag.p99) = (3, 6, 9);
+        status.to_string().into_bytes()
     }
 
     /// Takes a batch; none ends the connection or leaves it without an answer.

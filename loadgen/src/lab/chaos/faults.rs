@@ -9,6 +9,8 @@ use std::io::{self, Write as _};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use millrace::status_json::Role;
+
 use super::fleet::Fleet;
 use super::net::{Net, Way};
 use crate::Failure;
@@ -603,10 +605,10 @@ impl<'a> Faults<'a> {
                     late.extend([*node, peer]);
                 }
             }
-            for log in status.list("shards") {
-                let lag = log["star"]["mirror"]["lag_records"].as_u64();
-                let lags = log["role"] == "mirror" && lag.is_none_or(|it| it > CAUGHT_UP_RECORDS);
-                if lags || log["role"] == "recovering" {
+            for log in &status.0.shards {
+                let lag = log.mirror().and_then(|mirror| mirror.lag_records);
+                let lags = log.role == Role::Mirror && lag.is_none_or(|it| it > CAUGHT_UP_RECORDS);
+                if lags || log.role == Role::Recovering {
                     late.push(*node);
                 }
             }

@@ -9,12 +9,22 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use millrace::status_json::MirrorState;
+use serde::Deserialize;
 
-use super::{Offsets, PATIENCE, Star, nodes_of, number, other, require, retry};
+use super::{Offsets, PATIENCE, Star, nodes_of, other, require, retry};
 use crate::Failure;
 use crate::lab::chaos::history::{Content, End, History};
 use crate::lab::{rest, say};
+
+/// A line of `millrace star rejoin --dump`.
+#[derive(Deserialize)]
+struct Dumped {
+    shard: u16,
+    offset: u64,
+    /// `None` if the value is not text.
+    value: Option<String>,
+}
 
 /// Ends and starts the nodes of a star.
 pub trait Processes {
@@ -86,17 +96,20 @@ impl Tail {
         // A node without a tail may write no dump.
         let text = fs::read_to_string(star.dir.join(dump)).unwrap_or_default();
         for line in text.lines() {
-            let json: Value = serde_json::from_str(line).map_err(Failure::failed)?;
-            let (shard, offset) = (number(&json, "/shard")?, number(&json, "/offset")?);
-            let content = Content::of(run, json["value"].as_str().unwrap_or("").as_bytes());
+            let Dumped {
+                shard,
+                offset,
+                value,
+            } = serde_json::from_str(line).map_err(Failure::failed)?;
+            let content = Content::of(run, value.unwrap_or_default().as_bytes());
             let is_late = self
                 .safe
-                .get(shard as usize)
+                .get(usize::from(shard))
                 .is_some_and(|safe| offset >= *safe);
             require(is_late && content.producer > 0, || {
                 format!("node {node} dumped a record that was mirrored or never sent: {line}")
             })?;
-            self.records.insert((shard as u16, offset, content));
+            self.records.insert((shard, offset, content));
         }
         Ok(())
     }
@@ -146,11 +159,16 @@ impl Tail {
 /// Fails until each log of a returned node has compared itself with the new primary.
 fn is_deposed(star: &Star, node: u16) -> Result<(), Failure> {
     let status = star.status(node)?;
-    let logs = status.list("shards").iter();
+    let logs = status.shards.iter();
     let states: Vec<_> = logs
-        .map(|log| log["star"]["mirror"]["state"].as_str())
+        .map(|log| log.mirror().map(|mirror| &mirror.state))
         .collect();
-    let knows = |state: &Option<&str>| matches!(state, Some("diverged" | "replicating"));
+    let knows = |state: &Option<&MirrorState>| {
+        matches!(
+            state,
+            Some(MirrorState::Diverged | MirrorState::Replicating)
+        )
+    };
     require(!states.is_empty() && states.iter().all(knows), || {
         format!("node {node} has not found the new primary; its mirrors: {states:?}")
     })

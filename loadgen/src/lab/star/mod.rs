@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use millrace::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
 use super::cluster::{Cluster, PEER_PORTS, Setup};
 use super::{Place, keep_logs, rest, say, space};
 use crate::Failure;
-use crate::nodes::NodeStatus;
+use crate::exchange;
 use crate::proxy::Proxy;
 use crate::run::catch_signals;
 
@@ -120,8 +120,8 @@ impl Star {
         self.catch_up(PATIENCE).map(drop)
     }
 
-    fn status(&self, node: u16) -> Result<NodeStatus, Failure> {
-        let status = NodeStatus::ask(self.address(node));
+    fn status(&self, node: u16) -> Result<Status, Failure> {
+        let status = exchange::status(self.address(node));
         status.map_err(|error| Failure::Failed(format!("node {node}: {error}")))
     }
 
@@ -129,8 +129,8 @@ impl Star {
     fn committed(&self, cluster: u16) -> Result<Offsets, Failure> {
         let mut ends = Offsets::default();
         for node in nodes_of(cluster) {
-            for (end, log) in ends.iter_mut().zip(self.status(node)?.list("shards")) {
-                *end = number(log, "/committed_offset")?.max(*end);
+            for (end, log) in ends.iter_mut().zip(self.status(node)?.shards) {
+                *end = log.committed_offset.max(*end);
             }
         }
         Ok(ends)
@@ -167,19 +167,19 @@ impl Star {
         let (mut links, mut mirrors) = ([0; 2], [0; 2]);
         for node in 1..=2 * SIZE {
             let (status, side) = (self.status(node)?, usize::from(node > SIZE));
-            for link in status.list("links").iter().chain(status.list("feeds")) {
-                require(link["status"] == "replicating", || {
-                    format!("node {node}: {link}")
+            for link in status.links.iter().chain(&status.feeds) {
+                require(link.status == LinkState::Replicating, || {
+                    format!("node {node}: {link:?}")
                 })?;
             }
-            links[side] += status.list("links").len();
-            for (log, end) in status.list("shards").iter().zip(ends) {
-                let (shard, role, star) = (&log["shard"], &log["role"], &log["star"]);
-                let is_fed = star["mirror"]["state"] == "replicating";
-                let works = is_fed || role == "leader" || role == "follower";
-                let at = number(log, "/committed_offset")?;
+            links[side] += status.links.len();
+            for (log, end) in status.shards.iter().zip(ends) {
+                let (shard, role, at) = (log.shard, &log.role, log.committed_offset);
+                let is_fed = log.mirror_is(MirrorState::Replicating);
+                let works = is_fed || matches!(role, Role::Leader | Role::Follower);
                 require(works && at >= *end, || {
-                    format!("node {node}, shard {shard}: {role} at offset {at} of {end}, {star}")
+                    let star = &log.star;
+                    format!("node {node}, shard {shard}: {role} at offset {at} of {end}, {star:?}")
                 })?;
                 mirrors[side] += usize::from(is_fed);
             }
@@ -199,12 +199,6 @@ fn output(child: Child) -> Result<String, Failure> {
     let ended = child.wait()?;
     require(ended.code == 0, || ended.tail(5))?;
     Ok(ended.stdout)
-}
-
-/// A missing figure is an error, because 0 would pass most bounds.
-fn number(json: &Value, pointer: &str) -> Result<u64, Failure> {
-    let found = json.pointer(pointer).and_then(Value::as_u64);
-    found.ok_or_else(|| Failure::Failed(format!("no number at {pointer} in {json}")))
 }
 
 fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), Failure> {

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use millrace::status_json::Link;
 use millrace::types::whole;
-use serde_json::Value;
 
-use super::{Check, PATIENCE, Star, apart, files_check, number, run};
+use super::{Check, PATIENCE, Star, apart, files_check, run};
 use crate::Failure;
+use crate::exchange;
 use crate::lab::cluster::{Cluster, Setup};
 use crate::lab::{Load, Place, median, prove, rest, say, space};
-use crate::nodes::NodeStatus;
 use crate::report::Report;
 
 const PRESET: &str = "link.preset=wan";
@@ -107,7 +107,7 @@ pub fn wan(args: &WanArgs) -> Result<bool, Failure> {
             last = mirrored;
         }
         for feed in feeds(nodes)? {
-            let p50_ms = number(&feed, "/lag_percentiles_us/p50")? as f64 / 1e3;
+            let p50_ms = feed.lag_percentiles_us.p50 as f64 / 1e3;
             seen.lag_ms = seen.lag_ms.max(p50_ms);
         }
         let mut checks = checks(&seen);
@@ -145,21 +145,18 @@ fn turn(load: &Load, nodes: &Cluster, rate: u64) -> Result<(Report, Vec<f64>), F
     rest(Duration::from_secs_f64(load.warmup_s))?;
     let (start, mut backlog_ms) = (Instant::now(), Vec::new());
     while start.elapsed().as_secs_f64() < load.seconds {
-        let mut records = 0;
-        for feed in feeds(nodes)? {
-            records += number(&feed, "/lag/records")?;
-        }
+        let records: u64 = feeds(nodes)?.iter().map(|feed| feed.lag.records).sum();
         backlog_ms.push(1e3 * records as f64 / rate as f64);
         rest(Duration::from_millis(500))?;
     }
     Ok((running.finish()?, backlog_ms))
 }
 
-fn feeds(nodes: &Cluster) -> Result<Vec<Value>, Failure> {
+fn feeds(nodes: &Cluster) -> Result<Vec<Link>, Failure> {
     let mut feeds = Vec::new();
     for address in nodes.addresses() {
-        let status = NodeStatus::ask(address).map_err(Failure::failed)?;
-        feeds.extend_from_slice(status.list("feeds"));
+        let status = exchange::status(address).map_err(Failure::failed)?;
+        feeds.extend(status.feeds);
     }
     Ok(feeds)
 }
@@ -167,8 +164,8 @@ fn feeds(nodes: &Cluster) -> Result<Vec<Value>, Failure> {
 /// Bytes of one copy of all logs.
 fn written(star: &Star) -> Result<u64, Failure> {
     let status = star.status(1)?;
-    let logs = status.list("shards").iter();
-    logs.map(|log| number(log, "/counters/bytes_written")).sum()
+    let logs = status.shards.iter();
+    Ok(logs.map(|log| log.counters.bytes_written).sum())
 }
 
 fn checks(seen: &Seen) -> Vec<Check> {
