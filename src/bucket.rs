@@ -36,7 +36,9 @@ mod tally;
 mod target;
 
 pub use crate::forward::ring::Operation;
-pub use index::{Place, Row};
+/// The released name of [`RecordPosition`].
+pub use index::RecordPosition as Place;
+pub use index::{RecordPosition, Row};
 
 use crate::background::run_in_background;
 use crate::config::{Config, ConfigError, Mode};

@@ -43,7 +43,7 @@ pub use crate::offline::{backup, restore, salvage};
 pub use crate::reactor::names;
 
 use crate::config::{Config, ConfigError};
-use crate::datadir::files::{self, Place};
+use crate::datadir::files::{self, LogDirectory};
 use crate::datadir::filesystem;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
@@ -238,15 +238,19 @@ fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
     let cores = config.cores.count;
     let mut all: Vec<Vec<Prepared>> = (0..cores).map(|_| Vec::new()).collect();
     for log in config.cluster.logs() {
-        let place = Place {
+        let log_dir = LogDirectory {
             directory: config.node.data_dir.join(log.to_string()),
             dsync: config.log.dsync,
         };
-        let files = place.prepare().map_err(|error| {
+        let files = log_dir.prepare().map_err(|error| {
             let rule = "the log's directory must be readable and writable";
-            files::refused_file(&place.directory, &error, rule)
+            files::refused_file(&log_dir.directory, &error, rule)
         })?;
-        all[usize::from(log.shard.0) % cores].push(Prepared { log, place, files });
+        all[usize::from(log.shard.0) % cores].push(Prepared {
+            log,
+            log_dir,
+            files,
+        });
     }
     Ok(all)
 }

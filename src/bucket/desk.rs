@@ -4,7 +4,7 @@
 //! publishes a report once a second. `status/bucket.rs` defines reports and orders.
 
 use super::Bucket;
-use super::index::{Place, Row};
+use super::index::{RecordPosition, Row};
 use super::requeue::Copying;
 use super::rings::{Rings, path_of};
 use super::store::{Store, Trouble, lock};
@@ -172,7 +172,7 @@ fn task_report(
 /// Seconds until retention trims the record at an offset. None if retention is unlimited.
 fn trimmed_in(store: &Store, shard: u16, [start, offset]: [u64; 2]) -> Option<f64> {
     let base = &store.base;
-    let tick = |offset| store.index(|index| index.tick(Place { shard, offset }));
+    let tick = |offset| store.index(|index| index.tick(RecordPosition { shard, offset }));
     let (_, begins) = tick(start).ok()??;
     let (_, waits) = tick(offset.max(start)).ok()??;
     let now = super::now_us();

@@ -3,7 +3,7 @@
 //! It reads as an ordinary client of the node, so appends never wait for it. It pauses while the
 //! indexer is busy.
 
-use super::index::Place;
+use super::index::RecordPosition;
 use super::store::{LeftOut, Store, Trouble};
 use crate::client::driver::blocking::Reader;
 use crate::client::driver::{ClientError, ReaderConfig};
@@ -35,7 +35,7 @@ pub(super) enum News {
     /// A ring is damaged: recreate it and requeue its references.
     Damaged(usize, Arc<str>),
     /// From these places on, the logs no longer have the records that were indexed.
-    Truncated(Vec<Place>),
+    Truncated(Vec<RecordPosition>),
     /// The store cannot go on.
     Failed(Trouble),
 }
@@ -79,13 +79,13 @@ pub(super) fn follow(
             Err(Trouble::Node(ClientError::Failed(Failure::Truncated {
                 last_common: offset,
             }))) => {
-                let mut places = vec![Place { shard, offset }];
+                let mut places = vec![RecordPosition { shard, offset }];
                 // The rebuild forgets all epochs, so this is the last chance to check other shards.
                 for (shard, next) in store.index(|index| index.logs())? {
                     let epoch = store.index(|index| index.epoch(shard))?;
                     places.extend(
                         truncation(store, shard, next, epoch)?
-                            .map(|offset| Place { shard, offset }),
+                            .map(|offset| RecordPosition { shard, offset }),
                     );
                 }
                 return news
@@ -174,7 +174,7 @@ fn check(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result<(), Troub
     // A log that was started anew counts its epochs from 1 again, so compare the record too.
     let mut records = store.base.records();
     let stale = || Trouble::Stale(format!("offset {last} of shard {shard} is another record"));
-    let Some(batch) = records.kept(Place {
+    let Some(batch) = records.kept(RecordPosition {
         shard,
         offset: last,
     })?

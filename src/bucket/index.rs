@@ -44,7 +44,7 @@ fn boxed<E: Into<redb::Error>>(error: E) -> Box<redb::Error> {
 
 /// Where a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct RecordPosition {
     /// The shard.
     pub shard: u16,
     /// The offset there.
@@ -57,7 +57,7 @@ pub struct Row {
     /// Time of the record, microseconds since the Unix epoch.
     pub time: u64,
     /// Where the record or the update is.
-    pub place: Place,
+    pub place: RecordPosition,
     /// Whether the row is a record or an update.
     pub operation: Operation,
 }
@@ -67,7 +67,7 @@ pub struct Row {
 pub(super) struct Gap {
     pub(super) task: Arc<str>,
     pub(super) entry: Arc<str>,
-    pub(super) first: Place,
+    pub(super) first: RecordPosition,
     /// One past the last offset.
     pub(super) end: u64,
 }
@@ -80,7 +80,7 @@ pub(super) struct Changes {
     pub(super) trimmed: Vec<(Arc<str>, Row)>,
     pub(super) logs: BTreeMap<u16, u64>,
     pub(super) epochs: BTreeMap<u16, Epoch>,
-    pub(super) ticks: Vec<(Place, u64)>,
+    pub(super) ticks: Vec<(RecordPosition, u64)>,
     /// Ticks below these offsets are of no use any more.
     pub(super) ticks_from: BTreeMap<u16, u64>,
     pub(super) rings: Vec<(Arc<str>, Arc<str>, Option<RingState>)>,
@@ -198,7 +198,7 @@ impl Index {
             Ok(Gap {
                 task: task.into(),
                 entry: entry.into(),
-                first: Place { shard, offset },
+                first: RecordPosition { shard, offset },
                 end: end.value(),
             })
         })
@@ -222,7 +222,7 @@ impl Index {
     }
 
     /// The tick that was noted last at or before a place, with its offset; none if there is none.
-    pub(super) fn tick(&self, place: Place) -> Result<Option<(u64, u64)>> {
+    pub(super) fn tick(&self, place: RecordPosition) -> Result<Option<(u64, u64)>> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let table = transaction.open_table(TICKS).map_err(boxed)?;
         let range = (place.shard, 0)..=(place.shard, place.offset);
@@ -398,7 +398,7 @@ fn as_row(key: &(&str, u64, u16, u64), operation: u8) -> Row {
 fn row_of(time: u64, shard: u16, offset: u64, operation: u8) -> Row {
     Row {
         time,
-        place: Place { shard, offset },
+        place: RecordPosition { shard, offset },
         operation: if operation == 0 {
             Operation::Write
         } else {

@@ -11,7 +11,7 @@
 
 use super::files::{self, RingError};
 use super::follow::{Again, News};
-use super::index::{Changes, Gap, Look, Place, Row};
+use super::index::{Changes, Gap, Look, RecordPosition, Row};
 use super::rebuild;
 use super::records::{self, At, Labels, Records};
 use super::rings::Rings;
@@ -164,7 +164,7 @@ impl Indexer<'_> {
             }
             News::Truncated(places) => {
                 lock(&self.store.marks).save_truncation(self.store, &places)?;
-                let Place { shard, offset } = places[0];
+                let RecordPosition { shard, offset } = places[0];
                 Err(Trouble::Stale(format!(
                     "shard {shard} was truncated at offset {offset}"
                 )))
@@ -215,7 +215,7 @@ impl Indexer<'_> {
             let offset = batch.first().0;
             self.changes
                 .ticks
-                .push((Place { shard, offset }, batch.tick.0));
+                .push((RecordPosition { shard, offset }, batch.tick.0));
         }
         for (offset, record) in batch.records() {
             let offset = offset.0;
@@ -223,7 +223,7 @@ impl Indexer<'_> {
                 self.store.base.leave_out(LeftOut::Key, 1);
                 continue;
             };
-            let place = Place { shard, offset };
+            let place = RecordPosition { shard, offset };
             if batch.is_update() {
                 self.take_update(entry, place, &record, batch.tick.0)?;
             } else if self.is_taken(&entry, record.timestamp, place)? {
@@ -259,7 +259,12 @@ impl Indexer<'_> {
 
     /// Whether the log has a record of this entry and time before `place`. Only the first such
     /// record is indexed.
-    fn is_taken(&mut self, entry: &Arc<str>, time: u64, place: Place) -> Result<bool, Trouble> {
+    fn is_taken(
+        &mut self,
+        entry: &Arc<str>,
+        time: u64,
+        place: RecordPosition,
+    ) -> Result<bool, Trouble> {
         let latest = match self.latest.get(entry) {
             Some(latest) => Some(*latest),
             None => {
@@ -283,7 +288,13 @@ impl Indexer<'_> {
         Ok(rows.iter().any(|row| before.contains(&row.place.offset)))
     }
 
-    fn take_record(&mut self, entry: Arc<str>, place: Place, record: &Record<'_>, tick: u64) {
+    fn take_record(
+        &mut self,
+        entry: Arc<str>,
+        place: RecordPosition,
+        record: &Record<'_>,
+        tick: u64,
+    ) {
         let time = record.timestamp;
         let row = Row {
             time,
@@ -298,7 +309,7 @@ impl Indexer<'_> {
     fn take_update(
         &mut self,
         entry: Arc<str>,
-        place: Place,
+        place: RecordPosition,
         record: &Record<'_>,
         tick: u64,
     ) -> Result<(), Trouble> {

@@ -4,7 +4,7 @@
 //! from which offset each entry still has to be queued again. Without these marks, a lost index
 //! would lose the records that are waiting outside the rings. `rebuild.rs` uses them.
 
-use super::index::Place;
+use super::index::RecordPosition;
 use super::store::{Store, Trouble, lock};
 use crate::atomic_file;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl Marks {
     pub(super) fn save_truncation(
         &mut self,
         store: &Store,
-        places: &[Place],
+        places: &[RecordPosition],
     ) -> Result<(), Trouble> {
         for marks in self.0.values_mut() {
             for from in places {

@@ -3,7 +3,7 @@
 //! It reads as an ordinary client of the node. For each shard it keeps one reader and caches the
 //! last batch, because consecutive records of an entry are often adjacent in the log.
 
-use super::index::{Place, Row};
+use super::index::{RecordPosition, Row};
 use crate::client::driver::Credentials;
 use crate::client::driver::blocking::Reader;
 use crate::client::driver::{ClientError, ReaderConfig};
@@ -101,7 +101,10 @@ impl Records {
     }
 
     /// The batch at a place; none if retention removed it, or it is not known to be committed.
-    pub(super) fn kept(&mut self, place: Place) -> Result<Option<&RecordBatch>, ClientError> {
+    pub(super) fn kept(
+        &mut self,
+        place: RecordPosition,
+    ) -> Result<Option<&RecordBatch>, ClientError> {
         match self.batch(place) {
             Err(ClientError::Failed(Failure::OutOfRange { offset, start, .. }))
                 if offset < start =>
@@ -112,7 +115,7 @@ impl Records {
         }
     }
 
-    fn at(&mut self, entry: &str, time: u64, place: Place) -> Result<At, ClientError> {
+    fn at(&mut self, entry: &str, time: u64, place: RecordPosition) -> Result<At, ClientError> {
         let batch = match self.batch(place) {
             Ok(Some(batch)) => batch,
             Ok(None) => return Ok(At::Later),
@@ -142,8 +145,8 @@ impl Records {
     }
 
     /// The batch that holds a place; none if the log ends before it.
-    fn batch(&mut self, place: Place) -> Result<Option<&RecordBatch>, ClientError> {
-        let Place { shard, offset } = place;
+    fn batch(&mut self, place: RecordPosition) -> Result<Option<&RecordBatch>, ClientError> {
+        let RecordPosition { shard, offset } = place;
         if !self.readers.contains_key(&shard) {
             let config = ReaderConfig::new(shard)
                 .at_seed()

@@ -5,7 +5,7 @@
 //! and the counters since the start.
 
 use super::files::RingError;
-use super::index::{Gap, Index, Place};
+use super::index::{Gap, Index, RecordPosition};
 use super::marks::Marks;
 use super::records::Records;
 use super::records::{Labels, texts};
@@ -409,7 +409,7 @@ impl Store {
             gap.end = gap.end.max(end);
             return;
         }
-        let first = Place {
+        let first = RecordPosition {
             shard,
             offset: first,
         };

@@ -5,7 +5,7 @@
 //! row but not the record knows that retention removed the record.
 
 use super::files::RingError;
-use super::index::{Gap, Place, Row};
+use super::index::{Gap, RecordPosition, Row};
 use super::store::{Store, Trouble, lock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -118,7 +118,7 @@ impl Sweep {
     pub(super) fn ticks_from(&self, store: &Store) -> Result<BTreeMap<u16, u64>, Trouble> {
         let mut from = BTreeMap::new();
         for (shard, start) in &self.starts {
-            let place = Place {
+            let place = RecordPosition {
                 shard: *shard,
                 offset: *start,
             };

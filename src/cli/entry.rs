@@ -9,7 +9,7 @@ use super::nodes::Nodes;
 use super::print::{Format, Shown};
 use super::{Failure, encoded};
 use millrace::bucket::records::{At, Records};
-use millrace::bucket::{Operation, Place, Row};
+use millrace::bucket::{Operation, RecordPosition, Row};
 use millrace::status::EntryPage;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
@@ -48,7 +48,7 @@ pub(super) fn read(
 fn row((time, shard, offset, is_update): (u64, u16, u64, bool)) -> Row {
     Row {
         time,
-        place: Place { shard, offset },
+        place: RecordPosition { shard, offset },
         operation: if is_update {
             Operation::Update
         } else {

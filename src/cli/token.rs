@@ -32,11 +32,11 @@ enum Action {
     /// and the rights that are not named.
     New(New),
     /// Check the access file, and show its names and their rights.
-    List(Place),
+    List(AccessFile),
 }
 
 #[derive(Args, Debug)]
-struct Place {
+struct AccessFile {
     /// The access file (access.file).
     #[arg(long, value_name = "FILE")]
     file: PathBuf,
@@ -47,7 +47,7 @@ struct New {
     /// The name that the token stands for: letters, digits, _ and -.
     name: String,
     #[command(flatten)]
-    place: Place,
+    access: AccessFile,
     /// May append: to all shards, or to those listed, as in --append=0,1.
     #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
     #[arg(value_parser = whole(0, MAX_SHARDS as u16 - 1))]
@@ -70,7 +70,7 @@ struct New {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::New(new) => add(new)?,
-        Action::List(Place { file }) => {
+        Action::List(AccessFile { file }) => {
             let rules = pem::read(file).and_then(|bytes| Rules::parse(&bytes));
             list(&rules.map_err(|why| unusable(file, &why))?)?;
         }
@@ -95,7 +95,7 @@ fn add(new: &New) -> Result<(), Failure> {
             format!("{TOKEN_PREFIX}{}", hex(&random))
         }
     };
-    let path = fs::canonicalize(&new.place.file).unwrap_or_else(|_| new.place.file.clone());
+    let path = fs::canonicalize(&new.access.file).unwrap_or_else(|_| new.access.file.clone());
     let unwritable = |error: io::Error| {
         let fix = "name a file in a folder that this user may change";
         unusable(&path, &Unusable::new(error, fix))

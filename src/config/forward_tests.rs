@@ -9,11 +9,11 @@ const BUCKET: &str = "[bucket]\nname = \"edge\"\n";
 const TASK: &str = "[[forward]]\nname = \"up\"\nurl = \"https://central\"\nbucket = \"all\"\n";
 
 /// A configuration file in a folder of its own.
-struct Place(tempfile::TempDir);
+struct ConfigFile(tempfile::TempDir);
 
-impl Place {
-    fn new(more: &str) -> Place {
-        let place = Place(tempfile::tempdir().unwrap());
+impl ConfigFile {
+    fn new(more: &str) -> ConfigFile {
+        let place = ConfigFile(tempfile::tempdir().unwrap());
         std::fs::write(place.file(), format!("{NODE}{more}")).unwrap();
         place
     }
@@ -44,7 +44,7 @@ impl Place {
 }
 
 fn with(more: &str) -> Result<Config, ConfigError> {
-    Place::new(more).load(&[])
+    ConfigFile::new(more).load(&[])
 }
 
 /// Loads a configuration with `lines` in its `[bucket]` section.
@@ -140,7 +140,7 @@ fn a_bucket_that_others_reach_needs_a_token() {
 
 #[test]
 fn the_port_of_a_bucket_must_be_free() {
-    let place = Place::new(BUCKET);
+    let place = ConfigFile::new(BUCKET);
     let two = "cores.count=2";
     let refused = |set: &[&str]| place.load(set).expect_err("a port is taken").key;
     let (node, admin) = (
@@ -180,7 +180,7 @@ fn a_task_has_defaults() {
 #[test]
 fn paths_of_tokens_and_certificates_count_from_the_file() {
     let bucket = "[bucket]\nname = \"edge\"\ntoken_file = \"api\"\n";
-    let place = Place::new(&format!(
+    let place = ConfigFile::new(&format!(
         "{bucket}{TASK}token_file = \"cloud\"\nca_file = \"/ca\"\n"
     ));
     let config = place.load(&[]).unwrap();
@@ -305,7 +305,7 @@ fn secrets_in_the_wrong_place_are_not_shown() {
             line.contains('[') || error.contains("token_file"),
             "{error}"
         );
-        let place = Place::new(&format!("{BUCKET}[[forward]]\n{line}\n"));
+        let place = ConfigFile::new(&format!("{BUCKET}[[forward]]\n{line}\n"));
         let listed = list(&place.overrides(&[]), std::iter::empty());
         let listed = listed.map(|values| format!("{values:?}"));
         assert!(!listed.unwrap_or_default().contains("hush"), "{line}");
@@ -345,7 +345,7 @@ fn tasks_are_a_list_of_tables() {
     }
     let error = with("[[forwards]]\nname = \"up\"\n").unwrap_err();
     assert!(error.fix.contains("[bucket] or [[forward]]"), "{error}");
-    let place = Place::new(BUCKET);
+    let place = ConfigFile::new(BUCKET);
     let file = std::fs::read_to_string(place.file()).unwrap();
     for wrong in ["forward = 7\n", "forward = [7]\n"] {
         std::fs::write(place.file(), format!("{wrong}{file}")).unwrap();
@@ -355,7 +355,7 @@ fn tasks_are_a_list_of_tables() {
 
 #[test]
 fn tasks_are_set_in_the_file_only() {
-    let place = Place::new(BUCKET);
+    let place = ConfigFile::new(BUCKET);
     for key in ["forward", "forward.url"] {
         let error = place.load(&[&format!("{key}=hush")]).expect_err(key);
         assert_eq!(error.key, format!("--set {key}"));
@@ -380,7 +380,7 @@ fn tasks_are_set_in_the_file_only() {
 fn tasks_are_listed_with_their_lines() {
     let more = "entries = [\"a\", \"!b\"]\nwhen = \"\"\"\n'\\u007f'\nb\"\"\"\n";
     let other = TASK.replace("\"up\"", "\"other\"");
-    let place = Place::new(&format!("{BUCKET}{TASK}{more}{other}"));
+    let place = ConfigFile::new(&format!("{BUCKET}{TASK}{more}{other}"));
     let config = place.load(&[]).unwrap();
     let listed = values(&config.values, "forward");
     let lines = listed.iter().map(|value| match &value.source {

@@ -38,7 +38,7 @@ pub(crate) enum Job {
 
 /// Where a log's files lie and how they are written.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct LogDirectory {
     pub(crate) directory: PathBuf,
     pub(crate) dsync: bool,
 }
@@ -54,7 +54,7 @@ impl Job {
     }
 }
 
-impl Place {
+impl LogDirectory {
     pub(crate) fn path(&self, name: FileName) -> PathBuf {
         self.directory.join(file_name(name))
     }

@@ -4,17 +4,17 @@ use super::*;
 
 const SEGMENT: u64 = 1 << 20;
 
-struct Place {
+struct DataDirectory {
     directory: tempfile::TempDir,
 }
 
-impl Place {
-    fn new() -> Place {
+impl DataDirectory {
+    fn new() -> DataDirectory {
         // A directory beside the test executable, because direct I/O needs a real disk.
         let executable = std::env::current_exe().unwrap();
         let directory = tempfile::tempdir_in(executable.parent().unwrap()).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();
-        Place { directory }
+        DataDirectory { directory }
     }
 
     fn spares(&self) -> Spares {
@@ -33,45 +33,45 @@ fn is_zero(path: &Path) -> bool {
 
 #[test]
 fn files_are_ready_before_they_are_needed_and_survive_a_restart() {
-    let place = Place::new();
-    let spares = place.spares();
+    let data = DataDirectory::new();
+    let spares = data.spares();
     spares.prepare(Duration::from_secs(10)).unwrap();
     assert_eq!(spares.ready(), limits::FIRST_SPARES_PER_LOG);
-    let again = place.spares();
+    let again = data.spares();
     assert_eq!(again.ready(), limits::FIRST_SPARES_PER_LOG);
-    again.provide(&place.segment("a")).unwrap();
-    assert!(is_zero(&place.segment("a")));
+    again.provide(&data.segment("a")).unwrap();
+    assert!(is_zero(&data.segment("a")));
     assert_eq!(again.provided_ready.load(Ordering::Relaxed), 1);
 }
 
 #[test]
 fn an_empty_pool_provides_all_the_same() {
-    let place = Place::new();
-    let spares = place.spares();
-    spares.provide(&place.segment("a")).unwrap();
-    assert!(is_zero(&place.segment("a")));
+    let data = DataDirectory::new();
+    let spares = data.spares();
+    spares.provide(&data.segment("a")).unwrap();
+    assert!(is_zero(&data.segment("a")));
     assert_eq!(spares.provided_cold.load(Ordering::Relaxed), 1);
 }
 
 /// An operator may delete spare files to free space while the node runs.
 #[test]
 fn files_that_were_deleted_are_not_missed() {
-    let place = Place::new();
-    let spares = place.spares();
+    let data = DataDirectory::new();
+    let spares = data.spares();
     spares.prepare(Duration::from_secs(10)).unwrap();
-    for file in fs::read_dir(place.directory.path().join("spare")).unwrap() {
+    for file in fs::read_dir(data.directory.path().join("spare")).unwrap() {
         fs::remove_file(file.unwrap().path()).unwrap();
     }
-    spares.provide(&place.segment("a")).unwrap();
-    assert!(is_zero(&place.segment("a")));
+    spares.provide(&data.segment("a")).unwrap();
+    assert!(is_zero(&data.segment("a")));
 }
 
 #[test]
 fn a_file_that_was_used_is_zeros_when_it_comes_again() {
-    let place = Place::new();
-    let spares = place.spares();
+    let data = DataDirectory::new();
+    let spares = data.spares();
     for provided in ["from a dirty file", "zeroed by the thread"] {
-        let path = place.segment("a");
+        let path = data.segment("a");
         spares.provide(&path).unwrap();
         assert!(is_zero(&path), "{provided}");
         fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
@@ -80,16 +80,16 @@ fn a_file_that_was_used_is_zeros_when_it_comes_again() {
     }
     spares.prepare(Duration::from_secs(10)).unwrap();
     for name in ["a", "b", "c"] {
-        spares.provide(&place.segment(name)).unwrap();
-        assert!(is_zero(&place.segment(name)));
+        spares.provide(&data.segment(name)).unwrap();
+        assert!(is_zero(&data.segment(name)));
     }
 }
 
 #[test]
 fn no_file_is_ever_replaced() {
-    let place = Place::new();
-    let spares = place.spares();
-    let path = place.segment("a");
+    let data = DataDirectory::new();
+    let spares = data.spares();
+    let path = data.segment("a");
     fs::write(&path, "precious").unwrap();
     spares.provide(&path).unwrap_err();
     assert_eq!(fs::read(&path).unwrap(), b"precious");
@@ -98,14 +98,14 @@ fn no_file_is_ever_replaced() {
 /// A backup made with hard links shares the node's files, so reusing one would destroy the backup.
 #[test]
 fn a_file_with_a_hard_link_is_never_used_again() {
-    let place = Place::new();
-    let spares = place.spares();
+    let data = DataDirectory::new();
+    let spares = data.spares();
     let link = |path: &Path, name: &str| {
-        let link = place.directory.path().join(name);
+        let link = data.directory.path().join(name);
         fs::hard_link(path, &link).unwrap();
         link
     };
-    let path = place.segment("a");
+    let path = data.segment("a");
     fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
     let freed = link(&path, "freed");
     spares.reclaim(&path).unwrap();
@@ -115,9 +115,9 @@ fn a_file_with_a_hard_link_is_never_used_again() {
     spares.prepare(Duration::from_secs(10)).unwrap();
     let ready = link(spares.state().ready.last().unwrap(), "ready");
     for name in ["a", "b", "c", "d"] {
-        spares.provide(&place.segment(name)).unwrap();
-        assert!(is_zero(&place.segment(name)));
-        fs::write(place.segment(name), "new").unwrap();
+        spares.provide(&data.segment(name)).unwrap();
+        assert!(is_zero(&data.segment(name)));
+        fs::write(data.segment(name), "new").unwrap();
     }
     assert!(is_zero(&ready));
     for path in [freed, dirty] {
@@ -129,8 +129,8 @@ fn a_file_with_a_hard_link_is_never_used_again() {
 /// bytes of small writes. On an idle disk they are zeroed at full speed.
 #[test]
 fn zeroing_gives_way_to_the_logs() {
-    let place = Place::new();
-    let spares = place.spares();
+    let data = DataDirectory::new();
+    let spares = data.spares();
     let mut turns = Turns::new();
     let start = turns.changed;
     let mut look = |ms| turns.look(spares.activity(), start + Duration::from_millis(ms));

@@ -6,7 +6,7 @@
 //! bad sectors (`unreadable.rs`).
 
 use crate::buffers::Buffers;
-use crate::datadir::files::{Job, Place, disk_error, file_name};
+use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
 use crate::datadir::hard_links::{Change, Line, OwnWrite, is_linked};
 use crate::datadir::spares::Spares;
 use crate::datadir::unreadable::{Around, is_unreadable};
@@ -41,7 +41,7 @@ pub(super) struct Request {
     log: usize,
     ticket: Ticket,
     file: FileId,
-    place: Place,
+    log_dir: LogDirectory,
     job: Job,
     /// What to write to the file that the job opens.
     write: Option<OwnWrite>,
@@ -64,7 +64,7 @@ pub(super) struct Outcome {
 impl Request {
     /// Runs the job, blocking the calling thread.
     pub(super) fn carry_out(self) -> Outcome {
-        let opened = self.place.carry_out(self.job, &self.spares);
+        let opened = self.log_dir.carry_out(self.job, &self.spares);
         let written = match (&opened, &self.write) {
             (Ok(Some(file)), Some(write)) => {
                 let written = file.write_at(write.bytes.bytes(), write.position);
@@ -73,7 +73,7 @@ impl Request {
             _ => Ok(0),
         };
         let settled = match &opened {
-            Ok(Some(file)) => self.place.settled(file),
+            Ok(Some(file)) => self.log_dir.settled(file),
             _ => 0,
         };
         Outcome {
@@ -123,7 +123,7 @@ pub(super) struct Disk {
 }
 
 struct Log {
-    place: Place,
+    log_dir: LogDirectory,
     writes: Buckets,
     files: BTreeMap<FileId, OpenFile>,
     /// Queued changes for each file that has a hard link. The queue stays until it is empty, even
@@ -218,14 +218,14 @@ impl Disk {
     }
 
     /// Adds a log whose checkpoint is open.
-    pub(super) fn add_log(&mut self, place: Place, checkpoint: File) {
+    pub(super) fn add_log(&mut self, log_dir: LogDirectory, checkpoint: File) {
         let open = OpenFile {
-            settled: place.settled(&checkpoint),
+            settled: log_dir.settled(&checkpoint),
             file: Rc::new(checkpoint),
             name: FileName::Checkpoint,
         };
         self.logs.push(Log {
-            place,
+            log_dir,
             writes: Buckets::default(),
             files: BTreeMap::from([(CHECKPOINT_FILE, open)]),
             lines: BTreeMap::new(),
@@ -377,7 +377,7 @@ impl Disk {
             log,
             ticket,
             file,
-            place: self.logs[log].place.clone(),
+            log_dir: self.logs[log].log_dir.clone(),
             job,
             write,
             spares: self.spares.clone(),
@@ -431,7 +431,7 @@ impl Disk {
         self.unused.push(name as usize);
         if let Some(around) = &operation.around {
             count = operation.fill(around);
-            let path = self.logs[operation.log].place.path(operation.open.name);
+            let path = self.logs[operation.log].log_dir.path(operation.open.name);
             let (path, pages) = (path.display(), around.lost());
             match count {
                 0.. if pages == 0 => {}

@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 struct Rig {
     disk: Disk,
     pool: Pool,
-    place: Place,
+    log_dir: LogDirectory,
     found: Vec<FileEntry>,
     last_ticket: u64,
     directory: tempfile::TempDir,
@@ -30,20 +30,20 @@ impl Rig {
     }
 
     fn at(directory: tempfile::TempDir) -> Rig {
-        let place = Place {
+        let log_dir = LogDirectory {
             directory: directory.path().join("7-0"),
             dsync: true,
         };
-        let found = place.prepare().unwrap();
+        let found = log_dir.prepare().unwrap();
         let spares = Spares::open(&directory.path().join("spare"), SEGMENT, 1).unwrap();
         let mut disk = Disk::new(small_ring(), Arc::new(spares));
-        let checkpoint = place.path(FileName::Checkpoint);
+        let checkpoint = log_dir.path(FileName::Checkpoint);
         let checkpoint = crate::datadir::files::open_direct(&checkpoint, false, true).unwrap();
-        disk.add_log(place.clone(), checkpoint);
+        disk.add_log(log_dir.clone(), checkpoint);
         Rig {
             disk,
             pool: Pool::new(64 << 20),
-            place,
+            log_dir,
             found,
             last_ticket: 0,
             directory,
@@ -185,7 +185,7 @@ fn files_are_named_freed_and_found_again() {
     let all = ["checkpoint", "next.seg", &segment];
     let mut sorted = all.to_vec();
     sorted.sort_unstable();
-    assert_eq!(names(&rig.place.directory), sorted);
+    assert_eq!(names(&rig.log_dir.directory), sorted);
 
     // After a restart, these files are listed for recovery.
     let Rig {
@@ -211,7 +211,7 @@ fn files_are_named_freed_and_found_again() {
     assert_eq!(rig.run(DiskOp::Free { ticket, file }), Ok(0));
     let ticket = rig.ticket();
     assert_eq!(rig.run(DiskOp::SyncDirectory { ticket }), Ok(0));
-    assert_eq!(names(&rig.place.directory), ["checkpoint", "next.seg"]);
+    assert_eq!(names(&rig.log_dir.directory), ["checkpoint", "next.seg"]);
     assert_eq!(names(&rig.directory.path().join("spare")).len(), 1);
 }
 
@@ -253,7 +253,7 @@ fn a_file_with_a_hard_link_is_copied_before_it_is_written() {
     let firsts: Vec<u8> = bytes.chunks(4096).map(|page| page[0]).collect();
     assert_eq!(firsts, [0, 1, 1, 1, 1, 0]);
     assert!(std::fs::read(&link).unwrap() == before, "the link changed");
-    let named = rig.place.path(FileName::Segment(base));
+    let named = rig.log_dir.path(FileName::Segment(base));
     assert_eq!(std::fs::read(named).unwrap()[..24_576], bytes[..]);
     assert!(!next.exists());
 }

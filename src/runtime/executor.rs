@@ -12,7 +12,7 @@ use super::node::Node;
 use super::preflight::{self, refused_address};
 use super::server;
 use crate::config::{Config, ConfigError, Kind};
-use crate::datadir::files::{Place, open_direct, refused_file};
+use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::limits;
 use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::{self, SharedRing};
@@ -43,7 +43,7 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 /// A log of this core before its shard exists.
 pub(super) struct Prepared {
     pub(super) log: LogId,
-    pub(super) place: Place,
+    pub(super) log_dir: LogDirectory,
     pub(super) files: Vec<FileEntry>,
 }
 
@@ -105,10 +105,10 @@ fn build(
     let mut disk = Disk::new(ring.clone(), node.spares.clone());
     let mut shards = Vec::new();
     for log in prepared {
-        let path = log.place.path(FileName::Checkpoint);
-        let checkpoint = open_direct(&path, false, log.place.dsync)
+        let path = log.log_dir.path(FileName::Checkpoint);
+        let checkpoint = open_direct(&path, false, log.log_dir.dsync)
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
-        disk.add_log(log.place, checkpoint);
+        disk.add_log(log.log_dir, checkpoint);
         let config = shard_config(&node, log.log);
         shards.push((log.log, ReplicatedLog::new(config, log.files, clock.now())));
     }

@@ -7,7 +7,7 @@ use super::config::Config;
 use super::index::Tail;
 use super::op::{FileEntry, FileName};
 use super::output::Refusal;
-use super::reader::Place;
+use super::reader::ReadableFile;
 use super::recovery::Past;
 use crate::types::{BlockNo, Epoch, FileId};
 use crate::wire::block::BlockHeader;
@@ -61,9 +61,9 @@ impl Found {
         }
     }
 
-    pub(super) fn place(&self) -> Place {
+    pub(super) fn place(&self) -> ReadableFile {
         let (file, len) = (self.file, self.entry.len);
-        Place { file, len }
+        ReadableFile { file, len }
     }
 
     pub(super) fn refuse(&self, block: BlockNo, position: u64, rule: impl Into<String>) -> Refusal {

@@ -6,7 +6,7 @@
 use super::disk::{Disk, Work};
 use super::index::Tail;
 use super::op::{DiskError, DiskOp, DiskResult};
-use super::reader::{Place, Reader};
+use super::reader::{ReadableFile, Reader};
 use super::search::Search;
 use super::walk::{Seen, Walk, is_sound};
 use crate::buffers::Buffers;
@@ -24,7 +24,7 @@ pub trait Shell: Buffers {
 pub struct Offline<S> {
     shell: S,
     log: LogId,
-    place: Place,
+    place: ReadableFile,
     reader: Reader,
 }
 
@@ -34,7 +34,7 @@ impl<S: Shell> Offline<S> {
         Offline {
             shell,
             log,
-            place: Place { file, len },
+            place: ReadableFile { file, len },
             reader: Reader::default(),
         }
     }

@@ -14,7 +14,7 @@ const PIECE: u64 = 1 << 20;
 
 /// A file, and how many of its bytes may be read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct ReadableFile {
     pub(super) file: FileId,
     pub(super) len: u64,
 }
@@ -34,7 +34,7 @@ impl Reader {
     /// The `len` bytes at `position`, a multiple of 4096. None if they must be read first.
     pub(super) fn get<'a>(
         &mut self,
-        place: Place,
+        place: ReadableFile,
         position: u64,
         len: usize,
         buffers: &'a dyn Buffers,
@@ -51,7 +51,11 @@ impl Reader {
     }
 
     /// Like [`Reader::get`], for all bytes of `place`.
-    pub(super) fn get_all<'a>(&mut self, place: Place, pool: &'a dyn Buffers) -> Option<&'a [u8]> {
+    pub(super) fn get_all<'a>(
+        &mut self,
+        place: ReadableFile,
+        pool: &'a dyn Buffers,
+    ) -> Option<&'a [u8]> {
         self.get(place, 0, place.len as usize, pool)
     }
 

@@ -11,7 +11,7 @@ use super::disk::{Purpose, Work};
 use super::files::Files;
 use super::op::{DiskOp, FileEntry, FileName};
 use super::output::{Recovered, Refusal};
-use super::reader::Place;
+use super::reader::ReadableFile;
 use super::saver::{CHECKPOINT, read_copies};
 use super::scan::Scan;
 use super::search::is_zero;
@@ -177,7 +177,7 @@ fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusa
 /// Reads the header of a segment file and that of its first block.
 fn read_headers(found: &mut Found, files: &mut Files, buffers: &dyn Buffers) -> Result<(), Halt> {
     let (file, len) = (found.file, 2 * SEGMENT_HEADER as u64);
-    let bytes = files.reader.get_all(Place { file, len }, buffers);
+    let bytes = files.reader.get_all(ReadableFile { file, len }, buffers);
     let bytes = bytes.ok_or(Halt::Wait)?;
     refuse_version(bytes, b"MRSG", &found.name(), 0, BlockNo(0))?;
     found.header = segment::read(bytes);

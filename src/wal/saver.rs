@@ -7,7 +7,7 @@
 use super::disk::{Disk, Purpose};
 use super::op::CHECKPOINT_FILE;
 use super::output::{Output, SaveId};
-use super::reader::Place;
+use super::reader::ReadableFile;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::CHECKPOINT_COPY;
@@ -15,7 +15,7 @@ use crate::types::{BlockNo, BufferId};
 use crate::wire::checkpoint::{self, Checkpoint, LogStart};
 
 /// The whole checkpoint file, with both copies.
-pub(super) const CHECKPOINT: Place = Place {
+pub(super) const CHECKPOINT: ReadableFile = ReadableFile {
     file: CHECKPOINT_FILE,
     len: 2 * CHECKPOINT_COPY as u64,
 };

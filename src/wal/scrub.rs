@@ -13,7 +13,7 @@ use super::disk::Work;
 use super::files::Files;
 use super::op::DEVICE_FIX;
 use super::output::{Damage, Health, Output, RepairRefusal, SaveId, ScrubReport};
-use super::reader::Place;
+use super::reader::ReadableFile;
 use super::repair::proven;
 use super::saver::CHECKPOINT;
 use super::search::Search;
@@ -303,7 +303,7 @@ impl Inspection {
                 let Walk { log, place, .. } = self.walk;
                 let reach = files.config.block_bytes() + DISK_ALIGNMENT;
                 let len = place.len.min(position + reach as u64);
-                let places = [Place { len, ..place }].into();
+                let places = [ReadableFile { len, ..place }].into();
                 self.stage = Stage::Locate(Search::new(log, block, places, position));
             }
         }

@@ -4,7 +4,7 @@
 //! body. A truncation erases the headers found, recovery takes them as evidence of what was
 //! durable, and a repair compares fetched blocks with them. Read `truncate.rs` next.
 
-use super::reader::{Place, Reader};
+use super::reader::{ReadableFile, Reader};
 use super::walk::sound_header;
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
@@ -27,7 +27,7 @@ pub(super) struct Mark {
 pub(super) struct Search {
     log: LogId,
     from: BlockNo,
-    places: VecDeque<Place>,
+    places: VecDeque<ReadableFile>,
     position: u64,
     /// Distances in the current file count from byte `origin`. Earlier files add `passed` bytes.
     origin: u64,
@@ -38,7 +38,12 @@ pub(super) struct Search {
 
 impl Search {
     /// Searches `places`, starting at `position` of the first one, for blocks from `from` on.
-    pub(super) fn new(log: LogId, from: BlockNo, places: VecDeque<Place>, position: u64) -> Search {
+    pub(super) fn new(
+        log: LogId,
+        from: BlockNo,
+        places: VecDeque<ReadableFile>,
+        position: u64,
+    ) -> Search {
         Search {
             log,
             from,

@@ -6,7 +6,7 @@
 
 use super::disk::{Disk, Purpose};
 use super::op::DiskOp;
-use super::reader::Place;
+use super::reader::ReadableFile;
 use crate::buffers::Buffers;
 use crate::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::{BlockNo, FileId, Tick, Time};
@@ -33,9 +33,9 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    pub(super) fn place(&self) -> Place {
+    pub(super) fn place(&self) -> ReadableFile {
         let (file, len) = (self.file.expect("durable blocks have a file"), self.len);
-        Place { file, len }
+        ReadableFile { file, len }
     }
 
     pub(super) fn base(&self) -> BlockNo {

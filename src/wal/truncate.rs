@@ -14,7 +14,7 @@ use super::files::Files;
 use super::index::Tail;
 use super::output::Output;
 use super::producers::Producers;
-use super::reader::Place;
+use super::reader::ReadableFile;
 use super::search::Search;
 use super::steps::Step;
 use super::walk::{Seen, Walk};
@@ -169,7 +169,7 @@ impl Truncation {
             .segments
             .iter()
             .filter(|one| any && Some(one.base()) >= stays);
-        let places = searched.map(|one| Place {
+        let places = searched.map(|one| ReadableFile {
             len: one.end,
             ..one.place()
         });

@@ -4,7 +4,7 @@
 //! that fails a check; its caller decides what that means. `search.rs` finds the blocks after it.
 
 use super::index::Tail;
-use super::reader::{Place, Reader};
+use super::reader::{ReadableFile, Reader};
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW};
 use crate::types::LogId;
@@ -15,7 +15,7 @@ use crate::wire::segment::SegmentHeader;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Walk {
     pub(super) log: LogId,
-    pub(super) place: Place,
+    pub(super) place: ReadableFile,
     pub(super) position: u64,
     pub(super) tail: Tail,
 }
@@ -30,7 +30,7 @@ pub(super) enum Seen<'a> {
 
 impl Walk {
     /// Starts at the first block of a segment.
-    pub(super) fn new(segment: &SegmentHeader, place: Place) -> Walk {
+    pub(super) fn new(segment: &SegmentHeader, place: ReadableFile) -> Walk {
         Walk {
             log: segment.log,
             place,

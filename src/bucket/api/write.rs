@@ -12,7 +12,7 @@ use super::answer::{Refusal, Refusals, batch, done};
 use super::incoming::{Incoming, Room};
 use super::path::{Entry, Part, number};
 use super::source::Source;
-use crate::bucket::index::Place;
+use crate::bucket::index::RecordPosition;
 use crate::bucket::is_entry;
 use crate::bucket::store::{LeftOut, Store, lock};
 use crate::client::NewRecord;
@@ -153,7 +153,10 @@ impl Writer {
             let rows =
                 store.index(|index| index.look()?.rows(&entry.name, time, time, usize::MAX))?;
             let (shard, offset) = (ack.shard.0, ack.offset.0);
-            if !rows.iter().any(|row| row.place == Place { shard, offset }) {
+            if !rows
+                .iter()
+                .any(|row| row.place == RecordPosition { shard, offset })
+            {
                 refusals.insert(time, taken(time));
             }
         }
