@@ -14,6 +14,7 @@ mod connection;
 mod dial;
 mod disk;
 mod driver;
+mod duplicate_ids;
 mod executor;
 mod handoff;
 mod handshake;
@@ -34,7 +35,6 @@ mod signals;
 mod star;
 mod status;
 mod trust;
-mod twins;
 mod usage;
 
 // Released paths of modules that now live elsewhere. They are for other crates only.
@@ -78,9 +78,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between checks for readiness or a failed start.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The same once the node is ready, when a failure is unlikely.
-const LOOK_LATER: Duration = Duration::from_secs(2);
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Options that only the command line sets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,27 +112,27 @@ pub fn serve(
 ) -> Result<ExitCode, ConfigError> {
     preflight::io_uring()?;
     preflight::memlock(config.cores.count)?;
-    kernel::warn_of_stalls();
+    kernel::warn_if_writes_may_stall();
     let (pinned, cpus) = preflight::cpus(&config)?;
     let addresses = preflight::addresses(&config)?;
     let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     let finalized = identity::check(&config, true)?;
-    filesystem::warn_of_memory(&config.node.data_dir);
-    secret::warn_of_none(&config, &addresses);
+    filesystem::warn_if_in_memory(&config.node.data_dir);
+    secret::warn_if_missing(&config, &addresses);
     let sockets: Result<Vec<Socket>, ConfigError> =
         addresses.iter().copied().map(preflight::bind).collect();
     let sockets = sockets?;
     let connections = preflight::descriptors(&config)?;
     preflight::warn(&config, &addresses);
-    let found = Found {
+    let checked = Preflight {
         cpus,
         security,
         finalized,
         connections,
     };
-    let node = prepare_node(config, options, found, lock)?;
+    let node = prepare_node(config, options, checked, lock)?;
     let logs = prepare_logs(&node)?;
     let spares = node.spares.clone();
     std::thread::Builder::new()
@@ -158,7 +158,7 @@ fn thread_refused(error: std::io::Error) -> ConfigError {
 }
 
 /// The node-wide results of the startup checks.
-struct Found {
+struct Preflight {
     cpus: Vec<usize>,
     security: Arc<Security>,
     finalized: Capabilities,
@@ -168,15 +168,15 @@ struct Found {
 fn prepare_node(
     config: Config,
     options: ServeOptions,
-    found: Found,
+    checked: Preflight,
     lock: File,
 ) -> Result<Arc<Node>, ConfigError> {
-    let Found {
+    let Preflight {
         cpus,
         security,
         finalized,
         connections,
-    } = found;
+    } = checked;
     let directory = config.node.data_dir.join("spare");
     let logs = config.cluster.logs().count();
     let spares = Spares::open(&directory, config.log.segment_bytes, logs);
@@ -310,7 +310,11 @@ fn wait(
     let stops = signals.listen().map_err(thread_refused)?;
     let mut is_ready = false;
     let signal = loop {
-        if let Ok(signal) = stops.recv_timeout(if is_ready { LOOK_LATER } else { LOOK }) {
+        if let Ok(signal) = stops.recv_timeout(if is_ready {
+            READY_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        }) {
             break signal;
         }
         // An executor ends before a signal only if it could not start.
@@ -319,11 +323,11 @@ fn wait(
         }
         if !is_ready && logs_are_recovered(node) {
             is_ready = true;
-            manager.tell(notify::READY);
+            manager.notify(notify::READY);
         }
     };
     tracing::info!(signal, "stopping");
-    manager.tell(notify::STOPPING);
+    manager.notify(notify::STOPPING);
     node.must_stop.store(true, Ordering::Release);
     node.bells.iter().for_each(|bell| bell.ring());
     let deadline = Instant::now() + STOP_TIMEOUT;

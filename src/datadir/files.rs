@@ -7,7 +7,7 @@
 //! name exists. The one exception is in `hard_links.rs`, which replaces a hard-linked file with a
 //! copy. Read `runtime/disk.rs` next.
 
-use super::filesystem::{check_with_neighbours, settled_bytes, write_in_place};
+use super::filesystem::{check_same_mount, settled_bytes, write_in_place};
 use super::hard_links::{is_linked, replace_by_copy};
 use super::spares::Spares;
 use super::unreadable::is_unreadable;
@@ -160,7 +160,7 @@ impl LogDirectory {
     /// Durably creates the directory and a zeroed checkpoint if missing. Returns the log's files.
     pub(crate) fn prepare(&self) -> io::Result<Vec<FileEntry>> {
         create_directory(&self.directory)?;
-        check_with_neighbours(&self.directory)?;
+        check_same_mount(&self.directory)?;
         prefer_in_place(&self.directory);
         let checkpoint = self.path(FileName::Checkpoint);
         let whole = 2 * CHECKPOINT_COPY as u64;

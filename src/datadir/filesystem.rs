@@ -45,7 +45,7 @@ struct Extents {
 }
 
 /// Warns once at startup if the data is on an in-memory file system.
-pub(crate) fn warn_of_memory(directory: &Path) {
+pub(crate) fn warn_if_in_memory(directory: &Path) {
     if let Ok(Some(name)) = memory_file_system(directory) {
         tracing::warn!(
             path = %directory.display(),
@@ -105,7 +105,7 @@ pub(super) fn write_in_place(directory: &Path) -> io::Result<()> {
 
 /// Refuses a directory that a symlink or mount puts on another disk than its siblings. Files could
 /// not be renamed into it.
-pub(super) fn check_with_neighbours(directory: &Path) -> io::Result<()> {
+pub(super) fn check_same_mount(directory: &Path) -> io::Result<()> {
     // Use the lexical parent: the parent of a symlink's target does not hold the siblings.
     let above = directory
         .parent()

@@ -35,10 +35,10 @@ fn a_directory_on_another_disk_is_no_neighbour() {
     let directory = directory();
     let [own, other] = ["own", "other"].map(|name| directory.path().join(name));
     std::fs::create_dir(&own).unwrap();
-    check_with_neighbours(&own).unwrap();
+    check_same_mount(&own).unwrap();
     // Every Linux with POSIX shared memory has this one.
     std::os::unix::fs::symlink("/dev/shm", &other).unwrap();
-    let refused = check_with_neighbours(&other).unwrap_err();
+    let refused = check_same_mount(&other).unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(libc::EXDEV));
     let told = crate::datadir::files::refused_file(&other, &refused, "must be there").to_string();
     assert!(told.contains("another file system"), "{told}");

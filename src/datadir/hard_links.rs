@@ -2,7 +2,8 @@
 //!
 //! A write in place would change the backup too. So the node first replaces a linked file with a
 //! copy, and the backup keeps the old file. This module copies the file and queues the changes that
-//! wait for the copy. Its file operations block. `disk.rs` checks for links before each write.
+//! wait for the copy. Its file operations block. `runtime/disk.rs` checks for links before each
+//! write.
 
 use super::files::{AlignedBytes, allocate};
 use super::unreadable::read_at;
@@ -30,7 +31,7 @@ pub(super) fn replace_by_copy(path: &Path, scratch: &Path) -> io::Result<()> {
 
 /// Opens a file of a stopped node or a backup for writing. A hard-linked file is first replaced
 /// with a copy, so that the other link keeps the old data.
-pub(crate) fn open_alone(path: &Path) -> io::Result<File> {
+pub(crate) fn open_unshared(path: &Path) -> io::Result<File> {
     if is_linked(&File::open(path)?) {
         replace_by_copy(path, &path.with_extension("copy"))?;
     }
@@ -60,17 +61,17 @@ fn copy(path: &Path, copy: &File) -> io::Result<()> {
 
 /// A write with its own copy of the bytes: a blocking thread carries it out.
 #[derive(Debug)]
-pub(crate) struct OwnWrite {
+pub(crate) struct OwnedWrite {
     pub(crate) position: u64,
     pub(crate) bytes: AlignedBytes,
     pub(crate) began: Instant,
 }
 
-impl OwnWrite {
-    pub(crate) fn new(bytes: &[u8], position: u64) -> OwnWrite {
+impl OwnedWrite {
+    pub(crate) fn new(bytes: &[u8], position: u64) -> OwnedWrite {
         let mut own = AlignedBytes::zeroed(bytes.len());
         own.bytes_mut().copy_from_slice(bytes);
-        OwnWrite {
+        OwnedWrite {
             position,
             bytes: own,
             began: Instant::now(),
@@ -81,17 +82,17 @@ impl OwnWrite {
 /// A change that waits until its file has no hard link.
 #[derive(Debug)]
 pub(crate) enum Change {
-    Write(OwnWrite),
+    Write(OwnedWrite),
     Name(BlockNo),
     Free,
 }
 
 /// The changes to one file, carried out one after the other while it may have a hard link.
 #[derive(Debug, Default)]
-pub(crate) struct Line {
+pub(crate) struct ChangeQueue {
     pub(crate) waiting: VecDeque<(Ticket, Change)>,
     /// Whether a blocking thread is carrying out a change.
     pub(crate) is_busy: bool,
     /// The copy failed, so the open file may no longer be the file at the path.
-    pub(crate) is_unsure: bool,
+    pub(crate) may_be_stale: bool,
 }

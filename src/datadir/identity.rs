@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 /// How long to wait for the lock. A killed process keeps it until its in-flight writes end. If the
 /// lock is still held after this time, another process is assumed to be running.
-const LAST_WRITES: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file that identifies this disk and the cluster's member disks.
 const MEMBERS: &str = "members.toml";
@@ -99,7 +99,7 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
             return fail(value, "its lock must be writable", "correct its owner");
         }
     };
-    let until = Instant::now() + LAST_WRITES;
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(file);
@@ -148,7 +148,7 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
             // Write members.toml first. If a crash left only node.toml, this blank directory would
             // look like a used one from an older version.
             check_members(config, true)?;
-            let written = write_down(directory, &ours);
+            let written = create_identity(directory, &ours);
             written.map(|()| Capabilities::NONE).map_err(|error| {
                 fail(
                     &error,
@@ -389,7 +389,7 @@ fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), Co
 }
 
 /// Durably creates `node.toml`. Fails if the file exists.
-fn write_down(directory: &Path, identity: &Identity) -> io::Result<()> {
+fn create_identity(directory: &Path, identity: &Identity) -> io::Result<()> {
     create_directory(directory)?;
     let text = toml::to_string(identity).map_err(io::Error::other)?;
     let temporary = directory.join("node.toml.new");

@@ -10,7 +10,7 @@
 //! Everything here blocks. Read `files.rs` next.
 
 use super::files::{self, sync_directory};
-use super::filesystem::check_with_neighbours;
+use super::filesystem::check_same_mount;
 use super::hard_links::is_linked;
 use crate::limits;
 use std::fs::{self, File};
@@ -28,9 +28,9 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
 /// The disk counts as idle after this long without a log write.
 const QUIET: Duration = Duration::from_millis(100);
 /// Interval between checks for a gap between the logs' writes.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval between checks while there is no credit to use a gap.
-const LOOK_FOR_CREDIT: Duration = Duration::from_millis(10);
+const CREDIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The spares of one node.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl Spares {
     pub(crate) fn open(directory: &Path, segment_bytes: u64, logs: usize) -> io::Result<Spares> {
         let is_blank = !directory.exists();
         files::create_directory(directory)?;
-        check_with_neighbours(directory)?;
+        check_same_mount(directory)?;
         files::prefer_in_place(directory);
         let mut state = State::default();
         for entry in fs::read_dir(directory)? {
@@ -155,15 +155,15 @@ impl Spares {
     pub(crate) fn prepare(&self, longest: Duration) -> io::Result<()> {
         let end = Instant::now() + longest;
         while self.ready() < self.first && Instant::now() < end {
-            self.make_one(&mut || SLICE)?;
+            self.zero_one(&mut || SLICE)?;
         }
         Ok(())
     }
 
     /// The zeroing thread: never returns.
     pub(crate) fn keep_full(&self) -> ! {
-        let mut turns = Turns::new();
-        yield_to_others();
+        let mut pacer = Pacer::new();
+        lower_io_priority();
         loop {
             {
                 let mut state = self.state();
@@ -171,7 +171,7 @@ impl Spares {
                     state = self.wanted.wait(state).expect("the lock is not poisoned");
                 }
             }
-            match self.make_one(&mut || turns.wait(self)) {
+            match self.zero_one(&mut || pacer.wait(self)) {
                 Ok(()) => {
                     if self.short.swap(false, Ordering::Relaxed) {
                         tracing::info!("spare segments can be prepared again");
@@ -191,7 +191,7 @@ impl Spares {
 
     /// Zeroes a dirty file, or a new file if none is dirty. `turn` blocks until the next write is
     /// allowed and returns its size in bytes.
-    fn make_one(&self, turn: &mut dyn FnMut() -> usize) -> io::Result<()> {
+    fn zero_one(&self, turn: &mut dyn FnMut() -> usize) -> io::Result<()> {
         let dirty = self.take(|state| &mut state.dirty)?;
         let path = match dirty {
             Some(path) => path,
@@ -330,8 +330,8 @@ impl Spares {
             state.dirty.len() + state.ready.len() >= 2 * self.target
         };
         let found = fs::metadata(path)?;
-        let is_of_use = found.len() == self.segment_bytes && found.nlink() == 1;
-        if enough || !is_of_use {
+        let is_reusable = found.len() == self.segment_bytes && found.nlink() == 1;
+        if enough || !is_reusable {
             fs::remove_file(path)?;
         } else {
             let target = self.new_path("dirty");
@@ -361,7 +361,7 @@ struct Activity {
 }
 
 /// When the zeroing thread may write.
-struct Turns {
+struct Pacer {
     /// The activity at the last check.
     seen: Activity,
     /// When a write was last seen.
@@ -370,9 +370,9 @@ struct Turns {
     earned: u64,
 }
 
-impl Turns {
-    fn new() -> Turns {
-        Turns {
+impl Pacer {
+    fn new() -> Pacer {
+        Pacer {
             seen: Activity::default(),
             changed: Instant::now(),
             earned: 0,
@@ -382,16 +382,20 @@ impl Turns {
     /// Waits until zeroing disturbs the logs least. Returns how many bytes may be zeroed.
     fn wait(&mut self, spares: &Spares) -> usize {
         loop {
-            if let Some(bytes) = self.look(spares.activity(), Instant::now()) {
+            if let Some(bytes) = self.allowance(spares.activity(), Instant::now()) {
                 return bytes;
             }
             let has_credit = self.earned >= limits::ZERO_SLICE as u64;
-            std::thread::sleep(if has_credit { LOOK } else { LOOK_FOR_CREDIT });
+            std::thread::sleep(if has_credit {
+                POLL_INTERVAL
+            } else {
+                CREDIT_POLL_INTERVAL
+            });
         }
     }
 
     /// Bytes that may be zeroed now, if any.
-    fn look(&mut self, logs: Activity, now: Instant) -> Option<usize> {
+    fn allowance(&mut self, logs: Activity, now: Instant) -> Option<usize> {
         if logs.writes != self.seen.writes {
             self.changed = now;
         }
@@ -413,7 +417,7 @@ impl Turns {
 }
 
 /// Gives this thread idle I/O priority, if the disk's scheduler supports it (mq-deadline, bfq).
-fn yield_to_others() {
+fn lower_io_priority() {
     const WHO_PROCESS: libc::c_int = 1;
     const CLASS_IDLE: libc::c_int = 3 << 13;
     // SAFETY: takes integers; 0 is the calling thread.

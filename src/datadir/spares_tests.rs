@@ -131,9 +131,9 @@ fn a_file_with_a_hard_link_is_never_used_again() {
 fn zeroing_gives_way_to_the_logs() {
     let data = DataDirectory::new();
     let spares = data.spares();
-    let mut turns = Turns::new();
-    let start = turns.changed;
-    let mut look = |ms| turns.look(spares.activity(), start + Duration::from_millis(ms));
+    let mut pacer = Pacer::new();
+    let start = pacer.changed;
+    let mut allowance = |ms| pacer.allowance(spares.activity(), start + Duration::from_millis(ms));
     let write = |count, len| {
         for _ in 0..count {
             spares.write_begins(len);
@@ -141,24 +141,24 @@ fn zeroing_gives_way_to_the_logs() {
         }
     };
     let slice = limits::ZERO_SLICE;
-    assert_eq!(look(1), None);
-    assert_eq!(look(200), Some(SLICE));
+    assert_eq!(allowance(1), None);
+    assert_eq!(allowance(200), Some(SLICE));
     // Large writes earn nothing, and keep the disk from counting as idle.
     for ms in [201, 400] {
         write(100, limits::ZERO_FOR_WRITES_BELOW);
-        assert_eq!(look(ms), None);
+        assert_eq!(allowance(ms), None);
     }
     // Each byte of small writes earns two, up to one megabyte.
     write(slice / 4096, 4096);
     assert_eq!(
-        [401, 402, 403].map(&mut look),
+        [401, 402, 403].map(&mut allowance),
         [Some(slice), Some(slice), None]
     );
     write(10_000, 4096);
-    assert_eq!(std::iter::from_fn(|| look(404)).sum::<usize>(), SLICE);
+    assert_eq!(std::iter::from_fn(|| allowance(404)).sum::<usize>(), SLICE);
     // Nothing is zeroed while a log write is in flight, however long that lasts.
     spares.write_begins(4096);
-    assert_eq!([405, 900].map(&mut look), [None, None]);
+    assert_eq!([405, 900].map(&mut allowance), [None, None]);
     spares.write_ends();
-    assert_eq!(look(901), Some(SLICE));
+    assert_eq!(allowance(901), Some(SLICE));
 }

@@ -3,7 +3,7 @@
 //! A failed read is retried in halves, down to single pages. An unreadable page is returned as 0xFF
 //! bytes, which no check accepts. The log repairs it like other damage, and that write lets the
 //! drive remap the sector. If no part of the file is readable, the device may only be disconnected,
-//! so the error is returned. `disk.rs` and [`read_at`] do the I/O.
+//! so the error is returned. `runtime/disk.rs` and [`read_at`] do the I/O.
 
 use crate::limits::DISK_ALIGNMENT;
 use rustix::fs::{Advice, fadvise};
@@ -33,7 +33,7 @@ pub(crate) struct Span {
 
 /// Retries a failed read in parts, skipping unreadable pages.
 #[derive(Debug)]
-pub(crate) struct Around {
+pub(crate) struct ReadRetry {
     position: u64,
     errno: i32,
     /// A stack of the parts still to read, each as start and length.
@@ -47,14 +47,14 @@ pub(crate) struct Around {
     end: usize,
 }
 
-impl Around {
+impl ReadRetry {
     /// A read of `len` bytes at `position` failed with `errno`.
-    pub(crate) fn new(position: u64, len: usize, file_len: u64, errno: i32) -> Around {
+    pub(crate) fn new(position: u64, len: usize, file_len: u64, errno: i32) -> ReadRetry {
         let last = file_len.saturating_sub(1) / PAGE as u64 * PAGE as u64;
         let asked = position..position + len as u64;
         let mut probes = vec![last, 0];
         probes.retain(|probe| !asked.contains(probe));
-        let mut around = Around {
+        let mut retry = ReadRetry {
             position,
             errno,
             rest: Vec::new(),
@@ -63,13 +63,13 @@ impl Around {
             reads_any: false,
             end: len,
         };
-        around.split(0, len);
-        around
+        retry.split(0, len);
+        retry
     }
 
     /// A read of `len` bytes at `position` returned only `count`, before the end of the file.
-    pub(crate) fn after_short(position: u64, len: usize, count: usize) -> Around {
-        let mut around = Around {
+    pub(crate) fn after_short(position: u64, len: usize, count: usize) -> ReadRetry {
+        let mut retry = ReadRetry {
             position,
             errno: libc::EIO,
             rest: Vec::new(),
@@ -78,13 +78,13 @@ impl Around {
             reads_any: true,
             end: len,
         };
-        around.go_on_behind(0, len, count);
-        around
+        retry.resume_after(0, len, count);
+        retry
     }
 
     /// Continues after a read of `len` bytes at `start` returned `count`. Only 0 means end of file.
     /// Direct reads can resume only at page boundaries.
-    fn go_on_behind(&mut self, start: usize, len: usize, count: usize) {
+    fn resume_after(&mut self, start: usize, len: usize, count: usize) {
         let whole = count / PAGE * PAGE;
         if whole == 0 {
             self.end = start + count;
@@ -131,7 +131,7 @@ impl Around {
         };
         self.reads_any |= count > 0;
         match usize::try_from(count) {
-            Ok(count) if count < len => self.go_on_behind(start, len, count),
+            Ok(count) if count < len => self.resume_after(start, len, count),
             Ok(_) => {}
             Err(_) if is_unreadable(-count) => self.split(start, len),
             Err(_) => {
@@ -175,16 +175,16 @@ pub(crate) fn read_at(file: &File, bytes: &mut [u8], position: u64) -> io::Resul
     for advice in [Advice::DontNeed, Advice::Random] {
         let _ = fadvise(file, 0, None, advice);
     }
-    let mut around = Around::new(position, bytes.len(), file.metadata()?.len(), errno);
-    while let Some(span) = around.next() {
+    let mut retry = ReadRetry::new(position, bytes.len(), file.metadata()?.len(), errno);
+    while let Some(span) = retry.next() {
         let end = bytes.len().min(span.start + span.len);
         let read = file.read_exact_at(&mut bytes[span.start..end], span.position);
-        around.ended(match read {
+        retry.ended(match read {
             Ok(()) => span.len as i32,
             Err(error) => -unreadable(&error).ok_or(error)?,
         });
     }
-    match around.finish(bytes) {
+    match retry.finish(bytes) {
         errno if errno < 0 => Err(io::Error::from_raw_os_error(-errno)),
         _ => Ok(()),
     }

@@ -9,15 +9,15 @@ use super::*;
 fn read(bad: &[u64], pages: u64, first: u64, count: u64) -> (i32, Vec<u8>) {
     let page = PAGE as u64;
     let mut bytes = vec![0; (count * page) as usize];
-    let mut around = Around::new(first * page, bytes.len(), pages * page, libc::EIO);
+    let mut retry = ReadRetry::new(first * page, bytes.len(), pages * page, libc::EIO);
     let mut reads = 0;
-    while let Some(span) = around.next() {
+    while let Some(span) = retry.next() {
         reads += 1;
         assert!(reads <= 2 * count + 2, "the reads do not end");
         let from = span.position / page;
         let asked = from..from + (span.len as u64).div_ceil(page);
         if asked.clone().any(|page| bad.contains(&page)) {
-            around.ended(-libc::ENODATA);
+            retry.ended(-libc::ENODATA);
             continue;
         }
         let there = asked.take_while(|page| *page < pages);
@@ -26,9 +26,9 @@ fn read(bad: &[u64], pages: u64, first: u64, count: u64) -> (i32, Vec<u8>) {
             bytes[end..end + PAGE].fill(number as u8);
             end += PAGE;
         }
-        around.ended((end - span.start) as i32);
+        retry.ended((end - span.start) as i32);
     }
-    let came_to = around.finish(&mut bytes);
+    let came_to = retry.finish(&mut bytes);
     (came_to, bytes.chunks(PAGE).map(|page| page[0]).collect())
 }
 
@@ -72,11 +72,11 @@ fn the_end_of_the_file_is_still_told() {
 /// If a retry fails with anything but a media error, the whole read returns that error.
 #[test]
 fn other_errors_are_not_read_around() {
-    let mut around = Around::new(0, 4 * PAGE, 100 * PAGE as u64, libc::EIO);
-    assert!(around.next().is_some());
-    around.ended(-libc::EBADF);
-    assert_eq!(around.next(), None);
-    assert_eq!(around.finish(&mut [0; 4 * PAGE]), -libc::EBADF);
+    let mut retry = ReadRetry::new(0, 4 * PAGE, 100 * PAGE as u64, libc::EIO);
+    assert!(retry.next().is_some());
+    retry.ended(-libc::EBADF);
+    assert_eq!(retry.next(), None);
+    assert_eq!(retry.finish(&mut [0; 4 * PAGE]), -libc::EBADF);
 }
 
 /// Tests the blocking `read_at` with a real EIO from the kernel.
@@ -111,14 +111,14 @@ fn a_short_read_goes_on_behind_what_it_read() {
         start,
         len: len - start,
     };
-    let mut around = Around::after_short(PAGE as u64, len, 3 * PAGE + 5);
-    assert_eq!(around.next(), Some(span(3 * PAGE)));
-    around.ended(2 * PAGE as i32);
-    assert_eq!(around.next(), Some(span(5 * PAGE)));
-    let mut ends = Around::after_short(PAGE as u64, len, 5 * PAGE);
-    around.ended(3 * PAGE as i32);
-    assert_eq!(around.next(), None);
-    assert_eq!(around.finish(&mut vec![0; len]), len as i32);
+    let mut retry = ReadRetry::after_short(PAGE as u64, len, 3 * PAGE + 5);
+    assert_eq!(retry.next(), Some(span(3 * PAGE)));
+    retry.ended(2 * PAGE as i32);
+    assert_eq!(retry.next(), Some(span(5 * PAGE)));
+    let mut ends = ReadRetry::after_short(PAGE as u64, len, 5 * PAGE);
+    retry.ended(3 * PAGE as i32);
+    assert_eq!(retry.next(), None);
+    assert_eq!(retry.finish(&mut vec![0; len]), len as i32);
     ends.ended(0);
     assert_eq!(ends.next(), None);
     assert_eq!(ends.finish(&mut vec![0; len]), 5 * PAGE as i32);

@@ -15,7 +15,7 @@
 use super::scan::{Damage, Headers, Segment, Stop, after, segments, walk};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, parse_log_directory};
-use crate::datadir::hard_links::open_alone;
+use crate::datadir::hard_links::open_unshared;
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, OriginId};
 use crate::wire::block;
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
-const FACTS: &str = "backup.toml";
+const MANIFEST: &str = "backup.toml";
 
 /// Bytes written between syncs. A killed backup copies at most this much again.
 const SAVE_BYTES: u64 = 64 << 20;
@@ -37,7 +37,7 @@ const SAVE_BYTES: u64 = 64 << 20;
 /// Identifies the cluster that the backup belongs to.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Facts {
+struct Manifest {
     format: u32,
     cluster: u32,
     shards: u16,
@@ -93,7 +93,7 @@ pub struct Copy {
 }
 
 /// The result of scanning a log's files.
-pub(super) struct Look {
+pub(super) struct Scan {
     pub(super) held: Held,
     pub(super) segments: Vec<Segment>,
     pub(super) stop: Stop,
@@ -103,7 +103,7 @@ pub(super) struct Look {
 impl Backup {
     /// Opens the backup of this cluster, or begins it in a directory that is empty or missing.
     pub fn create(directory: &Path, cluster: OriginId, shards: u16) -> io::Result<Backup> {
-        let path = directory.join(FACTS);
+        let path = directory.join(MANIFEST);
         if !path.exists() {
             let parent = directory
                 .parent()
@@ -149,12 +149,12 @@ impl Backup {
             directory: directory.to_owned(),
         };
         if !path.exists() {
-            let facts = Facts {
+            let manifest = Manifest {
                 format: FORMAT,
                 cluster: cluster.0,
                 shards,
             };
-            let text = toml::to_string(&facts).map_err(io::Error::other)?;
+            let text = toml::to_string(&manifest).map_err(io::Error::other)?;
             atomic_file::write(&path, text.as_bytes())?;
         }
         backup.of(cluster, shards)
@@ -162,7 +162,7 @@ impl Backup {
 
     /// Returns `self`, or an error if the backup has another cluster id or shard count.
     pub fn of(self, cluster: OriginId, shards: u16) -> io::Result<Backup> {
-        let found = self.facts()?;
+        let found = self.manifest()?;
         if (found.cluster, found.shards) == (cluster.0, shards) {
             return Ok(self);
         }
@@ -178,28 +178,31 @@ impl Backup {
 
     /// Opens a backup that is there.
     pub fn open(directory: &Path) -> io::Result<Backup> {
-        if !directory.join(FACTS).is_file() {
-            let text = format!("{} is not a backup: it has no {FACTS}", directory.display());
+        if !directory.join(MANIFEST).is_file() {
+            let text = format!(
+                "{} is not a backup: it has no {MANIFEST}",
+                directory.display()
+            );
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let backup = Backup {
             _lock: lock(directory)?,
             directory: directory.to_owned(),
         };
-        backup.facts()?;
+        backup.manifest()?;
         Ok(backup)
     }
 
-    fn facts(&self) -> io::Result<Facts> {
-        let path = self.directory.join(FACTS);
+    fn manifest(&self) -> io::Result<Manifest> {
+        let path = self.directory.join(MANIFEST);
         let bad = |what: &dyn std::fmt::Display| {
             let text = format!("{}: {what}", path.display());
             io::Error::new(io::ErrorKind::InvalidData, text)
         };
         let text = fs::read_to_string(&path).map_err(|error| bad(&error))?;
-        let facts: Facts = toml::from_str(&text).map_err(|error| bad(&error.message()))?;
-        match facts.format {
-            FORMAT => Ok(facts),
+        let manifest: Manifest = toml::from_str(&text).map_err(|error| bad(&error.message()))?;
+        match manifest.format {
+            FORMAT => Ok(manifest),
             other => Err(bad(&format!(
                 "its format is {other}, but this version reads format {FORMAT}; fix: use the \
                  version of millrace that wrote it, or a newer one"
@@ -219,7 +222,7 @@ impl Backup {
 
     /// Reads every block of a log. Checks its CRCs, and that it continues the previous block.
     pub fn verify(&self, log: LogId) -> io::Result<Result<Held, Damage>> {
-        Ok(self.look(log, true)?.map(|look| look.held))
+        Ok(self.scan(log, true)?.map(|scan| scan.held))
     }
 
     /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
@@ -235,33 +238,33 @@ impl Backup {
                 &LogStart::default(),
             )?;
         }
-        let look = match self.look(log, false)? {
-            Ok(look) => look,
+        let scan = match self.scan(log, false)? {
+            Ok(scan) => scan,
             Err(damage) => return Ok(Err(damage)),
         };
         let mut file = None;
-        for (at, one) in look.segments.iter().enumerate().skip(look.stop.at) {
-            let position = look.stop.position;
+        for (at, one) in scan.segments.iter().enumerate().skip(scan.stop.at) {
+            let position = scan.stop.position;
             // A kill may have left a segment without blocks. It will be recreated.
-            if at > look.stop.at || position <= SEGMENT_HEADER as u64 {
+            if at > scan.stop.at || position <= SEGMENT_HEADER as u64 {
                 fs::remove_file(&one.path)?;
                 continue;
             }
-            let open = open_alone(&one.path)?;
+            let open = open_unshared(&one.path)?;
             open.set_len(position)?;
             file = Some((open, position));
         }
         Ok(Ok(Copy {
-            held: look.held,
+            held: scan.held,
             directory,
             file,
             unsaved: 0,
-            sequence: look.sequence,
+            sequence: scan.sequence,
         }))
     }
 
     /// Scans all files of a log, or only the newest durable file and later ones.
-    pub(super) fn look(&self, log: LogId, whole: bool) -> io::Result<Result<Look, Damage>> {
+    pub(super) fn scan(&self, log: LogId, whole: bool) -> io::Result<Result<Scan, Damage>> {
         let directory = self.directory.join(log.to_string());
         let known = match read_checkpoint(&directory, log)? {
             Ok(known) => known,
@@ -283,7 +286,7 @@ impl Backup {
             end: stop.end,
             before: self.before(log)?,
         };
-        Ok(Ok(Look {
+        Ok(Ok(Scan {
             held,
             segments,
             stop,

@@ -8,7 +8,7 @@
 //! that star may still be running with newer records. So the restored cluster never becomes its
 //! primary: it either follows as a secondary or leaves the star.
 
-use super::backup::{Backup, Held, Look, two_copies};
+use super::backup::{Backup, Held, Scan, two_copies};
 use super::scan::Damage;
 use crate::atomic_file;
 use crate::config::{Config, ConfigError};
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 const UNFINISHED: &str = "the_restore_was_interrupted_run_it_again = true\n";
 
 /// Names that an empty data directory may hold.
-const HARMLESS: [&str; 3] = ["lock", "lost+found", "node.toml.new"];
+const IGNORED_NAMES: [&str; 3] = ["lock", "lost+found", "node.toml.new"];
 
 /// Why nothing was restored.
 #[derive(Debug)]
@@ -57,14 +57,14 @@ impl From<ConfigError> for RestoreError {
 /// Restores a backup into the configured data directory. Returns what each log holds.
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
     let logs = backup.logs()?;
-    refuse_other_logs(&logs, config)?;
+    check_same_logs(&logs, config)?;
     let directory = &config.node.data_dir;
     let was_there = directory.exists();
-    refuse_taken(directory)?;
+    check_empty(directory)?;
     create_directory(directory)?;
     let lock = identity::lock(directory)?;
     // Check again under the lock: another restore may have filled the directory meanwhile.
-    refuse_taken(directory)?;
+    check_empty(directory)?;
     let done = fill(backup, &logs, config);
     if done.is_err() {
         // Remove `node.toml` last, so that no node starts on leftovers. Keep the original error.
@@ -84,9 +84,9 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     clear(directory)?;
     let mut all = Vec::new();
     for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
-        let look = backup.look(*log, true)?.map_err(RestoreError::Damaged)?;
-        copy(&look, &directory.join(log.to_string()), config, topology)?;
-        all.push(look.held);
+        let scan = backup.scan(*log, true)?.map_err(RestoreError::Damaged)?;
+        copy(&scan, &directory.join(log.to_string()), config, topology)?;
+        all.push(scan.held);
     }
     sync_directory(directory)?;
     fs::remove_file(&identity)?;
@@ -108,8 +108,8 @@ fn topologies(
 ) -> Result<Vec<Option<Topology>>, RestoreError> {
     let mut found = Vec::new();
     for log in logs {
-        let look = backup.look(*log, false)?.map_err(RestoreError::Damaged)?;
-        found.push(newest_topology(&look)?);
+        let scan = backup.scan(*log, false)?.map_err(RestoreError::Damaged)?;
+        found.push(newest_topology(&scan)?);
     }
     let (cluster, join) = (&config.cluster, &config.star.join);
     let refuse = |rule: &str, fix: &str| {
@@ -127,7 +127,10 @@ fn topologies(
             return refuse("must be set to restore the backup of a star", fix);
         }
     } else if !makes_secondary(config) {
-        found.fill(Some(alone(config, version.unwrap_or_default())?));
+        found.fill(Some(standalone_topology(
+            config,
+            version.unwrap_or_default(),
+        )?));
     } else if found.iter().any(|it| primary(it) == cluster.id) {
         let rule = "this cluster is the primary in the backup, and its secondaries may be ahead";
         return refuse(rule, "promote a secondary and start this cluster empty");
@@ -140,7 +143,7 @@ fn topologies(
 
 /// The topology for leaving the star: a forced promotion that lists only the restored cluster. That
 /// cluster then dials no other cluster, and the others ignore a topology that does not list them.
-fn alone(config: &Config, after: Version) -> Result<Topology, ConfigError> {
+fn standalone_topology(config: &Config, after: Version) -> Result<Topology, ConfigError> {
     let cluster = &config.cluster;
     let nodes = cluster.nodes.iter().map(|node| Node {
         id: node.id,
@@ -169,9 +172,9 @@ fn alone(config: &Config, after: Version) -> Result<Topology, ConfigError> {
 
 /// The newest topology in a log. Each segment repeats the current topology, so only the last
 /// segment with blocks is read.
-fn newest_topology(look: &Look) -> io::Result<Option<Topology>> {
-    let end = look.held.end.block;
-    let Some(segment) = look.segments.iter().rfind(|one| one.named < end) else {
+fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
+    let end = scan.held.end.block;
+    let Some(segment) = scan.segments.iter().rfind(|one| one.named < end) else {
         return Ok(None);
     };
     let file = File::open(&segment.path)?;
@@ -195,16 +198,16 @@ fn newest_topology(look: &Look) -> io::Result<Option<Topology>> {
 
 /// Copies a log's blocks, and writes a checkpoint that marks them all as committed.
 fn copy(
-    look: &Look,
+    scan: &Scan,
     directory: &Path,
     config: &Config,
     topology: Option<Topology>,
 ) -> io::Result<()> {
     create_directory(directory)?;
-    let whole = look.segments.iter().enumerate();
-    for (at, one) in whole.take(look.stop.at + 1) {
-        let len = match at == look.stop.at {
-            true => look.stop.position,
+    let whole = scan.segments.iter().enumerate();
+    for (at, one) in whole.take(scan.stop.at + 1) {
+        let len = match at == scan.stop.at {
+            true => scan.stop.position,
             false => one.len,
         };
         // A kill may have left a file without a block.
@@ -218,7 +221,7 @@ fn copy(
     }
     let Held {
         log, start, end, ..
-    } = look.held;
+    } = scan.held;
     let known = Checkpoint {
         log,
         sequence: 1,
@@ -237,7 +240,7 @@ fn copy(
 
 /// Checks that the backup has exactly the configured logs. A log cannot be renamed, because each
 /// block contains the log's id.
-fn refuse_other_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError> {
+fn check_same_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError> {
     let mut ours: Vec<LogId> = config.cluster.logs().collect();
     ours.sort_unstable();
     if ours == logs {
@@ -258,7 +261,7 @@ fn refuse_other_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError>
 }
 
 /// Refuses a directory that holds anything but what an interrupted restore left.
-fn refuse_taken(directory: &Path) -> Result<(), RestoreError> {
+fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     let entries = entries(directory)?;
     let identity = fs::read(directory.join("node.toml"));
     let is_ours = identity.is_ok_and(|text| text == UNFINISHED.as_bytes());
@@ -285,7 +288,7 @@ fn clear(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The entries of a directory, except the names in `HARMLESS`.
+/// The entries of a directory, except the names in `IGNORED_NAMES`.
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let listed = match fs::read_dir(directory) {
@@ -294,7 +297,7 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     };
     for entry in listed {
         let path = entry?.path();
-        if !HARMLESS.iter().any(|name| path.ends_with(name)) {
+        if !IGNORED_NAMES.iter().any(|name| path.ends_with(name)) {
             found.push(path);
         }
     }

@@ -14,7 +14,7 @@ pub use super::scan::Damage;
 use super::scan::{Headers, Segment, dry_run, search, segments, walk};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
-use crate::datadir::hard_links::open_alone;
+use crate::datadir::hard_links::open_unshared;
 use crate::datadir::unreadable::read_at;
 use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use crate::types::{BlockNo, LogId, NodeId, Offset};
@@ -168,7 +168,7 @@ fn cut(
     // An interrupted run may have renamed a copy without syncing the directory.
     sync_directory(aside)?;
     if let Some(known) = &known {
-        write_checkpoint(directory, &begun(known, from, lost))?;
+        write_checkpoint(directory, &checkpoint_during_cut(known, from, lost))?;
     }
     let moved = segments.iter().rev().filter(|one| one.named >= from);
     for one in moved {
@@ -183,14 +183,14 @@ fn cut(
         zero_from(&cut.path, stop.position, cut.len)?;
     }
     if let Some(known) = known {
-        write_checkpoint(directory, &ended(known, from, lost))?;
+        write_checkpoint(directory, &checkpoint_after_cut(known, from, lost))?;
     }
     Ok(())
 }
 
 /// The checkpoint that marks a truncation in progress. For a replica it marks the history as lost.
 /// For a log without peers it claims a block beyond `from`, so that recovery refuses the log.
-fn begun(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
+fn checkpoint_during_cut(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     let known = known.clone();
     let high_watermark = match lost {
         true => known.high_watermark,
@@ -206,12 +206,12 @@ fn begun(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
 }
 
 /// The checkpoint of a log that ends at `from` now.
-fn ended(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
+fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     let history = if lost { History::Lost } else { known.history };
     let mut faulty = known.faulty.clone();
     faulty.retain(|(_, end)| *end <= from);
     Checkpoint {
-        // The checkpoint from `begun` used the sequence number in between.
+        // The checkpoint from `checkpoint_during_cut` used the sequence number in between.
         sequence: known.sequence + 2,
         scan_from: known.scan_from.min(from),
         high_watermark: known.high_watermark.min(from),
@@ -233,7 +233,7 @@ fn read_checkpoint(directory: &Path) -> io::Result<Option<Checkpoint>> {
 }
 
 fn write_checkpoint(directory: &Path, known: &Checkpoint) -> io::Result<()> {
-    let file = open_alone(&directory.join("checkpoint"))?;
+    let file = open_unshared(&directory.join("checkpoint"))?;
     let mut bytes = vec![0; CHECKPOINT_COPY];
     checkpoint::write(&mut bytes, known);
     for copy in [0, CHECKPOINT_COPY as u64] {
@@ -294,7 +294,7 @@ fn unused_aside(directory: &Path, log: LogId) -> PathBuf {
 
 /// Zeroes a file from `from` on. Works backwards, so that no valid block follows an erased one.
 fn zero_from(path: &Path, from: u64, len: u64) -> io::Result<()> {
-    let file = open_alone(path)?;
+    let file = open_unshared(path)?;
     let zeros = vec![0; CHUNK as usize];
     let mut end = len;
     while end > from {
@@ -323,14 +323,14 @@ mod tests {
             ..Checkpoint::default()
         };
         let from = BlockNo(20);
-        let member = begun(&known, from, true);
+        let member = checkpoint_during_cut(&known, from, true);
         assert_eq!((member.history, member.clean), (History::Lost, false));
         assert_eq!(member.high_watermark, BlockNo(3), "nothing is claimed");
-        let alone = begun(&known, from, false);
+        let alone = checkpoint_during_cut(&known, from, false);
         assert_eq!((alone.history, alone.clean), (History::Whole, false));
         assert!(alone.high_watermark > from, "the log does not start");
         for (begun, lost) in [(member, true), (alone, false)] {
-            let ended = ended(begun.clone(), from, lost);
+            let ended = checkpoint_after_cut(begun.clone(), from, lost);
             assert!(ended.high_watermark <= from && ended.scan_from <= from);
             assert!(ended.sequence > begun.sequence);
         }

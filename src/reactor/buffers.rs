@@ -3,7 +3,7 @@
 //! A buffer is *owned* from `take` until its release, and *held* by each write, read or send that
 //! uses it. It is free when it is neither. `bytes_mut` panics on a held buffer. Incoming appends
 //! may use only part of the budget, so they cannot take the memory that the logs need for writing
-//! blocks. Memory that stays free returns to the system. Read `driver.rs` next.
+//! blocks. Memory that stays free returns to the system. Read `runtime/driver.rs` next.
 
 use super::memory::Memory;
 use crate::buffers::Buffers;
@@ -194,7 +194,7 @@ impl Pool {
     }
 
     /// Whether a log was refused a buffer and memory has been released since.
-    pub(crate) fn core_may_go_on(&mut self) -> bool {
+    pub(crate) fn logs_may_retry(&mut self) -> bool {
         let may = self.core_waits && self.freed;
         if may {
             self.core_waits = false;

@@ -22,9 +22,9 @@ fn memory_comes_back_when_released_and_no_longer_held() {
     pool.hold(id);
     pool.release(id);
     assert_eq!(pool.take(1), None);
-    assert!(!pool.core_may_go_on());
+    assert!(!pool.logs_may_retry());
     pool.unhold(id);
-    assert!(pool.core_may_go_on());
+    assert!(pool.logs_may_retry());
     assert!(pool.take(1).is_some());
 }
 

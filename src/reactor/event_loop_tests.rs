@@ -12,7 +12,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MS: Duration = Duration::from_millis(1);
 
 /// A ring so small that its queues overflow in these tests.
@@ -29,7 +29,7 @@ fn on_loop<F: Future<Output = ()> + 'static>(
     let core = thread::spawn(|| {
         let (ring, bell) = (small_ring(), Arc::new(Bell::new().unwrap()));
         let late = async {
-            sleep(PATIENCE).await;
+            sleep(TIMEOUT).await;
             panic!("the test did not end");
         };
         let test = test(ring.clone(), bell.clone());
@@ -46,9 +46,9 @@ fn listener() -> (TcpListener, SocketAddr) {
 
 async fn pair(ring: &SharedRing) -> (Socket, TcpStream) {
     let (listener, address) = listener();
-    let near = Socket::connect(ring, address, PATIENCE).await.unwrap();
+    let near = Socket::connect(ring, address, TIMEOUT).await.unwrap();
     let far = listener.accept().unwrap().0;
-    far.set_read_timeout(Some(PATIENCE)).unwrap();
+    far.set_read_timeout(Some(TIMEOUT)).unwrap();
     (near, far)
 }
 
@@ -123,7 +123,7 @@ fn no_ring_of_the_bell_is_lost() {
         let count = Arc::new(AtomicU64::new(0));
         let theirs = count.clone();
         let other = thread::spawn(move || {
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + TIMEOUT;
             for round in 0..ROUNDS {
                 while theirs.load(Ordering::SeqCst) != 2 * round && Instant::now() < until {
                     thread::yield_now();
@@ -238,7 +238,7 @@ fn a_connect_is_refused_or_times_out() {
         let (bound, any) = (bound.unwrap(), SocketAddr::from(([127, 0, 0, 1], 0)));
         bound.bind(&any.into()).unwrap();
         let address = bound.local_addr().unwrap().as_socket().unwrap();
-        let refused = Socket::connect(&ring, address, PATIENCE).await;
+        let refused = Socket::connect(&ring, address, TIMEOUT).await;
         assert_eq!(
             refused.unwrap_err().kind(),
             io::ErrorKind::ConnectionRefused

@@ -54,18 +54,18 @@ impl Signal {
 
 /// A queue of tasks waiting for a scarce resource. It is FIFO, so no task starves.
 #[derive(Debug, Default)]
-pub(crate) struct Line {
+pub(crate) struct WaitQueue {
     next: Cell<u64>,
     waiting: RefCell<VecDeque<(u64, Waker)>>,
 }
 
-/// A task's ticket in a `Line`; `None` while the task is not queued.
+/// A task's ticket in a `WaitQueue`; `None` while the task is not queued.
 pub(crate) type Ticket = Option<u64>;
 
-impl Line {
+impl WaitQueue {
     /// Whether this task may proceed: no task is ahead of it and `room` returns true. Otherwise the
     /// task joins the queue.
-    pub(crate) fn may_go(
+    pub(crate) fn may_proceed(
         &self,
         ticket: &mut Ticket,
         waker: &Waker,
@@ -110,13 +110,13 @@ impl Line {
 
 /// The wall clock as it is.
 #[cfg(not(feature = "faults"))]
-fn off(us: u64) -> u64 {
+fn with_test_offset(us: u64) -> u64 {
     us
 }
 
 /// The wall clock shifted by `MILLRACE_CLOCK_OFFSET_MS`, so that tests never set the system clock.
 #[cfg(feature = "faults")]
-fn off(us: u64) -> u64 {
+fn with_test_offset(us: u64) -> u64 {
     let Ok(offset) = std::env::var("MILLRACE_CLOCK_OFFSET_MS") else {
         return us;
     };
@@ -139,7 +139,7 @@ impl Clock {
         Clock {
             start: Instant::now(),
             // A system clock set before 1970 is treated as 1970.
-            start_us: off(wall.map_or(0, |wall| wall.as_micros() as u64)),
+            start_us: with_test_offset(wall.map_or(0, |wall| wall.as_micros() as u64)),
         }
     }
 

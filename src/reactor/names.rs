@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Interval between checks for the result of a look-up.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What is known of each `host:port` that was asked for.
 static NAMES: Mutex<BTreeMap<String, Name>> = Mutex::new(BTreeMap::new());
@@ -117,17 +117,17 @@ pub(crate) async fn addresses(address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Some(found) = answer(address, asked) {
             return found;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Records that a connection to `address` succeeded at the IP address `at`.
-pub(crate) fn worked(address: &str, at: IpAddr) {
+pub(crate) fn note_reached(address: &str, at: IpAddr) {
     known().entry(address.to_owned()).or_default().worked = Some(at);
 }
 
 /// Whether a connection to the node at `address` was ever opened by this process.
-pub(crate) fn ever_worked(address: &str) -> bool {
+pub(crate) fn was_reached(address: &str) -> bool {
     known()
         .get(address)
         .is_some_and(|name| name.worked.is_some())
@@ -142,7 +142,7 @@ pub fn look_up_all<'a>(
         if let Some(found) = answer(address, asked) {
             return (address, found);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     };
     addresses
         .clone()

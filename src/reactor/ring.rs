@@ -1,8 +1,8 @@
 //! The io_uring of one core. All waiting happens here: for the disk, for sockets and for the clock.
 //!
-//! A *transfer* reads or writes a file at an address; `disk.rs` keeps buffer and file alive until
-//! it completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at a
-//! given time. Operations are only queued, and [`Ring::enter`] submits them all with one system
+//! A *transfer* reads or writes a file at an address; `runtime/disk.rs` keeps buffer and file alive
+//! until it completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at
+//! a given time. Operations are only queued, and [`Ring::enter`] submits them all with one system
 //! call. Read `event_loop.rs` next.
 
 use io_uring::types::Timespec;
@@ -148,10 +148,10 @@ impl Ring {
             Transfer::Sync { fd } => opcode::Fsync::new(types::Fd(fd)).build(),
         };
         self.held_back.push_back(entry.user_data(name));
-        self.let_transfer_in();
+        self.admit_transfer();
     }
 
-    fn let_transfer_in(&mut self) {
+    fn admit_transfer(&mut self) {
         if self.in_flight < self.depth
             && let Some(entry) = self.held_back.pop_front()
         {
@@ -265,7 +265,7 @@ impl Ring {
         match name & KIND {
             TRANSFER => {
                 self.in_flight -= 1;
-                self.let_transfer_in();
+                self.admit_transfer();
                 self.transferred.push_back((name, result));
             }
             // The task's next system call on the descriptor reports any error.

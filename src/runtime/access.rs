@@ -35,7 +35,7 @@ pub(super) async fn admit_client(
         if !take_token(core, connection, &body.token) {
             return Ok(None);
         }
-        if !reader.wait_while(Connection::must_take_answers).await {
+        if !reader.wait_while(Connection::is_send_queue_full).await {
             return Ok(None);
         }
         yield_if_needed().await;
@@ -51,7 +51,7 @@ pub(super) async fn admit_client(
     } else if allows(core, connection, Need::Any, &first.header) {
         return Ok(Some(first));
     }
-    connection.close_after_queue(core.close_by());
+    connection.close_after_queue(core.close_deadline());
     Ok(None)
 }
 
@@ -67,7 +67,7 @@ pub(super) fn take_token(core: &Core, connection: &Connection, token: &str) -> b
         }
         Some(Err(code)) => {
             connection.refuse(code, [0, 0], 0, LogId::default());
-            connection.close_after_queue(core.close_by());
+            connection.close_after_queue(core.close_deadline());
         }
     }
     !connection.is_ending()
@@ -144,6 +144,6 @@ pub(super) fn enforce_changes(core: &Core, seen: &mut Option<u64>) {
             connection.refuse(code, details, correlation, LogId::default());
         }
         connection.refuse(code, details, 0, LogId::default());
-        connection.close_after_queue(core.close_by());
+        connection.close_after_queue(core.close_deadline());
     }
 }

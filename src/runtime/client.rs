@@ -41,7 +41,7 @@ pub(super) async fn serve(
         if !handle(core, connection, reader, incoming).await? {
             return Ok(());
         }
-        if !reader.wait_while(has_enough).await {
+        if !reader.wait_while(is_at_limit).await {
             return Ok(());
         }
         yield_if_needed().await;
@@ -50,10 +50,10 @@ pub(super) async fn serve(
 }
 
 /// Whether the client must read responses before it may send more requests.
-fn has_enough(connection: &Connection) -> bool {
+fn is_at_limit(connection: &Connection) -> bool {
     connection.unanswered_bytes.get() >= limits::CONNECTION_APPEND_BYTES
         || connection.unanswered.borrow().len() >= limits::CONNECTION_REQUESTS
-        || connection.must_take_answers()
+        || connection.is_send_queue_full()
 }
 
 /// Handles one frame; false if it ends the connection.
@@ -72,11 +72,11 @@ async fn handle(
         return reader.skip(header.payload_len).await.map(|()| true);
     }
     if let Some(Ok(Body::Append(body))) = &incoming.body {
-        return append(core, connection, reader, body, incoming_request(&incoming)).await;
+        return append(core, connection, reader, body, append_header(&incoming)).await;
     }
     reader.skip(header.payload_len).await?;
     let refuse = |code| connection.refuse(code, [0, 0], correlation, log);
-    let (asked, counters) = (Asked { correlation, log }, &core.node.counters);
+    let (query, counters) = (Query { correlation, log }, &core.node.counters);
     match incoming.body {
         None => {
             counters.unknown_frames.fetch_add(1, Ordering::Relaxed);
@@ -85,7 +85,7 @@ async fn handle(
         Some(Err(_)) => {
             counters.bad_frames.fetch_add(1, Ordering::Relaxed);
             refuse(Code::BadFrame);
-            connection.close_after_queue(core.close_by());
+            connection.close_after_queue(core.close_deadline());
             return Ok(false);
         }
         Some(Ok(Body::Metadata(body))) if body.protocol != PROTOCOL => {
@@ -98,13 +98,13 @@ async fn handle(
             connection.send([head, payload].concat());
         }
         Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
-        Some(Ok(Body::Status(_))) => connection.send(status_frame(core, asked)),
+        Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
         Some(Ok(Body::Read(body))) => {
-            return Ok(read(core, connection, &body, asked).await);
+            return Ok(read(core, connection, &body, query).await);
         }
         Some(Ok(Body::Find(Find { timestamp }))) => {
             let event = |request| Event::Find { request, timestamp };
-            return Ok(question(core, connection, asked, event).await);
+            return Ok(submit_query(core, connection, query, event).await);
         }
         Some(Ok(Body::Blocks(Blocks { first, max_bytes }))) => {
             let wanted = |request| BlocksWanted {
@@ -113,7 +113,7 @@ async fn handle(
                 max_bytes: max_bytes.min(limits::MAX_BUFFER_BYTES as u32),
             };
             let event = |request| Event::Blocks(wanted(request));
-            return Ok(question(core, connection, asked, event).await);
+            return Ok(submit_query(core, connection, query, event).await);
         }
         Some(Ok(Body::Token(body))) => {
             return Ok(access::take_token(core, connection, &body.token));
@@ -122,7 +122,7 @@ async fn handle(
         Some(Ok(other)) => {
             tracing::debug!(frame = other.name(), peer = %connection.address, "wrong direction");
             refuse(Code::WrongDirection);
-            connection.close_after_queue(core.close_by());
+            connection.close_after_queue(core.close_deadline());
             return Ok(false);
         }
     }
@@ -130,22 +130,22 @@ async fn handle(
 }
 
 /// The answer to `Status`.
-fn status_frame(core: &Core, asked: Asked) -> Vec<u8> {
+fn status_frame(core: &Core, query: Query) -> Vec<u8> {
     core.publish();
     let json = status::snapshot(&core.node).status.to_string();
-    let head = Body::from(StatusOk {}).encode(asked.correlation, asked.log, json.len());
+    let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
     [head, json.into_bytes()].concat()
 }
 
 /// What is left of a frame whose body was taken.
-struct FrameOf {
+struct AppendHeader {
     correlation: u64,
     log: LogId,
     payload: usize,
 }
 
-fn incoming_request(incoming: &Incoming) -> FrameOf {
-    FrameOf {
+fn append_header(incoming: &Incoming) -> AppendHeader {
+    AppendHeader {
         correlation: incoming.header.correlation,
         log: incoming.header.log,
         payload: incoming.header.payload_len,
@@ -188,7 +188,13 @@ pub(super) fn port_of(config: &Config, core: usize) -> u16 {
 
 /// Records a request as unanswered. Ends the connection and returns false if the correlation id is
 /// in use.
-fn note(core: &Core, connection: &Connection, log: LogId, correlation: u64, bytes: usize) -> bool {
+fn track_request(
+    core: &Core,
+    connection: &Connection,
+    log: LogId,
+    correlation: u64,
+    bytes: usize,
+) -> bool {
     // Keep the first request's entry unchanged: its response removes it.
     let fresh = match connection.unanswered.borrow_mut().entry(correlation) {
         Entry::Vacant(free) => {
@@ -199,7 +205,7 @@ fn note(core: &Core, connection: &Connection, log: LogId, correlation: u64, byte
     };
     if !fresh {
         connection.refuse(Code::BadFrame, [correlation, 0], correlation, log);
-        connection.close_after_queue(core.close_by());
+        connection.close_after_queue(core.close_deadline());
         return false;
     }
     connection
@@ -210,7 +216,7 @@ fn note(core: &Core, connection: &Connection, log: LogId, correlation: u64, byte
 
 /// Delivers a request to a local log or to the owning core. Returns false if the connection ended
 /// first.
-async fn ask(
+async fn submit(
     core: &Core,
     connection: &Connection,
     (home, log): (Home, LogId),
@@ -218,7 +224,7 @@ async fn ask(
 ) -> bool {
     match home {
         Home::Here(local) => {
-            connection.known_to.borrow_mut().insert(local);
+            connection.attached_logs.borrow_mut().insert(local);
             core.deliver(local, event);
             true
         }
@@ -231,9 +237,9 @@ async fn append(
     connection: &Rc<Connection>,
     reader: &mut Reader,
     body: &Append,
-    frame: FrameOf,
+    frame: AppendHeader,
 ) -> Result<bool, ReadError> {
-    let FrameOf {
+    let AppendHeader {
         correlation,
         log,
         payload,
@@ -264,15 +270,15 @@ async fn append(
         return Ok(false);
     };
     // Set a deadline: a client that stalls mid-batch holds a buffer that other clients may need.
-    connection.due_by.set(Some(core.payload_by()));
+    connection.deadline.set(Some(core.payload_deadline()));
     if let Err(error) = reader.read_to(buffer, 0..payload).await {
         core.pool.borrow_mut().release(buffer);
         return Err(error);
     }
     if !connection.is_ending() {
-        connection.due_by.set(None);
+        connection.deadline.set(None);
     }
-    if !note(core, connection, log, correlation, payload) {
+    if !track_request(core, connection, log, correlation, payload) {
         core.pool.borrow_mut().release(buffer);
         return Ok(false);
     }
@@ -287,14 +293,14 @@ async fn append(
         buffer,
         len: payload,
     };
-    Ok(ask(core, connection, (home, log), event).await)
+    Ok(submit(core, connection, (home, log), event).await)
 }
 
 /// Handles a read; false if the connection ends.
-async fn read(core: &Core, connection: &Connection, body: &Read, asked: Asked) -> bool {
+async fn read(core: &Core, connection: &Connection, body: &Read, query: Query) -> bool {
     let Some(level) = ReadLevel::from_number(body.level) else {
         let level = u64::from(body.level);
-        connection.refuse(Code::UnknownLevel, [level, 0], asked.correlation, asked.log);
+        connection.refuse(Code::UnknownLevel, [level, 0], query.correlation, query.log);
         return true;
     };
     let event = |request| Event::Read {
@@ -305,34 +311,34 @@ async fn read(core: &Core, connection: &Connection, body: &Read, asked: Asked) -
         level,
         last_epoch: body.last_epoch,
     };
-    question(core, connection, asked, event).await
+    submit_query(core, connection, query, event).await
 }
 
 /// The correlation id of a request without payload, and the log that it is for.
 #[derive(Clone, Copy)]
-struct Asked {
+struct Query {
     correlation: u64,
     log: LogId,
 }
 
 /// Hands a request without payload to its log; false if the connection ends.
-async fn question(
+async fn submit_query(
     core: &Core,
     connection: &Connection,
-    Asked { correlation, log }: Asked,
+    Query { correlation, log }: Query,
     event: impl FnOnce(Request) -> Event,
 ) -> bool {
     let Some(home) = find_log(core, connection, correlation, log) else {
         return true;
     };
-    if !note(core, connection, log, correlation, 0) {
+    if !track_request(core, connection, log, correlation, 0) {
         return false;
     }
     let request = Request {
         connection: connection.id,
         correlation,
     };
-    ask(core, connection, (home, log), event(request)).await
+    submit(core, connection, (home, log), event(request)).await
 }
 
 /// The newest topology that the logs of this node have published.

@@ -67,10 +67,10 @@ pub(super) struct Connection {
     pub(super) kind: Cell<Kind>,
     /// Deadline for the awaited input: the first frame, the reply to our first frame, the rest of a
     /// payload, or the remote close.
-    pub(super) due_by: Cell<Option<Time>>,
+    pub(super) deadline: Cell<Option<Time>>,
     /// The connection was accepted but has sent no frame yet, or is from a peer that has not
     /// authenticated yet. It is evicted first at the connection limit.
-    pub(super) is_unheard: Cell<bool>,
+    pub(super) is_unidentified: Cell<bool>,
     /// The member list that both nodes had when they made the connection.
     pub(super) agreed: Cell<Agreed>,
     queue: RefCell<VecDeque<Frame>>,
@@ -87,14 +87,14 @@ pub(super) struct Connection {
     pub(super) unanswered: RefCell<BTreeMap<u64, usize>>,
     pub(super) unanswered_bytes: Cell<usize>,
     /// Logs that know of this connection.
-    pub(super) known_to: RefCell<BTreeSet<usize>>,
+    pub(super) attached_logs: RefCell<BTreeSet<usize>>,
     /// Other cores that were handed requests of this connection.
-    pub(super) asked_cores: RefCell<BTreeSet<usize>>,
+    pub(super) handoff_cores: RefCell<BTreeSet<usize>>,
 }
 
 /// The log to notify when a payload has been sent. It may be on this core or another.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Teller {
+pub(super) enum Recipient {
     /// A log of this core, by its index.
     Log(usize),
     /// A log of another core: that core's index, and the log's id.
@@ -111,7 +111,7 @@ struct Frame {
     total: usize,
     /// Bytes of memory that the frame holds until it is fully sent.
     held: usize,
-    tell: Option<Teller>,
+    recipient: Option<Recipient>,
 }
 
 impl Connection {
@@ -127,7 +127,7 @@ impl Connection {
         id: ConnectionId,
         address: SocketAddr,
         socket: Socket,
-        (due_by, core_queued_bytes): (Time, Rc<Cell<usize>>),
+        (deadline, core_queued_bytes): (Time, Rc<Cell<usize>>),
     ) -> Connection {
         Connection {
             id,
@@ -137,8 +137,8 @@ impl Connection {
             has_received: Cell::new(false),
             pass: RefCell::default(),
             kind: Cell::new(Kind::New),
-            due_by: Cell::new(Some(due_by)),
-            is_unheard: Cell::new(false),
+            deadline: Cell::new(Some(deadline)),
+            is_unidentified: Cell::new(false),
             agreed: Cell::new(None),
             queue: RefCell::default(),
             held_bytes: Cell::new(0),
@@ -149,8 +149,8 @@ impl Connection {
             dead: Cell::new(false),
             unanswered: RefCell::default(),
             unanswered_bytes: Cell::new(0),
-            known_to: RefCell::default(),
-            asked_cores: RefCell::default(),
+            attached_logs: RefCell::default(),
+            handoff_cores: RefCell::default(),
         }
     }
 
@@ -164,7 +164,7 @@ impl Connection {
     }
 
     /// Whether everything has been sent and the connection only waits for the remote close.
-    pub(super) fn has_said_why(&self) -> bool {
+    pub(super) fn is_lingering(&self) -> bool {
         self.closing.get() && !self.has_queue()
     }
 
@@ -174,22 +174,22 @@ impl Connection {
     }
 
     /// Whether frames are queued or responses from other cores are pending.
-    pub(super) fn has_words_to_say(&self) -> bool {
-        let asks_others = !self.asked_cores.borrow().is_empty();
+    pub(super) fn has_pending_output(&self) -> bool {
+        let asks_others = !self.handoff_cores.borrow().is_empty();
         self.has_queue() || (asks_others && !self.unanswered.borrow().is_empty())
     }
 
     /// Queues a frame that is entirely in `head`, including any payload.
     pub(super) fn send(&self, head: Vec<u8>) {
-        if self.takes_more() {
+        if self.accepts_frames() {
             self.enqueue(head, Vec::new(), (Vec::new(), 0), None);
         }
     }
 
-    /// Queues a frame whose payload is a copy. `tell` names the log to notify once it is sent.
-    pub(super) fn send_bytes(&self, head: Vec<u8>, payload: Vec<u8>, tell: Teller) {
-        if self.takes_more() {
-            self.enqueue(head, payload, (Vec::new(), 0), Some(tell));
+    /// Queues a frame whose payload is a copy. `recipient` names the log to notify once it is sent.
+    pub(super) fn send_bytes(&self, head: Vec<u8>, payload: Vec<u8>, recipient: Recipient) {
+        if self.accepts_frames() {
+            self.enqueue(head, payload, (Vec::new(), 0), Some(recipient));
         }
     }
 
@@ -208,27 +208,27 @@ impl Connection {
         self.send_body(body, correlation, log);
     }
 
-    /// Queues a frame whose payload is in buffers, and holds them until it is sent. `tell` names
-    /// the log to notify then.
+    /// Queues a frame whose payload is in buffers, and holds them until it is sent. `recipient`
+    /// names the log to notify then.
     pub(super) fn send_parts(
         &self,
         head: Vec<u8>,
         parts: Vec<Part>,
-        tell: Option<Teller>,
+        recipient: Option<Recipient>,
         pool: &mut Pool,
     ) {
-        if !self.takes_more() {
+        if !self.accepts_frames() {
             return;
         }
         parts.iter().for_each(|part| pool.hold(part.buffer));
         let buffers = parts.chunk_by(|one, next| one.buffer == next.buffer);
         let buffer_bytes = buffers.map(|same| pool.bytes(same[0].buffer).len()).sum();
-        self.enqueue(head, Vec::new(), (parts, buffer_bytes), tell);
+        self.enqueue(head, Vec::new(), (parts, buffer_bytes), recipient);
     }
 
     /// Whether another frame may be queued. Reading from a client pauses while too many responses
     /// are queued. A peer that stops reading is disconnected.
-    fn takes_more(&self) -> bool {
+    fn accepts_frames(&self) -> bool {
         let is_peer = matches!(self.kind.get(), Kind::Peer { .. });
         if is_peer && !self.is_ending() && self.held_bytes.get() > limits::PEER_QUEUE_BYTES {
             let (peer, bytes) = (self.address, self.held_bytes.get());
@@ -243,7 +243,7 @@ impl Connection {
         head: Vec<u8>,
         copied: Vec<u8>,
         (parts, buffer_bytes): (Vec<Part>, usize),
-        tell: Option<Teller>,
+        recipient: Option<Recipient>,
     ) {
         let payload: usize = parts.iter().map(|part| part.len).sum();
         let own = head.len() + copied.len();
@@ -258,7 +258,7 @@ impl Connection {
             sent: 0,
             total,
             held,
-            tell,
+            recipient,
         });
         self.writable.notify();
     }
@@ -266,7 +266,7 @@ impl Connection {
     /// Closes the connection once all queued frames are sent, and at the latest at time `by`.
     pub(super) fn close_after_queue(&self, by: Time) {
         self.closing.set(true);
-        self.due_by.set(Some(by));
+        self.deadline.set(Some(by));
         self.writable.notify();
     }
 
@@ -280,7 +280,7 @@ impl Connection {
             let _ = tls.poll_flush(|pieces| self.socket.poll_write(&context, pieces));
         }
         self.socket.shut_down(Shutdown::Write);
-        self.due_by.set(Some(now.plus_us(LINGER_US)));
+        self.deadline.set(Some(now.plus_us(LINGER_US)));
     }
 
     /// Ends the connection now: both its tasks wake up to find it dead.
@@ -342,7 +342,7 @@ impl Connection {
     }
 
     /// Subtracts a sent or dropped frame from the counts of queued bytes.
-    fn count_off(&self, frame: &Frame) {
+    fn uncount(&self, frame: &Frame) {
         self.held_bytes.set(self.held_bytes.get() - frame.held);
         let all = &self.core_queued_bytes;
         all.set(all.get() - frame.head.len() - frame.copied.len());
@@ -351,18 +351,18 @@ impl Connection {
     /// Whether to stop reading until the remote end has read some responses. True if this
     /// connection's send queue is full. Also true if the queue is not empty while the core as a
     /// whole has too many bytes queued.
-    pub(super) fn must_take_answers(&self) -> bool {
+    pub(super) fn is_send_queue_full(&self) -> bool {
         let all = self.core_queued_bytes.get();
         self.held_bytes.get() >= limits::CONNECTION_ANSWER_BYTES
             || (self.has_queue() && all >= limits::CORE_ANSWER_BYTES)
     }
 
     /// Drops unsent frames. Returns the logs to notify, with payload sizes.
-    pub(super) fn drop_queue(&self, pool: &mut Pool) -> Vec<(Teller, usize)> {
+    pub(super) fn drop_queue(&self, pool: &mut Pool) -> Vec<(Recipient, usize)> {
         let frames = std::mem::take(&mut *self.queue.borrow_mut());
         let mut dropped = Vec::new();
         for frame in frames {
-            self.count_off(&frame);
+            self.uncount(&frame);
             dropped.extend(finish(&frame, pool));
         }
         dropped
@@ -370,13 +370,13 @@ impl Connection {
 }
 
 /// Releases a frame's buffers. Returns the log to notify and the payload size.
-fn finish(frame: &Frame, pool: &mut Pool) -> Option<(Teller, usize)> {
+fn finish(frame: &Frame, pool: &mut Pool) -> Option<(Recipient, usize)> {
     frame.parts.iter().for_each(|part| pool.unhold(part.buffer));
     let bytes = frame.total - frame.head.len();
     frame
-        .tell
+        .recipient
         .filter(|_| bytes > 0)
-        .map(|teller| (teller, bytes))
+        .map(|recipient| (recipient, bytes))
 }
 
 impl Frame {
@@ -451,14 +451,14 @@ fn gather(core: &Core, connection: &Connection, context: &Context<'_>) -> Poll<i
         }
     }
     let sent = connection.poll_write(context, &pieces);
-    core.usage.note_handed_over(connection, began);
+    core.usage.note_socket_write(connection, began);
     sent
 }
 
 /// Advances the queue by `count` sent bytes and releases the buffers of completed frames.
 fn advance(core: &Core, connection: &Connection, count: usize) {
     let mut left = count;
-    let mut told = Vec::new();
+    let mut completed = Vec::new();
     {
         let mut pool = core.pool.borrow_mut();
         let mut queue = connection.queue.borrow_mut();
@@ -468,16 +468,16 @@ fn advance(core: &Core, connection: &Connection, count: usize) {
             front.sent += step;
             left -= step;
             if front.sent == front.total {
-                connection.count_off(front);
-                told.extend(finish(front, &mut pool));
+                connection.uncount(front);
+                completed.extend(finish(front, &mut pool));
                 queue.pop_front();
             }
         }
     }
     connection.progress.notify();
-    core.memory_may_have_come_back();
-    for (teller, bytes) in told {
-        core.payload_left(connection.id, teller, bytes);
+    core.retry_allocations();
+    for (recipient, bytes) in completed {
+        core.payload_sent(connection.id, recipient, bytes);
     }
 }
 

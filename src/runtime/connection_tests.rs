@@ -31,7 +31,7 @@ fn all_standing<const N: usize>(kinds: [Kind; N], test: impl FnOnce([&Connection
     for connection in &open {
         connection.drop_queue(&mut pool);
         assert_eq!(connection.held_bytes.get(), 0);
-        assert!(!connection.must_take_answers());
+        assert!(!connection.is_send_queue_full());
     }
     pool.trim();
     pool.trim();
@@ -56,11 +56,11 @@ fn a_client_is_read_no_further_while_its_answers_keep_much() {
     standing(Kind::Client, |connection, pool| {
         let most = limits::CONNECTION_ANSWER_BYTES / BUFFER;
         for sent in 0..most {
-            assert!(!connection.must_take_answers(), "after {sent} answers");
+            assert!(!connection.is_send_queue_full(), "after {sent} answers");
             assert_eq!(connection.held_bytes.get(), sent * (BUFFER + 32));
             send_little(connection, pool, 1 + sent % 3);
         }
-        assert!(connection.must_take_answers());
+        assert!(connection.is_send_queue_full());
     });
 }
 

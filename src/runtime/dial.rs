@@ -3,15 +3,16 @@
 //! The core at a peer's base port reports how many cores the peer has. A core that does not own the
 //! requested log redirects to the owner's port. Neither the count nor the port is cached for the
 //! next connection. The backoff starts short, so nodes that start together connect quickly. If a
-//! host name has several addresses, they share one timeout. Read `names.rs` and `peer.rs` next.
+//! host name has several addresses, they share one timeout. Read `reactor/names.rs` and `peer.rs`
+//! next.
 
 use super::connection::{Connection, write_all};
 use super::driver::Core;
 use super::peer::{self, hello, no_log};
 use super::reader::{ReadError, Reader};
-use super::refusals::Met;
+use super::refusals::Stage;
 use super::server::tune;
-use super::trust::{self, Distrust};
+use super::trust::{self, HandshakeError};
 use super::{access, handshake};
 use crate::config::TlsMode;
 use crate::limits;
@@ -71,16 +72,16 @@ impl From<io::Error> for Refusal {
     }
 }
 
-impl From<Distrust> for Refusal {
-    fn from(why: Distrust) -> Refusal {
+impl From<HandshakeError> for Refusal {
+    fn from(why: HandshakeError) -> Refusal {
         match why {
-            Distrust::Ended(ReadError::Io(error)) => Refusal::Io(error),
-            Distrust::Ended(other) => Refusal::Io(io::Error::other(other.to_string())),
-            Distrust::There((Code::WrongCore, [port @ 1..=65_535, _])) => {
+            HandshakeError::Ended(ReadError::Io(error)) => Refusal::Io(error),
+            HandshakeError::Ended(other) => Refusal::Io(io::Error::other(other.to_string())),
+            HandshakeError::There((Code::WrongCore, [port @ 1..=65_535, _])) => {
                 Refusal::Port(port as u16)
             }
-            Distrust::There(why) => Refusal::There(why),
-            Distrust::Here(why) => Refusal::Here(why),
+            HandshakeError::There(why) => Refusal::There(why),
+            HandshakeError::Here(why) => Refusal::Here(why),
         }
     }
 }
@@ -157,7 +158,7 @@ pub(super) async fn control(
         match dial(&core, node, None, Channel::Control, log, port).await {
             Ok(dialed) => {
                 backoff = FIRST_BACKOFF.min(longest);
-                core.refusals.over(Met::Dialing, node, None);
+                core.refusals.clear(Stage::Dialing, node, None);
                 let cores = dialed.cores.max(1);
                 // Start a task for each further peer core that may own logs of this core. The shard
                 // count caps the number of such cores, whatever the peer reports.
@@ -235,7 +236,7 @@ async fn dial(
             }
             Err(said @ (Refusal::There(_) | Refusal::Here(_))) => refusal = said,
             reached => {
-                names::worked(&name, address.ip());
+                names::note_reached(&name, address.ip());
                 return reached;
             }
         }
@@ -247,7 +248,7 @@ async fn dial(
 fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
     let name = core.node.address(node)?;
     let may_be_down = match base_port(core, node) == Some(port) {
-        true => names::ever_worked(&name) || core.node.started.elapsed() < FIRST_START,
+        true => names::was_reached(&name) || core.node.started.elapsed() < FIRST_START,
         false => !core.is_connected_to(node),
     };
     (!may_be_down).then_some((Code::PortUnreachable, [u64::from(port), 0]))
@@ -268,9 +269,9 @@ async fn dial_address(
             cores,
         }),
         Err(why) => {
-            if let Distrust::Here((code, details)) = why {
+            if let HandshakeError::Here((code, details)) = why {
                 connection.refuse(code, details, 0, log);
-                connection.close_after_queue(core.close_by());
+                connection.close_after_queue(core.close_deadline());
             }
             super::server::end(core, &connection, &mut reader, Ok(())).await;
             Err(why.into())
@@ -333,7 +334,7 @@ async fn greet(
     reader: &mut Reader,
     name: &str,
     (hello, log): (Hello, LogId),
-) -> Result<usize, Distrust> {
+) -> Result<usize, HandshakeError> {
     let security = &core.node.security;
     security.check_node(connection.session(), Some(name))?;
     connection.send_body(hello.clone(), 0, log);
@@ -345,16 +346,16 @@ async fn greet(
     };
     if ok.protocol != PROTOCOL {
         let versions = [u64::from(PROTOCOL), u64::from(ok.protocol)];
-        return Err(Distrust::Here((Code::WrongVersion, versions)));
+        return Err(HandshakeError::Here((Code::WrongVersion, versions)));
     }
     if ok.node != node && node.0 != 0 {
         let nodes = [u64::from(ok.node.0), u64::from(node.0)];
-        return Err(Distrust::Here((Code::WrongNode, nodes)));
+        return Err(HandshakeError::Here((Code::WrongNode, nodes)));
     }
     let said = Capabilities::from_bits(ok.capabilities);
     let members = &core.node.members;
     if channel != Channel::Star {
-        members.check(node, said).map_err(Distrust::Here)?;
+        members.check(node, said).map_err(HandshakeError::Here)?;
     }
     if security.secrets().is_some() {
         connection.send_body(Trusted {}, 0, log);
@@ -366,22 +367,22 @@ async fn greet(
 fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
     match refusal {
         Refusal::Io(error) => {
-            core.refusals.over(Met::Dialing, node, None);
+            core.refusals.clear(Stage::Dialing, node, None);
             tracing::debug!(%node, %error, "no control connection");
         }
-        Refusal::Port(port) if core.may_complain() => {
+        Refusal::Port(port) if core.may_log_remote_error() => {
             tracing::warn!(%node, port, "too many redirects between cores");
         }
         Refusal::Port(_) => {}
         Refusal::There(why) | Refusal::Here(why) => {
-            core.tell_refused(node, *why);
+            core.notify_refused(node, *why);
             let (code, details) = *why;
             let said = match (refusal, code) {
                 (_, Code::NameUnknown | Code::PortUnreachable) => "the peer cannot be reached",
                 (Refusal::Here(_), _) => "peer refused",
                 _ => "the peer refuses this node",
             };
-            if core.is_refusal_news(Met::Dialing, node, None, code) {
+            if core.should_log_refusal(Stage::Dialing, node, None, code) {
                 let address = core.node.address(node);
                 tracing::warn!(%node, address, "{said}: {}", code.explain(details));
             }

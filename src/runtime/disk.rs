@@ -1,15 +1,15 @@
 //! Carries out the disk operations of one core's logs and reports their results.
 //!
-//! Writes, reads and syncs go to io_uring (`ring.rs`). Opening, renaming and freeing go to blocking
-//! threads (`files.rs`). An operation holds its file and buffer until it completes. A file with a
-//! hard link is copied before it is written (`hard_links.rs`). Only reads are retried, to get around
-//! bad sectors (`unreadable.rs`).
+//! Writes, reads and syncs go to io_uring (`reactor/ring.rs`). Opening, renaming and freeing go to
+//! blocking threads (`datadir/files.rs`). An operation holds its file and buffer until it
+//! completes. A file with a hard link is copied before it is written (`datadir/hard_links.rs`).
+//! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`).
 
 use crate::buffers::Buffers;
 use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
-use crate::datadir::hard_links::{Change, Line, OwnWrite, is_linked};
+use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
 use crate::datadir::spares::Spares;
-use crate::datadir::unreadable::{Around, is_unreadable};
+use crate::datadir::unreadable::{ReadRetry, is_unreadable};
 use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::SharedRing;
 use crate::reactor::local::Signal;
@@ -44,7 +44,7 @@ pub(super) struct Request {
     log_dir: LogDirectory,
     job: Job,
     /// What to write to the file that the job opens.
-    write: Option<OwnWrite>,
+    write: Option<OwnedWrite>,
     spares: Arc<Spares>,
 }
 
@@ -128,7 +128,7 @@ struct Log {
     files: BTreeMap<FileId, OpenFile>,
     /// Queued changes for each file that has a hard link. The queue stays until it is empty, even
     /// after the file was replaced with a copy.
-    lines: BTreeMap<FileId, Line>,
+    change_queues: BTreeMap<FileId, ChangeQueue>,
     /// The file being renamed.
     naming: Option<FileId>,
 }
@@ -150,14 +150,14 @@ struct Operation {
     write_began: Option<Instant>,
     transfer: Transfer,
     /// Retry state of a read that hit unreadable pages.
-    around: Option<Box<Around>>,
+    retry: Option<Box<ReadRetry>>,
     /// Keeps the file open until the operation completes.
     open: OpenFile,
 }
 
 impl Operation {
     /// Handles a completion. Returns the next read if this read hit unreadable pages.
-    fn read_around(&mut self, count: i32) -> Option<Transfer> {
+    fn retry_read(&mut self, count: i32) -> Option<Transfer> {
         let Transfer::Read {
             fd,
             to,
@@ -167,25 +167,25 @@ impl Operation {
         else {
             return None;
         };
-        match &mut self.around {
-            Some(around) => around.ended(count),
+        match &mut self.retry {
+            Some(retry) => retry.ended(count),
             None => {
                 let is_whole = count == 0 || count as u32 == len;
                 if is_whole || (count < 0 && !is_unreadable(-count)) {
                     return None;
                 }
                 let file_len = self.open.file.metadata().map_or(0, |found| found.len());
-                let around = if count < 0 {
-                    Around::new(position, len as usize, file_len, -count)
+                let retry = if count < 0 {
+                    ReadRetry::new(position, len as usize, file_len, -count)
                 } else if position + (count as u64) < file_len {
-                    Around::after_short(position, len as usize, count as usize)
+                    ReadRetry::after_short(position, len as usize, count as usize)
                 } else {
                     return None;
                 };
-                self.around = Some(Box::new(around));
+                self.retry = Some(Box::new(retry));
             }
         }
-        let span = self.around.as_ref()?.next()?;
+        let span = self.retry.as_ref()?.next()?;
         Some(Transfer::Read {
             fd,
             to: to.wrapping_add(span.start),
@@ -195,13 +195,13 @@ impl Operation {
     }
 
     /// Fills in the unreadable pages. Returns the result of the whole read.
-    fn fill(&self, around: &Around) -> i32 {
+    fn fill(&self, retry: &ReadRetry) -> i32 {
         let Transfer::Read { to, len, .. } = self.transfer else {
-            unreachable!("only reads go around anything");
+            unreachable!("only reads are retried");
         };
         // SAFETY: the buffer is held until after this, and the kernel is done with it.
         let bytes = unsafe { std::slice::from_raw_parts_mut(to, len as usize) };
-        around.finish(bytes)
+        retry.finish(bytes)
     }
 }
 
@@ -228,7 +228,7 @@ impl Disk {
             log_dir,
             writes: Buckets::default(),
             files: BTreeMap::from([(CHECKPOINT_FILE, open)]),
-            lines: BTreeMap::new(),
+            change_queues: BTreeMap::new(),
             naming: None,
         });
     }
@@ -246,12 +246,12 @@ impl Disk {
     pub(super) fn start(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
         let ticket = operation.ticket();
         match operation {
-            DiskOp::Open { file, name, .. } => self.ask(log, ticket, file, Job::Open(name)),
-            DiskOp::Provide { file, .. } => self.ask(log, ticket, file, Job::Provide),
+            DiskOp::Open { file, name, .. } => self.queue_job(log, ticket, file, Job::Open(name)),
+            DiskOp::Provide { file, .. } => self.queue_job(log, ticket, file, Job::Provide),
             DiskOp::Name { file, base, .. } => self.change(log, ticket, file, Change::Name(base)),
             DiskOp::Free { file, .. } => self.change(log, ticket, file, Change::Free),
             DiskOp::SyncDirectory { .. } => {
-                self.ask(log, ticket, CHECKPOINT_FILE, Job::SyncDirectory);
+                self.queue_job(log, ticket, CHECKPOINT_FILE, Job::SyncDirectory);
             }
             DiskOp::Write {
                 file,
@@ -262,10 +262,10 @@ impl Disk {
                 ..
             } => {
                 let open = self.open_file(log, file);
-                if self.logs[log].lines.contains_key(&file) || is_linked(&open.file) {
+                if self.logs[log].change_queues.contains_key(&file) || is_linked(&open.file) {
                     let bytes = &pool.bytes(buffer)[start..start + len];
-                    let write = OwnWrite::new(bytes, position);
-                    self.logs[log].lines.entry(file).or_default();
+                    let write = OwnedWrite::new(bytes, position);
+                    self.logs[log].change_queues.entry(file).or_default();
                     return self.change(log, ticket, file, Change::Write(write));
                 }
                 pool.hold(buffer);
@@ -312,56 +312,56 @@ impl Disk {
 
     /// Starts a change to a file, or queues it if the file has a queue.
     fn change(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
-        if let Some(line) = self.logs[log].lines.get_mut(&file) {
-            line.waiting.push_back((ticket, change));
-            self.go_on(log, file);
+        if let Some(queue) = self.logs[log].change_queues.get_mut(&file) {
+            queue.waiting.push_back((ticket, change));
+            self.start_next_change(log, file);
         } else {
             self.begin(log, ticket, file, change);
         }
     }
 
     /// Starts a file's next queued change once no other change is in flight.
-    fn go_on(&mut self, log: usize, file: FileId) {
+    fn start_next_change(&mut self, log: usize, file: FileId) {
         let writes = |operation: &Operation| {
             (operation.log, operation.file) == (log, file) && operation.write_began.is_some()
         };
         let is_written = self.operations.iter().flatten().any(writes);
-        let of = &mut self.logs[log];
-        let Some(line) = of.lines.get_mut(&file) else {
+        let state = &mut self.logs[log];
+        let Some(queue) = state.change_queues.get_mut(&file) else {
             return;
         };
-        if line.is_busy || is_written || of.naming == Some(file) {
+        if queue.is_busy || is_written || state.naming == Some(file) {
             return;
         }
-        if let Some((ticket, change)) = line.waiting.pop_front() {
-            line.is_busy = true;
+        if let Some((ticket, change)) = queue.waiting.pop_front() {
+            queue.is_busy = true;
             self.begin(log, ticket, file, change);
-        } else if !line.is_unsure {
-            of.lines.remove(&file);
+        } else if !queue.may_be_stale {
+            state.change_queues.remove(&file);
         }
     }
 
     fn begin(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
-        let of = &mut self.logs[log];
+        let state = &mut self.logs[log];
         match change {
             Change::Write(write) => {
-                let open = of.files.get(&file).expect("the file is open");
+                let open = state.files.get(&file).expect("the file is open");
                 let job = Job::Separate(open.name);
                 self.request(log, ticket, file, job, Some(write));
             }
             Change::Name(base) => {
-                of.naming = Some(file);
-                self.ask(log, ticket, file, Job::Name(base));
+                state.naming = Some(file);
+                self.queue_job(log, ticket, file, Job::Name(base));
             }
             Change::Free => {
                 // Operations that still use it keep it open.
-                let open = of.files.remove(&file).expect("the file is open");
-                self.ask(log, ticket, file, Job::Free(open.name));
+                let open = state.files.remove(&file).expect("the file is open");
+                self.queue_job(log, ticket, file, Job::Free(open.name));
             }
         }
     }
 
-    fn ask(&mut self, log: usize, ticket: Ticket, file: FileId, job: Job) {
+    fn queue_job(&mut self, log: usize, ticket: Ticket, file: FileId, job: Job) {
         self.request(log, ticket, file, job, None);
     }
 
@@ -371,7 +371,7 @@ impl Disk {
         ticket: Ticket,
         file: FileId,
         job: Job,
-        write: Option<OwnWrite>,
+        write: Option<OwnedWrite>,
     ) {
         let request = Request {
             log,
@@ -406,7 +406,7 @@ impl Disk {
             buffer,
             write_began: write.then(Instant::now),
             transfer,
-            around: None,
+            retry: None,
             open,
         });
         let name = self.unused.pop().unwrap_or(self.operations.len());
@@ -423,16 +423,16 @@ impl Disk {
         let (name, mut count) = self.ring.borrow_mut().transferred()?;
         let slot = &mut self.operations[name as usize];
         let under_way = slot.as_mut().expect("an operation ends once");
-        if let Some(next) = under_way.read_around(count) {
+        if let Some(next) = under_way.retry_read(count) {
             self.ring.borrow_mut().transfer(next, name);
             return self.completed(pool);
         }
         let operation = slot.take().expect("just seen");
         self.unused.push(name as usize);
-        if let Some(around) = &operation.around {
-            count = operation.fill(around);
+        if let Some(retry) = &operation.retry {
+            count = operation.fill(retry);
             let path = self.logs[operation.log].log_dir.path(operation.open.name);
-            let (path, pages) = (path.display(), around.lost());
+            let (path, pages) = (path.display(), retry.lost());
             match count {
                 0.. if pages == 0 => {}
                 0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it \
@@ -450,8 +450,8 @@ impl Disk {
             let took_us = began.elapsed().as_micros() as u64;
             let log = &mut self.logs[operation.log];
             log.writes.record(took_us);
-            if !log.lines.is_empty() {
-                self.go_on(operation.log, operation.file);
+            if !log.change_queues.is_empty() {
+                self.start_next_change(operation.log, operation.file);
             }
         }
         let result = match count {
@@ -471,24 +471,24 @@ impl Disk {
         let (log, file) = (outcome.log, outcome.file);
         let is_copied = outcome.opened.is_ok();
         let result = outcome.opened.and_then(|opened| {
-            self.logs[log].take_in(file, outcome.job, opened, outcome.settled);
+            self.logs[log].apply(file, outcome.job, opened, outcome.settled);
             outcome.written
         });
-        let of = &mut self.logs[log];
+        let state = &mut self.logs[log];
         if let Some(began) = outcome.write_began {
-            of.writes.record(began.elapsed().as_micros() as u64);
+            state.writes.record(began.elapsed().as_micros() as u64);
         }
         if matches!(outcome.job, Job::Name(_)) {
-            of.naming = None;
+            state.naming = None;
         }
-        if let Some(line) = of.lines.get_mut(&file) {
-            line.is_busy = false;
+        if let Some(queue) = state.change_queues.get_mut(&file) {
+            queue.is_busy = false;
             match outcome.job {
-                Job::Separate(_) => line.is_unsure = !is_copied,
-                Job::Free(_) => line.is_unsure = false,
+                Job::Separate(_) => queue.may_be_stale = !is_copied,
+                Job::Free(_) => queue.may_be_stale = false,
                 _ => {}
             }
-            self.go_on(log, file);
+            self.start_next_change(log, file);
         }
         Done {
             log,
@@ -500,7 +500,7 @@ impl Disk {
 
 impl Log {
     /// Updates the table of open files after a successful job.
-    fn take_in(&mut self, id: FileId, job: Job, opened: Option<File>, settled: u64) {
+    fn apply(&mut self, id: FileId, job: Job, opened: Option<File>, settled: u64) {
         let name = match job {
             Job::Open(name) | Job::Separate(name) => name,
             Job::Provide => FileName::Next,

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const SEGMENT: u64 = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Rig {
     disk: Disk,
@@ -62,7 +62,7 @@ impl Rig {
 
     /// The next operation that ends, by its ticket.
     fn ended(&mut self) -> (Ticket, DiskResult) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let request = self.disk.requests().queue.borrow_mut().pop_front();
             if let Some(request) = request {
@@ -246,7 +246,7 @@ fn a_file_with_a_hard_link_is_copied_before_it_is_written() {
     assert_eq!(ended, [Ok(4096), Ok(4096), Ok(0)]);
     // Later writes go through io_uring again.
     rig.write(FileId(1), 16_384, buffer, (0, 4096));
-    assert!(rig.disk.logs[0].lines.is_empty());
+    assert!(rig.disk.logs[0].change_queues.is_empty());
 
     let (result, bytes) = rig.read(FileId(1), 0, 24_576);
     assert_eq!(result, Ok(24_576));

@@ -6,14 +6,14 @@
 //! status and applies operators' requests. No `RefCell` is borrowed across an await. An append goes
 //! on to `shard.rs`.
 
-use super::connection::{Connection, Kind, Teller};
+use super::connection::{Connection, Kind, Recipient};
 use super::dial::Target;
 use super::disk::{Disk, Outcome};
+use super::duplicate_ids::DuplicateIds;
 use super::handoff::{self, Handoffs};
 use super::node::Node;
-use super::refusals::{Met, Refusals};
+use super::refusals::{Refusals, Stage};
 use super::resources;
-use super::twins::Twins;
 use super::usage::Usage;
 use crate::limits;
 use crate::reactor::blocking::Blocking;
@@ -46,7 +46,7 @@ use std::time::{Duration, Instant};
 const SHORTEST_WAIT: Duration = Duration::from_micros(50);
 
 /// Maximum log lines per second about errors of clients and peers.
-const COMPLAINTS: u32 = 5;
+const REMOTE_ERRORS_PER_S: u32 = 5;
 /// The high bits of a connection id hold its core's index, so ids are unique within a node.
 const HOME_SHIFT: u32 = 48;
 
@@ -74,15 +74,15 @@ pub(super) struct Core {
     /// Data connections that shards asked for.
     pub(super) dials: Dials,
     /// The second of the last log line about a remote error, and the line count in that second.
-    complaints: Cell<(u64, u32)>,
+    remote_errors: Cell<(u64, u32)>,
     /// Refusals between nodes that have already been logged.
     pub(super) refusals: Refusals,
     /// Detects two processes running with the same node id.
-    twins: Twins,
+    duplicate_ids: DuplicateIds,
     /// When refused clients were last logged, and how many have been refused since.
-    pub(super) full_told: Cell<(Time, u64)>,
+    pub(super) full_logged: Cell<(Time, u64)>,
     /// The same for failed `accept` calls.
-    pub(super) not_accepted_told: Cell<(Time, u64)>,
+    pub(super) not_accepted_logged: Cell<(Time, u64)>,
     /// Bytes queued outside pool buffers, summed over all connections.
     pub(super) queued_bytes: Rc<Cell<usize>>,
     /// Resource usage of each shard, in the order of `logs`.
@@ -135,11 +135,11 @@ impl Core {
             stopping: Cell::new(false),
             stopped: Signal::default(),
             dials: Dials::default(),
-            complaints: Cell::default(),
+            remote_errors: Cell::default(),
             refusals: Refusals::default(),
-            twins: Twins::default(),
-            full_told: Cell::new((Time(0), 0)),
-            not_accepted_told: Cell::new((Time(0), 0)),
+            duplicate_ids: DuplicateIds::default(),
+            full_logged: Cell::new((Time(0), 0)),
+            not_accepted_logged: Cell::new((Time(0), 0)),
             queued_bytes: Rc::default(),
             usage: Usage::new(logs.len()),
             logs,
@@ -252,8 +252,8 @@ impl Core {
     }
 
     /// Call this when code outside the shards may have released a buffer.
-    pub(super) fn memory_may_have_come_back(&self) {
-        if self.pool.borrow_mut().core_may_go_on() {
+    pub(super) fn retry_allocations(&self) {
+        if self.pool.borrow_mut().logs_may_retry() {
             for log in 0..self.logs.len() {
                 self.deliver(log, Event::Timer);
             }
@@ -261,7 +261,7 @@ impl Core {
     }
 
     /// Asks the logs to release cached buffers if an allocation has failed.
-    fn relieve(&self) {
+    fn release_cached_buffers(&self) {
         let bytes = self.pool.borrow_mut().take_shortage();
         if bytes > 0 {
             for log in 0..self.logs.len() {
@@ -271,7 +271,7 @@ impl Core {
     }
 
     /// A connection found no buffer.
-    pub(super) fn memory_is_short(&self) {
+    pub(super) fn request_memory(&self) {
         self.work.notify();
     }
 
@@ -286,7 +286,7 @@ impl Core {
     }
 
     /// The task that collects and carries out the shards' actions. It never ends.
-    pub(super) async fn collect_for_ever(self: Rc<Core>) {
+    pub(super) async fn run_actions(self: Rc<Core>) {
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         self.ring.borrow_mut().wake_on_transfers(waker);
         poll_fn(|context| {
@@ -305,9 +305,9 @@ impl Core {
     /// Processes disk completions, then executes the shards' actions.
     fn collect(&self) {
         self.take_completions();
-        self.relieve();
+        self.release_cached_buffers();
         loop {
-            self.memory_may_have_come_back();
+            self.retry_allocations();
             let mut idle = true;
             for log in 0..self.logs.len() {
                 idle &= !self.collect_from(log);
@@ -364,13 +364,13 @@ impl Core {
             Action::Close { connection, code } => {
                 if let Some(connection) = self.connection(connection) {
                     // The shard has dropped the connection and must get no more events from it.
-                    connection.known_to.borrow_mut().remove(&log);
+                    connection.attached_logs.borrow_mut().remove(&log);
                     connection.refuse(code, [0, 0], 0, self.logs[log]);
-                    connection.close_after_queue(self.close_by());
+                    connection.close_after_queue(self.close_deadline());
                 }
             }
             Action::Release(buffer) => self.pool.borrow_mut().release(buffer),
-            Action::Log(notice) => say(&notice),
+            Action::Log(notice) => log_notice(&notice),
             Action::Stopped => self.shards.borrow_mut()[log].stopped = true,
         }
     }
@@ -391,7 +391,7 @@ impl Core {
             let head = body.encode(0, self.logs[log], payload);
             let bytes = head.len() + payload;
             let pool = &mut self.pool.borrow_mut();
-            connection.send_parts(head, parts, Some(Teller::Log(log)), pool);
+            connection.send_parts(head, parts, Some(Recipient::Log(log)), pool);
             self.usage.note_sent(log, &connection, bytes, began);
         }
     }
@@ -405,8 +405,8 @@ impl Core {
             let payload = part.map_or(0, |part| part.len);
             let head = body.encode(request.correlation, self.logs[log], payload);
             let parts = part.into_iter().collect();
-            let tell = Some(Teller::Log(log));
-            connection.send_parts(head, parts, tell, &mut self.pool.borrow_mut());
+            let recipient = Some(Recipient::Log(log));
+            connection.send_parts(head, parts, recipient, &mut self.pool.borrow_mut());
         }
     }
 
@@ -426,10 +426,17 @@ impl Core {
     }
 
     /// Notifies a log that a payload of `bytes` has been written to a connection's socket.
-    pub(super) fn payload_left(&self, connection: ConnectionId, teller: Teller, bytes: usize) {
-        match teller {
-            Teller::Log(log) => self.deliver(log, Event::Sent { connection, bytes }),
-            Teller::Owner(owner, log) => handoff::owe(self, connection, (owner, log), bytes),
+    pub(super) fn payload_sent(
+        &self,
+        connection: ConnectionId,
+        recipient: Recipient,
+        bytes: usize,
+    ) {
+        match recipient {
+            Recipient::Log(log) => self.deliver(log, Event::Sent { connection, bytes }),
+            Recipient::Owner(owner, log) => {
+                handoff::report_sent(self, connection, (owner, log), bytes)
+            }
         }
     }
 
@@ -459,12 +466,13 @@ impl Core {
 
     /// Rate-limits log lines about remote errors to a few a second. Remote hosts can cause any
     /// number of errors, and the counters record them all.
-    pub(super) fn may_complain(&self) -> bool {
+    pub(super) fn may_log_remote_error(&self) -> bool {
         let second = self.clock.now().0 / 1_000_000;
-        let (last, lines) = self.complaints.get();
+        let (last, lines) = self.remote_errors.get();
         let lines = if last == second { lines + 1 } else { 1 };
-        self.complaints.set((second, lines.min(COMPLAINTS + 1)));
-        lines <= COMPLAINTS
+        self.remote_errors
+            .set((second, lines.min(REMOTE_ERRORS_PER_S + 1)));
+        lines <= REMOTE_ERRORS_PER_S
     }
 
     /// Publishes the status of this core and its shards.
@@ -517,7 +525,7 @@ impl Core {
                         (self.can_hand_over(index, to), Event::Promote { to })
                     }
                     Wish::CatchUp { bytes_per_s } => {
-                        let bytes_per_s = self.node.share_of_pace(bytes_per_s);
+                        let bytes_per_s = self.node.rate_limit_per_log(bytes_per_s);
                         (Some(true), Event::CatchUp { bytes_per_s })
                     }
                     Wish::Scrub { read } => {
@@ -540,17 +548,17 @@ impl Core {
     }
 
     /// Whether a refusal should be logged. `log` is set if it concerns a data connection.
-    pub(super) fn is_refusal_news(
+    pub(super) fn should_log_refusal(
         &self,
-        met: Met,
+        stage: Stage,
         node: NodeId,
         log: Option<LogId>,
         code: Code,
     ) -> bool {
         let known = self.node.config.cluster.address(node).is_some();
         let here = log.is_none_or(|log| self.local(log).is_some());
-        let news = !known || !here || self.refusals.is_news(met, node, log, code);
-        news && self.may_complain()
+        let is_new = !known || !here || self.refusals.record(stage, node, log, code);
+        is_new && self.may_log_remote_error()
     }
 
     /// Whether this core has an open connection with a node.
@@ -561,14 +569,14 @@ impl Core {
     }
 
     /// Tells the shards that the handshake with a peer was refused, by either side.
-    pub(super) fn tell_refused(&self, peer: NodeId, why: Refused) {
+    pub(super) fn notify_refused(&self, peer: NodeId, why: Refused) {
         for log in 0..self.logs().len() {
             self.deliver(log, Event::PeerRefused { peer, why });
         }
     }
 
     /// Checks a newly accepted data connection for signs of two processes with the same node id.
-    pub(super) fn watch_for_twins(&self, node: NodeId, log: LogId, newer: SocketAddr) {
+    pub(super) fn check_duplicate_id(&self, node: NodeId, log: LogId, newer: SocketAddr) {
         let Some(local) = self.local(log) else {
             return;
         };
@@ -583,14 +591,14 @@ impl Core {
         let older = {
             let connections = self.connections.borrow();
             let mut open = connections.values().filter(|one| !one.is_ending());
-            let older =
-                open.find(|one| is_same(one.kind.get()) && one.known_to.borrow().contains(&local));
+            let older = open
+                .find(|one| is_same(one.kind.get()) && one.attached_logs.borrow().contains(&local));
             older.map(|one| one.address)
         };
         let Some(older) = older else {
             return;
         };
-        if self.twins.note(node, log, self.clock.now()) && self.may_complain() {
+        if self.duplicate_ids.note(node, log, self.clock.now()) && self.may_log_remote_error() {
             let message = Message::TwoOfOneId;
             let (id, fix) = (message.name(), message.fix());
             tracing::error!(
@@ -605,20 +613,20 @@ impl Core {
     }
 
     /// The deadline for receiving a payload whose buffer was just taken.
-    pub(super) fn payload_by(&self) -> Time {
+    pub(super) fn payload_deadline(&self) -> Time {
         self.clock.now().plus_us(limits::PAYLOAD_MS * 1000)
     }
 
     /// When a connection that begins to close now must be closed.
-    pub(super) fn close_by(&self) -> Time {
+    pub(super) fn close_deadline(&self) -> Time {
         self.clock.now().plus_us(limits::HANDSHAKE_MS * 1000)
     }
 
     /// A connection takes no more frames: tells every shard that knows it.
     pub(super) fn connection_ends(&self, connection: &Connection) {
-        let known_to = std::mem::take(&mut *connection.known_to.borrow_mut());
+        let attached_logs = std::mem::take(&mut *connection.attached_logs.borrow_mut());
         let (id, kind) = (connection.id, connection.kind.get());
-        for log in known_to {
+        for log in attached_logs {
             let connection = id;
             let event = match kind {
                 Kind::Peer { .. } => Event::PeerDown { connection },
@@ -633,13 +641,13 @@ impl Core {
         connection.kill();
         self.connections.borrow_mut().remove(&connection.id);
         let dropped = connection.drop_queue(&mut self.pool.borrow_mut());
-        self.memory_may_have_come_back();
-        for (teller, bytes) in dropped {
+        self.retry_allocations();
+        for (recipient, bytes) in dropped {
             // Logs on other cores were already notified that the connection is gone.
-            if let Teller::Log(log) = teller
-                && connection.known_to.borrow().contains(&log)
+            if let Recipient::Log(log) = recipient
+                && connection.attached_logs.borrow().contains(&log)
             {
-                self.payload_left(connection.id, teller, bytes);
+                self.payload_sent(connection.id, recipient, bytes);
             }
         }
         self.connection_ends(connection);
@@ -658,7 +666,7 @@ impl Core {
     }
 
     /// The task that fires the shards' timers. It never ends.
-    pub(super) async fn keep_time(self: Rc<Core>) {
+    pub(super) async fn run_timers(self: Rc<Core>) {
         let mut timer = sleep(Duration::ZERO);
         let mut armed = None;
         loop {
@@ -692,7 +700,7 @@ impl Core {
 }
 
 /// Writes a line for operators.
-fn say(notice: &Notice) {
+fn log_notice(notice: &Notice) {
     let Notice { message, log, text } = notice;
     let id = message.name();
     match message.severity() {

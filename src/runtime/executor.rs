@@ -38,7 +38,7 @@ const RING_DEPTH: u32 = 256;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 /// How long a stopping node waits for its queued answers to be sent.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A log of this core before its shard exists.
 pub(super) struct Prepared {
@@ -85,9 +85,9 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
     let queued = || {
         let connections = core.connections.borrow();
         let mut connections = connections.values();
-        core.handoffs.are_busy() || connections.any(|c| c.has_words_to_say())
+        core.handoffs.are_busy() || connections.any(|c| c.has_pending_output())
     };
-    let until = core.clock.now().plus_us(LAST_WORDS.as_micros() as u64);
+    let until = core.clock.now().plus_us(FLUSH_TIMEOUT.as_micros() as u64);
     while queued() && core.clock.now() < until {
         sleep(Duration::from_millis(1)).await;
     }
@@ -142,7 +142,7 @@ fn shard_config(node: &Node, log: LogId) -> LogSettings {
     let link = LinkConfig {
         initial_credit: config.link.initial_credit,
         initial_credit_bytes: config.link.initial_credit_bytes,
-        catch_up_bytes_per_s: node.share_of_pace(config.link.catch_up_bytes_per_s),
+        catch_up_bytes_per_s: node.rate_limit_per_log(config.link.catch_up_bytes_per_s),
         rpc_timeout_us: config.link.rpc_timeout_ms * 1000,
         retry_backoff_us: config.link.retry_backoff_ms * 1000,
         election_timeout_us: config.cluster.election_timeout_ms * 1000,
@@ -192,8 +192,8 @@ fn started_at() -> u64 {
 }
 
 fn start_tasks(core: &Rc<Core>) {
-    spawn(core.clone().collect_for_ever());
-    spawn(core.clone().keep_time());
+    spawn(core.clone().run_actions());
+    spawn(core.clone().run_timers());
     for _ in 0..blocking::THREADS {
         spawn(carry_out_requests(core.clone()));
     }

@@ -1,20 +1,21 @@
 //! Passes a client's request to the core that owns its log, and the answer back.
 //!
-//! Each pair of cores has lanes (bounded queues, `lane.rs`) for requests and for answers. Payloads
-//! are copied, because a buffer never leaves its core. If a request lane is full, the connection
-//! stops reading. If an answer lane is full, answers queue at the owning core, which takes no
-//! requests while that queue is long. A core always accepts answers, so there is no deadlock.
+//! Each pair of cores has lanes (bounded queues, `reactor/lane.rs`) for requests and for answers.
+//! Payloads are copied, because a buffer never leaves its core. If a request lane is full, the
+//! connection stops reading. If an answer lane is full, answers queue at the owning core, which
+//! takes no requests while that queue is long. A core always accepts answers, so there is no
+//! deadlock.
 //!
 //! A connection's requests stay in order for each shard. The owning core learns of a disconnect
 //! only after the connection's last request.
 
-use super::connection::{Connection, Teller};
+use super::connection::{Connection, Recipient};
 use super::driver::Core;
 use crate::buffers::Buffers;
 use crate::limits;
 use crate::reactor::bell;
 use crate::reactor::lane::{Receiver, Sender, lane};
-use crate::reactor::local::{Line, Signal};
+use crate::reactor::local::{Signal, WaitQueue};
 use crate::reactor::tasks::{spawn, yield_if_needed};
 use crate::shard::{Event, Part, Request};
 use crate::types::{ConnectionId, LogId};
@@ -28,15 +29,15 @@ use std::task::Poll;
 
 /// What goes to the core that owns a log.
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum Message {
     /// A client request. An append carries its batch here; its event has no buffer yet.
     Event {
         log: LogId,
         event: Event,
         batch: Vec<u8>,
     },
-    /// Payloads of answers have left for the client's socket.
-    Left {
+    /// Payloads of answers were written to the client's socket.
+    Sent {
         connection: ConnectionId,
         log: LogId,
         bytes: usize,
@@ -60,8 +61,8 @@ pub(super) type Ends = Vec<Option<LaneEnds>>;
 /// The lanes between this core and another one.
 #[derive(Debug)]
 pub(super) struct LaneEnds {
-    asks_out: Sender<Ask>,
-    asks_in: Receiver<Ask>,
+    requests_out: Sender<Message>,
+    requests_in: Receiver<Message>,
     answers_out: Sender<Answer>,
     answers_in: Receiver<Answer>,
 }
@@ -73,19 +74,19 @@ pub(super) fn connect(cores: usize) -> Vec<Ends> {
         .collect();
     let others = |one| (one + 1..cores).map(move |other| (one, other));
     for (one, other) in (0..cores).flat_map(others) {
-        let (asks_out, others_asks_in) = lane();
-        let (others_asks_out, asks_in) = lane();
+        let (requests_out, others_requests_in) = lane();
+        let (others_requests_out, requests_in) = lane();
         let (answers_out, others_answers_in) = lane();
         let (others_answers_out, answers_in) = lane();
         ends[one][other] = Some(LaneEnds {
-            asks_out,
-            asks_in,
+            requests_out,
+            requests_in,
             answers_out,
             answers_in,
         });
         ends[other][one] = Some(LaneEnds {
-            asks_out: others_asks_out,
-            asks_in: others_asks_in,
+            requests_out: others_requests_out,
+            requests_in: others_requests_in,
             answers_out: others_answers_out,
             answers_in: others_answers_in,
         });
@@ -104,18 +105,18 @@ pub(super) struct Handoffs {
 struct Neighbour {
     lanes: LaneEnds,
     /// Connections that wait for room in the request lane.
-    room: Line,
+    room: WaitQueue,
     /// Wakes the task that receives requests.
-    asked: Signal,
+    request_ready: Signal,
     /// Wakes the task that sends responses.
     outgoing: Signal,
     /// Wakes the task that receives responses.
-    answered: Signal,
+    answer_ready: Signal,
     /// Answers that wait for room. Their buffers are held.
     outbox: RefCell<VecDeque<Waiting>>,
     /// Sent payload bytes not yet reported to the log's owner. Has at most one entry for each live
     /// connection and log.
-    owed: RefCell<BTreeMap<(ConnectionId, LogId), usize>>,
+    unreported: RefCell<BTreeMap<(ConnectionId, LogId), usize>>,
     /// For each connection of the other core, the local logs that know it.
     known: RefCell<BTreeMap<ConnectionId, BTreeSet<usize>>>,
 }
@@ -138,12 +139,12 @@ impl Handoffs {
     pub(super) fn new(ends: Ends) -> Handoffs {
         let neighbour = |lanes| Neighbour {
             lanes,
-            room: Line::default(),
-            asked: Signal::default(),
+            room: WaitQueue::default(),
+            request_ready: Signal::default(),
             outgoing: Signal::default(),
-            answered: Signal::default(),
+            answer_ready: Signal::default(),
             outbox: RefCell::default(),
-            owed: RefCell::default(),
+            unreported: RefCell::default(),
             known: RefCell::default(),
         };
         let neighbours = ends.into_iter().map(|lanes| lanes.map(neighbour));
@@ -166,21 +167,21 @@ impl Handoffs {
     pub(super) fn are_busy(&self) -> bool {
         self.neighbours().any(|(_, neighbour)| {
             let lanes = &neighbour.lanes;
-            let empty = lanes.asks_in.is_empty() && lanes.answers_in.is_empty();
+            let empty = lanes.requests_in.is_empty() && lanes.answers_in.is_empty();
             !empty || !neighbour.outbox.borrow().is_empty()
         })
     }
 }
 
 /// Handles a ring of the bell by waking the tasks that can proceed.
-fn hear(core: &Core) {
+fn on_bell(core: &Core) {
     for (index, neighbour) in core.handoffs.neighbours() {
-        pay(core, index, neighbour);
-        if !neighbour.lanes.asks_in.is_empty() {
-            neighbour.asked.notify();
+        flush_reports(core, index, neighbour);
+        if !neighbour.lanes.requests_in.is_empty() {
+            neighbour.request_ready.notify();
         }
         if !neighbour.lanes.answers_in.is_empty() {
-            neighbour.answered.notify();
+            neighbour.answer_ready.notify();
         }
         if !neighbour.outbox.borrow().is_empty() {
             neighbour.outgoing.notify();
@@ -192,13 +193,13 @@ fn hear(core: &Core) {
 /// Starts the tasks of this core's lanes.
 pub(super) fn start(core: &Rc<Core>) {
     for (index, _) in core.handoffs.neighbours() {
-        spawn(take_asks(core.clone(), index));
+        spawn(take_requests(core.clone(), index));
         spawn(send_answers(core.clone(), index));
         spawn(take_answers(core.clone(), index));
     }
     let core = core.clone();
     spawn(bell::listen(move || {
-        hear(&core);
+        on_bell(&core);
         None
     }));
 }
@@ -211,8 +212,8 @@ pub(super) async fn hand_over(
     (owner, log): (usize, LogId),
     event: Event,
 ) -> bool {
-    let bytes = size_of::<Ask>() + append_len(&event);
-    connection.asked_cores.borrow_mut().insert(owner);
+    let bytes = size_of::<Message>() + append_len(&event);
+    connection.handoff_cores.borrow_mut().insert(owner);
     let room = wait_for_room(core, owner, bytes, Some(connection)).await;
     let buffer = match &event {
         Event::Append { buffer, len, .. } => Some((*buffer, *len)),
@@ -221,13 +222,13 @@ pub(super) async fn hand_over(
     if room {
         let copy = |(buffer, len)| core.pool.borrow().bytes(buffer)[..len].to_vec();
         let batch = buffer.map(copy).unwrap_or_default();
-        let ask = Ask::Event { log, event, batch };
-        send_ask(core, owner, ask, bytes);
+        let message = Message::Event { log, event, batch };
+        send_request(core, owner, message, bytes);
         core.node.handoffs[core.index].fetch_add(1, Ordering::Relaxed);
     }
     if let Some((buffer, _)) = buffer {
         core.pool.borrow_mut().release(buffer);
-        core.memory_may_have_come_back();
+        core.retry_allocations();
     }
     room
 }
@@ -241,20 +242,29 @@ fn append_len(event: &Event) -> usize {
 
 /// Reports a connection's end to every core that received requests from it.
 pub(super) async fn leave(core: &Core, connection: &Connection) {
-    let owners = std::mem::take(&mut *connection.asked_cores.borrow_mut());
+    let owners = std::mem::take(&mut *connection.handoff_cores.borrow_mut());
     for owner in owners {
-        wait_for_room(core, owner, size_of::<Ask>(), None).await;
+        wait_for_room(core, owner, size_of::<Message>(), None).await;
         let neighbour = core.handoffs.with(owner);
-        let mut owed = neighbour.owed.borrow_mut();
-        owed.retain(|(id, _), _| *id != connection.id);
-        drop(owed);
+        let mut unreported = neighbour.unreported.borrow_mut();
+        unreported.retain(|(id, _), _| *id != connection.id);
+        drop(unreported);
         let connection = connection.id;
-        send_ask(core, owner, Ask::Gone { connection }, size_of::<Ask>());
+        send_request(
+            core,
+            owner,
+            Message::Gone { connection },
+            size_of::<Message>(),
+        );
     }
 }
 
-fn send_ask(core: &Core, owner: usize, ask: Ask, bytes: usize) {
-    core.handoffs.with(owner).lanes.asks_out.send(ask, bytes);
+fn send_request(core: &Core, owner: usize, message: Message, bytes: usize) {
+    core.handoffs
+        .with(owner)
+        .lanes
+        .requests_out
+        .send(message, bytes);
     core.node.bells[owner].ring();
 }
 
@@ -266,14 +276,14 @@ async fn wait_for_room(
     connection: Option<&Connection>,
 ) -> bool {
     let neighbour = core.handoffs.with(owner);
-    let (line, lane) = (&neighbour.room, &neighbour.lanes.asks_out);
+    let (queue, lane) = (&neighbour.room, &neighbour.lanes.requests_out);
     let mut ticket = None;
     poll_fn(|context| {
         if connection.is_some_and(Connection::is_dead) {
-            line.leave(&mut ticket);
+            queue.leave(&mut ticket);
             return Poll::Ready(false);
         }
-        if line.may_go(&mut ticket, context.waker(), || lane.has_room(bytes)) {
+        if queue.may_proceed(&mut ticket, context.waker(), || lane.has_room(bytes)) {
             return Poll::Ready(true);
         }
         if let Some(connection) = connection {
@@ -285,55 +295,62 @@ async fn wait_for_room(
 }
 
 /// Reports a sent payload to the log's owner once the lane has room.
-pub(super) fn owe(core: &Core, connection: ConnectionId, (owner, log): (usize, LogId), n: usize) {
+pub(super) fn report_sent(
+    core: &Core,
+    connection: ConnectionId,
+    (owner, log): (usize, LogId),
+    n: usize,
+) {
     let neighbour = core.handoffs.with(owner);
     *neighbour
-        .owed
+        .unreported
         .borrow_mut()
         .entry((connection, log))
         .or_default() += n;
-    pay(core, owner, neighbour);
+    flush_reports(core, owner, neighbour);
 }
 
-fn pay(core: &Core, owner: usize, neighbour: &Neighbour) {
-    let mut owed = neighbour.owed.borrow_mut();
-    while !owed.is_empty() && neighbour.lanes.asks_out.has_room(size_of::<Ask>()) {
-        let ((connection, log), bytes) = owed.pop_first().expect("it is not empty");
-        let left = Ask::Left {
+fn flush_reports(core: &Core, owner: usize, neighbour: &Neighbour) {
+    let mut unreported = neighbour.unreported.borrow_mut();
+    while !unreported.is_empty() && neighbour.lanes.requests_out.has_room(size_of::<Message>()) {
+        let ((connection, log), bytes) = unreported.pop_first().expect("it is not empty");
+        let sent = Message::Sent {
             connection,
             log,
             bytes,
         };
-        send_ask(core, owner, left, size_of::<Ask>());
+        send_request(core, owner, sent, size_of::<Message>());
     }
 }
 
 /// The task that takes requests of another core's clients: never ends.
-async fn take_asks(core: Rc<Core>, from: usize) {
+async fn take_requests(core: Rc<Core>, from: usize) {
     let neighbour = core.handoffs.with(from);
     loop {
-        let (ask, wanted) = poll_fn(|context| {
+        let (message, wanted) = poll_fn(|context| {
             let full = neighbour.outbox.borrow().len() >= limits::HANDOFF_ENTRIES;
-            let taken = (!full).then(|| neighbour.lanes.asks_in.take()).flatten();
+            let taken = (!full)
+                .then(|| neighbour.lanes.requests_in.take())
+                .flatten();
             if let Some(taken) = taken {
                 return Poll::Ready(taken);
             }
-            neighbour.asked.register(context.waker());
+            neighbour.request_ready.register(context.waker());
             Poll::Pending
         })
         .await;
         if wanted {
             core.node.bells[from].ring();
         }
-        take_in(&core, from, ask).await;
+        handle_request(&core, from, message).await;
         yield_if_needed().await;
     }
 }
 
-async fn take_in(core: &Core, from: usize, ask: Ask) {
+async fn handle_request(core: &Core, from: usize, message: Message) {
     let neighbour = core.handoffs.with(from);
-    match ask {
-        Ask::Event { log, event, batch } => {
+    match message {
+        Message::Event { log, event, batch } => {
             let local = core.local(log).expect("the sender looked up the owner");
             let event = with_buffer(core, event, batch).await;
             let connection = request_of(&event).connection;
@@ -342,7 +359,7 @@ async fn take_in(core: &Core, from: usize, ask: Ask) {
             drop(known);
             core.deliver(local, event);
         }
-        Ask::Left {
+        Message::Sent {
             connection,
             log,
             bytes,
@@ -350,7 +367,7 @@ async fn take_in(core: &Core, from: usize, ask: Ask) {
             let local = core.local(log).expect("the log has answered");
             core.deliver(local, Event::Sent { connection, bytes });
         }
-        Ask::Gone { connection } => {
+        Message::Gone { connection } => {
             let known = neighbour.known.borrow_mut().remove(&connection);
             for local in known.into_iter().flatten() {
                 core.deliver(local, Event::ClientGone { connection });
@@ -442,8 +459,8 @@ async fn send_answers(core: Rc<Core>, to: usize) {
         };
         neighbour.lanes.answers_out.send(answer, bytes);
         core.node.bells[to].ring();
-        core.memory_may_have_come_back();
-        neighbour.asked.notify();
+        core.retry_allocations();
+        neighbour.request_ready.notify();
         yield_if_needed().await;
     }
 }
@@ -456,7 +473,7 @@ async fn take_answers(core: Rc<Core>, from: usize) {
             if let Some(taken) = neighbour.lanes.answers_in.take() {
                 return Poll::Ready(taken);
             }
-            neighbour.answered.register(context.waker());
+            neighbour.answer_ready.register(context.waker());
             Poll::Pending
         })
         .await;
@@ -471,7 +488,7 @@ async fn take_answers(core: Rc<Core>, from: usize) {
         } = answer;
         if let Some(connection) = core.answered(request) {
             let head = body.encode(request.correlation, log, payload.len());
-            connection.send_bytes(head, payload, Teller::Owner(from, log));
+            connection.send_bytes(head, payload, Recipient::Owner(from, log));
         }
         yield_if_needed().await;
     }

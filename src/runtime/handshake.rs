@@ -31,7 +31,7 @@ pub(super) async fn accept(
     let Some(keys) = security.keys() else {
         // Any answer that is not TLS tells the other side.
         connection.refuse(Code::Unsupported, [0, 0], 0, LogId::default());
-        connection.close_after_queue(core.close_by());
+        connection.close_after_queue(core.close_deadline());
         return Ok(false);
     };
     let tls = ServerConnection::new(keys.accepting.clone()).map_err(io::Error::other)?;

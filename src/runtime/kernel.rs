@@ -43,7 +43,7 @@ fn new_boot_id() -> [u8; 16] {
 type Version = (u32, u32, u32);
 
 /// Warns if writes through io_uring may stall on this kernel.
-pub(super) fn warn_of_stalls() {
+pub(super) fn warn_if_writes_may_stall() {
     let names = rustix::system::uname();
     let release = names.release().to_string_lossy().into_owned();
     let build = names.version().to_string_lossy();

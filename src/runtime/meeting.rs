@@ -9,7 +9,7 @@ use super::driver::Core;
 use super::node::Node;
 use super::peer::no_log;
 use super::reader::{ReadError, Reader};
-use super::trust::{self, Distrust};
+use super::trust::{self, HandshakeError};
 use crate::datadir::identity;
 use crate::reactor::names;
 use crate::types::NodeId;
@@ -34,7 +34,7 @@ pub(super) async fn agree(
     reader: &mut Reader,
     (peer, can): (NodeId, Capabilities),
     dialed: bool,
-) -> Result<Agreed, Distrust> {
+) -> Result<Agreed, HandshakeError> {
     let members = &core.node.members;
     let nodes = core.node.config.cluster.members();
     let mut agreed = None;
@@ -47,14 +47,15 @@ pub(super) async fn agree(
                 return Err(Code::WrongDirection.into());
             };
             if said.replaces != 0 && standing.membership.is_none() {
-                found(core, Some((peer, &said))).await?;
+                create_first_list(core, Some((peer, &said))).await?;
                 if members.standing().membership.is_none() {
                     return Err(Code::DisksUnknown.into());
                 }
                 continue;
             }
-            let at_home = dialed || said.is_new == 0 || is_at_home(core, connection, peer).await;
-            match standing.meet(peer, &said, &nodes, at_home) {
+            let is_address_known =
+                dialed || said.is_new == 0 || is_from_known_address(core, connection, peer).await;
+            match standing.meet(peer, &said, &nodes, is_address_known) {
                 Outcome::Agree => {
                     members.note_disk(peer, said.disk);
                     agreed = Some(changes);
@@ -62,7 +63,9 @@ pub(super) async fn agree(
                 }
                 Outcome::Learn(list) => learn(core, list).await?,
                 Outcome::Again => {}
-                Outcome::Refuse(code, details) => return Err(Distrust::Here((code, details))),
+                Outcome::Refuse(code, details) => {
+                    return Err(HandshakeError::Here((code, details)));
+                }
             }
         }
         if agreed.is_none() {
@@ -73,12 +76,12 @@ pub(super) async fn agree(
 }
 
 /// Records durably that this node's disk is no longer blank.
-pub(super) async fn take_part(core: &Rc<Core>) -> io::Result<()> {
-    write(core, |node| node.members.take_part(&node.config)).await
+pub(super) async fn clear_new_mark(core: &Rc<Core>) -> io::Result<()> {
+    write(core, |node| node.members.clear_new_mark(&node.config)).await
 }
 
 /// Whether an accepted connection comes from the IP address that is on record for `peer`.
-async fn is_at_home(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> bool {
+async fn is_from_known_address(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> bool {
     let known = core.node.address(peer).unwrap_or_default();
     let found = names::addresses(&known).await.unwrap_or_default();
     let from = connection.address.ip();
@@ -87,7 +90,7 @@ async fn is_at_home(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> b
 
 /// Creates the first member list if this node has the lowest id and all other nodes are connected.
 /// `order` is set for `millrace replace`: the replaced node, and the frame that names its new disk.
-pub(super) async fn found(
+pub(super) async fn create_first_list(
     core: &Rc<Core>,
     order: Option<(NodeId, &Disks)>,
 ) -> Result<(), ReadError> {
@@ -97,7 +100,11 @@ pub(super) async fn found(
         disk: said.disk,
         address: said.address.clone(),
     });
-    if let Some(entries) = core.node.members.can_found(&core.node.config, replaced) {
+    if let Some(entries) = core
+        .node
+        .members
+        .first_member_list(&core.node.config, replaced)
+    {
         let found = write(core, move |node| {
             let list = Membership::found(identity::random()?, entries);
             node.members.learn(&node.config, &list)
@@ -107,9 +114,9 @@ pub(super) async fn found(
     Ok(())
 }
 
-async fn learn(core: &Rc<Core>, list: Membership) -> Result<(), Distrust> {
+async fn learn(core: &Rc<Core>, list: Membership) -> Result<(), HandshakeError> {
     let learned = write(core, move |node| node.members.learn(&node.config, &list)).await;
-    learned.map_err(Distrust::from)
+    learned.map_err(HandshakeError::from)
 }
 
 /// Writes to the disk on a blocking thread.
@@ -126,9 +133,9 @@ async fn write(
     })
 }
 
-impl From<io::Error> for Distrust {
-    fn from(error: io::Error) -> Distrust {
-        Distrust::Ended(ReadError::Io(error))
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> HandshakeError {
+        HandshakeError::Ended(ReadError::Io(error))
     }
 }
 

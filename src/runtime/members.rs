@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Marks that a node has announced its capabilities. No capability uses this bit.
-const HEARD: u64 = 1;
+const ANNOUNCED: u64 = 1;
 
 /// The other nodes.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Members {
     finalized: AtomicU64,
     /// Capabilities required of peers. Equals `finalized`, but is raised before the file is
     /// written.
-    demanded: AtomicU64,
+    required: AtomicU64,
     /// The contents of `members.toml`. This lock is held only briefly.
     standing: Mutex<Arc<Standing>>,
     /// Held while that file is written.
@@ -42,7 +42,7 @@ pub(super) struct Members {
 
 #[derive(Debug, Default)]
 struct Member {
-    said: AtomicU64,
+    announced: AtomicU64,
     /// The disk number that the node reported, or 0 if it has reported none.
     disk: AtomicU64,
     connections: AtomicUsize,
@@ -53,7 +53,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Logs how the member list has changed.
-fn tell(here: NodeId, before: &Membership, after: &Membership) {
+fn log_changes(here: NodeId, before: &Membership, after: &Membership) {
     if before.is_none() {
         let cluster = format!("{:016x}", after.cluster);
         tracing::info!(cluster, "all nodes know one another's disks from now on");
@@ -99,8 +99,8 @@ impl Drop for Connected<'_> {
 
 impl Member {
     fn capabilities(&self) -> Option<Capabilities> {
-        let said = self.said.load(Ordering::SeqCst);
-        (said & HEARD != 0).then(|| Capabilities::from_bits(said))
+        let said = self.announced.load(Ordering::SeqCst);
+        (said & ANNOUNCED != 0).then(|| Capabilities::from_bits(said))
     }
 }
 
@@ -112,7 +112,7 @@ impl Members {
         Members {
             others: others.map(|node| (node, Member::default())).collect(),
             finalized: AtomicU64::new(finalized.bits()),
-            demanded: AtomicU64::new(finalized.bits()),
+            required: AtomicU64::new(finalized.bits()),
             standing: Mutex::new(Arc::new(standing)),
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
@@ -127,12 +127,12 @@ impl Members {
     /// A node's address: from the latest `millrace replace`, else from the configuration.
     pub(super) fn address(&self, config: &Config, node: NodeId) -> String {
         let standing = self.standing();
-        let told = standing
+        let recorded = standing
             .membership
             .of(node)
             .map(|entry| entry.address.as_str());
-        let told = told.filter(|address| !address.is_empty());
-        let address = told.or_else(|| config.cluster.address(node));
+        let recorded = recorded.filter(|address| !address.is_empty());
+        let address = recorded.or_else(|| config.cluster.address(node));
         address.unwrap_or_default().to_owned()
     }
 
@@ -184,12 +184,12 @@ impl Members {
                     membership,
                     ..standing.clone()
                 })
-                .inspect(|after| tell(node, known, &after.membership))
+                .inspect(|after| log_changes(node, known, &after.membership))
         })
     }
 
     /// Clears the disk's `is_new` mark, because the node is about to replicate. Writes to the disk.
-    pub(super) fn take_part(&self, config: &Config) -> io::Result<()> {
+    pub(super) fn clear_new_mark(&self, config: &Config) -> io::Result<()> {
         self.change(config, |standing| {
             standing.is_new.then(|| Standing {
                 is_new: false,
@@ -200,7 +200,11 @@ impl Members {
 
     /// The first member list. `None` unless this node has the lowest id, has no list yet, and is
     /// connected to all other nodes. A replaced node need not be connected.
-    pub(super) fn can_found(&self, config: &Config, replaced: Option<Entry>) -> Option<Vec<Entry>> {
+    pub(super) fn first_member_list(
+        &self,
+        config: &Config,
+        replaced: Option<Entry>,
+    ) -> Option<Vec<Entry>> {
         let standing = self.standing();
         let is_first = self.others.keys().all(|other| *other > config.node.id);
         if !is_first || !standing.membership.is_none() || self.others.is_empty() {
@@ -232,17 +236,19 @@ impl Members {
         // Store before checking. `finalize` does the same, so if both run at once, at least one
         // sees the other's update.
         if let Some(member) = self.others.get(&node) {
-            member.said.store(said.bits() | HEARD, Ordering::SeqCst);
+            member
+                .announced
+                .store(said.bits() | ANNOUNCED, Ordering::SeqCst);
         }
-        let demanded = Capabilities::from_bits(self.demanded.load(Ordering::SeqCst));
-        match demanded.without(said).is_empty() {
+        let required = Capabilities::from_bits(self.required.load(Ordering::SeqCst));
+        match required.without(said).is_empty() {
             true => Ok(()),
-            false => Err((Code::LacksCapability, [demanded.bits(), said.bits()])),
+            false => Err((Code::LacksCapability, [required.bits(), said.bits()])),
         }
     }
 
     /// The capabilities that a node last announced. Empty if it has announced none.
-    pub(super) fn said(&self, node: NodeId) -> Capabilities {
+    pub(super) fn announced(&self, node: NodeId) -> Capabilities {
         let member = self.others.get(&node);
         member.and_then(Member::capabilities).unwrap_or_default()
     }
@@ -284,7 +290,7 @@ impl Members {
         if before == all {
             return Ok(format!("node {node} was finalized with {names} before"));
         }
-        self.demanded.store(all.bits(), Ordering::SeqCst);
+        self.required.store(all.bits(), Ordering::SeqCst);
         let written = self.all_have(all).and_then(|()| {
             let written = identity::finalize(config, all);
             written.map_err(|error| {
@@ -305,7 +311,7 @@ impl Members {
                 Ok(format!("node {node} is finalized with {names}"))
             }
             Err(why) => {
-                self.demanded.store(before.bits(), Ordering::SeqCst);
+                self.required.store(before.bits(), Ordering::SeqCst);
                 Err(format!("node {node} is not finalized: {why}"))
             }
         }

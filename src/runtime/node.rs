@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// One log's share of a node-wide rate limit. 0 means unlimited.
-    pub(super) fn share_of_pace(&self, bytes_per_s: u64) -> u64 {
+    pub(super) fn rate_limit_per_log(&self, bytes_per_s: u64) -> u64 {
         let logs = self.config.cluster.logs().count() as u64;
         bytes_per_s.div_ceil(logs.max(1))
     }

@@ -13,8 +13,8 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::meeting::{self, Agreed};
 use super::reader::{Incoming, ReadError, Reader};
-use super::refusals::Met;
-use super::trust::{self, Distrust};
+use super::refusals::Stage;
+use super::trust::{self, HandshakeError};
 use crate::limits;
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
@@ -49,12 +49,12 @@ pub(super) async fn serve_accepted(
     };
     let agreed = match met {
         Ok(agreed) => agreed,
-        Err(why) => return turn_away(core, connection, node, (log, about), why),
+        Err(why) => return refuse_accepted(core, connection, node, (log, about), why),
     };
-    connection.is_unheard.set(false);
-    core.refusals.over(Met::Accepting, hello.node, about);
+    connection.is_unidentified.set(false);
+    core.refusals.clear(Stage::Accepting, hello.node, about);
     if let Some(log) = about {
-        core.watch_for_twins(hello.node, log, connection.address);
+        core.check_duplicate_id(hello.node, log, connection.address);
     }
     let logs = match hello.channel {
         Channel::Data | Channel::Star => vec![core.local(log).expect("checked above")],
@@ -77,15 +77,17 @@ pub(super) async fn greet(
     reader: &mut Reader,
     hello: &Hello,
     log: LogId,
-) -> Result<(), Distrust> {
-    check(core, hello, log).map_err(Distrust::Here)?;
+) -> Result<(), HandshakeError> {
+    check(core, hello, log).map_err(HandshakeError::Here)?;
     access::check_node(core, connection, hello)?;
     trust::demand(core, connection, reader, (hello, log)).await?;
-    access::check_mirror(core, connection, hello.cluster).map_err(Distrust::Here)?;
+    access::check_mirror(core, connection, hello.cluster).map_err(HandshakeError::Here)?;
     let said = Capabilities::from_bits(hello.capabilities);
     let members = &core.node.members;
     if hello.channel != Channel::Star {
-        members.check(hello.node, said).map_err(Distrust::Here)?;
+        members
+            .check(hello.node, said)
+            .map_err(HandshakeError::Here)?;
     }
     let config = &core.node.config;
     let answer = HelloOk {
@@ -99,27 +101,27 @@ pub(super) async fn greet(
 }
 
 /// Refuses a dialing node. Reports the reason to that node, the shards and the operator.
-fn turn_away(
+fn refuse_accepted(
     core: &Core,
     connection: &Connection,
     node: NodeId,
     (log, about): (LogId, Option<LogId>),
-    why: Distrust,
+    why: HandshakeError,
 ) -> Result<(), ReadError> {
     let ((code, details), said) = match why {
-        Distrust::Ended(error) => return Err(error),
-        Distrust::Here(why) => {
+        HandshakeError::Ended(error) => return Err(error),
+        HandshakeError::Here(why) => {
             let refused = &core.node.counters.refused_peers;
             refused.fetch_add(1, Ordering::Relaxed);
             connection.refuse(why.0, why.1, 0, log);
-            connection.close_after_queue(core.close_by());
+            connection.close_after_queue(core.close_deadline());
             (why, "peer refused")
         }
-        Distrust::There(why) => (why, "the peer refuses this node"),
+        HandshakeError::There(why) => (why, "the peer refuses this node"),
     };
     if code != Code::WrongCore {
-        core.tell_refused(node, (code, details));
-        if core.is_refusal_news(Met::Accepting, node, about, code) {
+        core.notify_refused(node, (code, details));
+        if core.should_log_refusal(Stage::Accepting, node, about, code) {
             let address = connection.address;
             tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
         }
@@ -186,36 +188,36 @@ pub(super) async fn serve(
     (node, channel, dialed): (NodeId, Channel, bool),
     logs: Vec<usize>,
 ) -> Result<(), ReadError> {
-    let can = core.node.members.said(node);
+    let can = core.node.members.announced(node);
     match meeting::agree(core, connection, reader, (node, can), dialed).await {
         Ok(agreed) => {
-            core.refusals.over(Met::Open, node, None);
+            core.refusals.clear(Stage::Open, node, None);
             let link = (node, channel, dialed);
             take_frames(core, connection, reader, link, (logs, agreed)).await
         }
-        Err(why) => keep_away(core, connection, (node, channel), &logs, why).await,
+        Err(why) => refuse_dialed(core, connection, (node, channel), &logs, why).await,
     }
 }
 
 /// Handles a disk id mismatch with a dialed node. Reports the reason to that node, the shards and
 /// the operator.
-async fn keep_away(
+async fn refuse_dialed(
     core: &Core,
     connection: &Connection,
     (node, channel): (NodeId, Channel),
     logs: &[usize],
-    why: Distrust,
+    why: HandshakeError,
 ) -> Result<(), ReadError> {
     let (ended, refused, said) = match why {
-        Distrust::Ended(error) => (Err(error), None, ""),
-        Distrust::Here(why) => (Ok(()), Some(why), "peer refused"),
-        Distrust::There(why) => (Ok(()), Some(why), "the peer refuses this node"),
+        HandshakeError::Ended(error) => (Err(error), None, ""),
+        HandshakeError::Here(why) => (Ok(()), Some(why), "peer refused"),
+        HandshakeError::There(why) => (Ok(()), Some(why), "the peer refuses this node"),
     };
     if let Some((code, details)) = refused {
         connection.refuse(code, details, 0, no_log(core));
-        connection.close_after_queue(core.close_by());
-        core.tell_refused(node, (code, details));
-        if core.is_refusal_news(Met::Open, node, None, code) {
+        connection.close_after_queue(core.close_deadline());
+        core.notify_refused(node, (code, details));
+        if core.should_log_refusal(Stage::Open, node, None, code) {
             let address = connection.address;
             tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
         }
@@ -243,7 +245,7 @@ async fn take_frames(
     (node, channel, dialed): (NodeId, Channel, bool),
     (logs, agreed): (Vec<usize>, Agreed),
 ) -> Result<(), ReadError> {
-    connection.due_by.set(None);
+    connection.deadline.set(None);
     connection.kind.set(Kind::Peer {
         node,
         channel,
@@ -251,7 +253,7 @@ async fn take_frames(
     });
     connection.agreed.set(agreed);
     let _connected = core.node.members.connected(node);
-    meeting::found(core, None).await?;
+    meeting::create_first_list(core, None).await?;
     for local in logs {
         introduce(core, connection, local);
     }
@@ -268,12 +270,12 @@ pub(super) async fn read_frames(
     let mut is_blank = connection.member().is_some() && core.node.members.standing().is_new;
     loop {
         yield_if_needed().await;
-        if !dialed && !reader.wait_while(Connection::must_take_answers).await {
+        if !dialed && !reader.wait_while(Connection::is_send_queue_full).await {
             return Ok(());
         }
         let incoming = reader.frame().await?;
         if is_blank && matches!(&incoming.body, Some(Ok(body)) if starts_history(body)) {
-            meeting::take_part(core).await?;
+            meeting::clear_new_mark(core).await?;
             is_blank = false;
         }
         if meeting::is_outdated(core, connection) {
@@ -295,13 +297,13 @@ fn introduce(core: &Core, connection: &Connection, local: usize) {
     else {
         return;
     };
-    if connection.known_to.borrow_mut().insert(local) {
+    if connection.attached_logs.borrow_mut().insert(local) {
         let event = Event::PeerUp {
             peer: node,
             connection: connection.id,
             channel,
             dialed,
-            capabilities: core.node.members.said(node),
+            capabilities: core.node.members.announced(node),
         };
         core.deliver(local, event);
     }
@@ -323,7 +325,7 @@ async fn handle(
                 .bad_frames
                 .fetch_add(1, Ordering::Relaxed);
             connection.refuse(Code::BadFrame, [0, 0], header.correlation, log);
-            connection.close_after_queue(core.close_by());
+            connection.close_after_queue(core.close_deadline());
             return Ok(false);
         }
         None => {
@@ -340,12 +342,12 @@ async fn handle(
         return Ok(true);
     }
     if !may_send(connection, &body) {
-        if core.may_complain() {
+        if core.may_log_remote_error() {
             let frame = body.name();
             tracing::warn!(frame, peer = %connection.address, "wrong direction");
         }
         connection.refuse(Code::WrongDirection, [0, 0], header.correlation, log);
-        connection.close_after_queue(core.close_by());
+        connection.close_after_queue(core.close_deadline());
         return Ok(false);
     }
     note_progress(core, connection, &body, log);
@@ -370,7 +372,7 @@ async fn handle(
         drop_payload(core, payload);
         return Ok(false);
     }
-    if !connection.known_to.borrow().contains(&local) {
+    if !connection.attached_logs.borrow().contains(&local) {
         // Not one of the logs that this connection carries.
         drop_payload(core, payload);
         connection.refuse(Code::UnknownLog, [0, 0], header.correlation, log);
@@ -406,7 +408,7 @@ fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
         return;
     };
     let code = Code::from_number(error.code).unwrap_or(Code::Unsupported);
-    if core.is_refusal_news(Met::Open, node, Some(log), code) {
+    if core.should_log_refusal(Stage::Open, node, Some(log), code) {
         let why = code.explain([error.detail, error.detail_two]);
         tracing::warn!(%log, %node, "the peer refuses: {why}");
     }
@@ -415,7 +417,7 @@ fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
 /// Clears a link's recorded error once blocks or acks arrive, so that the next error is logged.
 fn note_progress(core: &Core, connection: &Connection, body: &Body, log: LogId) {
     if let (Body::Replicate(_) | Body::ReplicateOk(_), Some(node)) = (body, connection.member()) {
-        core.refusals.over(Met::Open, node, Some(log));
+        core.refusals.clear(Stage::Open, node, Some(log));
     }
 }
 
@@ -448,17 +450,17 @@ async fn read_run(
             .bad_frames
             .fetch_add(1, Ordering::Relaxed);
         connection.refuse(Code::BadFrame, [room as u64, 0], 0, LogId::default());
-        connection.close_after_queue(core.close_by());
+        connection.close_after_queue(core.close_deadline());
         return Ok(None);
     }
     let Some(buffer) = reader.run_buffer(room).await else {
         return Ok(None);
     };
-    connection.due_by.set(Some(core.payload_by()));
+    connection.deadline.set(Some(core.payload_deadline()));
     match reader.read_run(buffer, count, payload, room).await {
         Ok(()) => {
             if !connection.is_ending() {
-                connection.due_by.set(None);
+                connection.deadline.set(None);
             }
             Ok(Some((buffer, room)))
         }

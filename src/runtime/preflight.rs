@@ -23,11 +23,11 @@ use std::time::{Duration, Instant};
 const MEMLOCK_LEAST: u64 = 512 << 10;
 
 /// Sizes in bytes of the queues and submission entries of an executor's rings: glommio's three,
-/// then the core's own (`ring.rs`).
+/// then the core's own (`reactor/ring.rs`).
 const RINGS: [(u64, u64); 4] = [(4672, 8192), (4672, 8192), (4672, 8192), (9280, 16_384)];
 
 /// How long to retry a port that is in use, before assuming that another process owns it.
-const PORT_PATIENCE: Duration = Duration::from_secs(2);
+const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that io_uring is permitted and supports the required operations.
 pub fn io_uring() -> Result<(), ConfigError> {
@@ -56,7 +56,7 @@ pub fn io_uring() -> Result<(), ConfigError> {
     Err(ConfigError::new("io_uring", error, rule, fix))
 }
 
-/// The io_uring operations that glommio and the core's ring (`ring.rs`) need.
+/// The io_uring operations that glommio and the core's ring (`reactor/ring.rs`) need.
 #[rustfmt::skip]
 const OPERATIONS: [(u8, &str); 23] = [
     (opcode::Nop::CODE, "NOP"),
@@ -415,7 +415,7 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
 /// Binds a socket to an address that no other process listens on. A killed process frees its port
 /// after a short delay, once the kernel has torn down its rings.
 pub fn bind(address: SocketAddr) -> Result<Socket, ConfigError> {
-    let until = Instant::now() + PORT_PATIENCE;
+    let until = Instant::now() + BIND_TIMEOUT;
     loop {
         match try_bind(address) {
             Err(error)

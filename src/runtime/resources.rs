@@ -30,7 +30,7 @@ pub(super) fn watch(directory: &Path) {
     STARTED.call_once(|| {
         let directory = directory.to_owned();
         let thread = std::thread::Builder::new().name("resources".to_owned());
-        if let Err(error) = thread.spawn(move || measure_for_ever(&directory)) {
+        if let Err(error) = thread.spawn(move || measure_periodically(&directory)) {
             tracing::warn!(%error, "free disk space and open files cannot be watched");
         }
     });
@@ -43,7 +43,7 @@ pub(super) fn last() -> Option<Resources> {
         .map(|(_, found)| found)
 }
 
-fn measure_for_ever(directory: &Path) {
+fn measure_periodically(directory: &Path) {
     let (mut disk, mut files) = (Warning::new(DISK_LOW), Warning::new(FILES_LOW));
     let mut is_told = false;
     loop {
@@ -63,11 +63,11 @@ fn measure_for_ever(directory: &Path) {
         if let Ok(found) = found {
             *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), found));
             if disk.is_due(found.disk_free_bytes, found.disk_bytes) {
-                warn_of_disk(directory, &found);
+                warn_low_disk(directory, &found);
             }
             let free = found.open_files_limit.saturating_sub(found.open_files);
             if files.is_due(free, found.open_files_limit) {
-                warn_of_files(&found);
+                warn_low_descriptors(&found);
             }
         }
         std::thread::sleep(EVERY);
@@ -80,7 +80,7 @@ fn is_gone(directory: &Path) -> bool {
     found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-fn warn_of_disk(directory: &Path, found: &Resources) {
+fn warn_low_disk(directory: &Path, found: &Resources) {
     let id = Message::DiskSpaceLow;
     let percent = found.disk_free_bytes * 100 / found.disk_bytes.max(1);
     tracing::warn!(
@@ -93,7 +93,7 @@ fn warn_of_disk(directory: &Path, found: &Resources) {
     );
 }
 
-fn warn_of_files(found: &Resources) {
+fn warn_low_descriptors(found: &Resources) {
     let id = Message::OpenFilesLow;
     tracing::warn!(
         id = id.name(),

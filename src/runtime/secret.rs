@@ -83,7 +83,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
 }
 
 /// Warns once if the cluster has no secret and other machines can connect.
-pub(super) fn warn_of_none(config: &Config, listens: &[SocketAddr]) {
+pub(super) fn warn_if_missing(config: &Config, listens: &[SocketAddr]) {
     let open = listens.iter().find(|address| !address.ip().is_loopback());
     let alone = config.cluster.nodes.len() == 1;
     let is_safe = alone || !config.cluster.secret_files.is_empty() || config.tls.proves_nodes();

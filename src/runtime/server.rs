@@ -30,10 +30,10 @@ use std::time::{Duration, Instant};
 const WATCH_EARLIEST: Duration = Duration::from_millis(90);
 const WATCH_LATEST: Duration = Duration::from_millis(110);
 /// Time between two lines about connections that are turned away, microseconds.
-const FULL_TOLD_US: u64 = 10_000_000;
+const REFUSAL_LOG_INTERVAL_US: u64 = 10_000_000;
 /// Interval and number of waits for a closing connection to free its slot.
-const WAIT_FOR_PLACE: Duration = Duration::from_millis(1);
-const WAITS_FOR_PLACE: usize = 100;
+const SLOT_WAIT: Duration = Duration::from_millis(1);
+const SLOT_WAITS_MAX: usize = 100;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 /// A connection ends if bytes stay unacknowledged this long: the remote machine is gone.
 /// `link.rpc_timeout_ms` applies instead if it is longer.
@@ -60,11 +60,11 @@ async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
     if core.stopping.get() {
         return;
     }
-    if !make_place(core).await {
+    if !make_room(core).await {
         return note_full(core);
     }
     let (connection, reader) = open(core, socket, address);
-    connection.is_unheard.set(true);
+    connection.is_unidentified.set(true);
     spawn(serve(core.clone(), connection, reader));
 }
 
@@ -72,45 +72,45 @@ async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
 /// connection that has not identified itself, or else a connection that was already refused. With
 /// that slot the node can at least send the new client an error. Evicted connections hold their
 /// slots briefly, so this function may wait.
-async fn make_place(core: &Core) -> bool {
+async fn make_room(core: &Core) -> bool {
     let most = core.node.connections.all;
     let open = || core.connections.borrow().len();
-    for _ in 0..WAITS_FOR_PLACE {
+    for _ in 0..SLOT_WAITS_MAX {
         if open() < most + limits::CORE_CONNECTIONS_ENDING {
             break;
         }
-        sleep(WAIT_FOR_PLACE).await;
+        sleep(SLOT_WAIT).await;
     }
     if open() < most {
         return true;
     }
-    let goes = {
+    let evicted = {
         let connections = core.connections.borrow();
         let mut alive = connections.values().filter(|one| !one.is_dead());
-        let silent = alive.find(|one| one.is_unheard.get()).cloned();
+        let silent = alive.find(|one| one.is_unidentified.get()).cloned();
         let mut alive = connections.values().filter(|one| !one.is_dead());
-        silent.or_else(|| alive.find(|one| one.has_said_why()).cloned())
+        silent.or_else(|| alive.find(|one| one.is_lingering()).cloned())
     };
-    let goes = goes.filter(|_| open() < most + limits::CORE_CONNECTIONS_ENDING);
-    goes.inspect(|connection| connection.kill()).is_some()
+    let evicted = evicted.filter(|_| open() < most + limits::CORE_CONNECTIONS_ENDING);
+    evicted.inspect(|connection| connection.kill()).is_some()
 }
 
 /// If a log line about refused connections is due, returns their count since the last line.
-fn turned_away(core: &Core, told: &Cell<(Time, u64)>) -> Option<u64> {
+fn count_refusal(core: &Core, logged: &Cell<(Time, u64)>) -> Option<u64> {
     core.node.counters.refused.fetch_add(1, Ordering::Relaxed);
-    let (at, since) = told.get();
+    let (at, since) = logged.get();
     let now = core.clock.now();
-    if at.0 > 0 && now.since_us(at) < FULL_TOLD_US {
-        told.set((at, since + 1));
+    if at.0 > 0 && now.since_us(at) < REFUSAL_LOG_INTERVAL_US {
+        logged.set((at, since + 1));
         return None;
     }
-    told.set((now, 0));
+    logged.set((now, 0));
     Some(since + 1)
 }
 
 /// Records that `accept` failed for lack of resources, usually descriptors.
 fn note_not_accepted(core: &Core, error: &str) {
-    let Some(refused) = turned_away(core, &core.not_accepted_told) else {
+    let Some(refused) = count_refusal(core, &core.not_accepted_logged) else {
         return;
     };
     let message = Message::NotAccepted;
@@ -127,7 +127,7 @@ fn note_not_accepted(core: &Core, error: &str) {
 
 /// Records a refused client. Periodically logs the count since the last log line.
 fn note_full(core: &Core) {
-    let Some(refused) = turned_away(core, &core.full_told) else {
+    let Some(refused) = count_refusal(core, &core.full_logged) else {
         return;
     };
     let message = Message::ConnectionsFull;
@@ -180,8 +180,8 @@ async fn first_frame(
     let Some(first) = access::admit_client(core, connection, reader, first).await? else {
         return Ok(());
     };
-    connection.is_unheard.set(false);
-    connection.due_by.set(None);
+    connection.is_unidentified.set(false);
+    connection.deadline.set(None);
     if core.connections.borrow().len() > core.node.connections.clients {
         note_full(core);
         let most = [core.node.connections.clients as u64, 0];
@@ -189,7 +189,7 @@ async fn first_frame(
         reader.skip(header.payload_len).await?;
         let code = Code::TooManyConnections;
         connection.refuse(code, most, header.correlation, header.log);
-        connection.close_after_queue(core.close_by());
+        connection.close_after_queue(core.close_deadline());
         return Ok(());
     }
     client::serve(core, connection, reader, first).await
@@ -211,7 +211,7 @@ pub(super) async fn end(
                     .counters
                     .bad_frames
                     .fetch_add(1, Ordering::Relaxed);
-                if core.may_complain() {
+                if core.may_log_remote_error() {
                     tracing::warn!(%peer, "{error}");
                 }
                 let detail = match why {
@@ -219,14 +219,14 @@ pub(super) async fn end(
                     crate::wire::frame::FrameError::Crc => 0,
                 };
                 connection.refuse(Code::BadFrame, [detail, 0], 0, LogId::default());
-                connection.close_after_queue(core.close_by());
+                connection.close_after_queue(core.close_deadline());
             }
             ReadError::Ended => {}
             ReadError::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         }
     }
-    let says_why = connection.is_ending() && !connection.is_dead();
-    if says_why {
+    let is_graceful = connection.is_ending() && !connection.is_dead();
+    if is_graceful {
         // Notify the shards first, so that a lingering client holds none of their resources.
         core.connection_ends(connection);
         reader.drain().await;
@@ -254,7 +254,7 @@ pub(super) async fn watch(core: Rc<Core>) {
         let overdue: Vec<Rc<Connection>> = {
             let connections = core.connections.borrow();
             let late = |connection: &&Rc<Connection>| {
-                connection.due_by.get().is_some_and(|by| by < now)
+                connection.deadline.get().is_some_and(|by| by < now)
                     || meeting::is_outdated(&core, connection)
             };
             connections.values().filter(late).cloned().collect()

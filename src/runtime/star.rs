@@ -9,7 +9,7 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::peer;
 use super::reader::{ReadError, Reader};
-use super::trust::Distrust;
+use super::trust::HandshakeError;
 use crate::limits;
 use crate::shard::Event;
 use crate::star::change::{Order, Plan};
@@ -38,19 +38,19 @@ pub(super) async fn serve_accepted(
     match peer::greet(core, connection, reader, hello, log).await {
         Ok(()) => {
             let local = core.local(log).expect("the handshake checked it");
-            connection.is_unheard.set(false);
+            connection.is_unidentified.set(false);
             serve(core, connection, reader, peer, local, false).await
         }
-        Err(Distrust::Ended(error)) => Err(error),
-        Err(Distrust::There(_)) => Ok(()),
-        Err(Distrust::Here((code, details))) => {
+        Err(HandshakeError::Ended(error)) => Err(error),
+        Err(HandshakeError::There(_)) => Ok(()),
+        Err(HandshakeError::Here((code, details))) => {
             if code != Code::WrongCore {
                 let refused = &core.node.counters.refused_peers;
                 refused.fetch_add(1, Ordering::Relaxed);
             }
             // The dialing node shows the refusal in its status.
             connection.refuse(code, details, 0, log);
-            connection.close_after_queue(core.close_by());
+            connection.close_after_queue(core.close_deadline());
             Ok(())
         }
     }
@@ -81,13 +81,13 @@ pub(super) async fn serve(
     local: usize,
     dialed: bool,
 ) -> Result<(), ReadError> {
-    connection.due_by.set(None);
+    connection.deadline.set(None);
     connection.kind.set(Kind::Peer {
         node: peer.node,
         channel: Channel::Star,
         dialed,
     });
-    connection.known_to.borrow_mut().insert(local);
+    connection.attached_logs.borrow_mut().insert(local);
     core.deliver(
         local,
         Event::StarUp {
@@ -100,14 +100,14 @@ pub(super) async fn serve(
 }
 
 /// Sends each log of this core a summary of the star state of all the node's logs, if it differs
-/// from `told`, the last summary sent. Also raises the buffer budget by one link for each node of
-/// the star, because any of them may request blocks.
-pub(super) fn share_view(core: &Core, told: &mut NodeView) {
+/// from `last_sent`, the last summary sent. Also raises the buffer budget by one link for each node
+/// of the star, because any of them may request blocks.
+pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
     let config = &core.node.config;
     let published: Vec<_> = core.node.published.iter().map(Slot::read).collect();
     let logs = published.iter().flat_map(|logs| logs.iter());
     let view = NodeView::of(logs.clone().map(|log| &log.star));
-    if view == *told || logs.count() < config.cluster.logs().count() {
+    if view == *last_sent || logs.count() < config.cluster.logs().count() {
         return;
     }
     let clusters = view.newest.iter().flat_map(|it| &it.clusters);
@@ -120,7 +120,7 @@ pub(super) fn share_view(core: &Core, told: &mut NodeView) {
     for log in 0..core.logs().len() {
         core.deliver(log, Event::NodeView(view.clone()));
     }
-    *told = view;
+    *last_sent = view;
 }
 
 /// Carries out the waiting orders, on the core that owns shard 0.
@@ -148,8 +148,8 @@ fn carry_out(core: &Core, local: usize, order: &Order) -> Result<Version, String
 /// Checks what the log cannot know: the versions of the nodes, and the room for connections.
 fn check_plan(core: &Core, local: usize, plan: &Plan) -> Result<(), String> {
     let known = core.statuses().swap_remove(local).star.topology;
-    let founds = core.node.config.star.join.is_empty() && known.is_none();
-    if founds && !core.node.members.finalized().has(Capability::Star) {
+    let creates_star = core.node.config.star.join.is_empty() && known.is_none();
+    if creates_star && !core.node.members.finalized().has(Capability::Star) {
         let text = "stars are not enabled yet, because older versions cannot read their logs; \
                     fix: run `millrace finalize --yes` once all nodes of this cluster are upgraded";
         return Err(text.to_owned());

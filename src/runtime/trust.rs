@@ -1,8 +1,8 @@
 //! The handshake in which two nodes prove that they know the cluster's secret.
 //!
 //! `wire/trust.rs` defines the proofs and their order. An unexpected frame or a payload closes the
-//! connection, so an unproven peer gets no memory beyond its read buffer. The connection's `due_by`
-//! limits the whole handshake. Read `peer.rs` and `dial.rs` for the two sides.
+//! connection, so an unproven peer gets no memory beyond its read buffer. The connection's
+//! `deadline` limits the whole handshake. Read `peer.rs` and `dial.rs` for the two sides.
 
 use super::connection::Connection;
 use super::driver::Core;
@@ -15,7 +15,7 @@ use crate::wire::trust::{HAS_SECRET, Meeting};
 use std::io;
 
 /// Why a handshake failed.
-pub(super) enum Distrust {
+pub(super) enum HandshakeError {
     /// The connection failed.
     Ended(ReadError),
     /// This node refuses the other one.
@@ -24,15 +24,15 @@ pub(super) enum Distrust {
     There(Refused),
 }
 
-impl From<ReadError> for Distrust {
-    fn from(error: ReadError) -> Distrust {
-        Distrust::Ended(error)
+impl From<ReadError> for HandshakeError {
+    fn from(error: ReadError) -> HandshakeError {
+        HandshakeError::Ended(error)
     }
 }
 
-impl From<Code> for Distrust {
-    fn from(code: Code) -> Distrust {
-        Distrust::Here((code, [0, 0]))
+impl From<Code> for HandshakeError {
+    fn from(code: Code) -> HandshakeError {
+        HandshakeError::Here((code, [0, 0]))
     }
 }
 
@@ -48,7 +48,7 @@ pub(super) fn agree(core: &Core, hello: &Hello) -> Result<(), Refused> {
 }
 
 /// Reads the next frame from an unauthenticated node.
-pub(super) async fn next(reader: &mut Reader) -> Result<Body, Distrust> {
+pub(super) async fn next(reader: &mut Reader) -> Result<Body, HandshakeError> {
     let incoming = reader.frame().await?;
     if incoming.header.payload_len > 0 {
         return Err(Code::BadFrame.into());
@@ -56,7 +56,7 @@ pub(super) async fn next(reader: &mut Reader) -> Result<Body, Distrust> {
     match incoming.body {
         Some(Ok(Body::Error(error))) => {
             let numbers = [error.detail, error.detail_two];
-            Err(Distrust::There(match Code::from_number(error.code) {
+            Err(HandshakeError::There(match Code::from_number(error.code) {
                 Some(code) => (code, numbers),
                 None => (Code::Unsupported, [u64::from(error.code), 0]),
             }))
@@ -75,8 +75,8 @@ pub(super) async fn prove(
     reader: &mut Reader,
     (hello, log): (Hello, LogId),
     first: Body,
-) -> Result<Body, Distrust> {
-    let missing = |here, there| Err(Distrust::Here((Code::SecretMissing, [here, there])));
+) -> Result<Body, HandshakeError> {
+    let missing = |here, there| Err(HandshakeError::Here((Code::SecretMissing, [here, there])));
     let (secrets, challenge) = match (core.node.security.secrets(), first) {
         (Some(secrets), Body::Challenge(challenge)) => (secrets, challenge),
         (Some(_), Body::HelloOk(_)) => return missing(1, 0),
@@ -104,7 +104,7 @@ pub(super) async fn demand(
     connection: &Connection,
     reader: &mut Reader,
     (hello, log): (&Hello, LogId),
-) -> Result<(), Distrust> {
+) -> Result<(), HandshakeError> {
     let Some(secrets) = core.node.security.secrets() else {
         return Ok(());
     };
@@ -124,7 +124,7 @@ pub(super) async fn demand(
 }
 
 /// Waits until the dialing node confirms that it has authenticated this node.
-pub(super) async fn trusted(core: &Core, reader: &mut Reader) -> Result<(), Distrust> {
+pub(super) async fn trusted(core: &Core, reader: &mut Reader) -> Result<(), HandshakeError> {
     if core.node.security.secrets().is_none() {
         return Ok(());
     }
@@ -135,7 +135,7 @@ pub(super) async fn trusted(core: &Core, reader: &mut Reader) -> Result<(), Dist
 }
 
 /// A number that is used once.
-fn nonce() -> Result<[u8; 32], Distrust> {
+fn nonce() -> Result<[u8; 32], HandshakeError> {
     let mut bytes = [0; 32];
     match getrandom::fill(&mut bytes) {
         Ok(()) => Ok(bytes),

@@ -65,12 +65,12 @@ impl Usage {
     }
 
     /// Counts the time spent writing to a connection's socket since `began`.
-    pub(super) fn note_handed_over(&self, connection: &Connection, began: Instant) {
+    pub(super) fn note_socket_write(&self, connection: &Connection, began: Instant) {
         let Kind::Peer { node, channel, .. } = connection.kind.get() else {
             return;
         };
         // A control connection serves many logs and carries negligible traffic.
-        let log = connection.known_to.borrow().first().copied();
+        let log = connection.attached_logs.borrow().first().copied();
         if let Some(log) = log.filter(|_| channel == Channel::Data) {
             self.note_link(log, node, |link| link.cpu_ns += elapsed_ns(began));
         }

@@ -115,15 +115,15 @@ impl<'a> Tails<'a> {
         // The segment headers narrow the search, so that only the end of the log is read.
         let starts = starts(log_start(known.as_ref(), &files, log)?, &files);
         let start = starts[shared(&starts, &mut primary)?.saturating_sub(1)];
-        let mut places = vec![start];
+        let mut boundaries = vec![start];
         let stop = walk(&files, start, log, Headers::Optional, |header| {
-            places.push(after(header));
+            boundaries.push(after(header));
             true
         })?;
         let is_empty = stop.end == starts[0];
-        let fork = fork(&places, &mut primary)?;
+        let fork = fork(&boundaries, &mut primary)?;
         let first = match fork {
-            Fork::At(at) => Some((places[at], places[at + 1].prev_crc)),
+            Fork::At(at) => Some((boundaries[at], boundaries[at + 1].prev_crc)),
             Fork::Unknown if !is_empty => Some((starts[0], starts[0].prev_crc)),
             Fork::Unknown | Fork::None => None,
         };
@@ -286,7 +286,7 @@ impl<'a> Tails<'a> {
     }
 }
 
-/// The places at which a walk can start.
+/// The boundaries at which a walk can start.
 fn starts(first: LogStart, files: &[Segment]) -> Vec<LogStart> {
     let later = files
         .iter()
@@ -295,17 +295,17 @@ fn starts(first: LogStart, files: &[Segment]) -> Vec<LogStart> {
     [first].into_iter().chain(later).collect()
 }
 
-/// Counts the leading `places` (ascending block boundaries) at which the primary has the same CRC
-/// or has trimmed the block.
+/// Counts the leading `boundaries` (ascending, between blocks) at which the primary has the same
+/// CRC or has trimmed the block.
 fn shared(
-    places: &[LogStart],
+    boundaries: &[LogStart],
     primary: &mut impl FnMut(BlockNo) -> io::Result<Chain>,
 ) -> io::Result<usize> {
-    let (mut low, mut high) = (0, places.len());
+    let (mut low, mut high) = (0, boundaries.len());
     while low < high {
         let middle = low.midpoint(high);
-        let place = places[middle];
-        if [Chain::Trimmed, Chain::Crc(place.prev_crc)].contains(&primary(place.block)?) {
+        let boundary = boundaries[middle];
+        if [Chain::Trimmed, Chain::Crc(boundary.prev_crc)].contains(&primary(boundary.block)?) {
             low = middle + 1;
         } else {
             high = middle;
@@ -319,22 +319,22 @@ fn shared(
 enum Fork {
     /// No block differs from a committed block of the primary.
     None,
-    /// The block at the place with this index is the first that differs.
+    /// The block at the boundary with this index is the first that differs.
     At(usize),
     /// No retained block boundary matches, so the first difference cannot be found.
     Unknown,
 }
 
-/// Finds the fork, given the places between consecutive blocks.
+/// Finds the fork, given the boundaries between consecutive blocks.
 fn fork(
-    places: &[LogStart],
+    boundaries: &[LogStart],
     primary: &mut impl FnMut(BlockNo) -> io::Result<Chain>,
 ) -> io::Result<Fork> {
-    let at = shared(places, primary)?.saturating_sub(1);
-    if primary(places[at].block)? != Chain::Crc(places[at].prev_crc) {
+    let at = shared(boundaries, primary)?.saturating_sub(1);
+    if primary(boundaries[at].block)? != Chain::Crc(boundaries[at].prev_crc) {
         return Ok(Fork::Unknown);
     }
-    let Some(next) = places.get(at + 1) else {
+    let Some(next) = boundaries.get(at + 1) else {
         return Ok(Fork::None);
     };
     Ok(match primary(next.block)? {
@@ -397,11 +397,11 @@ mod tests {
     /// The local log holds blocks 2 to 7. The primary's differs from block `from` on.
     #[test]
     fn a_fork_is_found_unless_retention_hides_it() {
-        let place = |block| LogStart {
+        let boundary = |block| LogStart {
             block: BlockNo(block),
             ..LogStart::default()
         };
-        let places: Vec<LogStart> = (2..=8).map(place).collect();
+        let boundaries: Vec<LogStart> = (2..=8).map(boundary).collect();
         for (kept, from, expected) in [
             (0..20, 5, Fork::At(3)),
             (5..6, 5, Fork::At(3)),
@@ -421,7 +421,7 @@ mod tests {
                 })
             };
             assert_eq!(
-                fork(&places, &mut primary).unwrap(),
+                fork(&boundaries, &mut primary).unwrap(),
                 expected,
                 "{kept:?}, {from}"
             );

@@ -19,13 +19,13 @@ struct Count {
     replaced: u32,
 }
 
-/// Connections that took the place of another one.
+/// Counts the data connections that replaced an open one.
 #[derive(Debug, Default)]
-pub(super) struct Twins {
+pub(super) struct DuplicateIds {
     counts: RefCell<BTreeMap<(NodeId, LogId), Count>>,
 }
 
-impl Twins {
+impl DuplicateIds {
     /// Counts a replaced connection. True if it is time for a log line.
     pub(super) fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
         let mut counts = self.counts.borrow_mut();
@@ -48,14 +48,14 @@ mod tests {
 
     #[test]
     fn a_restart_is_no_twin() {
-        let twins = Twins::default();
+        let detector = DuplicateIds::default();
         let (node, log) = (NodeId(2), LogId::default());
-        let note = |us| twins.note(node, log, Time(us));
+        let note = |us| detector.note(node, log, Time(us));
         for restart in 0..10 {
             assert!(!note(restart * WITHIN_US));
         }
         let start = 20 * WITHIN_US;
-        let told = (0..60).filter(|second| note(start + second * 1_000_000));
-        assert_eq!(told.count(), 2, "once in a while");
+        let logged = (0..60).filter(|second| note(start + second * 1_000_000));
+        assert_eq!(logged.count(), 2, "once in a while");
     }
 }
