@@ -27,47 +27,35 @@ pub fn read(config: &Config) -> Result<Option<Secrets>, ConfigError> {
 }
 
 fn read_one(path: &Path) -> Result<Secret, ConfigError> {
-    let refused = |why: String, rule: &str, fix: String| {
-        let value = format!("{} ({why})", path.display());
-        ConfigError::new("cluster.secret_file", value, rule, fix)
-    };
     let failed = |error: io::Error| {
         let rule = "must be a file that the user of the node can read";
         let fix = "give all nodes a copy of one file, made for example by `head -c 32 \
                     /dev/urandom`, and mode 0600";
-        refused(error.to_string(), rule, fix.to_owned())
+        refused(path, error.to_string(), rule, fix.to_owned())
     };
     // A blocking open of a FIFO would wait for a writer.
     let mut options = OpenOptions::new();
     let file = options.read(true).custom_flags(libc::O_NONBLOCK).open(path);
     let file = file.map_err(failed)?;
-    let facts = file.metadata().map_err(failed)?;
-    if !facts.is_file() {
+    let metadata = file.metadata().map_err(failed)?;
+    if !metadata.is_file() {
         let fix = "name a regular file".to_owned();
         return Err(refused(
+            path,
             "not a regular file".to_owned(),
             "must be a file",
             fix,
         ));
     }
-    let mode = facts.mode() & 0o7777;
-    let group = rustix::process::getegid().as_raw();
-    // systemd gives the files of its credentials the mode 0440 and the group of root.
-    let allowed = match facts.gid() {
-        gid if gid == 0 || gid == group => 0o040,
-        _ => 0,
+    let node = Owner {
+        user: rustix::process::geteuid().as_raw(),
+        group: rustix::process::getegid().as_raw(),
     };
-    if mode & 0o077 & !allowed != 0 {
-        let rule = "only its owner, and the group of root or of the node, may read it";
-        let fix = format!("chmod 600 {}", path.display());
-        return Err(refused(format!("mode {mode:04o}"), rule, fix));
-    }
-    let user = rustix::process::geteuid().as_raw();
-    if facts.uid() != user && facts.uid() != 0 {
-        let rule = "must belong to the user of the node or to root";
-        let fix = format!("chown {user} {}", path.display());
-        return Err(refused(format!("owner {}", facts.uid()), rule, fix));
-    }
+    let owner = Owner {
+        user: metadata.uid(),
+        group: metadata.gid(),
+    };
+    check_access(path, metadata.mode() & 0o7777, owner, node)?;
     let mut bytes = Vec::new();
     let most = SECRET_BYTES_MAX as u64 + 1;
     file.take(most).read_to_end(&mut bytes).map_err(failed)?;
@@ -78,8 +66,40 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
             len if len > SECRET_BYTES_MAX => "more".to_owned(),
             len => format!("{len} bytes"),
         };
-        refused(held, &rule, fix.to_owned())
+        refused(path, held, &rule, fix.to_owned())
     })
+}
+
+/// The user and the group of a file or a process.
+#[derive(Clone, Copy)]
+struct Owner {
+    user: u32,
+    group: u32,
+}
+
+/// Checks that only the node and root can read or change a file with this mode and owner.
+fn check_access(path: &Path, mode: u32, file: Owner, node: Owner) -> Result<(), ConfigError> {
+    // systemd gives the files of its credentials the mode 0440 and the group of root.
+    let allowed = match file.group {
+        group if group == 0 || group == node.group => 0o040,
+        _ => 0,
+    };
+    if mode & 0o077 & !allowed != 0 {
+        let rule = "only its owner, and the group of root or of the node, may read it";
+        let fix = format!("chmod 600 {}", path.display());
+        return Err(refused(path, format!("mode {mode:04o}"), rule, fix));
+    }
+    if file.user != node.user && file.user != 0 {
+        let rule = "must belong to the user of the node or to root";
+        let fix = format!("chown {} {}", node.user, path.display());
+        return Err(refused(path, format!("owner {}", file.user), rule, fix));
+    }
+    Ok(())
+}
+
+fn refused(path: &Path, why: String, rule: &str, fix: String) -> ConfigError {
+    let value = format!("{} ({why})", path.display());
+    ConfigError::new("cluster.secret_file", value, rule, fix)
 }
 
 /// Warns once if the cluster has no secret and other machines can connect.

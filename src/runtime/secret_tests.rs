@@ -1,8 +1,9 @@
 //! Files that may hold a secret, and files that may not.
 
 use super::*;
+use rustix::fs::{CWD, Mode, mkfifoat};
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 const SECRET: &[u8] = b"a word that nobody may read anywhere";
@@ -49,23 +50,33 @@ fn a_file_that_others_may_read_is_refused() {
     refusal(&place.join("gone"), &["No such file", "mode 0600"]);
     refusal(place, &["must be a file"]);
     let pipe = place.join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
-    assert!(made.expect("mkfifo runs").success());
+    mkfifoat(CWD, &pipe, Mode::RUSR).expect("a FIFO");
     refusal(&pipe, &["must be a file"]);
 }
 
 #[test]
 fn a_file_of_another_user_is_refused() {
-    if rustix::process::geteuid().as_raw() != 0 {
-        println!("skipped: only root can give a file away");
-        return;
+    let owner = |user, group| Owner { user, group };
+    let check = |mode, file| check_access(Path::new("secret"), mode, file, owner(1000, 100));
+    for file in [owner(1000, 100), owner(1000, 0), owner(0, 100), owner(0, 0)] {
+        check(0o440, file).expect("the node and root may have access");
     }
-    let place = tempfile::tempdir().expect("a directory");
-    let path = file(place.path(), "another's", SECRET, 0o600);
-    chown(&path, Some(65_534), None).expect("root may");
-    refusal(&path, &["owner 65534", "chown 0"]);
-    let path = file(place.path(), "of another group", SECRET, 0o440);
-    assert!(read_one(&path).is_ok());
-    chown(&path, None, Some(65_534)).expect("root may");
-    refusal(&path, &["mode 0440", "group of root or of the node"]);
+    check(0o600, owner(1000, 65_534)).expect("the other group has no access");
+    for (mode, file, words) in [
+        (
+            0o600,
+            owner(65_534, 100),
+            ["owner 65534", "chown 1000 secret"],
+        ),
+        (
+            0o440,
+            owner(1000, 65_534),
+            ["mode 0440", "group of root or of the node"],
+        ),
+    ] {
+        let text = check(mode, file)
+            .expect_err("others have access")
+            .to_string();
+        assert!(words.iter().all(|word| text.contains(word)), "{text}");
+    }
 }
