@@ -6,7 +6,7 @@ use crate::status_json::{Member, Status, tests::primary};
 use crate::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 use std::sync::Arc;
 
-fn status(kind: &str, node: u32, members: &[(u32, &str)]) -> Status {
+fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status {
     let real = primary();
     let member = |(node, address): &(u32, &str)| Member {
         node: *node,
@@ -25,7 +25,7 @@ fn node(report: CoreReport) -> Snapshot {
     Snapshot {
         resources: None,
         bucket: std::sync::Arc::default(),
-        status: status("mesh", 1, &[]),
+        status: document("mesh", 1, &[]),
         shards: Vec::new(),
         cores: vec![Arc::new(report)],
     }
@@ -134,7 +134,7 @@ fn said(kind: &str, shard: LogStatus) -> Vec<String> {
         at: Some(now),
         ..CoreReport::default()
     });
-    node.status = status(kind, 1, &[]);
+    node.status = document(kind, 1, &[]);
     node.shards.push(shard);
     let reasons = reasons(&node, now).into_iter();
     let what = |reason: String| reason.split("; fix: ").next().map(str::to_owned);
@@ -228,7 +228,7 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
         };
         let mut node = node(CoreReport::default());
         let members = [(1, "a:1"), (2, "b:1")];
-        node.status = status("set", 1, &members);
+        node.status = document("set", 1, &members);
         node.shards.push(led);
         let reasons = reasons(&node, Instant::now());
         reasons
@@ -267,7 +267,7 @@ fn a_follower_that_lacks_what_was_committed_is_unwell() {
         };
         let mut node = node(report);
         let members = [(1, "a:1"), (3, "c:1")];
-        node.status = status("set", 3, &members);
+        node.status = document("set", 3, &members);
         node.shards.push(shard);
         assert_eq!(reasons(&node, now), unready(&node, now));
         reasons(&node, now)
