@@ -41,11 +41,11 @@ fn what_a_child_said_is_kept() {
 #[test]
 fn a_place_without_programs_is_refused_by_name() {
     let folder = tempfile::tempdir().expect("a folder");
-    let place = Place {
+    let paths = Paths {
         cluster: folder.path().to_owned(),
         bin: folder.path().join("nowhere"),
         work: folder.path().to_owned(),
     };
-    let failure = place.checked().expect_err("no programs");
+    let failure = paths.checked().expect_err("no programs");
     assert!(matches!(failure, Failure::BadInput(text) if text.starts_with("--bin ")));
 }

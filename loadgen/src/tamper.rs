@@ -15,7 +15,7 @@ use millrace::wire::batch::{self, BatchPrefix, Kind, LeaderHalf};
 use millrace::wire::block::{self, BatchesCrc, BlockHeader};
 use millrace::wire::{record, segment};
 
-use crate::verify::finding::Place;
+use crate::verify::finding::Location;
 use crate::verify::reader::Progress;
 use crate::verify::walk::{self, Damage, Visitor};
 
@@ -46,7 +46,7 @@ impl From<io::Error> for TamperError {
 }
 
 /// Makes the change in a log of `data` (that of `shard`, if one is named); returns where.
-pub fn tamper(data: &Path, change: Change, shard: Option<u16>) -> Result<Place, TamperError> {
+pub fn tamper(data: &Path, change: Change, shard: Option<u16>) -> Result<Location, TamperError> {
     for (log, folder) in walk::logs(data)? {
         if shard.is_some_and(|shard| shard != log.shard.0) {
             continue;
@@ -81,8 +81,8 @@ struct Target {
 }
 
 impl Target {
-    fn place(&self) -> Place {
-        Place::file(&self.file)
+    fn place(&self) -> Location {
+        Location::file(&self.file)
             .at(self.value_at)
             .block(self.block)
             .offset(self.offset)

@@ -21,7 +21,7 @@ use clap::Args;
 use millrace::types::whole;
 
 use super::cases::{CASES, Case, NODES};
-use super::{Place, say, space, write_json};
+use super::{Paths, say, space, write_json};
 use crate::Failure;
 use crate::run::catch_signals;
 use limits::Machine;
@@ -35,7 +35,7 @@ const SPEED: &str = "speed";
 #[derive(Args, Clone, Debug)]
 pub struct BenchArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Only the cases of these names, separated by commas
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -93,7 +93,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
     let lasts = args.seconds + args.warmup;
     let of = |case: &Case| space::written(NODES, case.record_bytes, case.rate, lasts);
     let written = cases.iter().map(of).max().unwrap_or(0);
-    space::check(&args.place.work, NODES, written)?;
+    space::check(&args.paths.work, NODES, written)?;
     let plan = format!(
         "{} x {} s after {} s of warm-up, or {} pairs of {TURN_S} s a side; noise floor {} %, \
          intervals of 95 %",
@@ -106,7 +106,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
     say(&format!("before the first run: {plan}"));
     let own_command = || std::env::args().collect::<Vec<_>>().join(" ");
     let command = args.command.clone().unwrap_or_else(own_command);
-    let machine = Machine::measure(&args.place.work)?;
+    let machine = Machine::measure(&args.paths.work)?;
     let mut results = Results::new(command, args.commit.clone(), plan, machine);
     let measured = cases.iter().try_for_each(|case| {
         results.add(case, lab.run(case, &sides)?, args.noise / 100.0);
@@ -152,10 +152,10 @@ fn chosen(only: &[String]) -> Result<Vec<Case>, Failure> {
 }
 
 fn sides(args: &BenchArgs) -> Result<Vec<Side>, Failure> {
-    let own = |name: &str| Ok(Side::new(name, args.place.checked()?));
+    let own = |name: &str| Ok(Side::new(name, args.paths.checked()?));
     let other = |(name, bin): &(String, String)| {
-        let place = args.place.with_bin(bin.as_ref()).checked()?;
-        Ok(Side::new(name, place))
+        let paths = args.paths.with_bin(bin.as_ref()).checked()?;
+        Ok(Side::new(name, paths))
     };
     let mut sides: Vec<Side> = if args.control {
         vec![own("A")?, own("A-again")?]
@@ -185,8 +185,8 @@ fn publish(args: &BenchArgs, results: &Results) -> Result<(), Failure> {
         )?;
     }
     if let Some(path) = &args.html {
-        let place = |error| Failure::Failed(format!("{}: {error}", path.display()));
-        fs::write(path, html::page(results)).map_err(place)?;
+        let failed = |error| Failure::Failed(format!("{}: {error}", path.display()));
+        fs::write(path, html::page(results)).map_err(failed)?;
     }
     Ok(())
 }

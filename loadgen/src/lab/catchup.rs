@@ -17,7 +17,7 @@ use millrace::types::whole;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};
-use super::{Load, Place, go_on, median, say, space, write_json};
+use super::{Load, Paths, go_on, median, say, space, write_json};
 use crate::Failure;
 use crate::nodes::NodeStatus;
 use crate::report::grouped;
@@ -39,7 +39,7 @@ const LONGEST: Duration = Duration::from_secs(300);
 #[derive(Args, Clone, Debug)]
 pub struct CatchupArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Pairs of windows
     #[arg(long, default_value_t = 5, value_parser = whole(1_u64, 50))]
     pairs: u64,
@@ -72,9 +72,9 @@ struct Pair {
 
 /// Runs it; whether the median of the ratios is within the bound.
 pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     // The files of three nodes, and those that a follower had before.
-    space::check(&place.work, 3, 4 * KEPT_BYTES)?;
+    space::check(&paths.work, 3, 4 * KEPT_BYTES)?;
     catch_signals();
     let mut settings = vec![
         "log.retention=\"fifo\"".to_owned(),
@@ -89,7 +89,7 @@ pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
         settings,
         ..Setup::default()
     };
-    let cluster = Cluster::up(&place, &setup, setup.free_base_port()?)?;
+    let cluster = Cluster::up(&paths, &setup, setup.free_base_port()?)?;
     say("filling the log, as fast as it goes");
     let mut most = f64::INFINITY;
     while log_bytes(&cluster)? < KEPT_BYTES * 9 / 10 {

@@ -16,7 +16,7 @@ use millrace::client::driver::Credentials;
 
 use super::child::{Child, Ended};
 use super::star::disaster::Processes;
-use super::{Place, go_on, rest};
+use super::{Paths, go_on, rest};
 use crate::Failure;
 use crate::proxy::{Proxy, Route, Trouble};
 
@@ -73,7 +73,7 @@ impl Default for Setup {
 
 /// Nodes that run.
 pub struct Cluster {
-    place: Place,
+    paths: Paths,
     dir: PathBuf,
     addresses: Vec<String>,
     /// Nodes of one cluster; a star has twice as many.
@@ -119,15 +119,15 @@ impl Setup {
 
 impl Cluster {
     /// Starts the nodes in a new folder and waits until every shard is led.
-    pub fn up(place: &Place, setup: &Setup, base_port: u16) -> Result<Cluster, Failure> {
+    pub fn up(paths: &Paths, setup: &Setup, base_port: u16) -> Result<Cluster, Failure> {
         static NUMBER: AtomicU32 = AtomicU32::new(1);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let size = setup.nodes / if setup.is_star { 2 } else { 1 };
         let cluster = Cluster {
             size,
             fault: setup.fault.clone(),
-            place: place.clone(),
-            dir: place.work.join(format!("cluster-{number}")),
+            paths: paths.clone(),
+            dir: paths.work.join(format!("cluster-{number}")),
             addresses: (1..=setup.nodes)
                 .map(|id| format!("127.0.0.1:{}", base_port + 100 * id))
                 .collect(),
@@ -158,25 +158,25 @@ impl Cluster {
 
     fn script(&self, flags: &[impl AsRef<OsStr>]) -> Result<Ended, Failure> {
         let mut command = self.command(flags);
-        Child::start(&mut command, &self.place.work, "script", SCRIPT)?.wait()
+        Child::start(&mut command, &self.paths.work, "script", SCRIPT)?.wait()
     }
 
     fn command(&self, flags: &[impl AsRef<OsStr>]) -> Command {
-        let mut command = Command::new(&self.place.cluster);
+        let mut command = Command::new(&self.paths.cluster);
         command
             .args(flags)
             .arg("--dir")
             .arg(&self.dir)
-            .env("MILLRACE_BIN", self.place.bin.join("millrace"))
-            .env("LOADGEN_BIN", self.place.bin.join("loadgen"));
+            .env("MILLRACE_BIN", self.paths.bin.join("millrace"))
+            .env("LOADGEN_BIN", self.paths.bin.join("loadgen"));
         command.envs(self.fault.iter().map(|fault| ("MILLRACE_FAULT", fault)));
         super::without_credentials(&mut command);
         command
     }
 
     /// Programs and folders that it was made with.
-    pub fn place(&self) -> &Place {
-        &self.place
+    pub fn paths(&self) -> &Paths {
+        &self.paths
     }
 
     /// Its folder.

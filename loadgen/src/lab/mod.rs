@@ -46,7 +46,7 @@ const LOAD_GRACE: Duration = Duration::from_secs(120);
 
 /// Where an experiment finds its programs and puts its files.
 #[derive(Args, Clone, Debug)]
-pub struct Place {
+pub struct Paths {
     /// The script that starts and stops clusters
     #[arg(long, default_value = "scripts/cluster")]
     pub cluster: PathBuf,
@@ -58,9 +58,9 @@ pub struct Place {
     pub work: PathBuf,
 }
 
-impl Place {
-    /// With whole paths; refused if something is not there.
-    pub fn checked(&self) -> Result<Place, Failure> {
+impl Paths {
+    /// Makes the paths absolute. Fails if one of them does not exist.
+    pub fn checked(&self) -> Result<Paths, Failure> {
         let whole = |flag: &str, path: &Path| {
             let found = std::fs::canonicalize(path);
             found.map_err(|error| Failure::BadInput(format!("{flag} {}: {error}", path.display())))
@@ -68,7 +68,7 @@ impl Place {
         for program in ["millrace", "loadgen"] {
             whole("--bin", &self.bin.join(program))?;
         }
-        Ok(Place {
+        Ok(Paths {
             cluster: whole("--cluster", &self.cluster)?,
             bin: whole("--bin", &self.bin)?,
             work: whole("--work", &self.work)?,
@@ -76,8 +76,8 @@ impl Place {
     }
 
     /// The same with other programs.
-    pub fn with_bin(&self, bin: &Path) -> Place {
-        Place {
+    pub fn with_bin(&self, bin: &Path) -> Paths {
+        Paths {
             bin: bin.to_owned(),
             ..self.clone()
         }
@@ -112,7 +112,7 @@ pub struct Running {
 impl Load {
     /// Starts it against a cluster.
     pub fn start(&self, cluster: &Cluster) -> Result<Running, Failure> {
-        self.start_from(&cluster.place().bin, cluster)
+        self.start_from(&cluster.paths().bin, cluster)
     }
 
     /// The same with the load generator of the folder `bin`.
@@ -190,8 +190,8 @@ pub fn prove(cluster: &Cluster, report: &Report) -> Result<bool, Failure> {
 /// Writes the figures of an experiment.
 pub fn write_json(path: &Path, all: &Value) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(all).map_err(Failure::failed)? + "\n";
-    let place = |error| Failure::Failed(format!("{}: {error}", path.display()));
-    std::fs::write(path, text).map_err(place)
+    let failed = |error| Failure::Failed(format!("{}: {error}", path.display()));
+    std::fs::write(path, text).map_err(failed)
 }
 
 /// Saves the output of the nodes in `dir` for debugging.

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::accounts::{self, Account};
 use super::cluster::{Cluster, PEER_PORTS, Setup};
-use super::{Load, Place, Running, prove, rest, say, space, write_json};
+use super::{Load, Paths, Running, prove, rest, say, space, write_json};
 use crate::Failure;
 use crate::proxy::Proxy;
 use crate::report::{Report, grouped};
@@ -38,7 +38,7 @@ const PATIENCE: u32 = 3;
 #[derive(Args, Clone, Debug)]
 pub struct ReconnectArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Connections to cut
     #[arg(long, default_value_t = 1_000)]
     #[arg(value_parser = whole(1_u32, 100_000))]
@@ -67,12 +67,12 @@ struct Seen {
 
 /// Runs it; whether everything holds.
 pub fn reconnect(args: &ReconnectArgs) -> Result<bool, Failure> {
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     let planned_s = u64::from(args.cuts) * args.every_ms / 1000 + 1;
     let lasts = planned_s + WARMUP_S + 2;
     // A record alone in its batch takes a few hundred bytes, and a block at least a page.
     space::check(
-        &place.work,
+        &paths.work,
         3,
         space::written(3, 4096, Some(RATE as f64), lasts as f64),
     )?;
@@ -85,7 +85,7 @@ pub fn reconnect(args: &ReconnectArgs) -> Result<bool, Failure> {
     };
     let base_port = setup.free_base_port()?;
     let proxy = setup.proxy(base_port, Duration::ZERO)?;
-    let cluster = Cluster::up(&place, &setup, base_port)?;
+    let cluster = Cluster::up(&paths, &setup, base_port)?;
     let load = Load {
         record_bytes: 100,
         batch_records: 1,

@@ -22,7 +22,7 @@ use millrace::types::{Level, whole};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};
-use super::{Place, rest, say, space, write_json};
+use super::{Paths, rest, say, space, write_json};
 use crate::ledger::Ledger;
 use crate::nodes::{wait_until_equal, wait_until_led, wait_until_near};
 use crate::run::catch_signals;
@@ -43,7 +43,7 @@ const RENEWED: Duration = Duration::from_secs(60);
 #[derive(Args, Clone, Debug)]
 pub struct RollingArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// A folder with the binaries to upgrade from; each restart upgrades one node
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
@@ -93,31 +93,31 @@ struct Orders {
 
 /// Runs it; whether everything holds.
 pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     let seconds = u64::from(args.rounds) * 3 * 15;
     space::check(
-        &place.work,
+        &paths.work,
         3,
         space::written(3, 4096, Some(args.rate as f64), seconds as f64),
     )?;
     catch_signals();
     // The programs that the nodes run, in a folder where they can be exchanged.
-    let programs = place.work.join("programs");
+    let programs = paths.work.join("programs");
     fs::create_dir_all(&programs).map_err(Failure::failed)?;
-    let first = args.from.as_deref().unwrap_or(&place.bin);
+    let first = args.from.as_deref().unwrap_or(&paths.bin);
     swap_in(&first.join("millrace"), &programs)?;
-    swap_in(&place.bin.join("loadgen"), &programs)?;
+    swap_in(&paths.bin.join("loadgen"), &programs)?;
     let setup = Setup {
         shards: Some(SHARDS),
         is_tls: args.tls,
         settings: Vec::from_iter(args.tls.then(|| "tls.mode=off".to_owned())),
         ..Setup::default()
     };
-    let cluster = Cluster::up(&place.with_bin(&programs), &setup, setup.free_base_port()?)?;
+    let cluster = Cluster::up(&paths.with_bin(&programs), &setup, setup.free_base_port()?)?;
     let orders = Arc::new(Orders::default());
     let start = |shard| load(&cluster, shard, args.rate / u64::from(SHARDS), &orders);
     let loads = (0..SHARDS).map(start).collect::<Result<Vec<_>, _>>()?;
-    let upgrade = |_| swap_in(&place.bin.join("millrace"), &programs);
+    let upgrade = |_| swap_in(&paths.bin.join("millrace"), &programs);
     let restarted = rest(CALM).and_then(|()| {
         if args.tls {
             switch_tls_on(args, &cluster, &orders)?;
@@ -318,9 +318,9 @@ fn read_back(cluster: &Cluster, seen: &mut Shard) -> Result<(), Failure> {
     while let Some(message) = reader.next_record().map_err(Failure::failed)? {
         let text = String::from_utf8_lossy(&message.value);
         let number = text.split(' ').nth(1).and_then(|part| part.parse().ok());
-        let place = number.and_then(|number: usize| found.get_mut(number));
-        match place {
-            Some(place) if place.is_none() => *place = Some(message.offset.0),
+        let slot = number.and_then(|number: usize| found.get_mut(number));
+        match slot {
+            Some(slot) if slot.is_none() => *slot = Some(message.offset.0),
             _ => seen.wrong += 1,
         }
     }

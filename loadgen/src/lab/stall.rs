@@ -17,7 +17,7 @@ use millrace::types::whole;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};
-use super::{Load, Place, prove, rest, say, space, write_json};
+use super::{Load, Paths, prove, rest, say, space, write_json};
 use crate::Failure;
 use crate::nodes::{NodeStatus, Process};
 use crate::report::{Report, grouped};
@@ -42,7 +42,7 @@ const WARMUP_S: u64 = 3;
 #[derive(Args, Clone, Debug)]
 pub struct StallArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Seconds that the follower is stopped
     #[arg(long, default_value_t = 60, value_parser = whole(12_u64, 3600))]
     seconds: u64,
@@ -87,13 +87,13 @@ struct Seen {
 
 /// Runs it; whether everything holds.
 pub fn stall(args: &StallArgs) -> Result<bool, Failure> {
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     let lasts = WARMUP_S + BEFORE_S + args.seconds + AFTER_S;
     let written = space::written(3, 1024, Some(args.rate as f64), lasts as f64);
     let kept = args
         .retention
         .map_or(written, |bytes| written.min(3 * bytes));
-    space::check(&place.work, 3, kept)?;
+    space::check(&paths.work, 3, kept)?;
     catch_signals();
     let retention = args.retention.map(|bytes| {
         let bytes = format!("log.retention_bytes={bytes}");
@@ -104,7 +104,7 @@ pub fn stall(args: &StallArgs) -> Result<bool, Failure> {
         settings: retention.unwrap_or_default(),
         ..Setup::default()
     };
-    let cluster = Cluster::up(&place, &setup, setup.free_base_port()?)?;
+    let cluster = Cluster::up(&paths, &setup, setup.free_base_port()?)?;
     let acks = cluster.dir().join("run.acks");
     let load = Load {
         record_bytes: 1024,

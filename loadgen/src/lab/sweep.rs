@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Setup};
-use super::{Load, Place, median, say, space, write_json};
+use super::{Load, Paths, median, say, space, write_json};
 use crate::Failure;
 use crate::report::{Report, grouped};
 use crate::run::catch_signals;
@@ -52,7 +52,7 @@ enum Mode {
 #[derive(Args, Clone, Debug)]
 pub struct SweepArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Which points to run
     #[arg(long, value_enum, default_value_t = Mode::Grid)]
     mode: Mode,
@@ -170,14 +170,14 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
              values"
         )));
     }
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     let rate = match args.rate {
         crate::schedule::Rate::Max => None,
         crate::schedule::Rate::Records(rate) => Some(rate),
     };
     let nodes = u64::from(args.nodes);
     let written = space::written(nodes, args.record_bytes, rate, lasts);
-    space::check(&place.work, nodes, written)?;
+    space::check(&paths.work, nodes, written)?;
     catch_signals();
     let (start, mut number) = (Instant::now(), 0);
     let outcome = run_mode(args, &lists, &mut |point| {
@@ -189,7 +189,7 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
         }
         number += 1;
         say(&format!("{number} of {runs}: {}", point.text()));
-        let row = measure(args, &place, point)?;
+        let row = measure(args, &paths, point)?;
         say(&format!("  {}", row.text()));
         Ok(Some(row))
     })?;
@@ -401,7 +401,7 @@ fn compare(
 }
 
 /// One point on a cluster of its own.
-fn measure(args: &SweepArgs, place: &Place, point: Point) -> Result<Row, Failure> {
+fn measure(args: &SweepArgs, paths: &Paths, point: Point) -> Result<Row, Failure> {
     let keys = point.log_keys();
     let named = keys.map(|(key, value)| format!("log.{key}={value}"));
     let setup = Setup {
@@ -421,7 +421,7 @@ fn measure(args: &SweepArgs, place: &Place, point: Point) -> Result<Row, Failure
         more: Vec::new(),
     };
     let run = || {
-        let cluster = Cluster::up(place, &setup, setup.free_base_port()?)?;
+        let cluster = Cluster::up(paths, &setup, setup.free_base_port()?)?;
         let report = load.run(&cluster)?;
         cluster.stop()?;
         Ok(report)

@@ -23,7 +23,7 @@ use millrace::wire::record::{BatchBuilder, Record};
 
 use super::bench::paired::Ratio;
 use super::cluster::{Cluster, Setup};
-use super::{Place, go_on, median, rest, say, write_json};
+use super::{Paths, go_on, median, rest, say, write_json};
 use crate::run::catch_signals;
 use crate::{Failure, exchange};
 
@@ -43,7 +43,7 @@ const CALM: Duration = Duration::from_secs(3);
 #[derive(Args, Clone, Debug)]
 pub struct TokensArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Wrong tokens a second
     #[arg(long, default_value_t = 1_000, value_parser = whole(4_u32, 10_000))]
     rate: u32,
@@ -66,9 +66,9 @@ struct Target {
 
 /// Runs it; whether the goal is met.
 pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     catch_signals();
-    let targets = [target(args, &place, 1)?, target(args, &place, 3)?];
+    let targets = [target(args, &paths, 1)?, target(args, &paths, 3)?];
     rest(CALM)?;
     let (began, seconds) = (Instant::now(), args.pairs * PAIR_S);
     let (appends, refused) = thread::scope(|scope| {
@@ -102,8 +102,8 @@ pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
     Ok(holds)
 }
 
-fn target(args: &TokensArgs, place: &Place, nodes: u16) -> Result<Target, Failure> {
-    let rules = place.work.join("access.toml");
+fn target(args: &TokensArgs, paths: &Paths, nodes: u16) -> Result<Target, Failure> {
+    let rules = paths.work.join("access.toml");
     fs::write(&rules, "[anonymous]\nappend = true\nstatus = true\n").map_err(Failure::failed)?;
     let setup = Setup {
         nodes,
@@ -115,7 +115,7 @@ fn target(args: &TokensArgs, place: &Place, nodes: u16) -> Result<Target, Failur
         ],
         ..Setup::default()
     };
-    let cluster = Cluster::up(place, &setup, setup.free_base_port()?)?;
+    let cluster = Cluster::up(paths, &setup, setup.free_base_port()?)?;
     let base = match &args.tls[..] {
         "yes" => cluster.tls()?,
         _ => Credentials::default(),

@@ -15,7 +15,7 @@ use millrace::wire::batch;
 use millrace::wire::block;
 use millrace::wire::record;
 
-use super::finding::{Findings, Kind, Place};
+use super::finding::{Findings, Kind, Location};
 use super::reader::{Progress, Reader};
 use super::walk::{Segment, Shape};
 
@@ -55,7 +55,7 @@ pub fn compare(nodes: &[Walked<'_>], progress: &Progress) -> io::Result<Vec<Comp
         let shapes: Vec<Option<&Shape>> = nodes.iter().map(|node| node.shapes.get(&log)).collect();
         for (node, shape) in shapes.iter().enumerate() {
             if shape.is_none() {
-                let place = Place::file(&nodes[node].data.join(log.to_string()));
+                let place = Location::file(&nodes[node].data.join(log.to_string()));
                 compared[node].differs(place, "other nodes hold this log, this one does not");
             }
         }
@@ -71,7 +71,7 @@ pub fn compare(nodes: &[Walked<'_>], progress: &Progress) -> io::Result<Vec<Comp
 }
 
 impl Compared {
-    fn differs(&mut self, place: Place, text: impl Into<String>) {
+    fn differs(&mut self, place: Location, text: impl Into<String>) {
         self.findings.add(Kind::Differing, 1, place, text);
     }
 }
@@ -82,7 +82,7 @@ fn ends(nodes: &[Walked<'_>], log: LogId, shapes: &[(usize, &Shape)], compared: 
     let committed = committed.unwrap_or_default();
     for (node, shape) in shapes {
         if shape.end_block < committed {
-            let place = Place::file(&nodes[*node].data.join(log.to_string()));
+            let place = Location::file(&nodes[*node].data.join(log.to_string()));
             let place = place.block(shape.end_block.0).offset(shape.end_offset.0);
             let text = format!("the log ends here, and blocks below {committed} are committed");
             compared[*node].differs(place, text);
@@ -114,7 +114,7 @@ fn log_segments(
                 Some(segment) => held.push((*node, segment)),
                 None => {
                     let file = shape.segments.first().and_then(|first| first.path.parent());
-                    let place = Place::file(file.unwrap_or(Path::new(""))).block(base.0);
+                    let place = Location::file(file.unwrap_or(Path::new(""))).block(base.0);
                     let text = "on other nodes a segment begins with this block";
                     compared[*node].differs(place, text);
                 }
@@ -187,9 +187,9 @@ fn first_difference(one: &[u8], two: &[u8]) -> usize {
 }
 
 /// Identifies the data at `position` of a segment file: block, offset, producer and sequence.
-fn describe(path: &Path, position: u64, progress: &Progress) -> io::Result<Place> {
+fn describe(path: &Path, position: u64, progress: &Progress) -> io::Result<Location> {
     let mut reader = Reader::open(path, progress)?;
-    let place = Place::file(path).at(position);
+    let place = Location::file(path).at(position);
     let mut at = SEGMENT_HEADER as u64;
     while at <= position {
         let Ok(header) = block::read_header(reader.view(at, DISK_ALIGNMENT as u64)?) else {

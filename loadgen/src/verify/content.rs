@@ -17,7 +17,7 @@ use millrace::wire::batch::{self, BatchError, BatchPrefix};
 use millrace::wire::block::{self, BlockError, BlockHeader};
 use millrace::wire::record;
 
-use super::finding::{Findings, Kind, Place};
+use super::finding::{Findings, Kind, Location};
 use super::records;
 use super::walk::{Damage, Shape, Visitor};
 use crate::ledger::{Entry, Ledger, State};
@@ -71,9 +71,9 @@ struct At<'b> {
 }
 
 impl At<'_> {
-    fn place(&self) -> Place {
+    fn place(&self) -> Location {
         let position = self.position + self.start as u64;
-        Place::file(self.file)
+        Location::file(self.file)
             .at(position)
             .block(self.header.block.0)
     }
@@ -129,7 +129,7 @@ impl<'a> Content<'a> {
             return;
         }
         let count = self.gone.get(&log).copied().unwrap_or(0);
-        let place = Place::file(folder)
+        let place = Location::file(folder)
             .block(shape.first_block.0)
             .offset(shape.first_offset.0);
         let text = format!(
@@ -158,7 +158,7 @@ impl<'a> Content<'a> {
             self.unreadable += count;
             return;
         }
-        let place = Place::file(&data.join(log.to_string()))
+        let place = Location::file(&data.join(log.to_string()))
             .offset(offset.0)
             .record(entry.producer, entry.first);
         let text = match shapes.get(&log) {
@@ -230,7 +230,7 @@ impl<'a> Content<'a> {
             }
         }
         if !named {
-            let place = Place::file(file).at(position).block(header.block.0);
+            let place = Location::file(file).at(position).block(header.block.0);
             let text = "the batches are valid but contradict the block's header";
             self.findings.add(Kind::Corrupt, 1, place, text);
         }
@@ -352,7 +352,7 @@ impl<'a> Content<'a> {
         producer: u32,
         first: u32,
         count: u64,
-        place: impl Fn() -> Place,
+        place: impl Fn() -> Location,
     ) -> Option<usize> {
         let Some(index) = self.ledger.find(producer, first) else {
             let text = format!("a batch of {count} records that this run never sent");
@@ -380,7 +380,7 @@ impl<'a> Content<'a> {
     }
 
     /// Whether the batch follows its producer's earlier batches.
-    fn in_order(&mut self, entry: &Entry, place: impl Fn() -> Place) -> bool {
+    fn in_order(&mut self, entry: &Entry, place: impl Fn() -> Location) -> bool {
         let next = self.next.entry(entry.producer).or_default();
         let first = u64::from(entry.first);
         let in_order = first >= *next;
@@ -394,7 +394,12 @@ impl<'a> Content<'a> {
     }
 
     /// Whether the batch's log and offset agree with its outcome in the ledger.
-    fn placed(&mut self, entry: &Entry, prefix: &BatchPrefix, place: impl Fn() -> Place) -> bool {
+    fn placed(
+        &mut self,
+        entry: &Entry,
+        prefix: &BatchPrefix,
+        place: impl Fn() -> Location,
+    ) -> bool {
         let count = u64::from(prefix.record_count);
         let (kind, text) = match entry.state {
             _ if prefix.log != entry.log => {
@@ -437,14 +442,14 @@ impl Visitor for Content<'_> {
             Err(_) => self.diagnose(file, position, header, bytes),
         }
         if block::check_padding(bytes, header) == Err(BlockError::Padding) {
-            let place = Place::file(file).at(position).block(header.block.0);
+            let place = Location::file(file).at(position).block(header.block.0);
             let text = "a byte of the padding is not zero";
             self.findings.add(Kind::Corrupt, 1, place, text);
         }
     }
 
     fn damage(&mut self, damage: Damage) {
-        let place = Place::file(&damage.file).at(damage.position);
+        let place = Location::file(&damage.file).at(damage.position);
         let place = place.block(damage.block.0).offset(damage.lost.start);
         self.findings.add(Kind::Corrupt, 1, place, damage.text);
         self.lose(damage.lost);

@@ -49,7 +49,7 @@ impl Kind {
 
 /// Where something is, as far as it is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Location {
     /// The file, or the log's directory.
     pub file: String,
     /// Bytes from the file's start.
@@ -69,42 +69,42 @@ pub struct Place {
     pub sequence: Option<u32>,
 }
 
-impl Place {
-    /// A place in a file of which no more is known.
-    pub fn file(path: &Path) -> Place {
-        Place {
+impl Location {
+    /// A location in a file of which no more is known.
+    pub fn file(path: &Path) -> Location {
+        Location {
             file: path.display().to_string(),
-            ..Place::default()
+            ..Location::default()
         }
     }
 
-    /// The same place, at this position.
-    pub fn at(self, position: u64) -> Place {
-        Place {
+    /// The same location, at this position.
+    pub fn at(self, position: u64) -> Location {
+        Location {
             position: Some(position),
             ..self
         }
     }
 
-    /// The same place, in this block.
-    pub fn block(self, block: u64) -> Place {
-        Place {
+    /// The same location, in this block.
+    pub fn block(self, block: u64) -> Location {
+        Location {
             block: Some(block),
             ..self
         }
     }
 
-    /// The same place, at this offset.
-    pub fn offset(self, offset: u64) -> Place {
-        Place {
+    /// The same location, at this offset.
+    pub fn offset(self, offset: u64) -> Location {
+        Location {
             offset: Some(offset),
             ..self
         }
     }
 
-    /// The same place, of this record of a producer.
-    pub fn record(self, producer: u32, sequence: u32) -> Place {
-        Place {
+    /// The same location, of this record of a producer.
+    pub fn record(self, producer: u32, sequence: u32) -> Location {
+        Location {
             producer: Some(producer),
             sequence: Some(sequence),
             ..self
@@ -119,14 +119,14 @@ pub struct Finding {
     pub kind: Kind,
     /// Where.
     #[serde(flatten)]
-    pub place: Place,
+    pub place: Location,
     /// In words.
     pub text: String,
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Place {
+        let Location {
             file,
             position,
             block,
@@ -162,7 +162,7 @@ pub struct Findings {
 
 impl Findings {
     /// Adds a finding that covers `count` records (for corruption, `count` positions).
-    pub fn add(&mut self, kind: Kind, count: u64, place: Place, text: impl Into<String>) {
+    pub fn add(&mut self, kind: Kind, count: u64, place: Location, text: impl Into<String>) {
         *self.counts.entry(kind).or_default() += count;
         let listed = self.listed.entry(kind).or_default();
         *listed += 1;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use millrace::types::ShardId;
 use millrace::wire::record::{Record, Records};
 
-use super::finding::{Findings, Kind, Place};
+use super::finding::{Findings, Kind, Location};
 use crate::keys;
 use crate::ledger::{Entry, Ledger};
 use crate::payload::{Payload, Stamp};
@@ -42,7 +42,7 @@ pub fn check(
     ledger: &Ledger,
     entry: &Entry,
     findings: &mut Findings,
-    place: Place,
+    place: Location,
     body: Records<'_>,
 ) -> bool {
     if all_right(ledger, entry, body.clone()) {
@@ -99,7 +99,7 @@ struct Sight<'a> {
     ledger: &'a Ledger,
     entry: &'a Entry,
     findings: &'a mut Findings,
-    place: Place,
+    place: Location,
     /// Numbers of the batch's own records that are in it.
     present: BTreeSet<u32>,
     /// One past the highest number so far.
@@ -111,7 +111,7 @@ struct Sight<'a> {
 impl Sight<'_> {
     fn record(&mut self, index: u64, record: Option<Record<'_>>) {
         let offset = self.place.offset.unwrap_or(0) + index;
-        let place = Place {
+        let place = Location {
             offset: Some(offset),
             ..self.place.clone()
         };
@@ -171,7 +171,7 @@ impl Sight<'_> {
             .filter(|sequence| !self.present.contains(sequence));
         for sequence in absent.skip(self.strangers as usize) {
             // Only what was acknowledged is promised, but a batch is there whole or not at all.
-            let place = Place {
+            let place = Location {
                 offset: None,
                 ..self.place.clone()
             };

@@ -24,7 +24,7 @@ use super::reader::{Progress, Reader};
 
 const STEP: u64 = DISK_ALIGNMENT as u64;
 
-/// A place that is not what it should be.
+/// A location that is not what it should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The file.

@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::Failure;
-use crate::lab::Place;
+use crate::lab::Paths;
 use crate::lab::cases::{Floor, NODES};
 use crate::lab::child::Child;
 use crate::stats::histogram;
@@ -149,16 +149,16 @@ fn ask<T>(
     said.as_ref().and_then(pick).ok_or_else(failed)
 }
 
-/// What three writers reach together on the disk of `place`, bytes a second.
-pub fn disk(place: &Place) -> Result<f64, Failure> {
-    let mut command = Command::new(place.bin.join("millrace"));
+/// What three writers reach together on the disk of `paths.work`, bytes a second.
+pub fn disk(paths: &Paths) -> Result<f64, Failure> {
+    let mut command = Command::new(paths.bin.join("millrace"));
     command
         .args(["check", "--disk", "--json"])
         .args(["--seconds", &DISK_SECONDS.to_string()])
         .arg("--data-dir")
-        .arg(&place.work);
+        .arg(&paths.work);
     let pick = |said: &Value| said["disk"]["total_bytes_per_s"].as_f64();
-    ask(&mut command, &place.work, DISK_SECONDS as f64, pick)
+    ask(&mut command, &paths.work, DISK_SECONDS as f64, pick)
 }
 
 /// Acknowledged bytes a second of the program of `benches/limit.rs`.

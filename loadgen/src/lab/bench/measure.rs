@@ -15,7 +15,7 @@ use super::{BenchArgs, limits, table};
 use crate::Failure;
 use crate::lab::cases::{Bound, Case, Kind, NODES, Run};
 use crate::lab::cluster::{Cluster, PEER_PORTS, Setup};
-use crate::lab::{Load, Place, go_on, rest, say, verify_files};
+use crate::lab::{Load, Paths, go_on, rest, say, verify_files};
 use crate::nodes::Process;
 use crate::proxy::Proxy;
 use crate::report::Report;
@@ -55,7 +55,7 @@ pub struct Side {
     pub name: String,
     /// The deliberate fault of its nodes.
     pub fault: Option<String>,
-    place: Place,
+    paths: Paths,
     /// Whether the load waits until the nodes have prepared their files.
     is_ready: bool,
     /// Replaces the codec of the case.
@@ -65,12 +65,12 @@ pub struct Side {
 }
 
 impl Side {
-    /// The programs of `place` with the settings of the case.
-    pub fn new(name: &str, place: Place) -> Side {
+    /// The programs of `paths` with the settings of the case.
+    pub fn new(name: &str, paths: Paths) -> Side {
         Side {
             name: name.to_owned(),
             fault: None,
-            place,
+            paths,
             is_ready: false,
             codec: None,
             settings: &[],
@@ -94,7 +94,7 @@ pub struct Series {
 pub struct Lab<'a> {
     args: &'a BenchArgs,
     /// Of the load generator and the disk check, which are the same for all sides.
-    place: Place,
+    paths: Paths,
     /// The newest measurement of the disk.
     disk_bytes_per_s: Option<f64>,
 }
@@ -104,7 +104,7 @@ impl<'a> Lab<'a> {
     pub fn new(args: &'a BenchArgs) -> Result<Lab<'a>, Failure> {
         Ok(Lab {
             args,
-            place: args.place.checked()?,
+            paths: args.paths.checked()?,
             disk_bytes_per_s: None,
         })
     }
@@ -155,7 +155,7 @@ impl<'a> Lab<'a> {
     }
 
     fn disk_after(&mut self) -> Result<f64, Failure> {
-        Ok(*self.disk_bytes_per_s.insert(limits::disk(&self.place)?))
+        Ok(*self.disk_bytes_per_s.insert(limits::disk(&self.paths)?))
     }
 
     /// The first side of a case of the kind `Half` sets the case's rate, for the second side too.
@@ -166,7 +166,7 @@ impl<'a> Lab<'a> {
         series: &mut Series,
         verifies: bool,
     ) -> Result<Run, Failure> {
-        let (warmup, seconds, work) = (self.args.warmup, self.args.seconds, &side.place.work);
+        let (warmup, seconds, work) = (self.args.warmup, self.args.seconds, &side.paths.work);
         let before = self.disk_before()?;
         let has = |is: fn(&Bound) -> bool| case.bounds.iter().any(is);
         let needs_floor = has(|bound| matches!(bound, Bound::FloorP50(_)));
@@ -243,9 +243,9 @@ impl<'a> Lab<'a> {
                 if case.rate.is_none() {
                     load.seconds *= sides.len() as f64;
                     load.more
-                        .extend(["--turns".to_owned(), self.place.work.display().to_string()]);
+                        .extend(["--turns".to_owned(), self.paths.work.display().to_string()]);
                 }
-                let mut running = load.start_from(&self.place.bin, &nodes.cluster)?;
+                let mut running = load.start_from(&self.paths.bin, &nodes.cluster)?;
                 while case.rate.is_some() && !running.has_ended()? {
                     rest(Duration::from_secs_f64(TURN_WARMUP_S))?;
                 }
@@ -278,7 +278,7 @@ impl<'a> Lab<'a> {
         seconds: f64,
     ) -> Result<Run, Failure> {
         let load = load_of(case, side, warmup_s, seconds);
-        let report = load.start_from(&self.place.bin, &nodes.cluster)?.finish()?;
+        let report = load.start_from(&self.paths.bin, &nodes.cluster)?.finish()?;
         Ok(nodes.run_of(report, seconds))
     }
 }
@@ -342,8 +342,8 @@ fn last_cpu() -> Option<usize> {
 }
 
 /// Whether a build is new enough for the compact record encoding.
-fn has_compact(place: &Place) -> bool {
-    let mut command = Command::new(place.bin.join("millrace"));
+fn has_compact(paths: &Paths) -> bool {
+    let mut command = Command::new(paths.bin.join("millrace"));
     let help = command.args(["finalize", "--help"]).output();
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--compact-records"))
 }
@@ -358,7 +358,7 @@ struct Nodes {
 
 impl Nodes {
     fn up(case: &Case, side: &Side, settings: &[&str]) -> Result<Nodes, Failure> {
-        let is_compact = case.is_compact && has_compact(&side.place);
+        let is_compact = case.is_compact && has_compact(&side.paths);
         if case.is_compact && !is_compact {
             say(&format!("{} {}", side.name, table::NOT_COMPACT));
         }
@@ -379,7 +379,7 @@ impl Nodes {
         let delay = Duration::from_millis(case.delay_ms);
         let proxy = (case.delay_ms > 0).then(|| setup.proxy(base_port, delay));
         let proxy = proxy.transpose()?;
-        let cluster = Cluster::up(&side.place, &setup, base_port)?;
+        let cluster = Cluster::up(&side.paths, &setup, base_port)?;
         let pids = (1..=NODES).map(|node| cluster.pid(node));
         Ok(Nodes {
             pids: pids.collect::<Result<_, _>>()?,
@@ -396,7 +396,7 @@ impl Nodes {
     }
 
     fn keys(&self) -> Result<String, Failure> {
-        let mut command = Command::new(self.cluster.place().bin.join("millrace"));
+        let mut command = Command::new(self.cluster.paths().bin.join("millrace"));
         command.args(["config", "--config", "node-1.toml"]);
         let output = command.current_dir(self.cluster.dir()).output();
         Ok(String::from_utf8_lossy(&output.map_err(Failure::failed)?.stdout).into_owned())

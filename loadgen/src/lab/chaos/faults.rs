@@ -16,7 +16,7 @@ use super::net::{Net, Way};
 use crate::Failure;
 use crate::lab::child::Child;
 use crate::lab::star::{Star, disaster::Tail};
-use crate::lab::{Place, rest};
+use crate::lab::{Paths, rest};
 use crate::proxy::{Proxy, Trouble};
 use crate::random::Random;
 
@@ -186,7 +186,7 @@ struct Active {
 pub struct Faults<'a> {
     fleet: &'a mut Fleet,
     net: &'a Net,
-    place: &'a Place,
+    paths: &'a Paths,
     star: Option<&'a Star>,
     random: Random,
     start: Instant,
@@ -206,7 +206,7 @@ impl<'a> Faults<'a> {
     pub fn new(
         fleet: &'a mut Fleet,
         net: &'a Net,
-        place: &'a Place,
+        paths: &'a Paths,
         star: Option<&'a Star>,
         seed: u64,
         start: Instant,
@@ -214,7 +214,7 @@ impl<'a> Faults<'a> {
         Faults {
             fleet,
             net,
-            place,
+            paths,
             star,
             random: Random::new(seed),
             start,
@@ -330,8 +330,8 @@ impl<'a> Faults<'a> {
                 self.deck.swap(last, other);
             }
         }
-        for place in 0..self.deck.len() {
-            let kind = self.deck[place];
+        for index in 0..self.deck.len() {
+            let kind = self.deck[index];
             let taken = self.active.iter().any(|one| match kind {
                 Kind::LineCut => one.kind == kind,
                 Kind::Switch => matches!(one.kind, Kind::LineCut | Kind::Switch),
@@ -340,7 +340,7 @@ impl<'a> Faults<'a> {
             // A leader dies with all others in their places: what comes then is its own doing.
             let alone = kind != Kind::LeaderKill || self.behind.is_empty();
             if !taken && alone && self.begin(kind)? {
-                self.deck.remove(place);
+                self.deck.remove(index);
                 return Ok(true);
             }
         }
@@ -512,12 +512,12 @@ impl<'a> Faults<'a> {
     }
 
     fn promote(&self, shard: u16, from: u16, to: u16) -> Result<Child, Failure> {
-        let mut command = Command::new(self.place.bin.join("millrace"));
+        let mut command = Command::new(self.paths.bin.join("millrace"));
         command
             .args(["promote", &shard.to_string(), &to.to_string()])
             .args(["--node", &Net::address(from)]);
         let name = format!("promote-{}", self.events.len());
-        Child::start(&mut command, &self.place.work, &name, PROMOTION)
+        Child::start(&mut command, &self.paths.work, &name, PROMOTION)
     }
 
     /// Shard and leader, as the nodes named say; a node that does not answer leads nothing.
@@ -533,18 +533,18 @@ impl<'a> Faults<'a> {
     }
 
     fn undo_due(&mut self, all: bool) -> Result<(), Failure> {
-        let mut place = 0;
-        while place < self.active.len() {
-            let one = &mut self.active[place];
+        let mut index = 0;
+        while index < self.active.len() {
+            let one = &mut self.active[index];
             let is_due = match &mut one.undo {
                 Undo::Await(child) => all || child.has_ended()?,
                 _ => all || Instant::now() >= one.until,
             };
             if !is_due {
-                place += 1;
+                index += 1;
                 continue;
             }
-            let one = self.active.remove(place);
+            let one = self.active.remove(index);
             self.events[one.event].is_done = true;
             self.undo(one.undo, one.event)?;
             self.events[one.event].to_us = self.now_us();

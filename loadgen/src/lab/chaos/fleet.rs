@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::net::{ADMIN, Net};
 use crate::Failure;
 use crate::lab::star::{self, Star, disaster::Processes};
-use crate::lab::{Place, go_on, space};
+use crate::lab::{Paths, go_on, space};
 use crate::nodes::NodeStatus;
 use crate::proxy::{Proxy, Trouble};
 
@@ -33,7 +33,7 @@ const BALLAST: &str = "ballast";
 
 /// All nodes, by id from 1 on.
 pub struct Fleet {
-    place: Place,
+    paths: Paths,
     net: Net,
     /// The program that knows of clocks that are wrong, if there is one.
     faulty: Option<PathBuf>,
@@ -45,14 +45,14 @@ pub struct Fleet {
 impl Fleet {
     /// Makes the disks and configurations of so many nodes; none runs yet.
     pub fn new(
-        place: &Place,
+        paths: &Paths,
         net: &Net,
         faulty: Option<&Path>,
         nodes: u16,
         is_star: bool,
     ) -> Result<Fleet, Failure> {
         let mut fleet = Fleet {
-            place: place.clone(),
+            paths: paths.clone(),
             net: net.clone(),
             faulty: faulty.map(Path::to_owned),
             nodes: (0..nodes).map(|_| None).collect(),
@@ -94,14 +94,14 @@ impl Fleet {
                 );
             }
         }
-        fs::write(self.place.work.join("star.toml"), text).map_err(Failure::failed)?;
+        fs::write(self.paths.work.join("star.toml"), text).map_err(Failure::failed)?;
         let routes: Vec<_> = self.ids().map(Net::long_line).collect();
         let trouble = Trouble {
             delay: star::ONE_WAY,
             flip_every: 0,
         };
         let line = Proxy::start(&routes, trouble).map_err(Failure::failed)?;
-        Star::found(&self.place, &self.place.work, self.addresses(), line)
+        Star::found(&self.paths, &self.paths.work, self.addresses(), line)
     }
 
     /// Whether clocks can be wrong.
@@ -122,7 +122,7 @@ impl Fleet {
     }
 
     fn file(&self, node: u16, end: &str) -> PathBuf {
-        self.place.work.join(format!("node-{node}.{end}"))
+        self.paths.work.join(format!("node-{node}.{end}"))
     }
 
     fn disk(&self, node: u16) -> PathBuf {
@@ -187,7 +187,7 @@ impl Fleet {
         let log = options
             .open(self.file(node, "log"))
             .map_err(Failure::failed)?;
-        let own = self.place.bin.join("millrace");
+        let own = self.paths.bin.join("millrace");
         let faulty = self.faulty.as_ref().filter(|_| clock_ms.is_some());
         let program = faulty.unwrap_or(&own);
         let mut command = self.net.command(node, program);

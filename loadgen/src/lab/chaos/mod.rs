@@ -24,7 +24,7 @@ use millrace::types::{ReadLevel, whole};
 
 use super::accounts::{self, Account};
 use super::star::{self, Star, disaster::Tail};
-use super::{Place, keep_logs, rest, say};
+use super::{Paths, keep_logs, rest, say};
 use crate::Failure;
 use crate::ledger::Ledger;
 use crate::nodes;
@@ -58,7 +58,7 @@ const ACKED_PERCENT: u64 = 60;
 #[derive(Args, Clone, Debug)]
 pub struct ChaosArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Name prefix of the network namespaces that scripts/chaos created
     #[arg(long)]
     net: String,
@@ -128,7 +128,7 @@ struct Seen {
 
 /// Runs it; whether everything holds.
 pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
-    let place = args.place.checked()?;
+    let paths = args.paths.checked()?;
     catch_signals();
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let clock = since.unwrap_or_default().as_micros() as u64;
@@ -140,15 +140,15 @@ pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     };
     say(&format!("seed {seed}, {nodes} nodes, {} s", args.seconds));
     let net = Net::new(&args.net);
-    let mut fleet = Fleet::new(&place, &net, args.faulty.as_deref(), nodes, args.star)?;
+    let mut fleet = Fleet::new(&paths, &net, args.faulty.as_deref(), nodes, args.star)?;
     for node in fleet.ids() {
         fleet.start(node, None)?;
     }
-    let result = disturbed(args, &place, &net, &mut fleet, seed, clock as u32);
-    let seen = result.inspect_err(|_| keep_logs("chaos", &place.work, fleet.ids()))?;
+    let result = disturbed(args, &paths, &net, &mut fleet, seed, clock as u32);
+    let seen = result.inspect_err(|_| keep_logs("chaos", &paths.work, fleet.ids()))?;
     report::show(&seen)?;
     if !report::failures(&seen).is_empty() {
-        keep_logs("chaos", &place.work, fleet.ids());
+        keep_logs("chaos", &paths.work, fleet.ids());
     }
     Ok(report::failures(&seen).is_empty())
 }
@@ -208,7 +208,7 @@ fn settle(fleet: &Fleet, star: Option<&Star>) -> Result<(Vec<Account>, Vec<Strin
 
 fn disturbed(
     args: &ChaosArgs,
-    place: &Place,
+    paths: &Paths,
     net: &Net,
     fleet: &mut Fleet,
     seed: u64,
@@ -229,7 +229,7 @@ fn disturbed(
     let (rate, gap_ms) = rate_and_gap(args);
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
     rest(BEFORE)?;
-    let mut faults = Faults::new(fleet, net, place, star.as_ref(), seed, setting.start);
+    let mut faults = Faults::new(fleet, net, paths, star.as_ref(), seed, setting.start);
     let tail = inject(args, &mut faults, run)?;
     let (events, flips) = (std::mem::take(&mut faults.events), faults.flips);
     let mut lines = star.as_ref().map_or(Ok(String::new()), recovery)?;

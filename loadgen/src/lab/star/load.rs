@@ -62,7 +62,7 @@ pub fn verify(nodes: &Cluster, history: &History) -> Result<Verdict, Failure> {
         .write(&nodes.ledger())
         .map_err(Failure::failed)?;
     let json = nodes.dir().join("verify.json");
-    let mut command = Command::new(nodes.place().bin.join("loadgen"));
+    let mut command = Command::new(nodes.paths().bin.join("loadgen"));
     command.args(["verify", "--ledger"]).arg(nodes.ledger());
     command.arg("--json").arg(&json);
     for data in nodes.data() {

@@ -23,7 +23,7 @@ use millrace::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
 use super::cluster::{Cluster, PEER_PORTS, Setup};
-use super::{Place, keep_logs, rest, say, space};
+use super::{Paths, keep_logs, rest, say, space};
 use crate::Failure;
 use crate::exchange;
 use crate::proxy::Proxy;
@@ -63,13 +63,13 @@ pub struct Star {
 impl Star {
     /// Applies the `star.toml` in `dir`, and waits until cluster 2 mirrors cluster 1.
     pub fn found(
-        place: &Place,
+        paths: &Paths,
         dir: &Path,
         addresses: Vec<String>,
         line: Proxy,
     ) -> Result<Star, Failure> {
         let star = Star {
-            program: place.bin.join("millrace"),
+            program: paths.bin.join("millrace"),
             dir: dir.to_owned(),
             addresses,
             line,
@@ -240,12 +240,12 @@ fn files_check(holds: bool) -> Check {
 
 /// Runs an experiment that writes at most `bytes` on a new star, and prints its verdict.
 fn run(
-    place: &Place,
+    paths: &Paths,
     settings: &[&str],
     bytes: u64,
     experiment: impl FnOnce(&mut Cluster, &Star) -> Result<Vec<Check>, Failure>,
 ) -> Result<bool, Failure> {
-    let place = place.checked()?;
+    let paths = paths.checked()?;
     let setup = Setup {
         nodes: 2 * SIZE,
         settings: settings.iter().map(ToString::to_string).collect(),
@@ -253,13 +253,13 @@ fn run(
         is_star: true,
         ..Setup::default()
     };
-    space::check(&place.work, setup.nodes.into(), bytes)?;
+    space::check(&paths.work, setup.nodes.into(), bytes)?;
     catch_signals();
     say("== starting two clusters of three nodes");
     let base_port = setup.free_base_port()?;
     let line = setup.proxy(base_port, ONE_WAY)?;
-    let mut nodes = Cluster::up(&place, &setup, base_port)?;
-    let result = Star::found(&place, nodes.dir(), nodes.addresses().to_vec(), line)
+    let mut nodes = Cluster::up(&paths, &setup, base_port)?;
+    let result = Star::found(&paths, nodes.dir(), nodes.addresses().to_vec(), line)
         .and_then(|star| experiment(&mut nodes, &star))
         .and_then(|checks| show(&checks));
     if !matches!(result, Ok(true)) {

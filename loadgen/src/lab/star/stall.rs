@@ -13,7 +13,7 @@ use super::wan::{all_acked, steady_load};
 use super::{Check, PATIENCE, files_check, nodes_of, run};
 use crate::Failure;
 use crate::lab::stall::{MORE_BYTES, Stopped, rss};
-use crate::lab::{Place, prove, rest, say, space};
+use crate::lab::{Paths, prove, rest, say, space};
 use crate::nodes::Process;
 
 /// Seconds of load before the stop, and after it.
@@ -23,7 +23,7 @@ const AROUND_S: u64 = 10;
 #[derive(Args, Clone, Debug)]
 pub struct StarStallArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Seconds that the secondary is stopped
     #[arg(long, default_value_t = 600, value_parser = whole(1_u64, 3600))]
     seconds: u64,
@@ -36,7 +36,7 @@ pub struct StarStallArgs {
 pub fn stall(args: &StarStallArgs) -> Result<bool, Failure> {
     let load = steady_load(args.rate, args.seconds + 2 * AROUND_S);
     let bytes = space::written(6, 100, Some(args.rate as f64), load.seconds);
-    run(&args.place, &[], bytes, |nodes, star| {
+    run(&args.paths, &[], bytes, |nodes, star| {
         let pids = |cluster| nodes_of(cluster).map(|node| nodes.pid(node.into()));
         let primary = pids(1).collect::<Result<Vec<_>, _>>()?;
         let memory = || {

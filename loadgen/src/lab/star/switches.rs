@@ -17,7 +17,7 @@ use millrace::wire::record::{BatchBuilder, Record};
 
 use super::{Check, SIZE, SMALL_SEGMENTS, files_check, load, run};
 use crate::lab::chaos::{history::History, load::Setting, report::Acks};
-use crate::lab::{Place, median, rest, say, space};
+use crate::lab::{Paths, median, rest, say, space};
 use crate::{Failure, exchange};
 
 /// Pause between two appends of a probe.
@@ -30,7 +30,7 @@ const WORST_MS: f64 = 5_000.0;
 #[derive(Args, Clone, Debug)]
 pub struct SwitchesArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Planned switches
     #[arg(long, default_value_t = 100, value_parser = whole(1_u16, 1_000))]
     count: u16,
@@ -43,7 +43,7 @@ pub struct SwitchesArgs {
 pub fn switches(args: &SwitchesArgs) -> Result<bool, Failure> {
     let lasts_s = 2.0 * f64::from(args.count);
     let bytes = space::written(6, load::RECORD_BYTES, Some(args.rate as f64), lasts_s);
-    run(&args.place, &[SMALL_SEGMENTS], bytes, |nodes, star| {
+    run(&args.paths, &[SMALL_SEGMENTS], bytes, |nodes, star| {
         let (setting, clients) = load::start(star, args.rate)?;
         let mut probes = Vec::new();
         for cluster in star.addresses.chunks(SIZE.into()) {

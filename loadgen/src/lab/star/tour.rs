@@ -12,13 +12,13 @@ use millrace::types::whole;
 use super::disaster::Tail;
 use super::{SMALL_SEGMENTS, files_check, load, run};
 use crate::Failure;
-use crate::lab::{Place, rest, say, space};
+use crate::lab::{Paths, rest, say, space};
 
 /// Flags of `star`.
 #[derive(Args, Clone, Debug)]
 pub struct TourArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Seconds of load between two steps
     #[arg(long, default_value_t = 3, value_parser = whole(1_u64, 600))]
     seconds: u64,
@@ -31,7 +31,7 @@ pub struct TourArgs {
 pub fn tour(args: &TourArgs) -> Result<bool, Failure> {
     let lasts_s = (4 * args.seconds + 20) as f64;
     let bytes = space::written(6, load::RECORD_BYTES, Some(args.rate as f64), lasts_s);
-    run(&args.place, &[SMALL_SEGMENTS], bytes, |nodes, star| {
+    run(&args.paths, &[SMALL_SEGMENTS], bytes, |nodes, star| {
         let pause = || rest(Duration::from_secs(args.seconds));
         let (setting, clients) = load::start(star, args.rate)?;
         for to in [2, 1] {

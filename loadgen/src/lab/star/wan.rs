@@ -14,7 +14,7 @@ use super::{Check, PATIENCE, Star, apart, files_check, run};
 use crate::Failure;
 use crate::exchange;
 use crate::lab::cluster::{Cluster, Setup};
-use crate::lab::{Load, Place, median, prove, rest, say, space};
+use crate::lab::{Load, Paths, median, prove, rest, say, space};
 use crate::report::Report;
 
 const PRESET: &str = "link.preset=wan";
@@ -28,7 +28,7 @@ const BYTES_TIMES: f64 = 1.05;
 #[derive(Args, Clone, Debug)]
 pub struct WanArgs {
     #[command(flatten)]
-    place: Place,
+    paths: Paths,
     /// Rounds of three turns
     #[arg(long, default_value_t = 15, value_parser = whole(1_u64, 100))]
     rounds: u64,
@@ -69,7 +69,7 @@ pub fn wan(args: &WanArgs) -> Result<bool, Failure> {
     }
     // It is removed after the nodes have stopped.
     let mut secondary_files = None;
-    run(&args.place, &[PRESET], bytes, |nodes, star| {
+    run(&args.paths, &[PRESET], bytes, |nodes, star| {
         if let Some(dir) = &args.secondary_dir {
             secondary_files = Some(apart::move_secondary(nodes, dir)?);
             star.catch_up(PATIENCE)?;
@@ -78,7 +78,7 @@ pub fn wan(args: &WanArgs) -> Result<bool, Failure> {
             settings: vec![PRESET.to_owned()],
             ..Setup::default()
         };
-        let up = || Cluster::up(nodes.place(), &setup, setup.free_base_port()?);
+        let up = || Cluster::up(nodes.paths(), &setup, setup.free_base_port()?);
         let (plain, second) = (up()?, up()?);
         apart::split_cpus(&[nodes, &plain, &second])?;
         let load = steady_load(args.rate, args.seconds);
