@@ -83,80 +83,82 @@ pub use {
 #[cfg(feature = "client")]
 pub type Result<T, E = Error> = core::result::Result<T, E>;
 
+// `cargo rustdoc --lib -- --cfg internals` shows the modules below, and checks their links.
+
 // The client and the formats.
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod client;
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod limits;
 #[cfg(feature = "client")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod transport;
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod types;
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod wire;
 
 // The engine, which does no I/O.
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod buffers;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod faults;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod link;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod replica;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod shard;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod star;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod wal;
 
 // The node.
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod admin;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod atomic_file;
 #[cfg(feature = "node")]
 mod background;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod bucket;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod config;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod datadir;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod forward;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod offline;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod reactor;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod runtime;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod security;
 #[cfg(feature = "node")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod status;
 #[cfg(feature = "status-json")]
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod status_json;
 #[cfg(feature = "node")]
 #[doc(hidden)]
