@@ -201,6 +201,9 @@ struct SummaryArgs {
     /// Where to write the report with the verdict in it
     #[arg(long)]
     json: Option<PathBuf>,
+    /// Print only the main figures, unless a check fails
+    #[arg(long)]
+    brief: bool,
 }
 
 /// Runs the command that the process was called with.
@@ -380,7 +383,11 @@ fn summary(args: &SummaryArgs) -> Result<bool, Failure> {
     let bad = |path: &PathBuf, error| Failure::BadInput(format!("{}: {error}", path.display()));
     let mut report = Report::read(&args.run).map_err(|error| bad(&args.run, error))?;
     let verdict = summary::read_verdict(&args.verify).map_err(|error| bad(&args.verify, error))?;
-    print(&summary::text(&report, &verdict))?;
+    if args.brief {
+        print(&summary::brief(&report, &verdict))?;
+    } else {
+        print(&summary::text(&report, &verdict))?;
+    }
     let holds = summary::failures(&report, &verdict).is_empty();
     report.verify = Some(verdict);
     if let Some(path) = &args.json {

@@ -101,6 +101,9 @@ pub struct RunArgs {
     /// A directory on the nodes' disk: stop the load before that disk is full
     #[arg(long)]
     pub disk: Option<PathBuf>,
+    /// Stop the load once it has sent this many bytes of batches, warm-up included
+    #[arg(long, value_parser = whole(1, u64::MAX))]
+    pub max_bytes: Option<u64>,
     /// CPU to pin the executor to
     #[arg(long, value_parser = whole(0, usize::MAX))]
     pub cpu: Option<usize>,
@@ -295,6 +298,7 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
         cpu: args.cpu,
         acks: args.acks.clone(),
         disk: args.disk.clone(),
+        max_bytes: args.max_bytes,
         turns: args.turns.clone(),
     })
 }

@@ -11,6 +11,8 @@ use std::path::Path;
 use crate::report::{Report, grouped};
 use crate::verify::Verdict;
 
+const PASSED: &str = "ok          every acknowledged record is there once and in order\n";
+
 /// Reads a verdict's JSON.
 pub fn read_verdict(path: &Path) -> io::Result<Verdict> {
     serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)
@@ -76,9 +78,46 @@ pub fn text(report: &Report, verdict: &Verdict) -> String {
         out.push_str(&format!("FAILED      {failure}\n"));
     }
     if failures.is_empty() {
-        out.push_str("ok          every acknowledged record is there once and in order\n");
+        out.push_str(PASSED);
     }
     out
+}
+
+/// The main figures of a run that passed. A run that failed gets all of [`text`].
+pub fn brief(report: &Report, verdict: &Verdict) -> String {
+    if !failures(report, verdict).is_empty() {
+        return text(report, verdict);
+    }
+    let mut out = format!(
+        "load        records of {} bytes in batches of {}, level {}, {:.1} s\n",
+        report.record_bytes, report.batch_records, report.level, report.seconds
+    );
+    if let (Some(records), Some(mb)) = (report.records_per_s, report.mb_per_s) {
+        out.push_str(&format!(
+            "throughput  {} records/s  {mb:.1} MB/s\nlatency     p50 {:.1} ms  p99 {:.1} ms\n",
+            grouped(records.round() as u64),
+            report.latency_ms(|latency| latency.p50),
+            report.latency_ms(|latency| latency.p99)
+        ));
+    }
+    out.push_str(&format!(
+        "records     {} acknowledged  {} failed  {} unknown\n",
+        grouped(report.acked),
+        grouped(report.failed),
+        grouped(report.unknown)
+    ));
+    let checked = grouped(verdict.totals.checked);
+    out.push_str(&match verdict.nodes.len() {
+        1 => format!("files       {checked} records found on the node\n"),
+        nodes => format!(
+            "files       {checked} records found on each of {nodes} nodes, in identical bytes\n"
+        ),
+    });
+    if verdict.totals.trimmed > 0 {
+        let trimmed = grouped(verdict.totals.trimmed);
+        out.push_str(&format!("retention   {trimmed} records trimmed\n"));
+    }
+    out + PASSED
 }
 
 #[cfg(test)]

@@ -46,6 +46,20 @@ fn a_good_run_holds() {
 }
 
 #[test]
+fn the_brief_summary_has_the_main_figures_in_few_lines() {
+    let (mut report, mut verdict) = good();
+    (report.records_per_s, report.mb_per_s) = (Some(12_345.0), Some(1.2));
+    (verdict.totals.checked, verdict.totals.trimmed) = (4, 6);
+    verdict.nodes = vec![verdict.nodes[0].clone(); 16];
+    let brief = brief(&report, &verdict);
+    // The demo may add one line to reach its ten.
+    assert!(brief.lines().count() < 10, "{brief}");
+    for figure in ["12,345", "10 acknowledged", "4 records", "6 records"] {
+        assert!(brief.contains(figure), "{figure}: {brief}");
+    }
+}
+
+#[test]
 fn what_retention_took_away_is_no_loss() {
     let (report, mut verdict) = good();
     (verdict.totals.checked, verdict.totals.trimmed) = (4, 6);
@@ -61,6 +75,7 @@ fn what_does_not_hold_is_named() {
         let failures = failures(&report, &verdict).join("\n");
         assert!(failures.contains(word), "{word}: {failures}");
         assert!(text(&report, &verdict).contains("FAILED"));
+        assert_eq!(brief(&report, &verdict), text(&report, &verdict));
     };
     fails(|report, _| report.shards[1].acked = 0, "shard 1");
     fails(|report, _| report.acked = 11, "11 records");

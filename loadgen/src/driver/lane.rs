@@ -290,7 +290,7 @@ impl Lane {
         });
         // The batch is in the session by now, so it gets its outcome if the connection ends here.
         let batch = self.pack(builder.finish()).await;
-        self.run.stats.borrow_mut().packed(raw, batch.len());
+        self.run.packed(raw, batch.len());
         let head = append.encode(correlation, self.log, batch.len());
         self.out.extend_from_slice(&head);
         self.out.extend_from_slice(&batch);

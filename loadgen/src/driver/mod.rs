@@ -82,6 +82,8 @@ pub struct Plan {
     pub acks: Option<PathBuf>,
     /// A directory on the nodes' disk: the load ends early when it is nearly full.
     pub disk: Option<PathBuf>,
+    /// The load ends early once it has sent this many bytes of batches.
+    pub max_bytes: Option<u64>,
     /// The folder through which this load takes turns with another.
     pub turns: Option<PathBuf>,
 }
@@ -138,8 +140,8 @@ pub(crate) struct Run {
     done: Cell<bool>,
     /// When it was first found that nothing more is to be sent.
     over_ns: Cell<Option<u64>>,
-    /// The nodes' disk is nearly full.
-    full: Cell<bool>,
+    /// The nodes' disk is nearly full, or the load has sent `max_bytes`.
+    ends_early: Cell<bool>,
 }
 
 impl Run {
@@ -161,7 +163,7 @@ impl Run {
             complaints: RefCell::default(),
             done: Cell::new(false),
             over_ns: Cell::new(None),
-            full: Cell::new(false),
+            ends_early: Cell::new(false),
             plan,
         }
     }
@@ -173,11 +175,22 @@ impl Run {
     /// Whether nothing more is to be sent.
     fn over(&self) -> bool {
         let now_ns = self.now_ns();
-        let over = now_ns >= self.end_ns || self.full.get() || INTERRUPTED.load(Ordering::Relaxed);
+        let over =
+            now_ns >= self.end_ns || self.ends_early.get() || INTERRUPTED.load(Ordering::Relaxed);
         if over && self.over_ns.get().is_none() {
             self.over_ns.set(Some(now_ns));
         }
         over
+    }
+
+    /// Counts the bytes of a batch before and after its codec.
+    fn packed(&self, raw: usize, stored: usize) {
+        let mut stats = self.stats.borrow_mut();
+        stats.packed(raw, stored);
+        let [_, sent] = stats.batch_bytes;
+        if self.plan.max_bytes.is_some_and(|max| sent >= max) {
+            self.ends_early.set(true);
+        }
     }
 
     /// A producer number that was never used in this run.
@@ -282,3 +295,7 @@ async fn supervise(
         timeline: run.timeline.into_inner().finish(over_ns),
     }
 }
+
+#[cfg(test)]
+#[path = "run_tests.rs"]
+mod tests;

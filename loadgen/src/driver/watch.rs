@@ -55,11 +55,11 @@ fn break_hung_sessions(run: &Run) {
 }
 
 fn end_before_the_disk_is_full(run: &Run) {
-    let Some(disk) = run.plan.disk.as_deref().filter(|_| !run.full.get()) else {
+    let Some(disk) = run.plan.disk.as_deref().filter(|_| !run.ends_early.get()) else {
         return;
     };
     if free_bytes(disk).is_some_and(|free| free < DISK_RESERVE) {
-        run.full.set(true);
+        run.ends_early.set(true);
         let (disk, gb) = (disk.display(), DISK_RESERVE as f64 / 1e9);
         say(&format!(
             "the load ends early: less than {gb:.1} GB are free at {disk}"
