@@ -1,5 +1,6 @@
 //! Tests of unreadable pages. They either simulate the errors or read unmapped memory of this
-//! process, for which the kernel returns EIO. `tests/repair.rs` covers a device that returns EIO.
+//! process, for which the kernel returns EIO. `tests/slow/repair.rs` covers a device that returns
+//! EIO.
 
 use super::*;
 
