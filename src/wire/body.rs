@@ -104,7 +104,7 @@ pub enum ReplicaHistory {
     Blank,
 }
 
-/// One node of a cluster as clients are told of it.
+/// A node of a cluster, and where clients reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
     /// The node.
@@ -400,7 +400,7 @@ frames! {
         /// Version of the protocol.
         protocol: u16,
     }
-    /// Answers a Metadata.
+    /// A cluster's nodes, shards, leaders and limits. Answers a Metadata.
     MetadataOk 0x11 {
         /// Version of the protocol.
         protocol: u16,

@@ -20,7 +20,7 @@ pub enum Retry {
 
 macro_rules! codes {
     ($($name:ident $number:literal $retry:ident $text:literal, $fix:literal;)*) => {
-        /// A code. See the list in the source for number, retry class, meaning and fix.
+        /// Why a node refused a request. Each code has a number, a retry class and a fix.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Code {

@@ -40,7 +40,7 @@ pub fn records_encoded() -> u64 {
     ENCODED.load(Ordering::Relaxed)
 }
 
-/// One record as a client gives or gets it.
+/// One record, borrowed from its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     /// Record time, microseconds since the Unix epoch.
