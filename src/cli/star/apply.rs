@@ -200,34 +200,33 @@ fn misfit(node: &Seen, primary: &Seen, version: Version) -> Option<String> {
         node.version(),
         "start its nodes with empty data directories",
     );
-    Some(
-        if let Some((here, there)) = differs(|it| it.shards.into()) {
-            format!(
-                "and the primary differ in shard count: it has {here} shards, and the primary has \
+    let why = if let Some((here, there)) = differs(|it| it.shards.into()) {
+        format!(
+            "and the primary differ in shard count: it has {here} shards, and the primary has \
              {there}; fix: set cluster.shards = {there}, and {anew}"
-            )
-        } else if let Some((here, there)) = differs(|it| it.origin) {
-            format!(
-                "has logs of origin {here}, and the star's origin is {there}; fix: set star.origin = \
+        )
+    } else if let Some((here, there)) = differs(|it| it.origin) {
+        format!(
+            "has logs of origin {here}, and the star's origin is {there}; fix: set star.origin = \
              {there} and star.join, and {anew}"
-            )
-        } else if differs(|it| it.star_fingerprint).is_some() {
-            format!("does not fit: {}", Code::WrongStar.explain([0; 2]))
-        } else if let Some(cause) = secret_refusal(node) {
-            format!("is refused by {cause}")
-        } else if !node.is_recovered() {
-            "is still recovering its logs; fix: retry when it has finished".to_owned()
-        } else if own > version || node.topology.is_some() && own.branch() != version.branch() {
-            format!(
-                "has topology {own}, and this star has {version}: one of them was promoted without \
+        )
+    } else if differs(|it| it.star_fingerprint).is_some() {
+        format!("does not fit: {}", Code::WrongStar.explain([0; 2]))
+    } else if let Some(cause) = secret_refusal(node) {
+        format!("is refused by {cause}")
+    } else if !node.is_recovered() {
+        "is still recovering its logs; fix: retry when it has finished".to_owned()
+    } else if own > version || node.topology.is_some() && own.branch() != version.branch() {
+        format!(
+            "has topology {own}, and this star has {version}: one of them was promoted without \
              the other, so the cluster could take over or diverge; fix: {anew}"
-            )
-        } else if node.status.shards.iter().any(|it| it.role != Role::Mirror) {
-            format!("has a log that is closed or is not a mirror; fix: set star.join, and {anew}")
-        } else {
-            return None;
-        },
-    )
+        )
+    } else if node.status.shards.iter().any(|it| it.role != Role::Mirror) {
+        format!("has a log that is closed or is not a mirror; fix: set star.join, and {anew}")
+    } else {
+        return None;
+    };
+    Some(why)
 }
 
 /// Checks that the star needs at most half of a core's connection limit; the rest is for clients.
