@@ -16,19 +16,18 @@ import sys
 import warnings
 
 import aiohttp
-from reduct import Client, ReductError
+from reduct import Bucket, Client, Record, ReductError
 
 DIFFERENCES_SHOWN = 10
 SECONDS_MAX = 600
 
 
-def arguments():
+def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    store = {"nargs": 3, "metavar": ("URL", "BUCKET", "TOKEN_FILE"), "required": True}
-    parser.add_argument("--source", **store)
-    parser.add_argument("--target", **store)
+    for side in ("--source", "--target"):
+        parser.add_argument(side, nargs=3, metavar=("URL", "BUCKET", "TOKEN_FILE"), required=True)
     parser.add_argument("--prefix", default="", help="camera-1 is PREFIX/camera-1 at the target")
     parser.add_argument(
         "--resent",
@@ -47,7 +46,7 @@ def arguments():
     return parser.parse_args()
 
 
-async def labels_of(bucket, entry, record):
+async def labels_of(bucket: Bucket, entry: str, record: Record) -> dict[str, str]:
     """The labels of a record, exactly.
 
     Version 1 of the batch protocol quotes values with a comma, and reduct-py 1.21.0 cuts them
@@ -63,7 +62,7 @@ async def labels_of(bucket, entry, record):
     return {name: value for name, value in sorted(labels.items()) if value}
 
 
-async def read_entry(bucket, entry, label=None):
+async def read_entry(bucket: Bucket, entry: str, label: str | None) -> dict[int, str]:
     """What each record of an entry is, by its time. `label`: only records with that NAME=VALUE."""
     records = {}
     try:
@@ -83,17 +82,19 @@ async def read_entry(bucket, entry, label=None):
     return records
 
 
-async def read(store, names, label=None, others=False):
+async def read(
+    store: list[str], names: dict[str, str], label: str | None = None, others: bool = False
+) -> dict[tuple[str, int], str]:
     """The records of a store by entry and time. `names` maps its entries to those compared.
 
     With `others` it reads all further entries too.
     """
-    url, bucket, token_file = store
+    url, bucket_name, token_file = store
     token = pathlib.Path(token_file).read_text(encoding="utf-8").strip()
     # A connection for each request. On one that stays open, each answer of ReductStore waits 40 ms
     # for the client's delayed acknowledgement.
     client = Client(url, api_token=token, timeout=SECONDS_MAX)
-    bucket = await client.get_bucket(bucket)
+    bucket = await client.get_bucket(bucket_name)
     if others:
         names = {entry.name: entry.name for entry in await bucket.get_entry_list()} | names
     records = {}
@@ -103,7 +104,7 @@ async def read(store, names, label=None, others=False):
     return records
 
 
-async def main():
+async def main() -> int:
     options = arguments()
     prefix = f"{options.prefix}/" if options.prefix else ""
     at_target = {prefix + entry: entry for entry in options.entries}
