@@ -168,9 +168,7 @@ impl Wire {
         };
         match Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
             true => Ok(()),
-            false => {
-                Err("it runs an older version, which does not track disks; fix: upgrade it".into())
-            }
+            false => Err("it lacks the capability disk_numbers; fix: upgrade it".into()),
         }
     }
 }

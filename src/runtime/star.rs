@@ -150,7 +150,7 @@ fn check_plan(core: &Core, local: usize, plan: &Plan) -> Result<(), String> {
     let known = core.statuses().swap_remove(local).star.topology;
     let creates_star = core.node.config.star.join.is_empty() && known.is_none();
     if creates_star && !core.node.members.finalized().has(Capability::Star) {
-        let text = "stars are not enabled yet, because older versions cannot read their logs; \
+        let text = "stars are not enabled yet: the capability star is not finalized; \
                     fix: run `millrace finalize --yes` once all nodes of this cluster are upgraded";
         return Err(text.to_owned());
     }
