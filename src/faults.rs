@@ -1,7 +1,8 @@
 //! Deliberate bugs that test the tests: `scripts/mutants` checks that each one is caught.
 //!
 //! Without the feature `faults`, every fault check is false at compile time. With the feature, the
-//! variable `MILLRACE_FAULT` is read once and enables one fault for the whole process.
+//! variable `MILLRACE_FAULT` is read once and enables one fault for the whole process. A new fault
+//! needs a row in `tests/sim/mutants.txt`, which names the test that catches it.
 
 /// A deliberate fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

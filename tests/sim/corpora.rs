@@ -76,7 +76,7 @@ fn damaged_certificates_rules_and_tokens() {
     use proptest::test_runner::{RngAlgorithm, TestRng};
     play_all("security", |bytes| {
         let mut random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-        for round in 0..500 {
+        for round in 0..crate::runs::scaled(20, 500) {
             let mut damaged = bytes.to_vec();
             for _ in 0..=round % 3 {
                 damaged[random.next_u32() as usize % bytes.len()] = random.next_u32() as u8;

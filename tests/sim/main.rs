@@ -7,6 +7,7 @@
 //! | `star` | the same for stars |
 //! | `crash` | every state that a crash can leave on the disk of one log |
 //! | `corpora` | the inputs that the fuzzer has found |
+//! | `mutants` | which test catches which deliberate fault |
 //! | `set` | the simulated nodes, clients and faults |
 //! | `checks` | the invariants of every run |
 //! | `parts` | the simulated disk, network and memory |
@@ -16,7 +17,7 @@
 //!
 //! | variable | effect |
 //! |---|---|
-//! | `THOROUGH=1` | all seeds and crash images; by default, a few |
+//! | `THOROUGH=1` | all seeds, rounds and crash images; by default, a few |
 //! | `SEED=k` | replays one seed |
 //! | `SEEDS=n` | the number of seeds of a swarm |
 //! | `LINES=n` | the length of a failing seed's trace |
@@ -25,6 +26,7 @@ mod checks;
 #[cfg(feature = "client")]
 mod corpora;
 mod crash;
+mod mutants;
 mod parts;
 mod runs;
 mod scenarios;

@@ -4,7 +4,7 @@
 //! checkers of `checker.rs` watch every step. A seed that ever failed becomes a test here or a
 //! scenario. Read `set/world.rs` next.
 
-use crate::runs::{long, number, run, runs, swarm};
+use crate::runs::{long, number, run, runs_exactly, scaled, swarm};
 use crate::scenarios::mesh;
 
 /// Seeds of a thorough run.
@@ -14,8 +14,8 @@ const MESH_SEEDS: u64 = 80;
 
 #[test]
 fn swarm_of_seeds() {
-    let seeds = number("SEEDS").unwrap_or(SEEDS);
-    let sum = runs(swarm, "swarm_of_seeds", seeds);
+    let seeds = number("SEEDS").unwrap_or(scaled(20, SEEDS));
+    let sum = runs_exactly(swarm, "swarm_of_seeds", seeds);
     println!("{seeds} seeds\n{sum}");
     if seeds >= SEEDS && number("SEED").is_none() {
         let missing = sum.missing();
@@ -45,8 +45,8 @@ fn long_swarm() {
 /// Meshes of two and three nodes.
 #[test]
 fn swarm_of_meshes() {
-    let seeds = number("SEEDS").unwrap_or(MESH_SEEDS);
-    let sum = runs(mesh::swarm, "swarm_of_meshes", seeds);
+    let seeds = number("SEEDS").unwrap_or(scaled(5, MESH_SEEDS));
+    let sum = runs_exactly(mesh::swarm, "swarm_of_meshes", seeds);
     println!("{seeds} seeds\n{sum}");
     if seeds >= MESH_SEEDS && number("SEED").is_none() {
         let missing = sum.missing_in_mesh();

@@ -17,12 +17,13 @@ mod scenarios;
 mod verdict;
 mod workload;
 
+use crate::runs::{is_thorough, scaled};
 use kinds::Kind;
 use workload::{Done, Length};
 
-/// Fewest I/Os that change the disk, in each run.
-const LEAST_IOS: u64 = 300;
-/// Fewest images, all runs together.
+/// Fewest I/Os that change the disk, in each life of a run.
+const LEAST_IOS: u64 = 50;
+/// Fewest images, all runs of a thorough test together.
 const LEAST_IMAGES: u64 = 20_000;
 
 /// Prints what a run did.
@@ -58,10 +59,10 @@ fn summary(name: &str, done: &Done) {
     println!("{name}: {}", tally.kinds);
 }
 
-/// The runs of every day; `SEED=7` or `SEED=100..200` asks for others.
+/// One seed, or four in a thorough run. `SEED=7` or `SEED=100..200` asks for others.
 fn seeds() -> std::ops::Range<u64> {
     let Ok(asked) = std::env::var("SEED") else {
-        return 1..5;
+        return 1..scaled(2, 5);
     };
     let number = |text: &str| {
         text.parse()
@@ -75,8 +76,10 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn every_crash_of_a_run_loses_nothing_durable() {
+    let is_replay = std::env::var("SEED").is_ok();
     let length = Length {
-        lives: 6,
+        // A replayed seed has its full length.
+        lives: if is_replay { 6 } else { scaled(2, 6) },
         steps: 40,
         torn_per_point: 6,
     };
@@ -84,11 +87,13 @@ fn every_crash_of_a_run_loses_nothing_durable() {
     for seed in seeds() {
         let run = workload::run(seed, length);
         summary(&format!("seed {seed}"), &run);
-        assert!(run.disk.changes() >= LEAST_IOS, "a run of {LEAST_IOS} I/Os");
+        let least_ios = LEAST_IOS * length.lives;
+        assert!(run.disk.changes() >= least_ios, "a run of {least_ios} I/Os");
         all.add(&run);
     }
     summary("all runs", &all);
-    if std::env::var("SEED").is_ok() {
+    // Only the full set of runs reaches every kind of crash.
+    if !is_thorough() || is_replay {
         return;
     }
     let (disk, tally) = (&all.disk, &all.tally);

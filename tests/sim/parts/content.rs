@@ -14,6 +14,13 @@ type Page = Rc<[u8; DISK_ALIGNMENT]>;
 /// Sectors in a page.
 const SECTORS: usize = DISK_ALIGNMENT / SECTOR;
 
+static ZEROS: [u8; DISK_ALIGNMENT] = [0; DISK_ALIGNMENT];
+
+/// Whether at most a page of bytes is all zeros. Unlike a loop, this is fast in the dev profile.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    bytes == &ZEROS[..bytes.len()]
+}
+
 /// Bytes of a fixed length, a multiple of 4096, zeros at first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pages(Vec<Option<Page>>);
@@ -35,7 +42,6 @@ impl Pages {
 
     /// The page at this index.
     pub fn page(&self, index: usize) -> &[u8; DISK_ALIGNMENT] {
-        static ZEROS: [u8; DISK_ALIGNMENT] = [0; DISK_ALIGNMENT];
         self.0[index].as_deref().unwrap_or(&ZEROS)
     }
 
@@ -59,7 +65,7 @@ impl Pages {
     /// Overwrites the sector with this number.
     pub fn set_sector(&mut self, sector: u64, bytes: &[u8]) {
         let slot = &mut self.0[sector as usize / SECTORS];
-        if slot.is_none() && bytes.iter().all(|byte| *byte == 0) {
+        if slot.is_none() && is_zero(bytes) {
             return;
         }
         let page = slot.get_or_insert_with(|| Rc::new([0; DISK_ALIGNMENT]));
@@ -70,7 +76,7 @@ impl Pages {
     fn set_pages(&mut self, position: u64, bytes: &[u8]) {
         let first = position as usize / DISK_ALIGNMENT;
         for (index, page) in bytes.chunks_exact(DISK_ALIGNMENT).enumerate() {
-            let zero = page.iter().all(|byte| *byte == 0);
+            let zero = is_zero(page);
             let page: [u8; DISK_ALIGNMENT] = page.try_into().expect("a whole page");
             self.0[first + index] = (!zero).then(|| Rc::new(page));
         }

@@ -31,8 +31,23 @@ pub fn number(name: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
 
-/// Runs a script with the seeds `0..seeds`, or with `SEED` alone; the sum of the reports.
+/// Whether `THOROUGH=1` asks for the full numbers of seeds, rounds and images.
+pub fn is_thorough() -> bool {
+    number("THOROUGH").is_some_and(|number| number > 0)
+}
+
+/// The number for a quick run, or for a thorough one.
+pub fn scaled(quick: u64, thorough: u64) -> u64 {
+    if is_thorough() { thorough } else { quick }
+}
+
+/// Runs a script with seed 0, or with the seeds `0..seeds` in a thorough run.
 pub fn runs(script: Script, name: &str, seeds: u64) -> Report {
+    runs_exactly(script, name, scaled(1, seeds))
+}
+
+/// Runs a script with the seeds `0..seeds`, or with `SEED` alone; the sum of the reports.
+pub fn runs_exactly(script: Script, name: &str, seeds: u64) -> Report {
     let mut sum = Report::default();
     let seeds = number("SEED").map_or(0..seeds, |seed| seed..seed + 1);
     for (after, seed) in seeds.enumerate() {

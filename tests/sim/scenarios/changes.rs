@@ -8,18 +8,22 @@ use super::election::electing;
 use super::{Traced, world};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
+use crate::runs::scaled;
 use crate::set::node::node_id;
 use crate::set::world::World;
 use millrace::shard::Event;
 
-/// Changes of the leader in one run.
-pub const CHANGES: u64 = 1000;
 /// Time in which another node must lead, microseconds.
 const LEADS_WITHIN_US: u64 = 3_000_000;
 /// Time in which appends must be acknowledged again, microseconds.
 const ACKED_WITHIN_US: u64 = 2_000_000;
 /// Appends that must be acknowledged at `quorum` after each change.
 const ACKED_AGAIN: u64 = 5;
+
+/// Changes of the leader in one run.
+pub fn count() -> u64 {
+    scaled(100, 1000)
+}
 
 impl World {
     /// Forces a leader change by a hand-over, a crash or a partition.
@@ -81,7 +85,7 @@ pub fn thousand_changes(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     options.retention.trim_bytes = Some(2 * options.disk.segment_bytes);
     let mut world = world(seed, options, trace)?;
     world.wait_for_leader()?;
-    for round in 0..CHANGES {
+    for round in 0..count() {
         world.change_leader()?;
         world.acked_again(round)?;
     }

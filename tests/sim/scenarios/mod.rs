@@ -25,6 +25,7 @@ use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::disk_options::DiskOptions;
 use crate::parts::rng::{Chance, Rng};
 use crate::runs::report::Report;
+use crate::runs::scaled;
 use crate::runs::trace::Trace;
 use crate::set::options::{Fault, Options};
 use crate::set::world::World;
@@ -264,7 +265,7 @@ pub fn thousand_resets(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     options.client_every_us = 1_000;
     let mut world = world(seed, options, trace)?;
     world.wait_for_leader()?;
-    for round in 0..1000 {
+    for round in 0..scaled(100, 1000) {
         let follower = if round % 2 == 0 { FIRST } else { SECOND };
         world.clients_active = true;
         let under_load = world.rng.between(500, 8_000);

@@ -1,7 +1,8 @@
-//! Runs each scenario with several seeds. Read `mod.rs` for how a scenario is written.
+//! Runs each scenario with one seed, or with several if `THOROUGH=1`. A test of `mutants.txt` runs
+//! enough seeds to catch its fault. Read `mod.rs` for how a scenario is written.
 
 use super::{changes, damage, disks, election, loss, mesh, producers, script, stops, writes};
-use crate::runs::runs;
+use crate::runs::{runs, runs_exactly, scaled};
 
 #[test]
 fn every_side_of_a_partition_takes_appends() {
@@ -99,7 +100,7 @@ fn lower_epochs_are_refused() {
 #[test]
 fn committed_blocks_are_not_cut() {
     let name = "committed_blocks_are_not_cut";
-    runs(loss::committed_blocks_are_not_cut, name, 4);
+    runs_exactly(loss::committed_blocks_are_not_cut, name, 4);
 }
 
 #[test]
@@ -168,14 +169,18 @@ fn a_slow_follower_holds_up_nobody() {
 #[test]
 fn a_retry_is_never_appended_twice() {
     let name = "retries_over_restarts";
-    let sum = runs(producers::retries_over_restarts, name, 10);
-    assert!(sum.retries > 100, "{} batches were sent again", sum.retries);
+    let sum = runs_exactly(producers::retries_over_restarts, name, scaled(2, 10));
+    assert!(
+        sum.retries > scaled(20, 100),
+        "{} batches were sent again",
+        sum.retries
+    );
 }
 
 #[test]
 fn truncation_rolls_back_producers() {
     let name = "cut_producers";
-    let sum = runs(producers::cut_producers, name, 10);
+    let sum = runs_exactly(producers::cut_producers, name, 10);
     assert!(sum.blocks_cut > 0, "nothing was cut");
 }
 
@@ -183,7 +188,7 @@ fn truncation_rolls_back_producers() {
 #[test]
 fn local_reads_see_the_open_block_and_learn_that_it_is_gone() {
     let name = "lost_open_block";
-    let sum = runs(producers::lost_open_block, name, 5);
+    let sum = runs_exactly(producers::lost_open_block, name, 5);
     assert!(sum.truncated_reads > 0, "no reader was told");
 }
 
@@ -241,7 +246,7 @@ fn a_leader_without_a_majority_steps_down() {
 #[test]
 fn split_votes_lead_to_one_leader() {
     let sum = runs(election::split_vote, "split_vote", 8);
-    assert!(sum.elections[1] > 30, "{:?}", sum.elections);
+    assert!(sum.elections[1] > scaled(3, 30), "{:?}", sum.elections);
 }
 
 #[test]
@@ -252,7 +257,7 @@ fn a_candidate_that_is_behind_is_refused() {
 #[test]
 fn a_hand_over_fails_no_append() {
     let sum = runs(election::hand_over, "hand_over", 6);
-    assert!(sum.elections[1] > 60, "{:?}", sum.elections);
+    assert!(sum.elections[1] > scaled(10, 60), "{:?}", sum.elections);
 }
 
 #[test]
@@ -269,15 +274,19 @@ fn the_placed_leader_is_given_the_leadership_back() {
 fn a_thousand_changes_of_the_leader_stall_nothing() {
     let name = "thousand_changes";
     let sum = runs(changes::thousand_changes, name, 1);
-    assert!(sum.elections[1] >= changes::CHANGES, "{:?}", sum.elections);
+    assert!(sum.elections[1] >= changes::count(), "{:?}", sum.elections);
 }
 
 #[test]
 fn a_retry_over_a_fail_over_is_never_appended_twice() {
     let name = "retries_over_fail_overs";
     let sum = runs(changes::retries_over_fail_overs, name, 6);
-    assert!(sum.retries > 100, "{} batches were sent again", sum.retries);
-    assert!(sum.elections[1] >= 60, "{:?}", sum.elections);
+    assert!(
+        sum.retries > scaled(16, 100),
+        "{} batches were sent again",
+        sum.retries
+    );
+    assert!(sum.elections[1] >= scaled(10, 60), "{:?}", sum.elections);
 }
 
 #[test]
@@ -304,5 +313,5 @@ fn a_rolling_restart_fails_no_append_and_waits_for_no_election() {
 
 #[test]
 fn nodes_of_a_new_set_stop_at_any_moment() {
-    runs(stops::stopped_early, "stopped_early", 60);
+    runs_exactly(stops::stopped_early, "stopped_early", scaled(6, 60));
 }

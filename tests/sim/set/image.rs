@@ -6,7 +6,7 @@
 
 use super::rot::Rot;
 use crate::checks::facts::{BlockFacts, block_facts, digest};
-use crate::parts::content::Pages;
+use crate::parts::content::{Pages, is_zero};
 use crate::parts::disk::Disk;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace::types::BlockNo;
@@ -123,7 +123,7 @@ impl Image {
                 found.push(Written::Block(facts));
             } else if position == 0 && segment::read(rest).is_some() {
                 // The file's own header.
-            } else if rest[..DISK_ALIGNMENT].iter().any(|byte| *byte != 0) {
+            } else if !is_zero(&rest[..DISK_ALIGNMENT]) {
                 found.push(Written::Foreign { position });
             }
             rest = &rest[step..];

@@ -14,15 +14,15 @@ mod swarm;
 mod world;
 
 use crate::runs::long;
-use crate::runs::{number, run, runs};
+use crate::runs::{number, run, runs_exactly, scaled};
 
-/// Seeds of a default run.
+/// Seeds of a thorough run.
 const SEEDS: u64 = 20;
 
 #[test]
 fn swarm_of_stars() {
-    let seeds = number("SEEDS").unwrap_or(SEEDS);
-    let sum = runs(swarm::run, "swarm_of_stars", seeds);
+    let seeds = number("SEEDS").unwrap_or(scaled(3, SEEDS));
+    let sum = runs_exactly(swarm::run, "swarm_of_stars", seeds);
     print!("{seeds} seeds\n{}", sum.table_of(swarm::KINDS));
     if seeds >= SEEDS && number("SEED").is_none() {
         let mut missing = sum.missing_among(swarm::KINDS);

@@ -8,7 +8,7 @@ use super::swarm::quiet;
 use super::world::{Log, SHARDS, World, logs_of};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
-use crate::runs::runs;
+use crate::runs::{runs, scaled};
 use crate::scenarios::Traced;
 use millrace::limits::{MIRROR_SEGMENTS, STAR_START_MS};
 use millrace::star::MirrorState;
@@ -498,7 +498,7 @@ fn retention_waits_for_a_new_mirror_but_not_for_a_frozen_one() {
     runs(script, "retention_waits", 2);
 }
 
-/// pulsar 25097, pulsar 26002
+/// Ten restarts in a quick run (pulsar 25097, pulsar 26002).
 #[test]
 fn mirrors_resume_after_each_of_a_hundred_restarts() {
     let script = |seed, trace| {
@@ -508,7 +508,7 @@ fn mirrors_resume_after_each_of_a_hundred_restarts() {
         }
         let mut it = found(it)?;
         let logs = Vec::from_iter(logs_of(it.world.nodes_of(B)));
-        for round in 0..100 {
+        for round in 0..scaled(10, 100) as usize {
             let nodes = it.world.nodes_of(round % 2);
             it.world.crash(nodes.clone(), round % 3 == 0);
             it.world.start(nodes)?;
