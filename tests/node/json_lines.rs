@@ -5,7 +5,8 @@ use crate::support::{
     wait_until,
 };
 use millrace::blocking::{Producer, Reader};
-use millrace::{Message, NewRecord, ProducerConfig, ReaderConfig, shard_of_key};
+use millrace::client::shard_of_key;
+use millrace::{Message, NewRecord, ProducerConfig, ReaderConfig};
 use std::io::{Read, Write};
 use std::process::Stdio;
 

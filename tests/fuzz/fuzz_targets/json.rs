@@ -1,4 +1,4 @@
-//! Fuzz entry point for `tests/fuzz/src/json.rs`, which has the assertions.
+//! Fuzz entry point for `tests/fuzz/src/targets/json.rs`, which has the assertions.
 
 #![no_main]
 
