@@ -69,6 +69,8 @@ pub struct Examiner {
     pub tally: Tally,
     /// Images with torn writes at each point that has writes in flight.
     pub torn_per_point: u64,
+    /// Whether to examine every subset of the sectors of a small write.
+    pub tears_everywhere: bool,
     /// Name of the run, for verdicts.
     pub run: String,
 }
@@ -134,7 +136,7 @@ impl Examiner {
             _ => return,
         };
         let kind = kinds[index].expect("a write changes the disk");
-        if sectors > FEW_SECTORS || self.tally.kinds.counts(kind)[2] > 0 {
+        if !self.tears_everywhere || sectors > FEW_SECTORS || self.tally.kinds.counts(kind)[2] > 0 {
             return;
         }
         self.tally.kinds.all_subsets(kind);

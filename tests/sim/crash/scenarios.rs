@@ -10,7 +10,7 @@ use super::verdict::{self, verdict};
 use crate::parts::disk::{Disk, DiskFault, DiskOptions};
 use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
-use crate::runs::scaled;
+use crate::runs::is_thorough;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SECTOR, WRITE_WINDOW};
 use millrace::types::{NodeId, Time};
 use millrace::wal::Config;
@@ -140,15 +140,14 @@ fn a_cut_longer_than_the_write_window_survives_a_crash_anywhere() {
     let mut examiner = Examiner {
         tally: Tally::default(),
         torn_per_point: 1,
+        // Each image recovers several MiB.
+        tears_everywhere: is_thorough(),
         run: "long cut".to_string(),
     };
     rig.cut(from);
-    // A quick run examines every fourth point.
     while rig.disk.in_flight().len() > 0 {
         examiner.freeze(&mut rig);
-        for _ in 0..scaled(4, 1) {
-            rig.complete_one();
-        }
+        rig.complete_one();
     }
     assert!(rig.model.cutting.is_none(), "the cut ends");
     println!(

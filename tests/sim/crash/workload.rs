@@ -77,6 +77,7 @@ pub fn run(seed: u64, length: Length) -> Done {
     let mut examiner = Examiner {
         tally: Tally::default(),
         torn_per_point: length.torn_per_point,
+        tears_everywhere: true,
         run: format!("seed {seed}"),
     };
     for life in 0..length.lives {
