@@ -86,6 +86,12 @@ fn damaged_certificates_rules_and_tokens() {
     });
 }
 
+#[cfg(feature = "node")]
+#[test]
+fn records_as_json() {
+    play_all("json", fuzz::json::play);
+}
+
 #[test]
 fn sessions_of_clients() {
     play_all("client", fuzz::client::play);
