@@ -107,7 +107,7 @@ impl Dialing<'_> {
     pub fn new<'a>(nodes: &Cluster, node: usize, witness: &'a mut Witness) -> Dialing<'a> {
         let mut dialing = Dialing {
             address: nodes.core_address(node, LED % crate::hostile::nodes::CORES),
-            target: NodeId(node as u32 + 1),
+            target: NodeId(node as u32),
             fingerprint: 0,
             witness,
             tally: Tally::default(),
