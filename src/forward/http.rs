@@ -218,9 +218,11 @@ fn take_value(text: &str) -> (&str, &str) {
     let is_end = |behind: &str| {
         let behind = behind.trim_start();
         let next = behind.strip_prefix(',').map(str::trim_start);
-        let name = next.and_then(|next| next.split_once('='));
-        let begins = |name: &str| !name.trim().is_empty() && !name.contains([',', '"', ' ']);
-        behind.is_empty() || next == Some("") || name.is_some_and(|(name, _)| begins(name))
+        let begins_label = |next: &str| {
+            let end = next.find(['=', ',', '"', ' ']);
+            end.is_some_and(|end| end > 0 && next[end..].starts_with('='))
+        };
+        behind.is_empty() || next == Some("") || next.is_some_and(begins_label)
     };
     let (text, end) = match text.trim_start().strip_prefix('"') {
         Some(quoted) => (quoted, '"'),

@@ -298,15 +298,13 @@ fn answers_of_others_settle_nothing() {
     assert_eq!(Answer::read(200, strange, None).status, 0);
 }
 
-/// With `THOROUGH=1`, each of these inputs would take minutes if parsing took quadratic time.
+/// Each of these inputs would take minutes if parsing took quadratic time.
 #[test]
 fn long_hostile_texts_are_read_quickly() {
-    let is_thorough = std::env::var("THOROUGH").is_ok_and(|value| value == "1");
-    let bytes = if is_thorough { 1_000_000 } else { 100_000 };
     for piece in [
         ",", "=", "\"", "a=", "a=,", "a,", "a=b,c,", "a=\"\",", " ", "a=\"", ",=", "\u{e9}",
     ] {
-        let text = format!("1,,{}", piece.repeat(bytes / piece.len()));
+        let text = format!("1,,{}", piece.repeat(1_000_000 / piece.len()));
         let _ = Head::from_batch(NOW, &text);
         let _ = Head::from_batch(NOW, &format!("1,,a={}", &text[3..]));
         let _ = RecordError::from_header(&text);
