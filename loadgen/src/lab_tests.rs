@@ -25,7 +25,7 @@ fn a_child_that_takes_too_long_is_ended_and_named() {
 #[test]
 fn what_a_child_said_is_kept() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut command = Command::new("sh");
+    let mut command = Command::new("bash");
     command.args(["-c", "echo one; echo two; echo three >&2; exit 3"]);
     let child = Child::start(
         &mut command,

@@ -44,15 +44,15 @@ impl Case {
     /// Appends what a shell line prints.
     fn append(&self, shell: &str, output: Stdio) -> Output {
         let mut command = self.command("append", &[]);
-        let mut input = Command::new("sh")
+        let mut input = Command::new("bash")
             .args(["-c", shell])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         command.stdin(input.stdout.take().unwrap()).stdout(output);
         let output = command.stderr(Stdio::piped()).output().unwrap();
-        // It holds the pipe: a shell that has more to say would wait for ever.
-        drop(command);
+        // The shell may have more to say.
+        input.kill().unwrap();
         input.wait().unwrap();
         output
     }

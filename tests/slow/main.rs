@@ -12,6 +12,7 @@ mod chaos;
 mod cluster_script;
 mod elections;
 mod forward;
+mod health;
 mod hostile;
 mod hung_core;
 mod hung_disk;
