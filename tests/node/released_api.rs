@@ -21,6 +21,14 @@ use millrace::types::{Level, Offset, ShardId};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
+/// The modules that have moved keep their old paths.
+#[allow(unused_imports, reason = "they only have to compile")]
+use millrace::{
+    bucket::Place,
+    runtime::{backup, disk_check, identity, names, preflight, replace, restore, salvage, secret},
+    snapshot::Board,
+};
+
 #[test]
 fn the_released_examples_are_unchanged() {
     let crc = |text: &str| crc32fast::hash(text.as_bytes());

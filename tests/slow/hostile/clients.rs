@@ -460,10 +460,13 @@ pub fn hoard(nodes: &Cluster, witness: &mut Witness) {
     // More than the node sets aside for appends.
     let announced = 1_000_000;
     let head = Body::from(by_leader()).encode(NUMBER, log(0), announced);
-    let mut stalled: Vec<Wire> = (0..80).map(|_| Wire::open(&address)).collect();
-    for wire in &mut stalled {
+    // Each connection sends at once, because a node closes one whose first frame is late.
+    let mut stalled = Vec::new();
+    for _ in 0..80 {
+        let mut wire = Wire::open(&address);
         wire.send(&head);
         wire.send(&[7; 1000]);
+        stalled.push(wire);
     }
     witness.works();
     assert_eq!(stalled[0].until_closed(), [], "a batch that never comes");
@@ -474,8 +477,9 @@ pub fn hoard(nodes: &Cluster, witness: &mut Witness) {
     if let Body::Read(read) = &mut waits {
         (read.offset, read.wait_ms) = (Offset(end), u32::MAX);
     }
-    let mut waiting: Vec<Wire> = (0..40).map(|_| Wire::open(&address)).collect();
-    for wire in &mut waiting {
+    let mut waiting = Vec::new();
+    for _ in 0..40 {
+        let mut wire = Wire::open(&address);
         for number in 0..100 {
             wire.send(&waits.encode(number, log(0), 0));
         }
@@ -488,6 +492,7 @@ pub fn hoard(nodes: &Cluster, witness: &mut Witness) {
         wire.ask_still_there();
         let (answers, open) = wire.until_still_there();
         assert!(open && answers.iter().all(refused));
+        waiting.push(wire);
     }
     witness.works();
 
