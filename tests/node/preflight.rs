@@ -161,8 +161,15 @@ fn port_in_use() {
 #[test]
 fn more_executors_than_cpus() {
     let place = Place::new();
-    let config = place.write_config(1, "[cores]\ncount = 200\n");
-    refuses(serve(&config), &["cores.count", "CPU mask", "200"]);
+    let mut command = serve(&place.write_config(1, "[cores]\ncount = 2\n"));
+    let keep_one_cpu = || {
+        let mut only = rustix::thread::CpuSet::new();
+        only.set(rustix::thread::sched_getcpu());
+        Ok(rustix::thread::sched_setaffinity(None, &only)?)
+    };
+    // SAFETY: the closure makes two system calls and touches no memory of the parent.
+    unsafe { command.pre_exec(keep_one_cpu) };
+    refuses(command, &["cores.count = 2", "CPU mask"]);
 }
 
 #[test]

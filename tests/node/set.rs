@@ -149,7 +149,7 @@ fn a_follower_without_its_leader_says_what_it_cannot_show() {
         (output.status.code(), text(&output.stderr), output.stdout)
     };
     let end = format!("the committed end known here is {known} while the log ends at 2000");
-    let (code, said, lines) = ask(&[]);
+    let (code, said, lines) = ask(&["--timeout-ms", "500"]);
     assert_eq!((code, lines), (Some(1), expected(0..known as usize)));
     let words = [&end, "records may be missing", "--level local"];
     assert!(words.iter().all(|word| said.contains(word)), "{said}");

@@ -353,6 +353,7 @@ pub(crate) fn imports(path: &str, text: &str) -> Vec<Problem> {
             // The re-export of a released path is no dependency.
             [parent, name] if path == RUNTIME_ROOT && moved_to(name) == Some(parent) => continue,
             // Only tests use a released path, to prove that it still works.
+            ["snapshot", ..] if owner == "tests" => continue,
             ["runtime", name, ..] if owner != "tests" && moved_to(name).is_some() => {
                 let fix = format!("name `{}::{name}`", moved_to(name).unwrap_or_default());
                 found.add(named.line, format!("`runtime::{name}` has moved"), fix);
