@@ -4,7 +4,7 @@
 //! of these states would otherwise show as a panic of the executor about old kernels, or as damage
 //! much later.
 
-use crate::support::{Node, Place, millrace, refuses};
+use crate::support::{Node, Place, lock_at_most, millrace, refuses};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -90,28 +90,6 @@ fn too_little_locked_memory() {
     refuses(command, &["memlock limit", "65536", "ulimit -l"]);
 }
 
-/// Leaves a command with so much locked memory, and without the right to lock what it likes.
-fn lock_at_most(command: &mut Command, kib: u64) {
-    let limit = move || {
-        let limit = libc::rlimit {
-            rlim_cur: kib << 10,
-            rlim_max: kib << 10,
-        };
-        // SAFETY: the calls only read their arguments. The second drops a capability for the
-        // program that is executed next.
-        let set = unsafe {
-            libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) == 0
-                && (libc::geteuid() != 0 || libc::prctl(libc::PR_CAPBSET_DROP, 14, 0, 0, 0) == 0)
-        };
-        match set {
-            true => Ok(()),
-            false => Err(std::io::Error::last_os_error()),
-        }
-    };
-    // SAFETY: the closure makes three system calls and touches no memory of the parent.
-    unsafe { command.pre_exec(limit) };
-}
-
 /// What two cores need is not enough for twenty. The line names the need of this kernel.
 #[test]
 fn too_little_locked_memory_for_all_cores() {
@@ -135,16 +113,6 @@ fn too_little_locked_memory_for_all_cores() {
     for word in words {
         assert!(said.contains(word), "no `{word}` in: {said}");
     }
-    if std::thread::available_parallelism().map_or(1, usize::from) < 2 {
-        return println!("two cores: not run: one CPU");
-    }
-    let place = Place {
-        port: crate::support::ports::reserve(2),
-        ..Place::new()
-    };
-    let mut command = serve(&place.write_config(1, "[cores]\ncount = 2\n"));
-    lock_at_most(&mut command, 560);
-    assert!(Node::spawn(command, &place.address()).stop().success());
 }
 
 #[test]

@@ -3,8 +3,7 @@
 
 use crate::support::http::get;
 use crate::support::{
-    self, Cluster, Node, PATIENCE, Place, assert_appended, copies, millrace, prints, text,
-    wait_until,
+    self, Cluster, Node, Place, assert_appended, copies, millrace, prints, text, wait_until,
 };
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -84,15 +83,15 @@ fn a_damaged_log_without_peers_is_salvaged() {
     let before = files(&place.data());
 
     let node = Node::start(&config, &place.address());
-    let until = Instant::now() + PATIENCE;
-    loop {
+    wait_until("the log is closed", || {
         let status = node.status();
         let failed = status["shards"][0]["failed"].as_str().expect("a text");
-        if failed.contains("millrace salvage") {
-            break;
-        }
-        assert!(failed.is_empty() && Instant::now() < until, "{failed}");
-    }
+        assert!(
+            failed.is_empty() || failed.contains("millrace salvage"),
+            "{failed}"
+        );
+        !failed.is_empty()
+    });
     let busy = prints(&["salvage", "--config", &config_text, "--log", "7-0"], 2);
     assert!(busy.contains("one process at a time"), "{busy}");
     assert!(node.stop().success());

@@ -144,11 +144,8 @@ fn pipelined_reads_that_nobody_takes_hold_a_bounded_part_of_memory() {
 
 #[test]
 fn pipelined_reads_through_another_core_are_bounded_too() {
-    if std::thread::available_parallelism().map_or(1, usize::from) > 1 {
-        pipelined_reads(2, 1);
-    } else {
-        println!("not run: one CPU");
-    }
+    crate::support::need_two_cpus();
+    pipelined_reads(2, 1);
 }
 
 /// Sending never blocks: twelve sockets that take nothing hold up nobody else.

@@ -1,7 +1,10 @@
-//! A node runs as a user without rights, who may lock 8 MiB of memory.
+//! A node runs as a user without rights, who may lock little memory.
 
 use crate::need_root;
-use crate::support::{Node, Place, assert_appended, die_with_us, feed, finish, lines, text};
+use crate::support::{
+    Cluster, Node, Place, assert_appended, die_with_us, feed, finish, lines, lock_at_most,
+    need_two_cpus, text,
+};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -66,4 +69,17 @@ fn an_ordinary_user_can_run_it() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(output.stdout == lines(0, 5000));
     assert!(node.stop().success());
+}
+
+/// An ordinary user's limit is shared with the nodes of other tests. Root's other nodes do not
+/// count.
+#[test]
+fn two_cores_need_no_more_locked_memory_than_the_manual_says() {
+    need_root();
+    need_two_cpus();
+    let mut cluster = Cluster::new(1).with("cores.count = 2");
+    let mut command = cluster.command_on(1, "serve");
+    lock_at_most(&mut command, 560);
+    cluster.spawn(1, command);
+    cluster.stop(1);
 }

@@ -44,6 +44,28 @@ pub fn die_with_us(command: &mut Command) {
     unsafe { command.pre_exec(die) };
 }
 
+/// Leaves a command with so much locked memory, and without the right to lock what it likes.
+pub fn lock_at_most(command: &mut Command, kib: u64) {
+    let limit = move || {
+        let limit = libc::rlimit {
+            rlim_cur: kib << 10,
+            rlim_max: kib << 10,
+        };
+        // SAFETY: the calls only read their arguments. The second drops a capability for the
+        // program that is executed next.
+        let set = unsafe {
+            libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) == 0
+                && (libc::geteuid() != 0 || libc::prctl(libc::PR_CAPBSET_DROP, 14, 0, 0, 0) == 0)
+        };
+        match set {
+            true => Ok(()),
+            false => Err(std::io::Error::last_os_error()),
+        }
+    };
+    // SAFETY: the closure makes three system calls and touches no memory of the parent.
+    unsafe { command.pre_exec(limit) };
+}
+
 /// Runs a command that should end by itself, soon.
 #[track_caller]
 pub fn finish(mut command: Command) -> Output {

@@ -24,8 +24,8 @@ pub mod wire;
 
 pub use cluster::Cluster;
 pub use command::{
-    append, assert_appended, die_with_us, fails, feed, finish, lines, millrace, prints, read,
-    refuses, succeeds, tail, text,
+    append, assert_appended, die_with_us, fails, feed, finish, lines, lock_at_most, millrace,
+    prints, read, refuses, succeeds, tail, text,
 };
 pub use node::{Node, Place};
 pub use wait::{PATIENCE, wait_until, wait_up_to};
