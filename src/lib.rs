@@ -38,6 +38,9 @@
 //! }
 //! ```
 //!
+//! **End a producer with [`Producer::finish`].** `send` only queues a record, and records that are
+//! still queued when the runtime shuts down are lost.
+//!
 //! Records with the same key go to the same shard, so they stay in order.
 //!
 //! # Outcomes
@@ -61,7 +64,7 @@
 //!
 //! In the repository, `docs/guide.md` starts a cluster, and `docs/clients.md` describes the client
 //! in full. The server's modules are internal and hidden here. `docs/architecture.md` explains
-//! them.
+//! them, and `docs/contributing.md` says where a change belongs.
 
 #[cfg(feature = "client")]
 #[doc(inline)]

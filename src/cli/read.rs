@@ -112,7 +112,10 @@ fn position(text: &str) -> Result<Position, String> {
     };
     position.map_err(|_| {
         let most = u64::MAX;
-        format!("must be start, end, -N for the last N records, or an offset from 0 to {most}")
+        format!(
+            "must be start, end, -N for the last N records, or an offset from 0 to {most}; for \
+             a time, use --from-time"
+        )
     })
 }
 

@@ -216,7 +216,7 @@ impl Fields {
             "write [[\"name\",\"value\"]] or {\"name\":\"value\"}",
         );
         let time = (
-            "a whole number",
+            "a whole number, 0 or more",
             "write microseconds since 1970, without quotes",
         );
         let shard = (

@@ -70,6 +70,7 @@ impl Pending {
 /// share connections, batches and limits. Dropping the last clone waits until every record has its
 /// outcome. End with [`finish`](Producer::finish) to learn whether one of them failed.
 #[derive(Clone)]
+#[doc(alias("Client", "Publisher"))]
 pub struct Producer {
     inner: driver::Producer,
     _closer: Arc<Closer>,
@@ -180,6 +181,7 @@ impl Transaction<'_> {
 }
 
 /// Reads one shard, forward only.
+#[doc(alias("Consumer", "Subscriber"))]
 pub struct Reader {
     inner: driver::Reader,
     _background: Background,
@@ -216,6 +218,7 @@ impl Reader {
     }
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
+    #[doc(alias("next", "recv"))]
     pub fn next_record(&mut self) -> Result<Option<Message>, Error> {
         wait(self.inner.next_record())
     }

@@ -6,14 +6,14 @@
 use super::CredentialsError;
 use crate::client::Failure;
 use crate::wire::code::{Code, Retry};
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 /// Why a client could not do what it was asked.
 ///
 /// Its text names the cause and the fix. Match on [`Error::kind`] to handle it. The variants have
 /// the details.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum Error {
     /// A failure reported by the cluster or by the client session.
     #[error("{0}")]
@@ -132,6 +132,16 @@ pub fn in_time(error: io::Error, most: Duration) -> io::Error {
             io::Error::new(io::ErrorKind::TimedOut, text)
         }
         _ => error,
+    }
+}
+
+/// `unwrap` and a `main` that returns an error print this form, so it has the fix too.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Error")
+            .field("kind", &self.kind())
+            .field("message", &self.to_string())
+            .finish()
     }
 }
 

@@ -313,8 +313,13 @@ impl<S> Core<S> {
 
 /// The future outcome of one record. It resolves within the producer's timeout. Dropping it does
 /// not cancel the append.
-#[derive(Debug)]
 pub struct Pending(oneshot::Receiver<Result<Ack, Failure>>);
+
+impl fmt::Debug for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Pending").finish_non_exhaustive()
+    }
+}
 
 impl Future for Pending {
     type Output = Result<Ack, Error>;
@@ -333,6 +338,7 @@ impl Future for Pending {
 /// background until every record has its outcome or the runtime shuts down. So end with
 /// [`finish`](Producer::finish), which waits for the outcomes.
 #[derive(Clone)]
+#[doc(alias("Client", "Publisher"))]
 pub struct Producer {
     engine: Arc<Engine<Producing<Token>>>,
     _closer: Arc<Closer>,
@@ -510,6 +516,7 @@ impl Transaction<'_> {
 }
 
 /// Reads one shard, forward only, on tokio.
+#[doc(alias("Consumer", "Subscriber"))]
 pub struct Reader {
     engine: Arc<Engine<Reading>>,
     messages: VecDeque<Message>,
@@ -562,6 +569,7 @@ impl Reader {
     }
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
+    #[doc(alias("next", "recv"))]
     pub async fn next_record(&mut self) -> Result<Option<Message>, Error> {
         while self.messages.is_empty() {
             match self.next_batch().await? {
