@@ -158,6 +158,10 @@ fn errors_have_a_kind() {
     let missing = millrace::Error::from(Credentials::tls(cluster.file("none")).unwrap_err());
     assert_eq!(missing.kind(), ErrorKind::InvalidInput);
     assert_eq!(missing.to_string().matches("; fix: ").count(), 1);
+    assert!(
+        format!("{missing:?}").contains("; fix: "),
+        "as `main` prints it"
+    );
 }
 
 fn write_pem(path: PathBuf, kind: &str, der: &[u8]) -> PathBuf {

@@ -137,7 +137,7 @@ fn more_executors_than_cpus() {
     };
     // SAFETY: the closure makes two system calls and touches no memory of the parent.
     unsafe { command.pre_exec(keep_one_cpu) };
-    refuses(command, &["cores.count = 2", "CPU mask"]);
+    refuses(command, &["cores.count", "CPU mask = 2"]);
 }
 
 #[test]
