@@ -62,8 +62,14 @@ fn command(arguments: &[&str]) -> Output {
     finish(command)
 }
 
+/// Repeats the command while a node is between two connections, as the command advises.
 fn finalize(cluster: &Cluster, more: &[&str]) -> Output {
-    command(&[&["finalize", "--node", &cluster.address(1)], more].concat())
+    let mut output = None;
+    wait_until("the nodes stay connected", || {
+        let ran = command(&[&["finalize", "--node", &cluster.address(1)], more].concat());
+        !said(output.insert(ran)).contains("is not connected to node")
+    });
+    output.expect("waited for")
 }
 
 fn said(output: &Output) -> String {
