@@ -247,6 +247,10 @@ impl Reading {
             None => self.outcome.take()?,
         };
         self.wanted = None;
+        // A request in flight is older than the next call, so it cannot tell that call the end.
+        if let Some(question) = &mut self.question {
+            question.for_want = false;
+        }
         self.pump(now);
         Some(next)
     }

@@ -375,6 +375,25 @@ fn an_end_found_before_the_application_asked_is_not_told() {
     assert_eq!(run.next(), Next::End);
 }
 
+/// The next request leaves while the application still waits for the first batch. Its answer, that
+/// the log ends there, arrives only after the application has asked again.
+#[test]
+fn an_end_found_for_an_earlier_call_is_not_told() {
+    let mut late_calls = 0;
+    for steps in 0..40 {
+        let mut run = Run::new(committed());
+        run.add(&[(1, "a")]);
+        run.session.want(run.world.now);
+        (0..steps).for_each(|_| run.step());
+        if run.session.take(run.world.now).is_some() {
+            late_calls += usize::from(run.session.question.is_some());
+            run.add(&[(2, "b")]);
+            assert!(matches!(run.next(), Next::Batch(_)), "after {steps} steps");
+        }
+    }
+    assert!(late_calls > 0);
+}
+
 impl Run {
     /// A reader on the first site of a star, after it has read two batches.
     fn in_star(at: At, primary: usize) -> Run {
