@@ -65,6 +65,8 @@ pub enum Fault {
     FeedWhileStale,
     /// Keep a forced promotion in memory only.
     ForgetOrder,
+    /// Measure the age of a segment by the log's ticks, which any leader's clock can advance.
+    TrimByTick,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }

@@ -418,6 +418,27 @@ pub const STAR_WATCHERS: usize = MAX_CLUSTERS * MAX_NODES;
 /// Time between two heartbeats on a star connection. A change of role is sent at once.
 pub const WATCH_MS: u64 = 200;
 
+/// Shortest and longest time between two saves of a log's summary. A crash loses what changed since
+/// the last save. New segments are saved soon; mere running time is not worth wearing a disk.
+pub const SUMMARY_EVERY_MS: core::ops::RangeInclusive<u64> = 1_000..=3_600_000;
+
+/// A long log waits this long for each segment between two saves of its summary, which bounds these
+/// writes to 60 KB a second.
+pub const SUMMARY_MS_PER_SEGMENT: u64 = 1;
+
+/// A node warns if a log's tick is this far ahead of its clock. Synchronised clocks are far closer.
+pub const TICK_AHEAD_S: u64 = 300;
+
+/// How long a disk operation is repeated while the kernel refuses it with a passing error. A stop
+/// waits for the operation, and the service gives a stop 30 s.
+pub const DISK_REPEAT_MS: u64 = 20_000;
+
+/// The longest pause between two such attempts. The pauses double from 1 ms.
+pub const DISK_REPEAT_PAUSE_MS: u64 = 500;
+
+/// A busy producer reads the wall clock this often, so that a record costs no second clock read.
+pub const WALL_CLOCK_EVERY_US: u64 = 1_000;
+
 /// Segments that retention keeps beyond its settings while a mirror still copies them. A new mirror
 /// starts at the oldest segment, so the next trim would otherwise leave it with a gap.
 pub const MIRROR_SEGMENTS: usize = 4;

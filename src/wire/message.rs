@@ -222,6 +222,13 @@ messages! {
         "this process is close to its limit of open files",
         "raise the limit (LimitNOFILE in systemd, ulimit -n) and restart, or use larger segments \
          (log.segment_bytes)";
+    TrimmedByAge 47 Info
+        "segments older than log.retention_age_s were trimmed",
+        "";
+    TickAhead 48 Warn
+        "the log's last append time is far ahead of this node's clock",
+        "compare the clocks of all nodes, and restart a node after correcting its clock; append \
+         times stay ahead until the clock reaches them";
     TopologyChanged 60 Info "this log has learned a new topology of its star", "";
     MirrorChanged 61 Info "this mirror replicates, or its cluster was removed from the star", "";
     MirrorWaits 62 Warn "this mirror gets no new blocks",

@@ -16,6 +16,7 @@ pub mod message;
 pub mod producers;
 pub mod record;
 pub mod segment;
+pub mod summary;
 pub mod topology;
 #[cfg(feature = "node")]
 pub mod trust;

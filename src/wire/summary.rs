@@ -1,0 +1,107 @@
+//! The summary of a log: what one node has learned about its sealed segments and cannot read from
+//! their headers.
+//!
+//! ```text
+//! offset size field
+//!      0    4 magic "MRSM"
+//!      4    1 version
+//!      5    3 zero
+//!      8    4 crc            whole file, this field as zero
+//!     12    8 saved_at       this node's clock, microseconds
+//! each sealed segment, ascending
+//!      0    8 base_block
+//!      8    8 end_block      first block of the next segment
+//!     16    4 last_crc       header_crc of its last block
+//!     20    8 max_timestamp  no record in it is later; all ones if unknown
+//!     28    8 sealed_at      this node's clock when the next segment began
+//!     36    8 running_us     how long this node has run since then
+//!     44    8 longest_stop   longest stop of this node since then, by its clock, microseconds
+//!     52    8 second_stop    the second longest
+//! ```
+//!
+//! `wal/summary.rs` says how the file is used.
+
+use super::bytes::{all_zero, crc_with_zeroed, put, u32_at, u64_at};
+use crate::types::{BlockNo, Time};
+
+const MAGIC: [u8; 4] = *b"MRSM";
+const VERSION: u8 = 1;
+const CRC: usize = 8;
+const HEADER: usize = 20;
+const ENTRY: usize = 60;
+
+/// The contents of a summary file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// When it was made.
+    pub saved_at: Time,
+    /// The sealed segments, ascending.
+    pub segments: Vec<Entry>,
+}
+
+/// One sealed segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// Its first block.
+    pub base: BlockNo,
+    /// The first block of the next segment.
+    pub end: BlockNo,
+    /// `header_crc` of its last block, which covers all its contents.
+    pub last_crc: u32,
+    /// No record in it has a later time; `u64::MAX` if that is unknown.
+    pub max_timestamp: u64,
+    /// When the next segment began.
+    pub sealed_at: Time,
+    /// How long the node has run between `sealed_at` and `saved_at`.
+    pub running_us: u64,
+    /// The two longest stops of the node since `sealed_at`, the longer one first.
+    pub stops_us: [u64; 2],
+}
+
+/// The bytes of the file.
+pub fn encode(summary: &Summary) -> Vec<u8> {
+    let mut bytes = vec![0; HEADER + ENTRY * summary.segments.len()];
+    put(&mut bytes, 0, &MAGIC);
+    bytes[4] = VERSION;
+    put(&mut bytes, 12, &summary.saved_at.0.to_le_bytes());
+    let places = bytes[HEADER..].as_chunks_mut::<ENTRY>().0;
+    for (bytes, entry) in places.iter_mut().zip(&summary.segments) {
+        put(bytes, 0, &entry.base.0.to_le_bytes());
+        put(bytes, 8, &entry.end.0.to_le_bytes());
+        put(bytes, 16, &entry.last_crc.to_le_bytes());
+        put(bytes, 20, &entry.max_timestamp.to_le_bytes());
+        put(bytes, 28, &entry.sealed_at.0.to_le_bytes());
+        put(bytes, 36, &entry.running_us.to_le_bytes());
+        put(bytes, 44, &entry.stops_us[0].to_le_bytes());
+        put(bytes, 52, &entry.stops_us[1].to_le_bytes());
+    }
+    let crc = crc_with_zeroed(&bytes, CRC);
+    put(&mut bytes, CRC, &crc.to_le_bytes());
+    bytes
+}
+
+/// Reads a file. Returns `None` if it is damaged or has an unknown version.
+pub fn decode(bytes: &[u8]) -> Option<Summary> {
+    let (entries, rest) = bytes.get(HEADER..)?.as_chunks::<ENTRY>();
+    let is_known = bytes[..4] == MAGIC && bytes[4] == VERSION && all_zero(&bytes[5..CRC]);
+    if !is_known || !rest.is_empty() || crc_with_zeroed(bytes, CRC) != u32_at(bytes, CRC) {
+        return None;
+    }
+    let entry = |bytes: &[u8; ENTRY]| Entry {
+        base: BlockNo(u64_at(bytes, 0)),
+        end: BlockNo(u64_at(bytes, 8)),
+        last_crc: u32_at(bytes, 16),
+        max_timestamp: u64_at(bytes, 20),
+        sealed_at: Time(u64_at(bytes, 28)),
+        running_us: u64_at(bytes, 36),
+        stops_us: [u64_at(bytes, 44), u64_at(bytes, 52)],
+    };
+    Some(Summary {
+        saved_at: Time(u64_at(bytes, 12)),
+        segments: entries.iter().map(entry).collect(),
+    })
+}
+
+#[cfg(test)]
+#[path = "summary_tests.rs"]
+mod tests;
