@@ -68,6 +68,8 @@ pub struct ReplicatedLog {
     handover_until: Option<Time>,
     /// Why the log is closed and how to fix it; empty while it is not.
     failed: String,
+    /// See [`LogStatus::recovered_end`].
+    recovered_end: Option<(Offset, Epoch)>,
 }
 
 /// The components that appends, reads, repair and the disk watch borrow for each call.
@@ -113,6 +115,7 @@ impl ReplicatedLog {
             opening: None,
             handover_until: None,
             failed: String::new(),
+            recovered_end: None,
         }
     }
 
@@ -237,6 +240,7 @@ impl ReplicatedLog {
                 .end_offset_of(durable_end)
                 .unwrap_or(log.durable_offset()),
             committed_offset: self.cx.committed_offset,
+            recovered_end: self.recovered_end,
             is_full: log.is_full(),
             disk_waits_us: log.owed_since().map(|at| now.since_us(at)),
             waits_for: replica.waits_for().to_owned(),
@@ -749,6 +753,7 @@ impl ReplicatedLog {
             leader: recovered.vote,
             history: recovered.history,
         };
+        self.recovered_end = Some((self.cx.log.end_offset(), self.cx.log.last_epoch()));
         let cx = &mut self.cx;
         let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
         let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));

@@ -51,6 +51,8 @@ pub struct LogStatus {
     pub durable_offset: Offset,
     /// Offset after the last committed record.
     pub committed_offset: Offset,
+    /// The end offset and the last epoch that this start's recovery found; `None` until it ends.
+    pub recovered_end: Option<(Offset, Epoch)>,
     /// Whether its disk has no space for the next segment file.
     pub is_full: bool,
     /// Age of the oldest unfinished disk operation that appends or elections wait for.

@@ -92,6 +92,7 @@ fn shard(role: Role) -> LogStatus {
         append_latency: Buckets::default(),
         waits_for: String::new(),
         failed: String::new(),
+        recovered_end: None,
         damage: Default::default(),
         counters: Counters::default(),
         catch_up_bytes_per_s: 0,

@@ -149,6 +149,7 @@ const ROWS: &[Row] = &[
             "transport",
             "background",
             "atomic_file",
+            "datadir",
         ],
     ),
     shell(
