@@ -17,6 +17,7 @@ pub mod event;
 mod loading;
 mod reads;
 mod repair;
+mod retention;
 pub mod status;
 mod view;
 
@@ -36,6 +37,7 @@ use crate::wire::checkpoint::{History, LogStart};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::producers::Producer;
+use crate::wire::summary::Summary;
 use crate::wire::topology::Version;
 use appends::Appends;
 pub use config::{LinkConfig, LogSettings};
@@ -44,6 +46,7 @@ pub use event::{Action, Event, Notice, Part, Request};
 use loading::{Loading, Purpose};
 use reads::Reads;
 use repair::Repair;
+use retention::Trimming;
 pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Role};
 use std::collections::VecDeque;
 use view::View;
@@ -55,6 +58,7 @@ pub struct ReplicatedLog {
     appends: Appends,
     reads: Reads,
     repair: Repair,
+    trimming: Trimming,
     disk: DiskWatch,
     /// Checkpoint writes in flight, each with the token that `replica` waits for.
     saves: VecDeque<(SaveId, SaveToken)>,
@@ -108,6 +112,7 @@ impl ReplicatedLog {
             appends: Appends::default(),
             reads: Reads::default(),
             repair: Repair::default(),
+            trimming: Trimming::default(),
             disk: DiskWatch::default(),
             saves: VecDeque::new(),
             star_saves: VecDeque::new(),
@@ -117,6 +122,16 @@ impl ReplicatedLog {
             failed: String::new(),
             recovered_end: None,
         }
+    }
+
+    /// See [`Log::set_summary`].
+    pub fn set_summary(&mut self, summary: Summary) {
+        self.cx.log.set_summary(summary);
+    }
+
+    /// See [`Log::poll_summary`].
+    pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
+        self.cx.log.poll_summary(now, is_last)
     }
 
     /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
@@ -351,7 +366,7 @@ impl ReplicatedLog {
             self.appends.answer(&mut self.cx, now);
             idle &= !self.pump_star(now, buffers);
         }
-        self.retain(now);
+        self.trimming.advance(&mut self.cx, now);
         self.reads.retry(&mut self.cx, buffers);
     }
 
@@ -510,18 +525,6 @@ impl ReplicatedLog {
             checkpoint.history = history;
         });
         self.saves.push_back((id, token));
-    }
-
-    /// Trims old blocks: a leader by its retention settings, a follower to its leader's log start.
-    fn retain(&mut self, now: Time) {
-        let to = match self.role() {
-            Role::Leader | Role::Mirror => self.cx.log.retention_point(now, self.cx.star.needed()),
-            Role::Follower => Some(self.cx.replica.leader_start()),
-            Role::Recovering | Role::Opening | Role::Failed => None,
-        };
-        if let Some(to) = to.filter(|to| *to > self.cx.log.log_start().block) {
-            self.cx.log.trim(to);
-        }
     }
 
     // Sending blocks to peers.

@@ -33,10 +33,13 @@ mod search;
 mod segments;
 mod start;
 mod steps;
+mod summary;
 mod truncate;
 mod walk;
 mod writer;
 
+#[cfg(test)]
+mod age_tests;
 #[cfg(test)]
 mod append_tests;
 #[cfg(test)]
@@ -53,6 +56,8 @@ mod recovery_tests;
 mod repair_tests;
 #[cfg(test)]
 mod retention_tests;
+#[cfg(test)]
+mod retry_tests;
 #[cfg(test)]
 mod rig;
 #[cfg(test)]

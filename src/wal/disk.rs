@@ -4,12 +4,16 @@
 //!
 //! A write that finds no space is retried with a growing pause; its bytes are still in memory.
 //! Segment files are preallocated, but btrfs, reflinked files and thin volumes need new space even
-//! for a write in place. Read `op.rs` for the operations.
+//! for a write in place.
+//!
+//! An operation that the kernel did not carry out (EINTR, EAGAIN, ECANCELED) is repeated too, for a
+//! limited time. Read `op.rs` for the operations.
 
 use super::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult};
 use super::output::Output;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::limits::{DISK_REPEAT_MS, DISK_REPEAT_PAUSE_MS};
 use crate::types::{BufferId, FileId, Ticket, Time};
 use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -66,6 +70,8 @@ struct InFlight {
     purpose: Purpose,
     since: Time,
     is_retry: bool,
+    /// When it first ended with a passing error.
+    failing_since: Option<Time>,
 }
 
 impl InFlight {
@@ -90,6 +96,8 @@ pub(super) struct Disk {
     outputs: VecDeque<Output>,
     /// Writes that wait for space.
     parked: Vec<InFlight>,
+    /// Operations that ended with a passing error, each with the time of its next attempt.
+    paused: Vec<(Time, InFlight)>,
     /// The current pause between attempts; 0 while the disk has space.
     backoff_us: u64,
     retry_at: Option<Time>,
@@ -110,6 +118,7 @@ impl Disk {
             purpose,
             since: self.clock,
             is_retry: false,
+            failing_since: None,
         });
     }
 
@@ -136,7 +145,7 @@ impl Disk {
         });
     }
 
-    /// Handles a completion. Returns `None` for a write that will be retried.
+    /// Handles a completion. Returns `None` for an operation that will be retried.
     pub(super) fn complete(
         &mut self,
         ticket: Ticket,
@@ -144,6 +153,17 @@ impl Disk {
         may_retry: bool,
     ) -> Option<(Purpose, DiskResult)> {
         let mut one = self.in_flight.remove(&ticket).expect("it is in flight");
+        // `Free` closes its file even if it fails, so it cannot be repeated.
+        if result.is_err_and(DiskError::passes) && !matches!(one.op, DiskOp::Free { .. }) {
+            let since = *one.failing_since.get_or_insert(self.clock);
+            let failing_ms = self.clock.since_us(since) / 1000;
+            if failing_ms < DISK_REPEAT_MS {
+                let pause_ms = failing_ms.clamp(1, DISK_REPEAT_PAUSE_MS);
+                self.paused.push((self.clock.plus_us(pause_ms * 1000), one));
+                return None;
+            }
+        }
+        one.failing_since = None;
         if let DiskOp::Write { len, .. } = one.op {
             // write(2) names a lack of space as the reason for a short write.
             if result.is_ok_and(|count| count < len) && !faults::active(Fault::IgnoreShortWrite) {
@@ -168,18 +188,37 @@ impl Disk {
     /// Resubmits the writes that found no space, once their pause is over.
     pub(super) fn retry_writes(&mut self) {
         if self.retry_at.is_none() {
-            for mut one in core::mem::take(&mut self.parked) {
-                self.tickets += 1;
-                if let DiskOp::Write { ticket, .. } = &mut one.op {
-                    *ticket = Ticket(self.tickets);
-                }
-                self.track(one);
+            for one in core::mem::take(&mut self.parked) {
+                self.resubmit(one);
             }
         }
     }
 
+    fn resubmit(&mut self, mut one: InFlight) {
+        self.tickets += 1;
+        *one.op.ticket_mut() = Ticket(self.tickets);
+        self.track(one);
+    }
+
+    /// When the next pause ends.
+    pub(super) fn timeout(&self) -> Option<Time> {
+        let ends = self.paused.iter().map(|(until, _)| *until);
+        ends.chain(self.retry_at).min()
+    }
+
+    /// Ends the pauses that are over.
+    pub(super) fn on_time(&mut self) {
+        let now = self.clock;
+        self.retry_at.take_if(|at| *at <= now);
+        while let Some(at) = self.paused.iter().position(|(until, _)| *until <= now) {
+            let (_, one) = self.paused.remove(at);
+            self.resubmit(one);
+        }
+    }
+
     fn unfinished(&self) -> impl Iterator<Item = &InFlight> {
-        self.in_flight.values().chain(&self.parked)
+        let paused = self.paused.iter().map(|(_, one)| one);
+        self.in_flight.values().chain(&self.parked).chain(paused)
     }
 
     /// Purpose and start time of each unfinished operation.
@@ -276,6 +315,7 @@ impl Disk {
         self.ops.clear();
         self.in_flight.clear();
         self.parked.clear();
+        self.paused.clear();
         self.retry_at = None;
     }
 }

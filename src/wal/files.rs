@@ -66,18 +66,20 @@ impl Files {
 
     /// Appends blocks that lie one after the other in `buffer`, with one write for each segment.
     pub(super) fn push(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
-        let bytes = buffers.bytes(buffer);
+        let (bytes, now) = (buffers.bytes(buffer), self.disk.clock());
         let (mut placed, mut start) = (Vec::with_capacity(blocks.len()), 0);
         for header in blocks {
             let tail = self.index.tail();
             assert!(tail.continued_by(header), "{header:?} continues {tail:?}");
+            // Lag is measured from this tick, and would read 0 while ticks are ahead of the clock.
+            let tick = header.last_tick.min(Tick(now.0));
             if header.first_in_segment || self.segments.is_empty() {
-                self.segments
-                    .roll(tail.segment(self.config.log), header.last_tick);
+                self.segments.roll(tail.segment(self.config.log), tick, now);
             }
             let len = header.padded_len();
             let (segment, position) = self.segments.place(len);
             self.index.push(header, segment, position);
+            self.index.cap_ticks(tick);
             self.producers.take_in(&bytes[start..], header);
             self.writer.push(Job {
                 buffer,

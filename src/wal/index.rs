@@ -227,8 +227,25 @@ impl Index {
 
     /// Whether a segment may hold a record with a time at or after `timestamp`.
     pub(super) fn may_be_as_late(&self, segment: BlockNo, timestamp: u64) -> bool {
-        let latest = self.latest.get(&segment);
-        latest.is_none_or(|latest| *latest >= timestamp)
+        self.latest(segment) >= timestamp
+    }
+
+    /// An upper bound for the record times of a segment; `u64::MAX` if they are unknown.
+    pub(super) fn latest(&self, segment: BlockNo) -> u64 {
+        self.latest.get(&segment).copied().unwrap_or(u64::MAX)
+    }
+
+    /// The number of segments whose latest record time is known.
+    pub(super) fn known_latest(&self) -> usize {
+        self.latest.len()
+    }
+
+    /// Lowers the ticks of the held blocks to at most `most`. The tail keeps the real tick.
+    pub(super) fn cap_ticks(&mut self, most: Tick) {
+        let newest_first = self.held.iter_mut().rev();
+        for held in newest_first.take_while(|held| held.last_tick > most) {
+            held.last_tick = most;
+        }
     }
 
     /// Records a segment's latest record time. The caller must have seen all its blocks.

@@ -41,6 +41,8 @@ struct Job {
     prev_crc: Option<u32>,
     /// The latest record time in this segment so far, for a search by time.
     latest: u64,
+    /// Whether the last block that the walk passed was large.
+    passed_large: bool,
     buffer: Option<BufferId>,
     /// Bytes to read at least.
     need: usize,
@@ -68,6 +70,7 @@ impl Loads {
             at: None,
             prev_crc: None,
             latest: 0,
+            passed_large: false,
             buffer: None,
             need: DISK_ALIGNMENT,
             in_flight: false,
@@ -245,6 +248,8 @@ impl Job {
             Goal::Offset(offset) => {
                 at.base_offset == offset || index.held_at(offset) == Some(at.block)
             }
+            // A search needs only headers. One page for each large block is far less to read.
+            Goal::Time(_) if self.passed_large => return DISK_ALIGNMENT,
             Goal::Time(_) => false,
         };
         if !begins {
@@ -309,6 +314,7 @@ impl Job {
             }
             files.index.note_spot(spot);
             self.latest = self.latest.max(header.max_timestamp);
+            self.passed_large = header.padded_len() >= UNKNOWN_BLOCK;
             self.prev_crc = Some(header.header_crc);
             at += header.padded_len();
             self.at = Some(Spot {

@@ -21,8 +21,9 @@ use super::output::{
 };
 use super::producers::Sequence;
 use super::recovery::{Halt, Recovery};
-use super::retention::Age;
+use super::retention;
 use super::scrub::Scrub;
+use super::summary::Summaries;
 use super::truncate::Truncation;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
@@ -33,6 +34,7 @@ use crate::wire::block::BlockHeader;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 use crate::wire::producers::{KnownBatch, Producer};
+use crate::wire::summary::Summary;
 use crate::wire::topology::Topology;
 
 /// Idle time after which `scan_from` and `high_watermark` (the *hints*) are checkpointed.
@@ -55,7 +57,7 @@ pub struct Log {
     loads: Loads,
     job: Job,
     scrub: Scrub,
-    age: Age,
+    summaries: Summaries,
     /// The save of the first checkpoint; none while the log is blank.
     created: Option<SaveId>,
     /// When the durable end last moved, or the hints were last saved.
@@ -77,7 +79,7 @@ impl Log {
             loads: Loads::default(),
             job: Job::Recover(Box::new(Recovery::new(entries))),
             scrub: Scrub::new(now, &config),
-            age: Age::new(now, Tick(0)),
+            summaries: Summaries::new(now),
             created: None,
             quiet_since: now,
             files: Files::new(config),
@@ -86,7 +88,17 @@ impl Log {
         log
     }
 
-    /// Updates the log's clock, which gives new disk operations their start time.
+    /// Hands over the summary that the last process saved. Call it before recovery ends.
+    pub fn set_summary(&mut self, summary: Summary) {
+        self.summaries.set_found(summary);
+    }
+
+    /// The summary to save, if one is due. Ask about once a second, and a last time after the stop.
+    pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
+        self.summaries.poll(now, is_last, &self.files)
+    }
+
+    /// Updates the log's clock, which gives disk operations and segments their start time.
     pub fn look(&mut self, now: Time) {
         self.files.disk.set_clock(now);
     }
@@ -236,7 +248,7 @@ impl Log {
                 }
                 Ok(recovered) => {
                     self.state = State::Open;
-                    self.age = Age::new(self.quiet_since, recovered.last_tick);
+                    self.summaries.restore(files);
                     self.created =
                         (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
                     files.disk.say(Output::Recovered(recovered));
@@ -264,7 +276,7 @@ impl Log {
 
     /// When [`Log::on_time`] wants to be called.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let retry = self.files.disk.retry_at();
+        let retry = self.files.disk.timeout();
         if !self.is_ready() {
             return retry;
         }
@@ -279,9 +291,7 @@ impl Log {
     /// Handles expired timers: disk retries, sealing, the scrub and the idle checkpoint.
     pub fn on_time(&mut self, now: Time, buffers: &mut dyn Buffers) {
         self.look(now);
-        if self.files.disk.retry_at() <= Some(now) {
-            self.files.disk.retry_now();
-        }
+        self.files.disk.on_time();
         if !self.is_ready() {
             return;
         }
@@ -497,6 +507,7 @@ impl Log {
         if !self.is_ready() {
             return Err(AppendRefusal::Closed);
         }
+        self.look(now);
         if self.open.is_none() {
             self.open = OpenBlock::new(now, epoch, most, None, &mut self.files, buffers);
         }
@@ -687,8 +698,8 @@ impl Log {
 
     /// As leader: where retention wants the log to start, for [`Log::trim`]. Unless appends lack
     /// room, up to [`MIRROR_SEGMENTS`] more segments stay for a mirror's `needed` block.
-    pub fn retention_point(&mut self, now: Time, needed: Option<BlockNo>) -> Option<BlockNo> {
-        let point = self.age.trim_point(now, &mut self.files)?;
+    pub fn retention_point(&self, now: Time, needed: Option<BlockNo>) -> Option<BlockNo> {
+        let point = retention::trim_point(now, &self.files)?;
         let needs_room = self.is_full() || self.retention_refuses().is_some();
         let (Some(needed), false) = (needed, needs_room) else {
             return Some(point);
@@ -699,7 +710,12 @@ impl Log {
 
     /// As leader: when the oldest segment becomes too old.
     pub fn retention_timeout(&self) -> Option<Time> {
-        self.is_ready().then(|| self.age.timeout(&self.files))?
+        self.is_ready().then(|| retention::timeout(&self.files))?
+    }
+
+    /// The age of the newest segment below `end` that is too old to keep, if there is one.
+    pub fn expired_us(&self, now: Time, end: BlockNo) -> Option<u64> {
+        retention::expired_us(now, end, &self.files)
     }
 
     /// As leader: `[bytes used, limit]` if the log has reached the size at which appends fail.

@@ -117,8 +117,12 @@ pub enum DiskOp {
 
 impl DiskOp {
     /// The ticket that its completion will carry.
-    pub fn ticket(&self) -> Ticket {
-        match *self {
+    pub fn ticket(mut self) -> Ticket {
+        *self.ticket_mut()
+    }
+
+    pub(super) fn ticket_mut(&mut self) -> &mut Ticket {
+        match self {
             DiskOp::Open { ticket, .. }
             | DiskOp::Provide { ticket, .. }
             | DiskOp::Name { ticket, .. }
@@ -145,6 +149,12 @@ pub const DEVICE_FIX: &str = "see the kernel's log for the device's errors, repa
     device, then restart the node";
 
 impl DiskError {
+    /// Whether the kernel did not carry out the operation, and may do so later: EINTR, EAGAIN, or
+    /// ECANCELED, which io_uring answers if it cannot start a worker thread.
+    pub fn passes(self) -> bool {
+        matches!(self, DiskError::Errno(4 | 11 | 125))
+    }
+
     /// What happened, and the fix.
     pub fn text(self) -> String {
         let DiskError::Errno(errno) = self else {
@@ -167,6 +177,11 @@ impl DiskError {
             2 => (
                 "a file of the log is gone",
                 "move the data directory back to node.data_dir, then restart the node",
+            ),
+            _ if self.passes() => (
+                "the kernel keeps refusing the operation, probably for lack of threads or memory",
+                "raise the limit of processes (ulimit -u, TasksMax and LimitNPROC in the service) \
+                 or free memory, then restart the node",
             ),
             5 => ("input/output error", DEVICE_FIX),
             30 => ("the file system is read-only", DEVICE_FIX),

@@ -204,7 +204,7 @@ pub struct Held {
     pub end_offset: Offset,
     /// Position in its segment file.
     pub position: u64,
-    /// Tick of its last batch.
+    /// Tick of its last batch, but no later than when this node got the block.
     pub last_tick: Tick,
 }
 

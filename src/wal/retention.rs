@@ -1,16 +1,18 @@
 //! Decides which segments a leader trims, by bytes and by age. Followers trim what it trimmed.
 //!
-//! Only whole, committed segments are trimmed. Age counts from the append, not the record's time.
-//! Segments written since startup age by uptime, so setting the clock back delays no trim. If
-//! startup is over an hour after the last append, the clock may have jumped forward, so that gap
-//! does not count towards the age.
+//! Only whole, committed segments are trimmed. Each node measures a segment's age itself, from the
+//! moment when the next segment began on that node. Neither ticks nor record times count, because
+//! they come from other clocks.
+//!
+//! Running time is monotonic, so it always counts. Only the wall clock can tell how long a node was
+//! stopped, and a step of that clock looks like a stop. So the two longest stops never count: the
+//! clock may have been behind when the segment was sealed, and may be ahead now. Errors in between
+//! cancel out. `summary.rs` carries the ages over a restart.
 
 use super::files::Files;
 use super::segments::Segment;
-use crate::types::{BlockNo, Tick, Time};
-
-/// A longer gap from the last append to startup may be a clock jump, microseconds.
-const GAP_US: u64 = 3_600_000_000;
+use crate::faults::{self, Fault};
+use crate::types::{BlockNo, Time};
 
 /// What a log keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,63 +25,97 @@ pub struct Retention {
     pub age_us: Option<u64>,
 }
 
+/// A lower bound for the age of a sealed segment. All times are by this node's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Age {
-    started: Time,
-    /// The tick (append time) that corresponds to `started`.
-    base: u64,
+    pub(super) sealed_at: Time,
+    /// Running time before `since`.
+    pub(super) ran_us: u64,
+    /// The start of this process, or the moment of sealing if that is later.
+    pub(super) since: Time,
+    /// The two longest stops since `sealed_at`, the longer one first.
+    pub(super) stops_us: [u64; 2],
 }
 
 impl Age {
-    /// `last` is the last tick that recovery found in the log.
-    pub(super) fn new(started: Time, last: Tick) -> Age {
-        let gap = started.0.saturating_sub(last.0);
-        let base = match last.0 {
-            0 => started.0,
-            _ if gap > GAP_US => last.0,
-            _ => started.0.max(last.0),
-        };
-        Age { started, base }
-    }
-
-    /// When a block with this tick reaches the age `age_us`, by this node's clock. `begun` is when
-    /// this node appended the block, if that was since startup.
-    fn due(&self, tick: Tick, begun: Option<Time>, age_us: u64) -> Time {
-        let found = || {
-            let younger = age_us.saturating_sub(self.base.saturating_sub(tick.0));
-            self.started.plus_us(younger)
-        };
-        begun.map_or_else(found, |begun| begun.plus_us(age_us))
-    }
-
-    /// The new log start that retention calls for, or `None` if there is nothing to trim.
-    pub(super) fn trim_point(&self, now: Time, files: &mut Files) -> Option<BlockNo> {
-        files.segments.note_begun(now);
-        let keep = files.config.retention;
-        let mut bytes = files.segments.bytes();
-        let mut point = None;
-        for (one, next) in trimmable(files) {
-            let too_many = keep.trim_bytes.is_some_and(|most| bytes > most);
-            let due = |age_us| self.due(next.first_tick, next.begun, age_us);
-            if !too_many && keep.age_us.is_none_or(|age_us| due(age_us) > now) {
-                break;
-            }
-            bytes -= one.len;
-            point = Some(next.base());
+    /// The age of a segment that is sealed now.
+    pub(super) fn new(now: Time) -> Age {
+        Age {
+            sealed_at: now,
+            ran_us: 0,
+            since: now,
+            stops_us: [0; 2],
         }
-        point
     }
 
-    /// When the oldest segment becomes too old.
-    pub(super) fn timeout(&self, files: &Files) -> Option<Time> {
-        let age_us = files.config.retention.age_us?;
-        let (_, next) = trimmable(files).next()?;
-        Some(self.due(next.first_tick, next.begun, age_us))
+    /// The same age after a time that only the wall clock has measured.
+    pub(super) fn after_stop(mut self, stop_us: u64) -> Age {
+        let [longest, second] = self.stops_us;
+        self.stops_us = [longest.max(stop_us), second.max(longest.min(stop_us))];
+        self
     }
+
+    pub(super) fn running_us(&self, now: Time) -> u64 {
+        self.ran_us.saturating_add(now.since_us(self.since))
+    }
+
+    /// The moment from which the wall clock counts.
+    fn counted_from(&self) -> Time {
+        let [longest, second] = self.stops_us;
+        self.sealed_at.plus_us(longest).plus_us(second)
+    }
+
+    fn at_least_us(&self, now: Time) -> u64 {
+        self.running_us(now).max(now.since_us(self.counted_from()))
+    }
+
+    /// When the segment reaches the age `age_us`.
+    fn due(&self, age_us: u64) -> Time {
+        let by_running = self.since.plus_us(age_us.saturating_sub(self.ran_us));
+        by_running.min(self.counted_from().plus_us(age_us))
+    }
+}
+
+/// When the segment before `next` is too old.
+fn due(next: &Segment, files: &Files) -> Option<Time> {
+    let age_us = files.config.retention.age_us?;
+    if faults::active(Fault::TrimByTick) && files.index.tail().tick.0 >= next.first_tick.0 + age_us
+    {
+        return Some(Time(0));
+    }
+    Some(next.age_before.due(age_us))
+}
+
+/// The new log start that retention calls for, or `None` if there is nothing to trim.
+pub(super) fn trim_point(now: Time, files: &Files) -> Option<BlockNo> {
+    let most = files.config.retention.trim_bytes;
+    let mut bytes = files.segments.bytes();
+    let mut point = None;
+    for (one, next) in trimmable(files) {
+        if most.is_none_or(|most| bytes <= most) && due(next, files).is_none_or(|due| due > now) {
+            break;
+        }
+        bytes -= one.len;
+        point = Some(next.base());
+    }
+    point
+}
+
+/// When the oldest segment becomes too old.
+pub(super) fn timeout(files: &Files) -> Option<Time> {
+    files.config.retention.age_us?;
+    due(trimmable(files).next()?.1, files)
+}
+
+/// The age of the newest segment below `end` that is too old, if there is one.
+pub(super) fn expired_us(now: Time, end: BlockNo, files: &Files) -> Option<u64> {
+    let is_old = |next: &Segment| due(next, files).is_some_and(|due| due <= now);
+    let old = trimmable(files).take_while(|(_, next)| next.base() <= end && is_old(next));
+    Some(old.last()?.1.age_before.at_least_us(now))
 }
 
 /// Each sealed and committed segment, with the segment after it.
 fn trimmable(files: &Files) -> impl Iterator<Item = (&Segment, &Segment)> {
-    let pairs = files.segments.iter().zip(files.segments.iter().skip(1));
+    let pairs = files.segments.sealed();
     pairs.take_while(|(_, next)| next.named && next.base() <= files.trim_end())
 }

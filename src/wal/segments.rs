@@ -7,6 +7,7 @@
 use super::disk::{Disk, Purpose};
 use super::op::DiskOp;
 use super::reader::ReadableFile;
+use super::retention::Age;
 use crate::buffers::Buffers;
 use crate::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::{BlockNo, FileId, Tick, Time};
@@ -24,12 +25,10 @@ pub(super) struct Segment {
     pub(super) len: u64,
     /// Whether its header and its name are durable.
     pub(super) named: bool,
-    /// Last tick of its first block.
+    /// Last tick of its first block, but no later than when this node got the block.
     pub(super) first_tick: Tick,
-    /// When the segment was created; `None` if that was before this process started.
-    pub(super) begun: Option<Time>,
-    /// Whether this process created the segment.
-    pub(super) rolled: bool,
+    /// The age of the blocks before this segment.
+    pub(super) age_before: Age,
 }
 
 impl Segment {
@@ -98,6 +97,16 @@ impl Segments {
         self.list.iter()
     }
 
+    /// Each segment but the newest, with the segment after it.
+    pub(super) fn sealed(&self) -> impl Iterator<Item = (&Segment, &Segment)> {
+        self.list.iter().zip(self.list.iter().skip(1))
+    }
+
+    /// The first block of the newest segment, and the number of segments before it.
+    pub(super) fn newest(&self) -> Option<(BlockNo, usize)> {
+        Some((self.list.back()?.base(), self.list.len() - 1))
+    }
+
     /// Whether a block of `padded` bytes fits into the newest segment.
     pub(super) fn fits(&self, padded: usize) -> bool {
         let room = |last: &Segment| last.end + padded as u64 <= last.len;
@@ -131,16 +140,18 @@ impl Segments {
         self.bytes() - unused
     }
 
-    /// Sets `begun` to `now` for the segments created since the last call.
-    pub(super) fn note_begun(&mut self, now: Time) {
-        let fresh = |one: &&mut Segment| one.begun.is_none() && one.rolled;
-        for one in self.list.iter_mut().rev().take_while(fresh) {
-            one.begun = Some(now);
+    /// Gives the recovered sealed segments their ages, the oldest first. Caps the ticks at `now`.
+    pub(super) fn restore(&mut self, ages: Vec<Age>, now: Time) {
+        for (next, age) in self.list.iter_mut().skip(1).zip(ages) {
+            next.age_before = age;
+        }
+        for one in &mut self.list {
+            one.first_tick = one.first_tick.min(Tick(now.0));
         }
     }
 
     /// Starts a new segment for the next block, whose last tick is `first_tick`.
-    pub(super) fn roll(&mut self, header: SegmentHeader, first_tick: Tick) {
+    pub(super) fn roll(&mut self, header: SegmentHeader, first_tick: Tick, now: Time) {
         self.list.push_back(Segment {
             header,
             file: None,
@@ -148,8 +159,7 @@ impl Segments {
             len: self.segment_bytes,
             named: false,
             first_tick,
-            begun: None,
-            rolled: true,
+            age_before: Age::new(now),
         });
     }
 

@@ -10,6 +10,7 @@ use super::disk::Work;
 use super::files::Files;
 use super::op::FileName;
 use super::output::{Recovered, Torn};
+use super::retention::Age;
 use super::saver::Saver;
 use super::scan::{Findings, Scanned};
 use super::segments::{Segment, Segments};
@@ -24,6 +25,7 @@ use crate::wire::segment::{SegmentHeader, file_name};
 pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files) -> Recovered {
     let (saved, tail, history) = (&layout.checkpoint, found.index.tail(), layout.past.history);
     let (kept, segment_bytes) = (&layout.chain[..found.kept], files.config.segment_bytes);
+    let now = files.disk.clock();
     let segment = |(one, header): &(Found, SegmentHeader)| Segment {
         header: *header,
         file: Some(one.file),
@@ -32,8 +34,7 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
         len: one.entry.len.max(segment_bytes),
         named: true,
         first_tick: one.first.map_or(Tick(0), |first| first.last_tick),
-        begun: None,
-        rolled: false,
+        age_before: Age::new(now),
     };
     files.segments = Segments::new(kept.iter().map(segment).collect(), segment_bytes);
     files.segments.truncate(tail.next, found.end);
@@ -52,7 +53,6 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
         }
     }
     found.damaged.iter().for_each(|block| files.suspect(*block));
-    let now = files.disk.clock();
     let missing = found.missing.as_ref().map(|one| ((one.from, one.end), now));
     files.damage.set_missing(missing);
     queue_steps(&layout, &found, files);

@@ -32,7 +32,9 @@ fn a_flipped_bit_or_a_cut_is_refused() {
 fn random_files_with_a_right_crc_are_refused_or_written_as_read() {
     let mut state = 1_u64;
     let mut random = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         (state >> 33) as usize
     };
     let mut accepted = 0;

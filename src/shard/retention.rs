@@ -1,0 +1,60 @@
+//! Trims a log, and tells operators about trims by age and about clocks that disagree.
+//!
+//! A leader or a mirror trims by its own retention settings (`wal/retention.rs`). A follower trims
+//! to its leader's log start.
+
+use super::{Context, Role};
+use crate::limits::TICK_AHEAD_S;
+use crate::types::Time;
+use crate::wire::message::Message;
+
+const SECOND_US: u64 = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Trimming {
+    /// Whether this process has warned of a tick that is ahead of its clock.
+    has_warned: bool,
+}
+
+impl Trimming {
+    pub fn advance(&mut self, cx: &mut Context, now: Time) {
+        let (to, decides) = match cx.role() {
+            Role::Leader | Role::Mirror => (cx.log.retention_point(now, cx.star.needed()), true),
+            Role::Follower => (Some(cx.replica.leader_start()), false),
+            Role::Recovering | Role::Opening | Role::Failed => return,
+        };
+        self.check_tick(cx, now);
+        let before = cx.log.log_start();
+        let Some(to) = to.filter(|to| *to > before.block) else {
+            return;
+        };
+        let expired_us = cx.log.expired_us(now, to);
+        cx.log.trim(to);
+        let start = cx.log.log_start();
+        if let (Some(age_us), Some(limit_us)) = (expired_us, cx.config.wal.retention.age_us)
+            && decides
+            && start != before
+        {
+            let (age_s, limit_s) = (age_us / SECOND_US, limit_us / SECOND_US);
+            let text = format!(
+                "trimmed records {} to {}: a segment is at least {age_s} s old, and \
+                 log.retention_age_s is {limit_s}",
+                before.offset, start.offset
+            );
+            cx.notice(Message::TrimmedByAge, text);
+        }
+    }
+
+    fn check_tick(&mut self, cx: &mut Context, now: Time) {
+        let ahead_us = cx.log.last_tick().0.saturating_sub(now.0);
+        if ahead_us > TICK_AHEAD_S * SECOND_US && !self.has_warned {
+            self.has_warned = true;
+            let text = format!(
+                "the log's last append time is {} s ahead of this node's clock: this clock is \
+                 behind, or a leader's clock was ahead. No record is trimmed early",
+                ahead_us / SECOND_US
+            );
+            cx.notice(Message::TickAhead, text);
+        }
+    }
+}
