@@ -285,6 +285,9 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 /// five times a second.
 pub const SECURITY_FILE_BYTES: usize = 1 << 20;
 
+/// A node warns this many days before a certificate expires. A renewal may need several people.
+pub const CERTIFICATE_WARNING_DAYS: i64 = 30;
+
 /// Longest name in the access file. A name is a label of a metric.
 pub const NAME_BYTES: usize = 64;
 

@@ -165,8 +165,11 @@ messages! {
         "changed certificates or access rules cannot be used; the earlier ones stay in force",
         "correct the file that the line names, before the next restart";
     DoubtfulSecurity 73 Warn
-        "a setting of TLS or an access rule is probably not what was meant",
+        "a certificate expires soon, or a setting of TLS or an access rule is probably not meant",
         "see the line";
+    CertificateUnusable 74 Error
+        "a certificate in force has expired, is not valid yet, or is refused by every client",
+        "renew the file that the line names, or set this machine's clock";
     OnlyLoopback 51 Warn
         "this node listens on loopback only, where nodes on other machines cannot reach it",
         "set node.address to 0.0.0.0 with the port, or correct this machine's line in /etc/hosts: \
