@@ -11,5 +11,6 @@ pub(crate) mod files;
 pub(crate) mod filesystem;
 pub(crate) mod hard_links;
 pub mod identity;
+pub(crate) mod members;
 pub(crate) mod spares;
 pub(crate) mod unreadable;

@@ -4,20 +4,23 @@
 //! finalized capabilities: the features that every node must have (`wire/capability.rs`). That list
 //! only grows. The file is read first, so an outdated binary exits before it touches a log.
 //!
-//! `members.toml` holds the disk's id and the members (`wire/disks.rs`). It is a separate file so
-//! that older versions can still read `node.toml` until the cluster is finalized. The lock
+//! Both files have a checksum (`wire/sealed.rs`). A damaged `node.toml` is written again if what is
+//! left of it proves its contents. `members.rs` has the format of `members.toml`. The lock
 //! (`flock`) admits one process at a time and is released when that process ends.
 
 use super::files::{create_directory, parse_log_directory, rename_new, sync_directory};
+use super::members::{self, Found, OLD_START};
 use crate::atomic_file;
 use crate::config::{Config, ConfigError, Kind};
 use crate::limits::CHECKPOINT_COPY;
-use crate::types::{LogId, NodeId};
-use crate::wire::capability::Capabilities;
+use crate::types::LogId;
+use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::checkpoint::{self, Checkpoint};
-use crate::wire::disks::{Member, Membership, Standing};
+use crate::wire::disks::{Membership, Proof, Standing};
+use crate::wire::sealed::{self, Contents};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::Path;
@@ -27,8 +30,13 @@ use std::time::{Duration, Instant};
 /// lock is still held after this time, another process is assumed to be running.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The file that identifies this disk and the cluster's member disks.
-const MEMBERS: &str = "members.toml";
+/// Begins the line of `node.toml` with a copy of the disk's number. The line is a comment, because
+/// older versions refuse unknown keys.
+const DISK_LINE: &str = "# disk ";
+
+/// The way out if `node.toml` is damaged and nothing proves its contents.
+const REMOVE_FIX: &str = "remove node.toml and start the node; if the cluster was finalized, run \
+                          `millrace finalize` again";
 
 /// Version of everything in the directory.
 const FORMAT: u32 = 1;
@@ -50,29 +58,6 @@ struct Identity {
 
 fn set() -> String {
     Kind::Set.name().to_owned()
-}
-
-/// `members.toml`. Numbers are hexadecimal, as `millrace status` shows them.
-#[derive(Debug, Deserialize, Serialize)]
-struct Members {
-    format: u32,
-    disk: String,
-    /// The disk is blank.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    new: bool,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    cluster: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    members: Vec<Row>,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-struct Row {
-    node: u32,
-    disk: String,
-    generation: u32,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    address: String,
 }
 
 /// Whether a process uses the directory. Changes nothing.
@@ -120,49 +105,113 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
 /// does not know them.
 pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> {
     let directory = &config.node.data_dir;
-    let ours = of(config, Capabilities::NONE);
     let path = directory.join("node.toml");
-    let fail = |error: &dyn std::fmt::Display, rule: &str, fix: &str| {
+    let unusable = |error: io::Error| {
         let value = format!("{} ({error})", path.display());
-        ConfigError::new("node.data_dir", value, rule, fix)
-    };
-    match fs::read_to_string(&path) {
-        Ok(text) => {
-            let found: Identity = toml::from_str(&text).map_err(|error| {
-                let fix = "restore it from what `millrace status` last said";
-                fail(&error.message(), "node.toml must be as it was written", fix)
-            })?;
-            compare(directory, &found, &ours)?;
-            let finalized = finalized(&path, &found)?;
-            check_origin(config)?;
-            check_join(config)?;
-            check_members(config, write)?;
-            Ok(finalized)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            check_origin(config)?;
-            check_join(config)?;
-            if !write {
-                return Ok(Capabilities::NONE);
-            }
-            // Write members.toml first. If a crash left only node.toml, this blank directory would
-            // look like a used one from an older version.
-            check_members(config, true)?;
-            let written = create_identity(directory, &ours);
-            written.map(|()| Capabilities::NONE).map_err(|error| {
-                fail(
-                    &error,
-                    "node.toml must be writable",
-                    "correct its owner or its disk",
-                )
-            })
-        }
-        Err(error) => Err(fail(
-            &error,
-            "node.toml must be readable",
+        let rule = "node.toml must be readable and writable";
+        ConfigError::new(
+            "node.data_dir",
+            value,
+            rule,
             "correct its owner or its disk",
-        )),
+        )
+    };
+    let stored = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => Some(read.map_err(unusable)?),
+    };
+    let mut capabilities = Capabilities::NONE;
+    if let Some(bytes) = &stored {
+        let found = parse(config, &path, bytes)?;
+        let compared = compare(directory, &found, &of(config, Capabilities::NONE));
+        let known = compared.and_then(|()| finalized(&path, &found));
+        capabilities = known.map_err(|mut error| {
+            if matches!(sealed::read(bytes, OLD_START), Contents::Unchecked(_)) {
+                error.fix += &format!("; if it is node.toml that is wrong, {REMOVE_FIX}");
+            }
+            error
+        })?;
     }
+    check_origin(config)?;
+    check_join(config)?;
+    // Write members.toml first. If a crash left only node.toml, this blank directory would look
+    // like a used one.
+    let disk = check_members(config, write)?;
+    let file = sealed::write(&text_of(config, capabilities, disk));
+    match stored {
+        None if write => create_identity(directory, &file).map_err(unusable)?,
+        Some(bytes) if write && bytes != file.as_bytes() => {
+            // A node with a full disk must start all the same.
+            if let Err(error) = atomic_file::write(&path, file.as_bytes()) {
+                tracing::warn!("{}", unusable(error));
+            }
+        }
+        _ => {}
+    }
+    Ok(capabilities)
+}
+
+/// The identity in the bytes of `node.toml`.
+fn parse(config: &Config, path: &Path, bytes: &[u8]) -> Result<Identity, ConfigError> {
+    let why = match sealed::read(bytes, OLD_START) {
+        Contents::Checked(text) | Contents::Unchecked(text) => match toml::from_str(text) {
+            Ok(found) => return Ok(found),
+            Err(error) => error.message().to_owned(),
+        },
+        Contents::Damaged => {
+            if let Some(found) = reconstruct(config, bytes) {
+                let path = path.display();
+                tracing::warn!(%path, "this file is damaged; a start of the node repairs it");
+                return Ok(found);
+            }
+            let text = String::from_utf8_lossy(bytes);
+            let start: String = text.chars().take(60).collect();
+            format!("it has no right checksum, and begins with {start:?}")
+        }
+    };
+    let fix = if members::path(config).exists() {
+        format!("make sure that this directory belongs to this node, {REMOVE_FIX}")
+    } else {
+        "if a restore was interrupted, run it again; else start with an empty directory".to_owned()
+    };
+    let value = format!("{} ({why})", path.display());
+    let rule = "node.toml must be as it was written";
+    Err(ConfigError::new("node.data_dir", value, rule, fix))
+}
+
+/// The identity in a damaged `node.toml`, if its checksum or its text is intact and is what this
+/// node would have written with some set of finalized capabilities.
+fn reconstruct(config: &Config, bytes: &[u8]) -> Option<Identity> {
+    let Ok(Found::Sound(standing)) = members::read(config) else {
+        return None;
+    };
+    let mut sets = vec![Capabilities::NONE];
+    for capability in Capability::ALL {
+        let larger = sets.iter().map(|set| set.with((*capability).into()));
+        sets.extend(larger.collect::<Vec<_>>());
+    }
+    let fits = |set: &Capabilities| {
+        let text = text_of(config, *set, Some(standing.disk));
+        bytes.ends_with(text.as_bytes()) || bytes.starts_with(sealed::first_line(&text).as_bytes())
+    };
+    Some(of(config, sets.into_iter().find(fits)?))
+}
+
+/// `node.toml` after its checksum.
+fn text_of(config: &Config, finalized: Capabilities, disk: Option<u64>) -> String {
+    let keys = toml::to_string(&of(config, finalized));
+    let line = disk.map(|disk| format!("{DISK_LINE}{disk:016x}\n"));
+    keys.expect("numbers and strings are valid TOML") + &line.unwrap_or_default()
+}
+
+/// The copy of the disk's number, if `node.toml` is sound and has one.
+fn copy_of_disk(config: &Config) -> Option<u64> {
+    let bytes = fs::read(config.node.data_dir.join("node.toml")).ok()?;
+    let Contents::Checked(text) = sealed::read(&bytes, OLD_START) else {
+        return None;
+    };
+    let number = text.lines().find_map(|line| line.strip_prefix(DISK_LINE))?;
+    u64::from_str_radix(number, 16).ok()
 }
 
 /// In a cluster of kind `set`, refuses a directory whose logs all have another origin than the
@@ -218,31 +267,38 @@ fn check_join(config: &Config) -> Result<(), ConfigError> {
     ))
 }
 
-/// Whether `members.toml` can be read; writes it if there is none and `write` is set.
-fn check_members(config: &Config, write: bool) -> Result<(), ConfigError> {
-    let path = config.node.data_dir.join(MEMBERS);
-    let made = || -> io::Result<()> {
-        if path.exists() {
-            return standing(config).map(|_| ());
-        }
-        if !write {
-            return Ok(());
-        }
-        let standing = Standing {
-            node: config.node.id,
-            disk: random()?,
+/// Returns the disk's number. Creates `members.toml` for a disk without one if `write` is set.
+fn check_members(config: &Config, write: bool) -> Result<Option<u64>, ConfigError> {
+    let is_alone = config.cluster.nodes.len() == 1;
+    let made = || -> io::Result<Option<u64>> {
+        let Some(mut standing) = find_standing(config)? else {
+            if !write {
+                return Ok(None);
+            }
+            let mut standing = without_list(config, random()?, Proof::Checked);
             // The first vote with a peer clears `is_new`. A single node has no peer, so it never
             // counts as new.
-            is_new: is_blank(config)? && config.cluster.nodes.len() > 1,
-            membership: Membership::default(),
+            standing.is_new = is_blank(config)? && !is_alone;
+            return members::write(config, &standing).map(|()| Some(standing.disk));
         };
-        write_standing(config, &standing)
+        let needs_peers = !standing.membership.is_none() || standing.is_lost() && !is_alone;
+        if write && standing.proof != Proof::Checked && !needs_peers {
+            standing.proof = Proof::Checked;
+            // A node with a full disk must start all the same. The next start tries again.
+            let _ = members::write(config, &standing);
+        }
+        Ok(Some(standing.disk))
     };
     made().map_err(|error| {
-        let value = format!("{} ({error})", path.display());
+        let value = format!("{} ({error})", members::path(config).display());
         let rule = "members.toml must be readable and as it was written";
-        let fix = "correct its owner or its disk; if it is damaged, start this node with an empty \
-                    data directory while all others run";
+        let fix = match error.kind() {
+            io::ErrorKind::InvalidData => {
+                "start this node with an empty data directory while all others run"
+            }
+            io::ErrorKind::Unsupported => "start that version",
+            _ => "correct its owner or its disk",
+        };
         ConfigError::new("node.data_dir", value, rule, fix)
     })
 }
@@ -262,65 +318,36 @@ pub(crate) fn random() -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes).max(1))
 }
 
-/// What `members.toml` says.
+/// What `members.toml` says. If that file is damaged or gone, the list is lost.
 pub(crate) fn standing(config: &Config) -> io::Result<Standing> {
-    let text = fs::read_to_string(config.node.data_dir.join(MEMBERS))?;
-    let found: Members =
-        toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()))?;
-    let number = |text: &str| u64::from_str_radix(text, 16).map_err(io::Error::other);
-    if found.format != FORMAT {
-        return Err(io::Error::other("a newer version wrote it"));
-    }
-    let mut members = Vec::new();
-    for row in &found.members {
-        members.push(Member {
-            node: NodeId(row.node),
-            generation: row.generation,
-            disk: number(&row.disk)?,
-            address: row.address.clone(),
-        });
-    }
-    let cluster = if found.cluster.is_empty() {
-        0
-    } else {
-        number(&found.cluster)?
-    };
-    Ok(Standing {
-        node: config.node.id,
-        disk: number(&found.disk)?,
-        is_new: found.new,
-        membership: Membership { cluster, members },
-    })
+    find_standing(config)?.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Writes `members.toml`, durably.
-pub(crate) fn write_standing(config: &Config, standing: &Standing) -> io::Result<()> {
-    let Standing {
-        node: _,
-        disk,
-        is_new,
-        membership,
-    } = standing;
-    let row = |member: &Member| Row {
-        node: member.node.0,
-        disk: format!("{:016x}", member.disk),
-        generation: member.generation,
-        address: member.address.clone(),
-    };
-    let members = Members {
-        format: FORMAT,
-        disk: format!("{disk:016x}"),
-        new: *is_new,
-        cluster: match membership.is_none() {
-            true => String::new(),
-            false => format!("{:016x}", membership.cluster),
+/// `None` if the disk needs a number.
+fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
+    let lost = |disk| without_list(config, disk, Proof::Lost(BTreeSet::new()));
+    match members::read(config)? {
+        Found::Sound(standing) => Ok(Some(standing)),
+        Found::Missing => Ok(copy_of_disk(config).map(lost)),
+        Found::Damaged(legible) => match copy_of_disk(config).or(legible) {
+            // No other node knows the number of a single node's disk.
+            None if config.cluster.nodes.len() > 1 => {
+                let why = "it is damaged, and the disk's number is lost";
+                Err(io::Error::new(io::ErrorKind::InvalidData, why))
+            }
+            disk => Ok(disk.map(lost)),
         },
-        members: membership.members.iter().map(row).collect(),
-    };
-    let directory = &config.node.data_dir;
-    create_directory(directory)?;
-    let text = toml::to_string(&members).map_err(io::Error::other)?;
-    atomic_file::write(&directory.join(MEMBERS), text.as_bytes())
+    }
+}
+
+fn without_list(config: &Config, disk: u64, proof: Proof) -> Standing {
+    Standing {
+        node: config.node.id,
+        disk,
+        is_new: false,
+        membership: Membership::default(),
+        proof,
+    }
 }
 
 /// The identity that a node with this configuration records.
@@ -354,8 +381,11 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
 /// Durably records the finalized capabilities. This process must hold the directory lock.
 pub(crate) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
     let directory = &config.node.data_dir;
-    let text = toml::to_string(&of(config, capabilities)).map_err(io::Error::other)?;
-    atomic_file::write(&directory.join("node.toml"), text.as_bytes())
+    let text = text_of(config, capabilities, Some(standing(config)?.disk));
+    atomic_file::write(
+        &directory.join("node.toml"),
+        sealed::write(&text).as_bytes(),
+    )
 }
 
 fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), ConfigError> {
@@ -389,9 +419,8 @@ fn compare(directory: &Path, found: &Identity, ours: &Identity) -> Result<(), Co
 }
 
 /// Durably creates `node.toml`. Fails if the file exists.
-fn create_identity(directory: &Path, identity: &Identity) -> io::Result<()> {
+fn create_identity(directory: &Path, text: &str) -> io::Result<()> {
     create_directory(directory)?;
-    let text = toml::to_string(identity).map_err(io::Error::other)?;
     let temporary = directory.join("node.toml.new");
     atomic_file::stage(&temporary, |file| file.write_all(text.as_bytes()))?;
     rename_new(&temporary, &directory.join("node.toml"))?;

@@ -16,7 +16,7 @@ use crate::types::NodeId;
 use crate::wire::body::{Body, Disks};
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
-use crate::wire::disks::{Member, Membership, Outcome};
+use crate::wire::disks::{Member, Membership, Outcome, Proof};
 use std::io;
 use std::rc::Rc;
 
@@ -46,6 +46,13 @@ pub(super) async fn agree(
             let Body::Disks(said) = trust::next(reader).await? else {
                 return Err(Code::WrongDirection.into());
             };
+            if standing.is_lost() {
+                write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
+                if members.standing().is_lost() {
+                    return Err(Code::DisksUnknown.into());
+                }
+                continue;
+            }
             if said.replaces != 0 && standing.membership.is_none() {
                 create_first_list(core, Some((peer, &said))).await?;
                 if members.standing().membership.is_none() {
@@ -55,13 +62,21 @@ pub(super) async fn agree(
             }
             let is_address_known =
                 dialed || said.is_new == 0 || is_from_known_address(core, connection, peer).await;
+            let known = standing.membership.clone();
             match standing.meet(peer, &said, &nodes, is_address_known) {
                 Outcome::Agree => {
                     members.note_disk(peer, said.disk);
+                    if standing.proof == Proof::Unchecked {
+                        let confirm = move |it: &Node| it.members.confirm(&it.config, &known);
+                        // A full disk must not part the nodes. The next connection tries again.
+                        let _ = write(core, confirm).await;
+                    }
                     agreed = Some(changes);
                     break;
                 }
-                Outcome::Learn(list) => learn(core, list).await?,
+                Outcome::Learn(list) => {
+                    write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
+                }
                 Outcome::Again => {}
                 Outcome::Refuse(code, details) => {
                     return Err(HandshakeError::Here((code, details)));
@@ -107,16 +122,12 @@ pub(super) async fn create_first_list(
     {
         let found = write(core, move |node| {
             let list = Membership::found(identity::random()?, entries);
-            node.members.learn(&node.config, &list)
+            node.members
+                .learn(&node.config, &Membership::default(), list)
         });
         found.await.map_err(ReadError::Io)?;
     }
     Ok(())
-}
-
-async fn learn(core: &Rc<Core>, list: Membership) -> Result<(), HandshakeError> {
-    let learned = write(core, move |node| node.members.learn(&node.config, &list)).await;
-    learned.map_err(HandshakeError::from)
 }
 
 /// Writes to the disk on a blocking thread.

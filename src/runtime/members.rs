@@ -7,13 +7,14 @@
 //! disk, so it runs on the admin thread.
 
 use crate::config::Config;
-use crate::datadir::identity;
+use crate::datadir::{identity, members};
 use crate::shard::status::Refused;
 use crate::status_json;
 use crate::types::NodeId;
+use crate::wire::body::Disks;
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
-use crate::wire::disks::{Member as Entry, Membership, Standing};
+use crate::wire::disks::{Member as Entry, Membership, Proof, Standing};
 use crate::wire::message::Message;
 use std::collections::BTreeMap;
 use std::io;
@@ -53,7 +54,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Logs how the member list has changed.
-fn log_changes(here: NodeId, before: &Membership, after: &Membership) {
+fn log_changes(standing: &Standing, after: &Membership) {
+    let (here, before) = (standing.node, &standing.membership);
+    let is_unchecked = standing.proof == Proof::Unchecked;
     if before.is_none() {
         let cluster = format!("{:016x}", after.cluster);
         tracing::info!(cluster, "all nodes know one another's disks from now on");
@@ -63,11 +66,13 @@ fn log_changes(here: NodeId, before: &Membership, after: &Membership) {
         }
     }
     for member in &after.members {
-        let Some(former) = before.of(member.node).filter(|former| *former != member) else {
+        let Some(entry) = before.of(member.node).filter(|former| *former != member) else {
             continue;
         };
-        let (node, disk, former) = (member.node, member.disk, former.disk);
-        if disk == former {
+        let (node, disk, former) = (member.node, member.disk, entry.disk);
+        if is_unchecked && member.contradicts(entry) {
+            tracing::warn!(%node, "a wrong entry in members.toml is corrected from a peer");
+        } else if disk == former {
             let address = &member.address;
             tracing::info!(%node, address, "this node's address has changed");
         } else if node == here {
@@ -109,6 +114,13 @@ impl Members {
         let nodes = config.cluster.nodes.iter().map(|node| node.id);
         let others = nodes.filter(|node| *node != config.node.id);
         let standing = identity::standing(config).expect("it was read at the start");
+        if standing.is_lost() {
+            let peers = config.cluster.nodes.len().div_ceil(2);
+            tracing::warn!(
+                "members.toml is damaged or missing: this node takes no part until {peers} other \
+                 nodes have sent their member lists; fix: none if they run, else start them"
+            );
+        }
         Members {
             others: others.map(|node| (node, Member::default())).collect(),
             finalized: AtomicU64::new(finalized.bits()),
@@ -159,7 +171,7 @@ impl Members {
         let Some(after) = change(&before) else {
             return Ok(());
         };
-        identity::write_standing(config, &after)?;
+        members::write(config, &after)?;
         let is_other = after.membership != before.membership;
         *lock(&self.standing) = Arc::new(after);
         if is_other {
@@ -168,23 +180,43 @@ impl Members {
         Ok(())
     }
 
-    /// Adopts `list` if this node has no member list yet. Otherwise merges in its newer entries,
-    /// provided that it is from the same cluster. Writes to the disk.
-    pub(super) fn learn(&self, config: &Config, list: &Membership) -> io::Result<()> {
+    /// Replaces the member list `known` with `list`. Does nothing if the list has changed
+    /// meanwhile: the caller compares again. Writes to the disk.
+    pub(super) fn learn(
+        &self,
+        config: &Config,
+        known: &Membership,
+        list: Membership,
+    ) -> io::Result<()> {
         self.change(config, |standing| {
-            let known = &standing.membership;
-            let membership = match known.is_none() {
-                true => list.clone(),
-                false if known.cluster == list.cluster => known.merged(list),
-                false => return None,
-            };
-            let node = standing.node;
-            (membership != *known)
-                .then(|| Standing {
-                    membership,
+            (standing.membership == *known).then(|| {
+                log_changes(standing, &list);
+                Standing {
+                    membership: list,
                     ..standing.clone()
-                })
-                .inspect(|after| log_changes(node, known, &after.membership))
+                }
+            })
+        })
+    }
+
+    /// Gives an unchecked list its checksum, because a peer holds `list` too. Writes to the disk.
+    pub(super) fn confirm(&self, config: &Config, list: &Membership) -> io::Result<()> {
+        self.change(config, |standing| {
+            (standing.proof == Proof::Unchecked && standing.membership == *list).then(|| Standing {
+                proof: Proof::Checked,
+                ..standing.clone()
+            })
+        })
+    }
+
+    /// Rebuilds a lost list from what `peer` said. Writes to the disk once the list is complete.
+    pub(super) fn recall(&self, config: &Config, peer: NodeId, said: &Disks) -> io::Result<()> {
+        self.change(config, |standing| {
+            let after = standing.recall(peer, said, &config.cluster.members());
+            if standing.is_lost() && !after.is_lost() {
+                tracing::info!("members.toml is repaired from the other nodes");
+            }
+            (after != *standing).then_some(after)
         })
     }
 

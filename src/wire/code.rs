@@ -209,8 +209,9 @@ codes! {
         "if that node is lost for good, run `millrace replace` on the new machine; else correct \
          node.id";
     DisksUnknown 46 Later
-        "the nodes have not exchanged their disk numbers yet",
-        "run this version on all nodes except the replaced one, then retry";
+        "the nodes have not agreed on their disk numbers yet",
+        "start all nodes except a replaced one, with this version; if two lists still differ, \
+         remove the members.toml that is wrong and restart its node";
     NotPrimary 60 Elsewhere "this cluster is a secondary and takes no appends",
         "append to the primary; `millrace star show` lists its addresses";
     NoSource 61 Elsewhere "this node cannot feed the mirror",
@@ -271,6 +272,7 @@ impl Code {
             Code::Overloaded | Code::TooManyConnections => ["at most", ""],
             Code::UnknownLevel => ["level", ""],
             Code::WrongCore | Code::PortUnreachable => ["port", ""],
+            Code::DisksUnknown => ["the lists differ for node", ""],
             Code::NotLeader => ["leader", ""],
             Code::NotPrimary => ["primary cluster", ""],
             Code::StaleEpoch | Code::ProducerFenced => ["epoch", ""],

@@ -5,14 +5,20 @@
 //! logs only if their lists are equal and name both their disks. Otherwise a replaced disk could
 //! come back, and one node id could count in two different majorities.
 //!
-//! `docs/protocol.md` has the full rule and the argument. `datadir/identity.rs` stores the list.
+//! A list without [`Proof`] never overrules another one. `docs/protocol.md` has the full rule and
+//! the argument. `datadir/members.rs` stores the list.
 
 use super::body::{Body, Disks};
 use super::code::Code;
 use crate::types::NodeId;
+use std::collections::BTreeSet;
 
 /// Longest address of a node, in bytes: a host name has 253 at most.
 const ADDRESS_MAX: usize = 300;
+
+/// The `address` of a `Disks` frame that is no order, if the sender's list is [`Proof::Checked`].
+/// Releases without checksums send an empty address there, and ignore this one.
+const CHECKED: &str = "checked";
 
 /// Whether `text` is empty or a plausible `host:port`. A peer's address is checked because it is
 /// printed in commands that operators copy.
@@ -47,6 +53,15 @@ pub struct Member {
     pub address: String,
 }
 
+impl Member {
+    /// Whether one wrong number could explain the difference between two entries of a node. A
+    /// replacement changes the generation together with the disk or the address.
+    pub fn contradicts(&self, other: &Member) -> bool {
+        let is_same = (self.disk, &self.address) == (other.disk, &other.address);
+        is_same != (self.generation == other.generation)
+    }
+}
+
 /// The members of a cluster, as all nodes know them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
@@ -54,6 +69,17 @@ pub struct Membership {
     pub cluster: u64,
     /// One entry for each node, by ascending id.
     pub members: Vec<Member>,
+}
+
+/// How far a node can trust its own member list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The list has a checksum, or a peer holds the same list.
+    Checked,
+    /// A release without checksums stored the list, and no peer has confirmed it yet.
+    Unchecked,
+    /// The stored list was damaged. These peers have sent theirs since; see [`Standing::recall`].
+    Lost(BTreeSet<NodeId>),
 }
 
 /// What a node knows of its own disk and of the others'.
@@ -67,6 +93,8 @@ pub struct Standing {
     pub is_new: bool,
     /// The members of its cluster.
     pub membership: Membership,
+    /// How far that list can be trusted.
+    pub proof: Proof,
 }
 
 /// What a node does after it has received a peer's `Disks` frame.
@@ -90,6 +118,13 @@ impl Membership {
         Membership { cluster, members }
     }
 
+    fn of_frame(said: &Disks) -> Membership {
+        Membership {
+            cluster: said.cluster,
+            members: said.members.clone(),
+        }
+    }
+
     /// Whether the cluster has no list yet.
     pub fn is_none(&self) -> bool {
         self.cluster == 0
@@ -100,15 +135,20 @@ impl Membership {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// Merges two lists of the same cluster, keeping the newer entry for each node.
-    pub fn merged(&self, other: &Membership) -> Membership {
-        let newer = |mine: &Member| {
-            let theirs = other.of(mine.node);
-            theirs.map_or(mine, |theirs| mine.max(theirs)).clone()
+    /// This list with the replacements that only `other` knows. It keeps every disputed entry.
+    fn updated(&self, other: &Membership) -> Membership {
+        self.merged(other, |own, other| other > own && !own.contradicts(other))
+    }
+
+    /// This list with those entries of `other` that `wins` prefers to the own one.
+    fn merged(&self, other: &Membership, wins: fn(&Member, &Member) -> bool) -> Membership {
+        let entry = |own: &Member| {
+            let winner = other.of(own.node).filter(|other| wins(own, other));
+            winner.unwrap_or(own).clone()
         };
         Membership {
             cluster: self.cluster,
-            members: self.members.iter().map(newer).collect(),
+            members: self.members.iter().map(entry).collect(),
         }
     }
 
@@ -134,15 +174,71 @@ impl Membership {
 }
 
 impl Standing {
+    /// Whether the list was damaged and is not complete again. The node then accepts no peer.
+    pub fn is_lost(&self) -> bool {
+        matches!(self.proof, Proof::Lost(_))
+    }
+
+    /// Rebuilds a lost list from `peer`'s. It is complete once half of the nodes, rounded up, have
+    /// sent theirs: one of them belongs to every majority that has stored a replacement.
+    pub fn recall(&self, peer: NodeId, said: &Disks, nodes: &[NodeId]) -> Standing {
+        let mut after = self.clone();
+        let (mine, theirs) = (&self.membership, Membership::of_frame(said));
+        let Proof::Lost(heard) = &mut after.proof else {
+            return after;
+        };
+        if said.replaces != 0 || !theirs.fits(nodes.iter().copied()) {
+            return after;
+        }
+        let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
+        if mine.cluster == theirs.cluster {
+            after.membership = match said.address == CHECKED {
+                true => theirs.updated(mine),
+                false => mine.updated(&theirs),
+            };
+        } else if mine.is_none() || is_own(&theirs) {
+            after.membership = theirs;
+        }
+        heard.insert(peer);
+        if heard.len() >= nodes.len().div_ceil(2) {
+            after.proof = Proof::Checked;
+        }
+        after
+    }
+
     /// The `Disks` frame that this node sends on a new connection.
     pub fn says(&self) -> Disks {
+        let (address, list) = match self.proof {
+            Proof::Checked => (CHECKED, self.membership.clone()),
+            Proof::Unchecked => ("", self.membership.clone()),
+            Proof::Lost(_) => ("", Membership::default()),
+        };
         Disks {
             disk: self.disk,
             is_new: u8::from(self.is_new),
             replaces: 0,
-            address: String::new(),
-            cluster: self.membership.cluster,
-            members: self.membership.members.clone(),
+            address: address.to_owned(),
+            cluster: list.cluster,
+            members: list.members,
+        }
+    }
+
+    /// Combines this node's list with a peer's list of the same cluster. Fails with an entry on
+    /// which the lists contradict each other, if nothing shows which list is right.
+    fn reconcile(&self, theirs: &Membership, is_checked: bool) -> Result<Membership, &Member> {
+        let mine = &self.membership;
+        let is_disputed = |it: &&Member| theirs.of(it.node).is_none_or(|to| it.contradicts(to));
+        let mut disputed = mine.members.iter().filter(is_disputed);
+        match (self.proof == Proof::Checked, is_checked) {
+            (true, false) => Ok(mine.updated(theirs)),
+            (false, true) => Ok(theirs.updated(mine)),
+            (false, false) => disputed.next().map_or(Ok(mine.updated(theirs)), Err),
+            // Both lists are as they were written, so two nodes have each accepted a replacement
+            // without knowing of the other. That cannot explain an entry of the first list.
+            (true, true) => {
+                let first = disputed.find(|it| it.generation == 0);
+                first.map_or(Ok(mine.merged(theirs, |own, other| other > own)), Err)
+            }
         }
     }
 
@@ -150,10 +246,7 @@ impl Standing {
     /// ascending. `at_home`: the peer is at its known address.
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
         let mine = &self.membership;
-        let theirs = Membership {
-            cluster: said.cluster,
-            members: said.members.clone(),
-        };
+        let theirs = Membership::of_frame(said);
         if !theirs.fits(nodes.iter().copied()) || !is_address(&said.address) {
             return Outcome::Refuse(Code::BadFrame, [0, 0]);
         }
@@ -164,7 +257,10 @@ impl Standing {
             (false, false) if mine.cluster != theirs.cluster => {
                 return Outcome::Refuse(Code::ForeignDisk, [mine.cluster, theirs.cluster]);
             }
-            (false, false) => mine.merged(&theirs),
+            (false, false) => match self.reconcile(&theirs, said.address == CHECKED) {
+                Ok(list) => list,
+                Err(entry) => return Outcome::Refuse(Code::DisksUnknown, [entry.node.0.into(), 0]),
+            },
         };
         let known = |list: &Membership, node| list.of(node).map_or(0, |member| member.disk);
         if mine.is_none() && known(&merged, self.node) != self.disk {

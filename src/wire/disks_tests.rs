@@ -10,6 +10,7 @@ fn blank(node: u32, disk: u64) -> Standing {
         disk,
         is_new: true,
         membership: Membership::default(),
+        proof: Proof::Checked,
     }
 }
 
@@ -147,4 +148,69 @@ fn lists_of_other_nodes_are_refused() {
     two.membership.members[0].address = "a".repeat(ADDRESS_MAX + 1);
     let outcome = one.meet(NodeId(2), &two.says(), &NODES, true);
     assert_eq!(outcome, Outcome::Refuse(Code::BadFrame, [0, 0]));
+}
+
+/// Node 3 with a list from a release without checksums, once for each number that can be wrong.
+fn with_one_wrong_number(sound: &Standing) -> Vec<Standing> {
+    let changes: [fn(&mut Member); 5] = [
+        |it| it.disk += 8,
+        |it| it.disk -= 8,
+        |it| it.generation ^= 1,
+        |it| it.generation += 4,
+        |it| it.address.push('1'),
+    ];
+    let wrong = |at: usize, change: fn(&mut Member)| {
+        let mut standing = sound.clone();
+        standing.proof = Proof::Unchecked;
+        change(&mut standing.membership.members[at]);
+        standing
+    };
+    (0..3)
+        .flat_map(|at| changes.map(|it| wrong(at, it)))
+        .collect()
+}
+
+#[test]
+fn a_wrong_number_in_an_unchecked_list_never_spreads() {
+    for generation in [0, 1] {
+        let mut nodes = cluster(7);
+        let entries = nodes.iter_mut().flat_map(|it| &mut it.membership.members);
+        entries.for_each(|entry| entry.generation = generation);
+        let [sound, _, three] = nodes;
+        for mut wrong in with_one_wrong_number(&three) {
+            let (mut one, before) = (sound.clone(), wrong.clone());
+            one.proof = Proof::Unchecked;
+            assert_eq!(meet(&mut one, &mut wrong, true), Err(Code::DisksUnknown));
+            assert_eq!((&one.membership, &wrong), (&sound.membership, &before));
+            // Node 2 has confirmed the list of node 1.
+            one.proof = Proof::Checked;
+            assert_eq!(meet(&mut one, &mut wrong, true), Ok(()), "{before:?}");
+            assert_eq!((&one, &wrong.membership), (&sound, &sound.membership));
+        }
+    }
+}
+
+#[test]
+fn checked_lists_with_different_first_disks_are_not_merged() {
+    let [mut one, _, mut three] = cluster(7);
+    three.membership.members[0].disk += 1;
+    assert_eq!(meet(&mut one, &mut three, true), Err(Code::DisksUnknown));
+    assert_eq!(one, cluster(7)[0]);
+}
+
+#[test]
+fn a_lost_list_needs_every_peer_that_may_know_of_a_replacement() {
+    let [mut one, mut two, old] = cluster(7);
+    assert_eq!(meet(&mut two, &mut blank(3, 23), true), Ok(()));
+    (one.membership, one.proof) = (Membership::default(), Proof::Lost(BTreeSet::new()));
+    for _ in 0..2 {
+        one = one.recall(old.node, &old.says(), &NODES);
+        assert!(one.is_lost(), "it would accept the replaced disk");
+        assert_eq!(one.says().cluster, 0, "it passes nothing on");
+    }
+    one = one.recall(two.node, &two.says(), &NODES);
+    assert_eq!(
+        (one.proof, one.membership),
+        (Proof::Checked, two.membership)
+    );
 }

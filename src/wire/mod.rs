@@ -15,6 +15,7 @@ pub mod frame;
 pub mod message;
 pub mod producers;
 pub mod record;
+pub mod sealed;
 pub mod segment;
 pub mod summary;
 pub mod topology;

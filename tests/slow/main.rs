@@ -27,6 +27,7 @@ mod repair;
 mod rolling;
 mod secret;
 mod security;
+mod small_files;
 mod space;
 mod star;
 mod starts;

@@ -288,7 +288,8 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     let sound = fs::read_to_string(&identity).expect("written");
     let later = sound.replace("\"take_over\"", "\"warp\", \"take_over\"");
     assert_ne!(later, sound);
-    fs::write(&identity, later).expect("written");
+    let (_, keys) = later.split_once('\n').expect("a checksum");
+    fs::write(&identity, millrace::wire::sealed::write(keys)).expect("written");
     let before = digests(&cluster.data(3));
     let mut serve = millrace();
     serve

@@ -15,6 +15,7 @@ use crate::offline::scan::{Headers, Segment, after, search, segments, walk};
 use crate::types::{BlockNo, LogId, ShardId};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::LogStart;
+use crate::wire::sealed::{self, Contents};
 use crate::wire::topology::Topology;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -73,10 +74,14 @@ impl<'a> Tails<'a> {
         };
         let journal = tails.salvaged().join(JOURNAL);
         if journal.try_exists()? {
-            tails.begun = serde_json::from_slice(&fs::read(journal)?).map_err(|error| {
-                io::Error::other(format!(
-                    "salvaged/{JOURNAL} is damaged: {error}; fix: remove it"
-                ))
+            let begun = match sealed::read(&fs::read(journal)?, "[") {
+                Contents::Checked(text) | Contents::Unchecked(text) => {
+                    serde_json::from_str(text).ok()
+                }
+                Contents::Damaged => None,
+            };
+            tails.begun = begun.ok_or_else(|| {
+                io::Error::other(format!("salvaged/{JOURNAL} is damaged; fix: remove it"))
             })?;
         }
         Ok(tails)
@@ -224,7 +229,7 @@ impl<'a> Tails<'a> {
         }
         create_directory(&salvaged)?;
         let journal = salvaged.join(JOURNAL);
-        let list = serde_json::to_vec(&self.found)?;
+        let list = sealed::write(&serde_json::to_string(&self.found)?).into_bytes();
         atomic_file::replace(&journal, &partial(&journal), |file| file.write_all(&list))?;
         for tail in &self.found {
             let (log, start) = (self.log(tail), self.start_before(tail)?);

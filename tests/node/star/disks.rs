@@ -195,9 +195,10 @@ fn settings_that_would_hide_records_are_refused_at_start() {
         cluster.kill_all();
     }
     let identity = fs::read_to_string(a.data(1).join("node.toml")).unwrap();
+    let keys = identity.lines().filter(|line| !line.starts_with('#'));
     assert_eq!(
-        identity,
-        "format = 1\ncluster = 1\nnode = 1\nshards = 1\nkind = \"set\"\n"
+        keys.collect::<Vec<_>>().join("\n"),
+        "format = 1\ncluster = 1\nnode = 1\nshards = 1\nkind = \"set\""
     );
     (a.join, b.join) = (b.addresses(), a.addresses());
     refuses(a.command_on(1, "serve"), &["star.join", "know of no star"]);

@@ -7,7 +7,7 @@ use super::node::node_id;
 use super::world::World;
 use crate::checks::verdict::{Checked, Verdict};
 use millrace::types::NodeId;
-use millrace::wire::disks::{Member, Membership, Outcome, Standing};
+use millrace::wire::disks::{Member, Membership, Outcome, Proof, Standing};
 
 /// The cluster id in every run.
 const CLUSTER: u64 = 7;
@@ -33,6 +33,7 @@ pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
         disk: disk(index),
         is_new: false,
         membership: Membership::found(cluster, (0..members).map(member)),
+        proof: Proof::Checked,
     }
 }
 
@@ -43,6 +44,7 @@ pub fn blank(index: usize, run: u64) -> Standing {
         disk: 1_000_000 + 1000 * run + index as u64,
         is_new: true,
         membership: Membership::default(),
+        proof: Proof::Checked,
     }
 }
 
