@@ -50,6 +50,8 @@ pub enum Name {
     OrderForgotten,
     /// A cluster took appends or changed its role against the rules of the star.
     WrongRole,
+    /// A block was trimmed before it reached the age of the retention.
+    TrimmedEarly,
     /// A required event missed its deadline.
     Stuck,
     /// An assertion of the code under test failed.
@@ -81,6 +83,7 @@ impl Name {
             Name::FalselyDiverged => "falsely_diverged",
             Name::OrderForgotten => "order_forgotten",
             Name::WrongRole => "wrong_role",
+            Name::TrimmedEarly => "trimmed_early",
             Name::Stuck => "stuck",
             Name::Panic => "panic",
         }

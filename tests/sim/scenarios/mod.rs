@@ -8,6 +8,7 @@ pub mod disks;
 pub mod mesh;
 
 mod changes;
+mod clocks;
 mod damage;
 mod election;
 mod foreign;

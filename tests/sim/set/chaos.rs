@@ -421,7 +421,7 @@ impl World {
         self.report.count("reordered_write", cut.reordered);
         self.net.stopped(self.now_us, node, power_lost);
         if self.options.has(Fault::ClockStep) && self.chaos.rng.flip() {
-            self.nodes[node].clock_ahead_us = self.chaos.rng.below(20_000_000);
+            self.nodes[node].wall_clock.step(self.chaos.rng.below(3));
         }
     }
 
@@ -465,9 +465,12 @@ impl World {
         Ok(())
     }
 
+    /// The monotonic clock leaps forward, as after a suspend, and the wall clock is set.
     fn step_clock(&mut self, node: usize) {
         let most = *self.chaos.rng.pick(&[10_000, 2_000_000, 86_400_000_000]);
-        self.nodes[node].clock_ahead_us += self.chaos.rng.between(1, most);
+        let leap_us = self.chaos.rng.between(1, most);
+        self.nodes[node].clock_ahead_us += leap_us;
+        self.nodes[node].wall_clock.step(leap_us);
         self.report.count("clock_step", 1);
     }
 }

@@ -4,6 +4,7 @@
 
 pub mod chaos;
 pub mod client;
+pub mod clock;
 pub mod image;
 pub mod known_disks;
 pub mod node;

@@ -5,21 +5,24 @@
 //! of it is gone after a crash; the disk stays, in one of the states a crash may leave. Read
 //! `world.rs` next.
 
+use super::clock::{Ages, WallClock};
 use super::image::{Image, Written};
 use super::known_disks;
 use super::options::Options;
 use super::rot::Rot;
 use crate::checks::facts::BlockFacts;
+use crate::checks::verdict::Checked;
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::Disk;
 use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
 use millrace::limits::CHECKPOINT_COPY;
-use millrace::shard::{Event, LogSettings, ReplicatedLog};
+use millrace::shard::{Event, LogSettings, LogStatus, ReplicatedLog};
 use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{self, Checkpoint, History};
 use millrace::wire::disks::Standing;
+use millrace::wire::summary::Summary;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The log of every run.
@@ -133,8 +136,13 @@ pub struct Node {
     pub process: Option<Process>,
     /// Number of its process, or of the last one.
     pub run: u64,
-    /// How far its wall clock is from the true one, microseconds.
+    /// Its small, lasting skew, plus the leaps of its monotonic clock. Microseconds.
     pub clock_ahead_us: u64,
+    /// Its wall clock.
+    pub wall_clock: WallClock,
+    /// The summary that it saved last. It even outlives the disk, because a stale one is harmless.
+    summary: Summary,
+    ages: Ages,
     /// Whether it got a blank disk and has not caught up yet.
     pub blank: bool,
     /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
@@ -167,6 +175,9 @@ impl Node {
             process: None,
             run: 0,
             clock_ahead_us: rng.below(10_000_000),
+            wall_clock: WallClock::default(),
+            summary: Summary::default(),
+            ages: Ages::default(),
             blank: false,
             before_loss: None,
             failed_since_us: None,
@@ -180,12 +191,27 @@ impl Node {
 
     /// The node's clock.
     pub fn time(&self, now_us: u64) -> Time {
-        Time(WALL_START_US + now_us + self.clock_ahead_us)
+        Time(self.zero_us() + now_us)
+    }
+
+    /// What the node's clock shows at virtual time 0.
+    fn zero_us(&self) -> u64 {
+        (WALL_START_US + self.clock_ahead_us).strict_add_signed(self.wall_clock.at_start_us)
+    }
+
+    /// After an event: saves the summary if it is due, and checks what the node has trimmed.
+    pub fn watch_retention(&mut self, now_us: u64, status: &LogStatus) -> Checked {
+        let time = self.time(now_us);
+        let process = self.process.as_mut().expect("it runs");
+        if let Some(summary) = process.shard.poll_summary(time, process.stopped) {
+            self.summary = summary;
+        }
+        self.ages.check(now_us + self.clock_ahead_us, status)
     }
 
     /// Virtual time when the node's clock shows `time`.
     pub fn virtual_us(&self, time: Time) -> u64 {
-        time.0.saturating_sub(WALL_START_US + self.clock_ahead_us)
+        time.0.saturating_sub(self.zero_us())
     }
 
     /// Whether its process is running and not paused.
@@ -265,7 +291,10 @@ impl Node {
         self.image = Image::scan(&self.disk, &self.rot);
         let mut config = self.config(options);
         change(&mut config);
-        let shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
+        self.wall_clock.at_start_us = self.wall_clock.error_us;
+        self.ages.started(config.wal.retention);
+        let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
+        shard.set_summary(self.summary.clone());
         self.process = Some(Process {
             shard,
             buffers: SimBuffers::new(options.pool_bytes()),

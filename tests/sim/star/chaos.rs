@@ -15,7 +15,7 @@ use millrace::wal::op::FileName;
 use millrace::wire::topology::Version;
 
 /// The faults of a star, with their rows in the report.
-pub const FAULTS: [(Fault, &str); 13] = [
+pub const FAULTS: [(Fault, &str); 14] = [
     (Fault::Kill, "kill"),
     (Fault::PowerLoss, "power_loss"),
     (Fault::PowerLossOfAll, "power_loss_of_cluster"),
@@ -29,6 +29,7 @@ pub const FAULTS: [(Fault, &str); 13] = [
     (Fault::HungDisk, "hung_disk"),
     (Fault::BlankDisk, "blank_disk"),
     (Fault::FlippedAtRest, "damaged_mirror"),
+    (Fault::ClockStep, "clock_step"),
 ];
 
 enum Undo {
@@ -115,6 +116,15 @@ impl Chaos {
             Fault::BlankDisk => {
                 world.crash(nodes.clone(), true);
                 logs_of(nodes.clone()).for_each(|log| world.wipe(log, version.branch()));
+                Undo::Start(nodes)
+            }
+            Fault::ClockStep => {
+                let random = world.rng.below(3);
+                logs_of(nodes.clone()).for_each(|log| world.logs[log].host.wall_clock.step(random));
+                if world.rng.flip() {
+                    return Ok(());
+                }
+                world.crash(nodes.clone(), false);
                 Undo::Start(nodes)
             }
             Fault::Pause => {

@@ -35,6 +35,7 @@ pub const KINDS: &[&str] = &[
     "hung_disk",
     "blank_disk",
     "damaged_mirror",
+    "clock_step",
 ];
 
 /// Small blocks and segments, without faults.
@@ -71,6 +72,7 @@ fn draw(seed: u64, trace: Traced) -> Operator {
     for (index, site) in world.sites.iter_mut().enumerate() {
         site.from_now = index > 0 && rng.below(3) == 0;
         site.options.retention.trim_bytes = *rng.pick(&[None, Some(512 << 10), Some(1 << 20)]);
+        site.options.retention.age_us = seed.is_multiple_of(2).then_some(6_000_000);
     }
     let mut operator = Operator::new(world);
     operator.chaos.faults = FAULTS.into_iter().filter(|_| rng.flip()).collect();

@@ -541,6 +541,8 @@ impl World {
         let timeout = process.shard.poll_timeout().filter(|_| !process.stopped);
         at.timer_us = timeout.map(|time| at.host.virtual_us(time));
         let status = process.shard.status(at.host.time(self.now_us));
+        at.host.watch_retention(self.now_us, &status)?;
+        let process = at.host.process.as_ref().expect("it runs");
         ensure(status.role != Role::Failed, Name::Stuck, || {
             format!("log {log} is closed: {}", status.failed)
         })?;
