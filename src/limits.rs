@@ -390,8 +390,8 @@ pub const BUCKET_READ_BYTES: u32 = 64 << 10;
 /// reconnects.
 pub const BUCKET_CONNECTIONS: usize = 256;
 
-/// Maximum body size of a request to the bucket's API: eight times the batch size of ReductStore's
-/// clients. Values are appended one by one, so this limits time, not memory.
+/// Bytes of a refused body that the bucket's API still receives, so that the client gets to read
+/// the answer: eight times the batch size of ReductStore's clients.
 pub const BUCKET_BODY_BYTES: u64 = 64 << 20;
 
 /// Bytes of values that the bucket's API may be receiving or sending, over all connections: four
@@ -402,7 +402,22 @@ pub const BUCKET_ROOM_BYTES: usize = 4 * MAX_BUFFER_BYTES;
 /// each shard that it has read.
 pub const BUCKET_READERS: usize = 4;
 
-/// Limit on open queries. Each takes only about 100 bytes; the limit stops clients that leak them.
+/// Bytes of values in one page of a query, unless a single record is larger. A slow client holds
+/// this much of `BUCKET_ROOM_BYTES` until it has the page.
+pub const BUCKET_PAGE_BYTES: usize = 1 << 20;
+
+/// Bytes of the records' headers in one answer, unless a single record has more. Node.js takes
+/// 16 KiB for all headers, and Python's aiohttp 8,190 bytes for one.
+pub const BUCKET_PAGE_HEADER_BYTES: usize = 8_000;
+
+/// Entries of all open queries together. Each takes about 200 bytes.
+pub const BUCKET_QUERY_ENTRIES: usize = 200_000;
+
+/// Seconds that a clean stop waits for requests to the bucket's API. With the 10 s that the cores
+/// may take, this stays below the 30 s after which the service is killed.
+pub const BUCKET_STOP_S: u64 = 15;
+
+/// Limit on open queries. It stops clients that leak them.
 pub const BUCKET_QUERIES: usize = 1_000;
 
 /// Seconds for which a query is kept without use, as in ReductStore; clients may ask for more.
