@@ -57,7 +57,7 @@ keys! {
     "log.sync", "\"dsync\"", "dsync: a write waits for the medium; none: for the drive's cache";
     "log.retention", "\"none\"", "none; fifo: the oldest segments go; hard: appends are refused";
     "log.retention_bytes", "no bound", "bytes of a log's segments that are kept";
-    "log.retention_age_s", "no bound", "age at which segments go, by append time, seconds";
+    "log.retention_age_s", "no bound", "age at which segments are trimmed, seconds";
     "log.scrub_bytes_per_s", limits::SCRUB_BYTES_PER_S,
         "scrub rate of a replicated log, bytes a second; 0: only on request";
     "log.scrub_interval_s", limits::SCRUB_INTERVAL_S,
