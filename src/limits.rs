@@ -311,9 +311,23 @@ pub const LOOK_UP_MS: u64 = 5_000;
 /// Timeout for a later look-up. When it expires, the previous answer is used.
 pub const LOOK_UP_AGAIN_MS: u64 = 250;
 
-/// Timeout from a payload's first byte to its last, during which its buffer is reserved. To meet
-/// it, a sender needs 1.7 MB/s for the largest payload, and 105 KB/s for a 1 MiB batch.
+/// How long a payload may stall while its buffer is reserved.
 pub const PAYLOAD_MS: u64 = 10_000;
+
+/// A payload that arrives more slowly than this counts as stalled, or a few bytes could hold a
+/// buffer for ever. It is the share of one of 32 connections on a line of 64 kbit/s.
+pub const SLOWEST_BYTES_PER_S: u64 = 250;
+
+/// Shortest time between a node's reports that a frame is still arriving. Several reports fit into
+/// an election timeout, and they take less than a twentieth of a line of 64 kbit/s.
+pub const PROGRESS_MS: u64 = 170;
+
+/// Time between a client's reports that an answer is still arriving. A report lasts 10 s.
+pub const CLIENT_PROGRESS_MS: u64 = 1_000;
+
+/// Attempts of one request whose progress restarts a client's timeout. Without a bound, a line that
+/// always breaks before the last byte would never cause an error.
+pub const SLOW_ATTEMPTS: u32 = 3;
 
 /// How long an unused buffer is kept before it returns to the system, so a burst does not hold
 /// memory for ever.
@@ -461,7 +475,7 @@ pub const WALL_CLOCK_EVERY_US: u64 = 1_000;
 /// starts at the oldest segment, so the next trim would otherwise leave it with a gap.
 pub const MIRROR_SEGMENTS: usize = 4;
 
-/// Retention stops waiting for a mirror that has acknowledged no new block for this long.
+/// Retention stops waiting for a mirror that has received nothing for this long.
 pub const MIRROR_PROGRESS_MS: u64 = 5_000;
 
 /// How long a restarted primary waits to hear from the other clusters. After this time it accepts
