@@ -207,7 +207,11 @@ pub(super) fn dry_run(directory: &Path, config: Config) -> io::Result<Result<Rec
         if let DiskOp::Open { file, name, .. } = op {
             shell.open(file, &path_of(directory, name))?;
         }
-        log.on_disk(Time(0), op.ticket(), shell.carry_out(op), &mut shell);
+        match shell.carry_out(op) {
+            // The log would wait for a timer, and there is none here.
+            Err(error) if error.passes() => return Err(io_error(error)),
+            result => log.on_disk(Time(0), op.ticket(), result, &mut shell),
+        }
     }
 }
 

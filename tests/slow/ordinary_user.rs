@@ -2,11 +2,14 @@
 
 use crate::need_root;
 use crate::support::{
-    Cluster, Node, Place, assert_appended, die_with_us, feed, finish, lines, lock_at_most,
-    need_two_cpus, text,
+    Cluster, Node, Place, append, assert_appended, die_with_us, feed, finish, lines, lock_at_most,
+    need_two_cpus, succeeds, text, wait_until,
 };
+use millrace::client::driver::blocking::Client;
+use serde_json::Value;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::{fs, io};
 
@@ -32,10 +35,9 @@ fn as_nobody(command: &mut Command) {
     die_with_us(command);
 }
 
-#[test]
-fn an_ordinary_user_can_run_it() {
-    need_root();
-    // The build directory may lie in a folder that other users cannot enter.
+/// A place that belongs to `user`, with a copy of the program and a configuration.
+/// The build directory may lie in a folder that other users cannot enter.
+fn place_of(user: u32) -> (Place, PathBuf, PathBuf) {
     let place = Place {
         directory: tempfile::tempdir_in("/var/tmp").expect("a directory"),
         ..Place::new()
@@ -44,13 +46,20 @@ fn an_ordinary_user_can_run_it() {
     // A child of another test could inherit a file that this process writes, and keep it busy.
     let mut copy = Command::new("cp");
     copy.arg(env!("CARGO_BIN_EXE_millrace")).arg(&program);
-    crate::support::succeeds(copy);
+    succeeds(copy);
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("ours");
-    let millrace = || Command::new(&program);
     let config = place.write_config(1, "");
     for path in [place.directory.path(), &config] {
-        chown(path, Some(NOBODY), Some(NOBODY)).expect("root may");
+        chown(path, Some(user), Some(user)).expect("root may");
     }
+    (place, program, config)
+}
+
+#[test]
+fn an_ordinary_user_can_run_it() {
+    need_root();
+    let (place, program, config) = place_of(NOBODY);
+    let millrace = || Command::new(&program);
     let mut command = millrace();
     command.arg("serve").arg("--config").arg(&config);
     as_nobody(&mut command);
@@ -68,6 +77,55 @@ fn an_ordinary_user_can_run_it() {
     let output = finish(command);
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(output.stdout == lines(0, 5000));
+    assert!(node.stop().success());
+}
+
+/// io_uring cancels a sync while it cannot start a worker thread.
+#[test]
+fn a_log_outlasts_a_lack_of_threads() {
+    need_root();
+    // The limit counts all threads of a user, so no other test may run as this one.
+    let user = NOBODY - 7;
+    let (place, program, config) = place_of(user);
+    let as_user = |words: &[&str]| {
+        let mut command = Command::new("prlimit");
+        command.args(words).uid(user).gid(user);
+        command
+    };
+    let start = |threads: usize| {
+        let mut command = as_user(&[&format!("--nproc={threads}:")]);
+        command
+            .arg(&program)
+            .args(["serve", "--config"])
+            .arg(&config);
+        die_with_us(&mut command);
+        Node::spawn(command, &place.address())
+    };
+    let append = |node: &Node| assert_appended(&append(&node.address, 0, lines(0, 10), &[]));
+    let node = start(1_000);
+    append(&node);
+    let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it runs");
+    let names = tasks.filter_map(|task| fs::read(task.ok()?.path().join("comm")).ok());
+    let own = names.filter(|name| !name.starts_with(b"iou-")).count();
+    assert!(node.stop().success());
+
+    let node = start(own);
+    let log = || {
+        let status = Client::connect(&node.address).and_then(|mut it| it.status());
+        let status: Value = serde_json::from_str(&status.expect("it answers")).expect("JSON");
+        status["shards"][0].clone()
+    };
+    wait_until("the log has waited for a second", || {
+        let log = log();
+        assert_eq!(log["role"], "recovering", "{log}");
+        log["disk_waits_us"].as_u64() > Some(1_000_000)
+    });
+    succeeds(as_user(&[
+        "--nproc=1000:",
+        "--pid",
+        &node.pid().to_string(),
+    ]));
+    append(&node);
     assert!(node.stop().success());
 }
 

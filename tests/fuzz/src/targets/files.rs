@@ -15,7 +15,7 @@ use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HE
 use millrace::types::{BlockNo, Epoch};
 use millrace::wal::op::FileName;
 use millrace::wire::batch::ClientHalf;
-use millrace::wire::{checkpoint, segment};
+use millrace::wire::{checkpoint, crc_with_zeroed, segment, summary};
 use std::collections::BTreeMap;
 
 /// Longest file that a change makes.
@@ -28,12 +28,25 @@ pub fn play(bytes: &[u8]) {
     headers(bytes);
     headers(&checksums::segment(bytes));
     headers(&checksums::checkpoint(bytes));
+    summary_file(bytes);
     let mut input = Input::new(bytes);
     let mut files = Files::new(input.u8());
     while !input.is_empty() {
         files.change(&mut input);
     }
     recover(&files.disk());
+}
+
+/// The bytes as a summary, as they are and with a right start and CRC. It must round-trip.
+fn summary_file(bytes: &[u8]) {
+    let mut fixed = [b"MRSM\x01\0\0\0\0\0\0\0", bytes].concat();
+    let crc = crc_with_zeroed(&fixed, 8);
+    fixed[8..12].copy_from_slice(&crc.to_le_bytes());
+    for bytes in [bytes, &fixed] {
+        if let Some(read) = summary::decode(bytes) {
+            assert_eq!(summary::encode(&read), bytes);
+        }
+    }
 }
 
 /// Accepted headers must round-trip.
