@@ -297,8 +297,11 @@ impl ConfigError {
 
 /// Binds a non-blocking HTTP listener. `key` names the address's setting in an error.
 pub fn open_port(key: &str, address: &str) -> Result<TcpListener, ConfigError> {
-    let listener = TcpListener::bind(address)
-        .and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+    // The resolver knows zones, as in `[fe80::1%eth0]:7900`, but only without the brackets.
+    let parts = address.strip_prefix('[').and_then(|it| it.split_once("]:"));
+    let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let listener = parts.map_or_else(|| TcpListener::bind(address), TcpListener::bind);
+    let listener = listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     listener.map_err(|error| {
         let value = format!("{address} ({error})");
         let rule = "the address must be this machine's and the port free";

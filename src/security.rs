@@ -7,6 +7,7 @@
 
 mod doubts;
 mod keys;
+mod lifetime;
 pub mod member;
 mod pass;
 mod reload;
@@ -19,13 +20,13 @@ pub use rules::Need;
 
 use crate::config::{Config, ConfigError, Tls, TlsMode};
 use crate::status_json::{self, Certificate, Denials, PlainConnections};
-use crate::transport::pem::Unusable;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::trust::{Secret, Secrets};
 use reload::{Contents, Followed, lock};
 use rules::Rules;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub struct Security {
     rules: Option<Followed<Rules>>,
     /// Grows with each change of the rules.
     version: AtomicU64,
+    /// The warnings of the last look at the files.
+    warnings: Mutex<Vec<String>>,
     /// By name and right. Names come from the access file, so a caller cannot add any.
     denials: Mutex<BTreeMap<(String, &'static str), u64>>,
     failed_handshakes: AtomicU64,
@@ -57,15 +60,7 @@ impl Security {
     /// Reads the files that the configuration names.
     pub fn load(config: &Config, secrets: Option<Secrets>) -> Result<Security, ConfigError> {
         let tls = &config.tls;
-        let files = [
-            (keys::CERT, &tls.cert_file),
-            (keys::KEY, &tls.key_file),
-            (keys::NODE_CA, &tls.node_ca_file),
-            (keys::CLIENT_CA, &tls.client_ca_file),
-        ];
-        let files = files
-            .iter()
-            .filter_map(|(key, path)| Some((*key, path.as_deref()?)));
+        let files = tls_files(tls);
         let keys = || Followed::new(Contents::read(files), |files| Keys::new(config, files));
         let rules = |path| Followed::new(Contents::read([(ACCESS, path)].into_iter()), rules_of);
         let is_alone = secrets.is_none() && config.cluster.nodes.len() == 1;
@@ -76,6 +71,7 @@ impl Security {
             keys: tls.is_on().then(keys).transpose()?,
             rules: config.access_file.as_deref().map(rules).transpose()?,
             version: AtomicU64::new(0),
+            warnings: Mutex::default(),
             denials: Mutex::default(),
             failed_handshakes: AtomicU64::new(0),
             plain_requests: AtomicU64::new(0),
@@ -85,7 +81,8 @@ impl Security {
 
     /// Starts the thread that follows the files, if there are any. It runs until the process ends.
     pub fn follow_files(self: &Arc<Security>) -> io::Result<()> {
-        self.log_doubts();
+        let mut problems = Vec::new();
+        self.report(&mut problems);
         if self.rules.is_none() {
             let message = Message::NoAccessRules;
             let (id, fix) = (message.name(), message.fix());
@@ -99,6 +96,7 @@ impl Security {
             loop {
                 thread::sleep(LOOK);
                 security.look();
+                security.report(&mut problems);
             }
         };
         let thread = thread::Builder::new().name("security".to_owned());
@@ -116,23 +114,45 @@ impl Security {
             && rules.look("access rules", false, rules_of)
         {
             self.version.fetch_add(1, Ordering::Release);
-            self.log_doubts();
         }
     }
 
-    /// Settings and rules that work, but are probably not what the operator meant.
-    pub fn doubts(&self) -> Vec<String> {
-        doubts::doubts(
-            &self.config,
-            self.keys().as_deref(),
-            self.rules().as_deref(),
-        )
+    /// Certificates that expire soon, and settings and rules that work but are probably not what
+    /// the operator meant. Each line has its fix.
+    pub fn warnings(&self) -> Vec<String> {
+        let (keys, rules) = (self.keys(), self.rules());
+        let mut all = doubts::doubts(&self.config, keys.as_deref(), rules.as_deref());
+        all.extend(keys.iter().flat_map(|it| it.warnings(lifetime::now_s())));
+        all
     }
 
-    fn log_doubts(&self) {
-        for doubt in self.doubts() {
-            tracing::warn!(id = Message::DoubtfulSecurity.name(), "{doubt}");
+    /// Certificates in force that are of no use now. The node runs on, because its other
+    /// connections may still work, and because the clock may be at fault.
+    pub fn problems(&self) -> impl Iterator<Item = ConfigError> {
+        let files = tls_files(self.tls());
+        files.filter_map(|(key, _)| self.problem_of(key))
+    }
+
+    fn problem_of(&self, key: &str) -> Option<ConfigError> {
+        let problem = self.keys()?.problem(key, lifetime::now_s())?;
+        let (_, path) = tls_files(self.tls()).find(|(known, _)| *known == key)?;
+        let path = path.display();
+        Some(ConfigError::new(key, path, problem.why, problem.fix))
+    }
+
+    /// Publishes the warnings, and logs the new warnings and problems. `known` holds the problems
+    /// of the last call.
+    fn report(&self, known: &mut Vec<String>) {
+        let warnings = self.warnings();
+        let before = std::mem::replace(&mut *lock(&self.warnings), warnings.clone());
+        for warning in warnings.iter().filter(|it| !before.contains(it)) {
+            tracing::warn!(id = Message::DoubtfulSecurity.name(), "{warning}");
         }
+        let problems: Vec<String> = self.problems().map(|it| it.to_string()).collect();
+        for problem in problems.iter().filter(|it| !known.contains(it)) {
+            tracing::error!(id = Message::CertificateUnusable.name(), "{problem}");
+        }
+        *known = problems;
     }
 
     /// The settings of TLS.
@@ -217,10 +237,11 @@ impl Security {
     pub fn status(&self, plain_connections: PlainConnections) -> status_json::Security {
         let keys = self.keys();
         let certificates = keys.iter().flat_map(|keys| keys.facts());
-        let certificates = certificates.map(|(key, facts)| Certificate {
+        let certificates = certificates.map(|(key, all)| Certificate {
             file: (*key).to_owned(),
-            serial: facts.serial.clone(),
-            expires_at_s: facts.expires_at_s,
+            serial: all[0].serial.clone(),
+            expires_at_s: all.iter().map(|it| it.expires_at_s).min().unwrap_or(0),
+            problem: self.problem_of(key).map(|problem| problem.to_string()),
         });
         let denials = lock(&self.denials).clone().into_iter();
         let denials = denials.map(|((name, right), count)| Denials {
@@ -241,6 +262,8 @@ impl Security {
             plain_http_requests: self.plain_requests.load(Ordering::Relaxed),
             anonymous_requests: self.anonymous_requests.load(Ordering::Relaxed),
             rules_version: self.rules_version(),
+            rules_digest: self.rules().map(|rules| rules.digest().to_owned()),
+            warnings: lock(&self.warnings).clone(),
             denials: denials.collect(),
             problems: problems.into_iter().flatten().collect(),
         }
@@ -253,17 +276,21 @@ impl fmt::Debug for Security {
     }
 }
 
+/// The TLS files that are set, each with its key.
+fn tls_files(tls: &Tls) -> impl Iterator<Item = (&'static str, &Path)> {
+    let files = [
+        (keys::CERT, &tls.cert_file),
+        (keys::KEY, &tls.key_file),
+        (keys::NODE_CA, &tls.node_ca_file),
+        (keys::CLIENT_CA, &tls.client_ca_file),
+    ];
+    let files = files.into_iter();
+    files.filter_map(|(key, path)| Some((key, path.as_deref()?)))
+}
+
 fn rules_of(files: &Contents) -> Result<Rules, ConfigError> {
-    let parse = |bytes: &[u8]| {
-        let rules = Rules::parse(bytes)?;
-        // An empty file is more often a failed copy than a wish to refuse everybody.
-        let fix = "add one with `millrace token new`; a line [anonymous] alone refuses everybody";
-        if rules.all().next().is_none() {
-            return Err(Unusable::new("it has no names", fix));
-        }
-        Ok(rules)
-    };
-    Ok(files.parse(ACCESS, parse)?.unwrap_or_default())
+    let rules = files.parse(ACCESS, Rules::parse_for_node)?;
+    Ok(rules.unwrap_or_default())
 }
 
 fn random_secret() -> Result<Secrets, ConfigError> {

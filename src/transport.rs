@@ -17,10 +17,12 @@ pub use encrypted::Encrypted;
 pub use flags::Flags;
 pub use stream::{Stream, connect};
 
+use pem::Unusable;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::{
-    ClientConfig, ConfigBuilder, InvalidMessage, SupportedProtocolVersion, WantsVerifier,
+    CertificateError, ClientConfig, ConfigBuilder, InvalidMessage, SupportedProtocolVersion,
+    WantsVerifier,
 };
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -39,8 +41,18 @@ pub fn dialing() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     builder.expect("the provider has TLS 1.3")
 }
 
+/// `HOST:PORT` without the zone of a link-local address, such as the `%eth0` of `[fe80::1%eth0]`.
+/// A zone means something only on this machine.
+pub fn without_zone(address: &str) -> String {
+    match (address.split_once('%'), address.rsplit_once(']')) {
+        (Some((host, _)), Some((_, port))) => format!("{host}]{port}"),
+        _ => address.to_owned(),
+    }
+}
+
 /// The host of `HOST:PORT`, as a certificate names it.
 pub fn host_of(address: &str) -> io::Result<ServerName<'static>> {
+    let address = &without_zone(address)[..];
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
         let text = format!("no certificate can name {host:?}; fix: use a DNS name or an address");
@@ -55,11 +67,48 @@ fn failure(error: rustls::Error) -> io::Error {
             "the other side does not speak TLS; fix: set tls.mode on the node, or pass no CA file"
                 .to_owned()
         }
-        rustls::Error::InvalidCertificate(why) => format!(
-            "the node's certificate is refused: {why}; fix: pass the CA that signed it, use a \
-             host that it names, and check that it has not expired"
-        ),
+        rustls::Error::InvalidCertificate(error) => {
+            let Unusable { why, fix } = refusal(&error);
+            format!("the node's certificate is refused: {why}; fix: {fix}")
+        }
         other => format!("TLS failed: {other}"),
     };
     io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// Why a node's certificate is refused, and the fix for that cause.
+pub fn refusal(error: &CertificateError) -> Unusable {
+    use CertificateError::*;
+    // rustls has no variants for these errors of webpki.
+    let is = |name| matches!(error, Other(other) if format!("{other:?}").contains(name));
+    if is("CaUsedAsEndEntity") {
+        let fix = "issue the node's certificate with `-addext basicConstraints=CA:FALSE`, and put \
+                   it before those of CAs";
+        return Unusable::new("it is marked as a CA", fix);
+    }
+    if is("EndEntityUsedAsCa") {
+        let fix = "have a certificate with CA:TRUE sign it";
+        return Unusable::new("its issuer is not marked as a CA", fix);
+    }
+    let fix = match error {
+        Expired | ExpiredContext { .. } => {
+            "renew the node's certificate or its intermediate; if this machine's clock is wrong, \
+             set the clock"
+        }
+        NotValidYet | NotValidYetContext { .. } => {
+            "wait until it begins; if this machine's clock is wrong, set the clock"
+        }
+        NotValidForName | NotValidForNameContext { .. } => {
+            "use a host that it names, or add the host to its subjectAltName"
+        }
+        InvalidPurpose | InvalidPurposeContext { .. } => {
+            "issue it with serverAuth in its extendedKeyUsage"
+        }
+        UnknownIssuer | BadSignature => {
+            "trust the CA that signed it; the node's tls.cert_file must hold the matching \
+             intermediate certificates"
+        }
+        _ => "issue it again, with SHA-256 or better and without unusual extensions",
+    };
+    Unusable::new(error, fix)
 }

@@ -9,7 +9,7 @@ use super::nodes::status;
 use super::{Failure, say};
 use millrace::client::driver::in_time;
 use millrace::status_json::Status;
-use millrace::transport::{Stream, connect};
+use millrace::transport::{Stream, connect, without_zone};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use std::io::{self, Read, Write};
@@ -127,7 +127,7 @@ fn send(method: Method, address: &str, path: &str, body: &str) -> io::Result<(u1
     let has_body = method == Method::POST;
     let mut request = Request::builder()
         .method(method)
-        .uri(format!("http://{address}{path}"));
+        .uri(format!("http://{}{path}", without_zone(address)));
     if let Some(token) = credentials().bearer() {
         request = request.header("authorization", format!("Bearer {token}"));
     }

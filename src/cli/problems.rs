@@ -6,6 +6,7 @@
 use super::cluster::{Cluster, LogId, Member, is_behind};
 use super::table::cell;
 use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
+use std::collections::BTreeMap;
 
 /// Most logs listed by name in one line. Beyond that they are only counted.
 const NAMED: usize = 8;
@@ -36,6 +37,7 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
         }
     }
     missing_rules(&mut found, cluster);
+    different_rules(&mut found, cluster);
     for log in cluster.logs() {
         for (member, _) in cluster.answering() {
             if let Some(replica) = cluster.replica(member, log) {
@@ -54,6 +56,17 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
     }
     let name = if cluster.is_set { "shard" } else { "log" };
     found.lines(name)
+}
+
+/// What needs attention but works for now, one line each. Nodes with the same text share a line.
+pub(super) fn warnings(cluster: &Cluster) -> Vec<String> {
+    let mut found = Problems::default();
+    for (member, status) in cluster.answering() {
+        for warning in status.security.iter().flat_map(|it| &it.warnings) {
+            found.add_log(member.id.to_string(), warning.clone());
+        }
+    }
+    found.lines("node")
 }
 
 impl Problems {
@@ -109,6 +122,24 @@ fn missing_rules(found: &mut Problems, cluster: &Cluster) {
             "node {} has no access rules, unlike other nodes, so anyone can use it: set \
              access.file and restart it",
             member.id
+        ));
+    }
+}
+
+/// Finds the nodes whose access rules differ from those of most nodes. In a tie it names all.
+fn different_rules(found: &mut Problems, cluster: &Cluster) {
+    let mut groups: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+    for (member, status) in cluster.answering() {
+        let security = status.security.as_ref();
+        if let Some(digest) = security.and_then(|it| it.rules_digest.as_deref()) {
+            groups.entry(digest).or_default().push(member.id);
+        }
+    }
+    let all: usize = groups.values().map(Vec::len).sum();
+    for id in groups.values().filter(|ids| 2 * ids.len() <= all).flatten() {
+        found.add(format!(
+            "the access rules of node {id} differ from those of other nodes: compare them with \
+             `millrace token list`, and copy the right access.file to every node"
         ));
     }
 }

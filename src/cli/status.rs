@@ -6,7 +6,7 @@
 
 use super::cluster::Cluster;
 use super::nodes::{Nodes, status, status_text};
-use super::problems::problems;
+use super::problems::{problems, warnings};
 use super::{Failure, details, say};
 use clap::Args;
 use millrace::types::whole;
@@ -81,9 +81,14 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
 fn show(cluster: &Cluster) -> Result<bool, Failure> {
     cluster.print()?;
     say(format_args!(""))?;
-    let problems = problems(cluster);
-    if problems.is_empty() {
-        say(format_args!("all is well"))?;
+    let (problems, warnings) = (problems(cluster), warnings(cluster));
+    for warning in &warnings {
+        say(format_args!("warning: {warning}"))?;
+    }
+    match (problems.len(), warnings.len()) {
+        (0, 0) => say(format_args!("all is well"))?,
+        (0, _) => say(format_args!("no problems, but see the warnings"))?,
+        _ => {}
     }
     for problem in &problems {
         say(format_args!("! {problem}"))?;

@@ -48,7 +48,9 @@ pub(super) async fn dial(
     keys: Arc<Keys>,
     address: &str,
 ) -> io::Result<()> {
-    let tls = ClientConnection::new(keys.dialing.clone(), host_of(address)?);
+    // The handshake checks no name, so a host that no certificate can name must not prevent it.
+    let host = host_of(address).or_else(|_| host_of("millrace"))?;
+    let tls = ClientConnection::new(keys.dialing.clone(), host);
     let tls = Encrypted::new(tls.map_err(io::Error::other)?, &[]);
     complete(core, connection, keys, tls).await
 }

@@ -39,7 +39,10 @@ pub(super) fn doubts(config: &Config, keys: Option<&Keys>, rules: Option<&Rules>
         _ => false,
     };
     doubt(
-        "lists a shard that the cluster does not have; fix: count shards from 0",
+        &format!(
+            "lists a shard that the cluster does not have; fix: use shards from 0 to {}",
+            config.cluster.shards - 1
+        ),
         &|rule| rule.rights().any(is_beyond),
     );
     doubts

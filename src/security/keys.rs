@@ -5,11 +5,12 @@
 //! the certificate against both CAs, before any frame is sent or believed. A session is never
 //! resumed, so every connection is judged by the current files.
 
+use super::lifetime;
 use super::reload::Contents;
 use super::x509::{self, Facts};
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, TlsMode};
 use crate::transport::pem::{self, Unusable};
-use crate::transport::{PROVIDER, VERSIONS, dialing, host_of};
+use crate::transport::{PROVIDER, VERSIONS, dialing, host_of, refusal};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -17,11 +18,11 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
-    PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, ConnectionCommon, DigitallySignedStruct, DistinguishedName,
+    Error, PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
 };
-use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(super) const CERT: &str = "tls.cert_file";
 pub(super) const KEY: &str = "tls.key_file";
@@ -40,12 +41,14 @@ pub struct Keys {
     pub dialing: Arc<ClientConfig>,
     /// Whether the certificate names the node's host in `[[cluster.nodes]]`.
     names_host: bool,
-    /// The seconds since the Unix epoch in which the certificate is valid.
-    lifetime_s: RangeInclusive<i64>,
+    /// Why every client would refuse the certificate, whatever its clock and its CAs are.
+    flaw: Option<Unusable>,
+    /// Whether clients or other nodes check the certificate.
+    is_verified: bool,
     node_ca: Option<RootCertStore>,
     client_ca: Option<Arc<dyn ClientCertVerifier>>,
-    /// For each file's key: the serial of its first certificate, and the earliest expiry.
-    facts: Vec<(&'static str, Facts)>,
+    /// The certificates of each file, by the file's key.
+    facts: Vec<(&'static str, Vec<Facts>)>,
 }
 
 /// What is known about the other side of a TLS session.
@@ -56,6 +59,9 @@ pub struct Session {
     certificate: Option<CertificateDer<'static>>,
     is_of_node_ca: bool,
     is_of_client_ca: bool,
+    /// The details of `WrongCertificate`: when the certificate expired or begins, if that is why
+    /// the CA of clients refuses it.
+    pub(super) untimely: [u64; 2],
 }
 
 impl Keys {
@@ -68,10 +74,12 @@ impl Keys {
         let own = files.parse(KEY, |bytes| pem::key(bytes, chain))?;
         let own = Arc::new(own.map_or_else(make_certificate, Ok)?);
         let names_host = verify_own_host(config, &own.cert[0]).is_ok();
-        let first = x509::facts(&own.cert[0]).expect("it was made or parsed above");
+        let chain = certificates_of(&facts, CERT);
+        let flaw = flaw_of(&own.cert, chain);
         let node_ca = files.parse(NODE_CA, pem::authorities)?;
         if let Some(roots) = &node_ca {
-            files.parse(CERT, |_| check_own(config, &own.cert, roots))?;
+            let dates = |other| lifetime::of_chain(chain, lifetime::now_s()).unwrap_or(other);
+            files.parse(CERT, |_| check_own(config, &own.cert, roots).map_err(dates))?;
         }
         let client_ca = files.parse(CLIENT_CA, pem::authorities)?.map(|roots| {
             let builder =
@@ -96,35 +104,77 @@ impl Keys {
             accepting: accepting.into(),
             dialing: dialing.into(),
             names_host,
-            lifetime_s: first.begins_at_s..=first.expires_at_s,
+            flaw,
+            is_verified: node_ca.is_some() || config.tls.clients != TlsMode::Off,
             node_ca,
             client_ca,
             facts,
         })
     }
 
-    /// The keys that follow these. A renewal that would lock clients out is refused.
+    /// The keys that follow these. A renewal is refused if it adds a problem.
     pub(super) fn renewed(&self, config: &Config, files: &Contents) -> Result<Keys, ConfigError> {
-        let new = Keys::new(config, files)?;
-        let now_s = UnixTime::now().as_secs().cast_signed();
-        let is_current = |keys: &Keys| keys.lifetime_s.contains(&now_s);
-        let refuse = |why: &str, fix| files.parse(CERT, |_| Err::<(), _>(Unusable::new(why, fix)));
+        let (new, now_s) = (Keys::new(config, files)?, lifetime::now_s());
+        let refuse = |key, why: Option<Unusable>| files.parse(key, |_| why.map_or(Ok(()), Err));
+        // With a wrong clock the old certificate has a problem too, so flaws are compared apart.
+        if new.is_verified && self.flaw.is_none() {
+            refuse(CERT, new.flaw.clone())?;
+        }
         if self.names_host && !new.names_host {
             let why = "it does not name this node's host in [[cluster.nodes]]";
-            refuse(why, "add the host to its subjectAltName")?;
+            let fix = "add the host to its subjectAltName";
+            refuse(CERT, Some(Unusable::new(why, fix)))?;
         }
-        if is_current(self) && !is_current(&new) {
-            let fix = "issue a current one, or wait until it begins; check this machine's clock";
-            refuse("it has expired, or is not valid yet", fix)?;
+        let is_intermediate =
+            |old: &Facts| old.subject != old.issuer && old.subject == new.issuer();
+        let mut intermediates = certificates_of(&self.facts, CERT).iter().skip(1);
+        if new.is_verified && intermediates.any(is_intermediate) {
+            let why = "it lacks the intermediate certificate that the earlier file had";
+            let fix = "append the intermediate; if no client needs it, restart the node";
+            refuse(CERT, Some(Unusable::new(why, fix)))?;
+        }
+        for (key, _) in &new.facts {
+            if self.problem(key, now_s).is_none() {
+                refuse(key, new.problem(key, now_s))?;
+            }
         }
         Ok(new)
+    }
+
+    /// Why the certificates of a file in force are of no use at this time.
+    pub(super) fn problem(&self, key: &str, now_s: i64) -> Option<Unusable> {
+        let all = certificates_of(&self.facts, key);
+        match key {
+            CERT if !self.is_verified => None,
+            CERT => lifetime::of_chain(all, now_s).or_else(|| self.flaw.clone()),
+            _ => lifetime::of_authorities(all, self.issuer(), now_s),
+        }
+    }
+
+    /// A line for each file that has no problem yet, but a certificate that expires soon.
+    pub(super) fn warnings(&self, now_s: i64) -> impl Iterator<Item = String> {
+        self.facts.iter().filter_map(move |(key, all)| {
+            let matters = *key != CERT || self.is_verified;
+            let warning = lifetime::warning(all, now_s)?;
+            let is_new = matters && self.problem(key, now_s).is_none();
+            is_new.then(|| format!("in {key}, {warning}"))
+        })
+    }
+
+    /// The name of the CA that the node's certificates lead to.
+    fn issuer(&self) -> &[u8] {
+        let chain = certificates_of(&self.facts, CERT);
+        let issuer_of = |it: &&Facts| chain.iter().find(|next| next.subject == it.issuer);
+        // The intermediates may be in any order, and a root is its own issuer.
+        let path = std::iter::successors(chain.first(), issuer_of).take(chain.len());
+        path.last().map_or(&[], |top| &top.issuer)
     }
 
     pub(super) fn names_host(&self) -> bool {
         self.names_host
     }
 
-    pub(super) fn facts(&self) -> &[(&'static str, Facts)] {
+    pub(super) fn facts(&self) -> &[(&'static str, Vec<Facts>)] {
         &self.facts
     }
 
@@ -141,14 +191,17 @@ impl Keys {
         let Some((own, rest)) = chain.split_first() else {
             return Session::default();
         };
-        let signs_client = |ca: &Arc<dyn ClientCertVerifier>| {
-            ca.verify_client_cert(own, rest, UnixTime::now()).is_ok()
-        };
-        let signs_node = |roots| verify_chain(chain, roots).is_ok();
+        let ca = self.client_ca.as_ref();
+        let as_client = ca.map(|ca| ca.verify_client_cert(own, rest, UnixTime::now()));
+        let signs_node = |roots| verify_chain(chain, roots, UnixTime::now()).is_ok();
         Session {
             certificate: Some(own.clone()),
             is_of_node_ca: self.node_ca.as_ref().is_some_and(signs_node),
-            is_of_client_ca: self.client_ca.as_ref().is_some_and(signs_client),
+            is_of_client_ca: matches!(as_client, Some(Ok(_))),
+            untimely: match as_client {
+                Some(Err(Error::InvalidCertificate(why))) => dates_of(&why),
+                _ => [0, 0],
+            },
             ..Session::default()
         }
     }
@@ -177,10 +230,22 @@ impl Session {
     }
 }
 
-fn verify_chain(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Result<(), Error> {
+fn dates_of(error: &CertificateError) -> [u64; 2] {
+    match error {
+        CertificateError::ExpiredContext { not_after, .. } => [not_after.as_secs(), 0],
+        CertificateError::NotValidYetContext { not_before, .. } => [0, not_before.as_secs()],
+        _ => [0, 0],
+    }
+}
+
+fn verify_chain(
+    chain: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    time: UnixTime,
+) -> Result<(), Error> {
     let own = ParsedCertificate::try_from(&chain[0])?;
     let algorithms = PROVIDER.signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], UnixTime::now(), algorithms)
+    verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], time, algorithms)
 }
 
 fn verify_host(own: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
@@ -201,23 +266,64 @@ fn check_own(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
 ) -> Result<(), Unusable> {
-    let checked = verify_chain(chain, roots).and_then(|()| verify_own_host(config, &chain[0]));
+    let checked = verify_chain(chain, roots, UnixTime::now());
+    let checked = checked.and_then(|()| verify_own_host(config, &chain[0]));
     checked.map_err(|error| {
-        let fix = "have the CA of tls.node_ca_file sign a current certificate for this node's host \
-                   in [[cluster.nodes]]";
-        Unusable::new(format!("other nodes would refuse it ({error})"), fix)
+        let Unusable { why, fix } = unusable(&error);
+        let fix = match error {
+            Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+                "list its CA in tls.node_ca_file, and put any intermediate after the certificate"
+            }
+            _ => fix,
+        };
+        Unusable::new(format!("other nodes would refuse it ({why})"), fix)
     })
 }
 
-fn facts_of(bytes: &[u8]) -> Result<Facts, Unusable> {
+/// Verifies a chain as far as that is possible without the client's CAs and clock. `facts` is
+/// empty if the node made the certificate.
+fn flaw_of(chain: &[CertificateDer<'static>], facts: &[Facts]) -> Option<Unusable> {
+    use CertificateError::{ExpiredContext, UnknownIssuer};
+    let begins_s = facts.iter().map(|it| it.begins_at_s).max()?;
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(begins_s.max(0).cast_unsigned()));
+    // Clients do not judge the extensions of a root.
+    let is_root = |at: usize| at > 0 && facts[at].subject == facts[at].issuer;
+    let path = (0..chain.len()).filter(|at| !is_root(*at));
+    let path: Vec<_> = path.map(|at| chain[at].clone()).collect();
+    let mut issuers = RootCertStore::empty();
+    issuers.add_parsable_certificates(chain[1..].iter().cloned());
+    // The first run checks the extensions of the whole path, the second the signature.
+    let runs = [
+        verify_chain(&path, &RootCertStore::empty(), time),
+        verify_chain(&chain[..1], &issuers, time),
+    ];
+    runs.into_iter().find_map(|run| match run.err()? {
+        Error::InvalidCertificate(UnknownIssuer | ExpiredContext { .. }) => None,
+        error => {
+            let Unusable { why, fix } = unusable(&error);
+            let why = format!("clients refuse it ({why})");
+            Some(Unusable::new(why, fix))
+        }
+    })
+}
+
+fn unusable(error: &Error) -> Unusable {
+    match error {
+        Error::InvalidCertificate(error) => refusal(error),
+        other => Unusable::new(other, "use a DNS name or an address in [[cluster.nodes]]"),
+    }
+}
+
+fn facts_of(bytes: &[u8]) -> Result<Vec<Facts>, Unusable> {
     let all = pem::certificates(bytes)?;
     let all: Option<Vec<Facts>> = all.iter().map(|der| x509::facts(der)).collect();
-    let earliest = |first: Facts, next: Facts| Facts {
-        expires_at_s: first.expires_at_s.min(next.expires_at_s),
-        ..first
-    };
-    let facts = all.and_then(|all| all.into_iter().reduce(earliest));
-    facts.ok_or_else(pem::damaged_certificate)
+    all.ok_or_else(pem::damaged_certificate)
+}
+
+/// Empty if the key is not set.
+fn certificates_of<'a>(files: &'a [(&str, Vec<Facts>)], key: &str) -> &'a [Facts] {
+    let found = files.iter().find(|(known, _)| *known == key);
+    found.map_or(&[], |(_, all)| all)
 }
 
 /// A certificate that nobody verifies. The cluster's secret authenticates its sessions.

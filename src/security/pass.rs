@@ -17,6 +17,8 @@ pub struct Pass {
     token: Option<Identity>,
     others: Vec<Identity>,
     has_certificate: bool,
+    /// See `Session::untimely`.
+    untimely: [u64; 2],
     /// The caller is part of a node of this cluster, so no rule applies.
     is_member: bool,
     /// The rule for `anonymous` does not apply.
@@ -33,6 +35,8 @@ pub struct Denial {
     name: String,
     need: Need,
     code: Code,
+    /// The details for a caller without a name.
+    details: [u64; 2],
 }
 
 impl Pass {
@@ -41,6 +45,7 @@ impl Pass {
         let names = session.and_then(|session| session.names(is_node));
         Pass {
             has_certificate: names.is_some(),
+            untimely: session.map_or([0, 0], |session| session.untimely),
             others: names
                 .into_iter()
                 .flatten()
@@ -102,7 +107,16 @@ impl Pass {
         };
         security.count_denial(name, need);
         let name = name.to_owned();
-        Err(Denial { name, need, code })
+        let details = match code {
+            Code::WrongCertificate => self.untimely,
+            _ => [0, 0],
+        };
+        Err(Denial {
+            name,
+            need,
+            code,
+            details,
+        })
     }
 
     /// Checks again the rights that a waiting read or a mirror relies on.
@@ -125,7 +139,7 @@ impl Denial {
     /// The code and the details of its `Error` frame.
     pub fn on_wire(&self) -> (Code, [u64; 2]) {
         match &self.name[..] {
-            UNKNOWN => (self.code, [0, 0]),
+            UNKNOWN => (self.code, self.details),
             name => (self.code, Code::details_of_name(name)),
         }
     }
@@ -143,7 +157,7 @@ impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, right) = (&self.name, self.need.name());
         match (&name[..], self.need) {
-            (UNKNOWN, _) | (_, Need::Any) => return f.write_str(&self.code.explain([0, 0])),
+            (UNKNOWN, _) | (_, Need::Any) => return f.write_str(&self.code.explain(self.details)),
             (_, Need::Append(None) | Need::Read(None)) => {
                 write!(f, "{name} lacks the right `{right}` on all shards")?;
             }

@@ -22,7 +22,8 @@ use toml::{Table, Value};
 pub const ANONYMOUS: &str = "anonymous";
 /// The name under which wrong tokens and certificates are counted.
 pub(super) const UNKNOWN: &str = "unknown";
-const HASH_PREFIX: &str = "sha256:";
+/// How the hash of a token begins.
+pub const HASH_PREFIX: &str = "sha256:";
 
 /// What a request needs. `None` stands for all shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -185,6 +186,7 @@ fn shard(value: &Value) -> Option<u16> {
 pub struct Rules {
     names: BTreeMap<String, Arc<Rule>>,
     known: BTreeMap<Identity, Arc<Rule>>,
+    digest: String,
 }
 
 const FORM: &str = "a name is a table such as [billing], with the keys tokens, certificates, \
@@ -207,7 +209,24 @@ impl Rules {
             let added = rules.add(name, keys);
             added.map_err(|why| Unusable::new(why, FORM))?;
         }
+        rules.digest = digest_of(&rules);
         Ok(rules)
+    }
+
+    /// Parses a file that a node is to use.
+    pub fn parse_for_node(bytes: &[u8]) -> Result<Rules, Unusable> {
+        let rules = Rules::parse(bytes)?;
+        // An empty file is more often a failed copy than a wish to refuse everybody.
+        let fix = "add one with `millrace token new`; a line [anonymous] alone refuses everybody";
+        if rules.names.is_empty() {
+            return Err(Unusable::new("it has no names", fix));
+        }
+        Ok(rules)
+    }
+
+    /// Eight hex digits that tell different rules apart. Comments and order do not count.
+    pub fn digest(&self) -> &str {
+        &self.digest
     }
 
     fn add(&mut self, name: &str, keys: &Value) -> Result<(), String> {
@@ -260,6 +279,27 @@ impl Rules {
     pub fn anonymous(&self) -> Option<&Arc<Rule>> {
         self.names.get(ANONYMOUS)
     }
+}
+
+/// Nodes of different versions compare digests, so the hashed text must not change.
+fn digest_of(rules: &Rules) -> String {
+    let mut lines = BTreeSet::new();
+    for rule in rules.all() {
+        let identities = rule.identities.iter().map(|identity| match identity {
+            Identity::Token(hash) => hash.clone(),
+            Identity::Certificate(name) => format!("certificate:{name}"),
+            Identity::Cluster(id) => format!("cluster:{id}"),
+        });
+        let rights = rule.rights().map(|right| match right {
+            Need::Append(Some(shard)) | Need::Read(Some(shard)) => {
+                format!("{}:{shard}", right.name())
+            }
+            _ => right.name().to_owned(),
+        });
+        let facts = identities.chain(rights);
+        lines.extend(facts.map(|fact| format!("{} {fact}\n", rule.name)));
+    }
+    hex(&Sha256::digest(lines.into_iter().collect::<String>())[..4])
 }
 
 #[cfg(test)]

@@ -48,6 +48,17 @@ fn a_token_in_place_of_its_hash_is_not_shown() {
     }
 }
 
+#[test]
+fn the_digest_follows_the_rules_and_not_their_spelling() {
+    let digest = |text: &str| Rules::parse(text.as_bytes()).unwrap().digest().to_owned();
+    let text = "[a]\nclusters = [1, 2]\nread = [0]\nstatus = true\n";
+    let respelled = "# Hello.\r\na = { status = true, read = [0], clusters = [2, 1] }";
+    assert_eq!([digest(text), digest(respelled)], ["a14b15aa"; 2]);
+    for (from, to) in [("[a]", "[b]"), ("2", "3"), ("0", "1"), ("true", "false")] {
+        assert_ne!(digest(&text.replace(from, to)), digest(text), "{to}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),

@@ -1,4 +1,4 @@
-//! Reads the facts of a certificate that operators watch: its serial number and its lifetime.
+//! Reads the facts of a certificate that operators watch: serial number, lifetime and issuer.
 //!
 //! Only the node's own files are read here. rustls decides whether a certificate is valid. The
 //! layout is that of RFC 5280, section 4.1.
@@ -15,6 +15,10 @@ pub struct Facts {
     pub begins_at_s: i64,
     /// Seconds since the Unix epoch.
     pub expires_at_s: i64,
+    /// The name of its holder, in DER.
+    pub subject: Vec<u8>,
+    /// The name of the CA that signed it, in DER.
+    pub issuer: Vec<u8>,
 }
 
 /// The facts of a certificate in DER; `None` if it is no certificate.
@@ -29,10 +33,11 @@ pub fn facts(der: &[u8]) -> Option<Facts> {
 fn signed_part(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Facts> {
     let _version = fields.read_optional(|it| it.read_tagged(Tag::context(0), |it| it.read_u8()))?;
     let serial = fields.next().read_tagged_der()?;
-    let (_algorithm, _issuer) = (fields.next().read_der()?, fields.next().read_der()?);
+    let (_algorithm, issuer) = (fields.next().read_der()?, fields.next().read_der()?);
     let lifetime =
         |times: &mut BERReaderSeq<'_, '_>| Ok((seconds(times.next())?, seconds(times.next())?));
     let (begins_at_s, expires_at_s) = fields.next().read_sequence(lifetime)?;
+    let subject = fields.next().read_der()?;
     skip_rest(fields)?;
     // A leading zero only keeps the number positive.
     let digits = match serial.value() {
@@ -43,6 +48,8 @@ fn signed_part(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Facts> {
         serial: digits.iter().map(|byte| format!("{byte:02X}")).collect(),
         begins_at_s,
         expires_at_s,
+        subject,
+        issuer,
     })
 }
 

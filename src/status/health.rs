@@ -37,8 +37,13 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         let gone = Message::DataGone;
         reasons.push(format!("{}; fix: {}", gone.meaning(), gone.fix()));
     }
-    for problem in snapshot.status.security.iter().flat_map(|it| &it.problems) {
-        reasons.push(format!("a changed file is not in force: {problem}"));
+    if let Some(security) = &snapshot.status.security {
+        // `unready` has listed that one.
+        reasons.extend(
+            security
+                .reasons()
+                .filter(|it| Some(it) != security.lockout()),
+        );
     }
     let bucket = snapshot.bucket.as_ref().as_ref();
     if let Some(problem) = bucket.and_then(|bucket| bucket.problem.as_ref()) {
@@ -83,9 +88,9 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     reasons
 }
 
-/// Why the node is not ready: it is starting or stopping, a log is closed, or reads would be stale.
-/// A rolling restart waits for readiness before it restarts the next node. So problems that the
-/// next restart would not worsen, such as a full disk, are omitted.
+/// Why the node is not ready: it is starting or stopping, a log is closed, reads would be stale, or
+/// clients refuse its certificate. A rolling restart waits for readiness before it restarts the
+/// next node. So problems that the next restart would not worsen, such as a full disk, are omitted.
 pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let mut reasons = Vec::new();
     for (core, report) in snapshot.cores.iter().enumerate() {
@@ -99,6 +104,8 @@ pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
             Some(_) => {}
         }
     }
+    let security = snapshot.status.security.as_ref();
+    reasons.extend(security.and_then(|it| it.lockout()).cloned());
     for shard in &snapshot.shards {
         let log = shard.log;
         match shard.role {

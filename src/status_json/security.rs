@@ -24,10 +24,34 @@ pub struct Security {
     pub anonymous_requests: u64,
     /// Grows with each change of the rules; `None` without rules.
     pub rules_version: Option<u64>,
+    /// Equal on nodes with equal rules; `None` without rules, and from an older node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules_digest: Option<String>,
     /// Requests that the rules refused.
     pub denials: Vec<Denials>,
     /// Why changed files are not in force.
     pub problems: Vec<String>,
+    /// Certificates that expire soon, and settings that are probably not meant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+impl Security {
+    /// Every problem with the files, each with its fix.
+    pub fn reasons(&self) -> impl Iterator<Item = String> {
+        let changed = self.problems.iter();
+        let changed = changed.map(|problem| format!("a changed file is not in force: {problem}"));
+        changed.chain(self.certificates.iter().filter_map(|it| it.problem.clone()))
+    }
+
+    /// Why no client can connect: clients must use TLS, and refuse the node's certificate.
+    pub fn lockout(&self) -> Option<&String> {
+        let mut files = self.certificates.iter();
+        let own = files.find(|it| it.file == "tls.cert_file")?;
+        own.problem
+            .as_ref()
+            .filter(|_| self.tls_clients == "require")
+    }
 }
 
 /// A file of certificates.
@@ -40,6 +64,9 @@ pub struct Certificate {
     pub serial: String,
     /// The earliest expiry of its certificates, as Unix time.
     pub expires_at_s: i64,
+    /// Why its certificates are of no use now, with the fix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// Open connections without TLS.

@@ -1,7 +1,8 @@
 //! Reads certificates and keys from PEM files, and tokens.
 //!
-//! Text around the PEM blocks, a byte order mark and either kind of line end are accepted. One file
-//! may hold both a key and its certificates. No error shows a file's contents.
+//! Text around the PEM blocks, byte order marks, indentation and any kind of line end are accepted.
+//! One file may hold both a key and its certificates. A certificate that cannot be read is an
+//! error, never skipped. No error shows a file's contents.
 
 use crate::limits::SECURITY_FILE_BYTES;
 use rustls::RootCertStore;
@@ -63,14 +64,41 @@ pub fn token(bytes: &[u8]) -> Result<String, Unusable> {
 /// All certificates of a file, at least one.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {
     let fix = "name a PEM file with BEGIN CERTIFICATE; `openssl x509 -inform der` converts DER";
-    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(all) if all.is_empty() && PrivateKeyDer::from_pem_slice(pem).is_ok() => Err(
-            Unusable::new("it holds a key, not a certificate", "swap the two files"),
-        ),
-        Ok(all) if all.is_empty() => Err(Unusable::new("it holds no certificate", fix)),
-        Ok(all) => Ok(all),
-        Err(_) => Err(Unusable::new("a PEM block is incomplete or damaged", fix)),
+    let text = tidy(pem);
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let all = all.map_err(|_| Unusable::new("a PEM block is incomplete or damaged", fix))?;
+    // The library takes a block with an unknown or damaged first line for a comment.
+    let is_edge = |line: &&str| {
+        let is_edge = line.contains("BEGIN ") || line.contains("END ");
+        is_edge && line.contains("CERTIFICATE") && !line.contains("REQUEST")
+    };
+    if text.lines().filter(is_edge).count() > 2 * all.len() {
+        let fix = "give each certificate its lines -----BEGIN CERTIFICATE----- and -----END \
+                   CERTIFICATE-----; `openssl x509` converts a TRUSTED CERTIFICATE";
+        return Err(Unusable::new("a certificate in it cannot be read", fix));
     }
+    if all.is_empty() && PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok() {
+        let why = "it holds a key, not a certificate";
+        return Err(Unusable::new(why, "swap the two files"));
+    }
+    if all.is_empty() {
+        return Err(Unusable::new("it holds no certificate", fix));
+    }
+    if pem.contains(&0) {
+        let fix = "convert each part to PEM in UTF-8 before you join them";
+        return Err(Unusable::new("a part of it is UTF-16 or DER", fix));
+    }
+    Ok(all)
+}
+
+/// The text with each BEGIN at the start of a line, where the library looks for it, and without
+/// the lines that begin with `#`. Files that were joined with `cat` may have a byte order mark or
+/// no newline between them.
+fn tidy(pem: &[u8]) -> String {
+    let text = String::from_utf8_lossy(pem).replace("----------BEGIN ", "-----\n-----BEGIN ");
+    let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
+    lines.join("\n")
 }
 
 /// The certificates of a file as trusted CAs.
@@ -89,7 +117,7 @@ pub fn damaged_certificate() -> Unusable {
 
 /// The key of a file, together with the `chain` of certificates that it belongs to.
 pub fn key(pem: &[u8], chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKey, Unusable> {
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| {
+    let key = PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes()).map_err(|_| {
         let fix = "name a PEM file with BEGIN PRIVATE KEY; `openssl pkey` removes a passphrase";
         Unusable::new("it holds no unencrypted private key", fix)
     })?;
@@ -108,3 +136,7 @@ pub fn key(pem: &[u8], chain: Vec<CertificateDer<'static>>) -> Result<CertifiedK
         ),
     })
 }
+
+#[cfg(test)]
+#[path = "pem_tests.rs"]
+mod tests;

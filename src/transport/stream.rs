@@ -15,7 +15,13 @@ use std::time::{Duration, Instant};
 /// the time limit of each later read and write.
 pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
-    let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    // The resolver knows zones, as in `[fe80::1%eth0]:7100`, but only without the brackets.
+    let parts = address.strip_prefix('[').and_then(|it| it.split_once("]:"));
+    let found = match parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?))) {
+        Some(parts) => parts.to_socket_addrs(),
+        None => address.to_socket_addrs(),
+    };
+    let addresses: Vec<SocketAddr> = found?.collect();
     let each = timeout / addresses.len().max(1) as u32;
     for found in addresses {
         match TcpStream::connect_timeout(&found, each) {

@@ -20,6 +20,9 @@ pub(super) fn security(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     let rows = rows.collect();
     let help = "The earliest expiry of a file's certificates, as Unix time";
     page.gauge("tls_certificate_expiry", Some(Unit::Seconds), help, rows)?;
+    let rows = one(status.reasons().count() as u64);
+    let help = "Unusable certificates, and changed files that are not in force";
+    page.gauge("security_problems", None, help, rows)?;
     let rows = one(status.failed_handshakes);
     let help = "TLS handshakes that an accepted connection did not complete";
     page.counter("tls_failed_handshakes", None, help, rows)?;
