@@ -119,6 +119,7 @@ pub fn serve(
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     let finalized = identity::check(&config, true)?;
+    preflight::stored_members(&config)?;
     filesystem::warn_if_in_memory(&config.node.data_dir);
     secret::warn_if_missing(&config, &addresses);
     let sockets: Result<Vec<Socket>, ConfigError> =

@@ -1,23 +1,23 @@
 //! `millrace check`: whether a node could start here, and what its disk can do.
 //!
-//! Given a configuration, it runs every start-up check. Given only a data directory, it checks the
-//! machine and that directory. `--disk` measures the highest write rate that three nodes sharing
-//! this disk could reach. The command leaves no files behind.
+//! Given a configuration, it runs every start-up check and tries the recovery of the logs. Given
+//! only a data directory, it checks the machine and that directory. `--disk` measures the highest
+//! write rate that three nodes sharing this disk could reach. The command leaves no files behind.
 
 use super::{ConfigArguments, Failure, environment, say};
 use clap::Args;
 use millrace::admin;
 use millrace::bucket;
-use millrace::config::{Config, ConfigError, list};
+use millrace::config::{Config, ConfigError, list, open_port};
 use millrace::datadir::disk_check::{self, DiskSpeed};
 use millrace::datadir::identity;
+use millrace::offline::trial;
 use millrace::runtime::{preflight, secret};
 use millrace::security::Security;
 use millrace::types::whole;
 use millrace::wire::message::Message;
 use serde_json::json;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -120,38 +120,74 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         ));
         checks.push(("secret", plain(secret::read(config).map(|_| ()))));
         if config.tls.is_on() || config.tls.cert_file.is_some() || config.access_file.is_some() {
-            let doubts = Security::load(config, None).map(|it| it.doubts().join(". "));
-            checks.push(("TLS and access", doubts));
+            checks.push(("TLS and access", security(config)));
         }
         if config.bucket.is_some() {
             checks.push(("bucket", plain(bucket::check(config))));
         }
-        let listens = preflight::addresses(config);
-        checks.push((
-            "members",
-            members(config, listens.as_deref().unwrap_or(&[])),
-        ));
-        if identity::is_in_use(directory) {
+        checks.push(("members", members(config)));
+        let is_running = identity::is_in_use(directory);
+        checks.push(("logs", logs(config, is_running)));
+        if is_running {
             let note = "not checked: a node runs with this data directory";
-            checks.push(("ports", Ok(note.to_owned())));
-            return checks;
-        }
-        let free = listens.and_then(|all| {
-            all.into_iter()
-                .try_for_each(|address| preflight::bind(address).map(|_| ()))
-        });
-        checks.push(("port", plain(free)));
-        if config.node.admin.is_some() {
-            checks.push(("HTTP port", plain(admin::bind(config).map(|_| ()))));
+            checks.push((
+                "ports",
+                preflight::addresses(config).map(|_| note.to_owned()),
+            ));
+        } else {
+            checks.extend(ports(config));
         }
     }
     checks
 }
 
-/// Whether the other nodes have addresses, and can reach this one.
-fn members(config: &Config, listens: &[SocketAddr]) -> Result<String, ConfigError> {
+fn ports(config: &Config) -> Vec<Check> {
+    let free = preflight::addresses(config).and_then(|all| {
+        let mut all = all.into_iter();
+        all.try_for_each(|address| preflight::bind(address).map(drop))
+    });
+    let mut checks = vec![("port", free.map(|()| String::new()))];
+    // This port stays open during the next check, as it does in a start.
+    let admin = admin::bind(config);
+    let bucket = config.bucket.as_ref().and_then(|it| it.listen.as_ref());
+    let bucket = bucket.map(|address| open_port("bucket.listen", address));
+    if config.node.admin.is_some() {
+        checks.push(("HTTP port", admin.map(|_| String::new())));
+    }
+    checks.extend(bucket.map(|port| ("bucket port", port.map(|_| String::new()))));
+    checks
+}
+
+/// The note of a check that passed with these warnings.
+fn but(warnings: &[String]) -> String {
+    match warnings {
+        [] => String::new(),
+        _ => format!("but {}", warnings.join(". ")),
+    }
+}
+
+fn security(config: &Config) -> Result<String, ConfigError> {
+    let security = Security::load(config, None)?;
+    let problem = security.problems().next();
+    problem.map_or_else(|| Ok(but(&security.warnings())), Err)
+}
+
+/// Whether a start would open every log.
+fn logs(config: &Config, is_running: bool) -> Result<String, ConfigError> {
+    preflight::usable_files(config)?;
+    if is_running {
+        return Ok("recovery not tried: a node runs with this data directory".to_owned());
+    }
+    trial::recover(config, preflight::boot_id(config)).map(|warnings| but(&warnings))
+}
+
+/// Whether the nodes are those of the data directory, have addresses, and can reach this one.
+fn members(config: &Config) -> Result<String, ConfigError> {
+    preflight::stored_members(config)?;
     let members = preflight::members(config)?;
-    if listens.is_empty() || !preflight::is_cut_off(listens, &members) {
+    // The check of the ports reports an address that cannot be looked up.
+    let listens = preflight::addresses(config).unwrap_or_default();
+    if listens.is_empty() || !preflight::is_cut_off(&listens, &members) {
         return Ok(String::new());
     }
     let message = Message::OnlyLoopback;

@@ -105,7 +105,7 @@ pub(super) fn write_in_place(directory: &Path) -> io::Result<()> {
 
 /// Refuses a directory that a symlink or mount puts on another disk than its siblings. Files could
 /// not be renamed into it.
-pub(super) fn check_same_mount(directory: &Path) -> io::Result<()> {
+pub(crate) fn check_same_mount(directory: &Path) -> io::Result<()> {
     // Use the lexical parent: the parent of a symlink's target does not hold the siblings.
     let above = directory
         .parent()

@@ -222,7 +222,7 @@ fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpo
     }
 }
 
-fn read_checkpoint(directory: &Path) -> io::Result<Option<Checkpoint>> {
+pub(super) fn read_checkpoint(directory: &Path) -> io::Result<Option<Checkpoint>> {
     let file = File::open(directory.join("checkpoint"))?;
     let len = file.metadata()?.len().min(2 * CHECKPOINT_COPY as u64);
     let mut bytes = vec![0; len as usize];

@@ -3,6 +3,10 @@
 //! glommio panics if io_uring is missing, and prints two bare numbers if the memlock limit is low.
 //! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
+mod logs;
+
+pub use logs::{stored_members, usable_files};
+
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{AlignedBytes, create_directory};
 use crate::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
@@ -219,6 +223,11 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
         );
     }
     Ok(Connections { clients, all })
+}
+
+/// The boot id with which a start would recover the logs.
+pub fn boot_id(config: &Config) -> [u8; 16] {
+    super::kernel::boot_id(config.log.dsync)
 }
 
 /// The number of files in a directory; 0 if it does not exist.
