@@ -87,7 +87,7 @@ enum Command {
     Backup(backup::Arguments),
     /// Restore a backup into the data directory of a new cluster's first node.
     Restore(restore::Arguments),
-    /// Make tokens, and show who may do what.
+    /// Make and revoke tokens, and show who may do what.
     Token(token::Arguments),
     /// Check whether a node could start here, and measure its disk. Changes nothing.
     Check(check::Arguments),
@@ -139,10 +139,10 @@ struct ConfigArguments {
 }
 
 /// What `serve --help` says of signals.
-const SIGNALS: &str = "Signals: TERM, INT, HUP and QUIT stop the node cleanly; another one during \
-    the stop changes nothing. HUP stays ignored under nohup. USR1 and USR2 are ignored. With \
-    NOTIFY_SOCKET set, as by systemd's Type=notify, the node reports when its logs are recovered \
-    and when it stops.";
+const SIGNALS: &str = "Signals: TERM, INT and QUIT stop the node cleanly; another one during the \
+    stop changes nothing. HUP, USR1 and USR2 are only logged: changed certificates and access \
+    rules apply without a signal, and other settings need a restart. With NOTIFY_SOCKET set, as by \
+    systemd's Type=notify, the node reports when its logs are recovered and when it stops.";
 
 #[derive(Args, Debug)]
 #[command(after_help = SIGNALS)]

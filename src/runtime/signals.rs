@@ -2,7 +2,9 @@
 //!
 //! The handlers are installed early, so that no common signal ends the process like a crash. A
 //! signal during the start takes effect after the start; a signal during a stop changes nothing. If
-//! the parent ignores `HUP` or `QUIT`, as `nohup` does, the node ignores it too.
+//! the parent ignores `QUIT`, as a script does for a background job, the node ignores it too.
+//!
+//! Operators send `HUP` to reload. It only logs a line: `security` follows its files anyway.
 
 use crate::config::ConfigError;
 use signal_hook::iterator;
@@ -11,10 +13,9 @@ use std::mem::zeroed;
 use std::ptr::null;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-const STOPS: [(libc::c_int, &str); 4] = [
+const STOPS: [(libc::c_int, &str); 3] = [
     (libc::SIGTERM, "SIGTERM"),
     (libc::SIGINT, "SIGINT"),
-    (libc::SIGHUP, "SIGHUP"),
     (libc::SIGQUIT, "SIGQUIT"),
 ];
 const IGNORED: [(libc::c_int, &str); 2] = [(libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")];
@@ -26,9 +27,9 @@ pub struct Signals(iterator::Signals);
 impl Signals {
     /// Installs the handlers.
     pub fn catch() -> Result<Signals, ConfigError> {
-        let stays_ignored =
-            |signal| matches!(signal, libc::SIGHUP | libc::SIGQUIT) && is_ignored(signal);
+        let stays_ignored = |signal| signal == libc::SIGQUIT && is_ignored(signal);
         let known = STOPS.iter().chain(&IGNORED).map(|(signal, _)| *signal);
+        let known = known.chain([libc::SIGHUP]);
         let caught = iterator::Signals::new(known.filter(|signal| !stays_ignored(*signal)));
         caught.map(Signals).map_err(|error| {
             let rule = "handling signals needs a pair of Unix sockets";
@@ -63,7 +64,13 @@ fn is_ignored(signal: libc::c_int) -> bool {
 fn handle(mut signals: iterator::Signals, stop: &Sender<&'static str>) {
     let mut stopping = false;
     for number in signals.forever() {
-        if let Some((_, signal)) = IGNORED.iter().find(|(known, _)| *known == number) {
+        if number == libc::SIGHUP {
+            tracing::info!(
+                signal = "SIGHUP",
+                "the node runs on: changed certificates and access rules apply within a second, \
+                 with or without this signal; the configuration and the secret need a restart"
+            );
+        } else if let Some((_, signal)) = IGNORED.iter().find(|(known, _)| *known == number) {
             tracing::info!(signal, "this signal has no meaning for a node: ignored");
         } else if stopping {
             tracing::info!(

@@ -1,6 +1,6 @@
 //! Starting and stopping a node process: every stop signal, and systemd notification.
 
-use crate::support::{Node, PATIENCE, Place, millrace, text, wait_until};
+use crate::support::{Cluster, Node, PATIENCE, Place, millrace, text, wait_until};
 use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -30,7 +30,7 @@ fn set_action(command: &mut Command, signal: libc::c_int, action: libc::sighandl
 #[test]
 fn signals_stop_a_node_cleanly_or_not_at_all() {
     let place = Place::new();
-    for signal in [libc::SIGHUP, libc::SIGQUIT, libc::SIGINT, libc::SIGTERM] {
+    for signal in [libc::SIGQUIT, libc::SIGINT, libc::SIGTERM] {
         let mut command = serve(&place);
         set_action(&mut command, signal, libc::SIG_DFL);
         let node = Node::spawn(command, &place.address());
@@ -49,17 +49,19 @@ fn signals_stop_a_node_cleanly_or_not_at_all() {
     }
 }
 
-/// `nohup millrace serve &`, and the terminal closes.
+/// Operators send it to reload, also to a node that runs under `nohup`.
 #[test]
-fn a_hangup_that_was_ignored_before_the_start_stays_ignored() {
-    let place = Place::new();
-    let mut command = serve(&place);
-    set_action(&mut command, libc::SIGHUP, libc::SIG_IGN);
-    let node = Node::spawn(command, &place.address());
-    node.signal(libc::SIGHUP);
-    std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(node.status()["stopping"], false);
-    assert!(node.stop().success());
+fn a_hangup_leaves_the_node_running() {
+    for action in [libc::SIG_DFL, libc::SIG_IGN] {
+        let mut single = Cluster::new(1);
+        let mut command = single.command_on(1, "serve");
+        set_action(&mut command, libc::SIGHUP, action);
+        single.spawn(1, command);
+        single.node(1).signal(libc::SIGHUP);
+        single.wait_until_logged(1, "the node runs on");
+        assert_eq!(single.status(1)["stopping"], false);
+        single.stop(1);
+    }
 }
 
 #[test]
