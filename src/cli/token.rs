@@ -1,4 +1,4 @@
-//! `millrace token new|list`: edits and shows the access file.
+//! `millrace token new|revoke|list`: edits and shows the access file.
 //!
 //! A token is printed once, and the file gets only its hash. The file is replaced in one step, and
 //! keeps its comments, mode and owner. Running nodes notice the change by themselves.
@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use millrace::atomic_file;
 use millrace::client::driver::Credentials;
 use millrace::limits::{MAX_SHARDS, SECURITY_FILE_BYTES};
-use millrace::security::rules::{Identity, Need, Rule, Rules, hash, hex};
+use millrace::security::rules::{HASH_PREFIX, Identity, Need, Rule, Rules, hash, hex};
 use millrace::transport::TOKEN_PREFIX;
 use millrace::transport::pem::{self, Unusable};
 use millrace::types::whole;
@@ -18,6 +18,9 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use toml_edit::{Array, DocumentMut, Item, value};
+
+/// How much of a hash `token list` shows.
+const SHOWN_DIGITS: usize = 8;
 
 /// Arguments of `token`.
 #[derive(Args, Debug)]
@@ -31,6 +34,9 @@ enum Action {
     /// Print a new token, and add its hash to the access file. A known name keeps its other tokens
     /// and the rights that are not named.
     New(New),
+    /// Remove tokens of a name from the access file: all of them, unless --hash or --from selects
+    /// one. The name keeps its rights and certificates.
+    Revoke(Revoke),
     /// Check the access file, and show its names and their rights.
     List(AccessFile),
 }
@@ -67,11 +73,35 @@ struct New {
     from: Option<PathBuf>,
 }
 
+#[derive(Args, Debug)]
+struct Revoke {
+    /// The name that the tokens stand for.
+    name: String,
+    #[command(flatten)]
+    access: AccessFile,
+    /// Only the token whose hash begins like this, as `token list` shows it.
+    #[arg(long, value_name = "sha256:DIGITS", value_parser = start_of_hash)]
+    hash: Option<String>,
+    /// Only the token that this file holds.
+    #[arg(long, value_name = "FILE", conflicts_with = "hash")]
+    from: Option<PathBuf>,
+}
+
+fn start_of_hash(text: &str) -> Result<String, &'static str> {
+    let text = text.to_ascii_lowercase();
+    let digits = text.strip_prefix(HASH_PREFIX).unwrap_or(&text);
+    if digits.len() < SHOWN_DIGITS || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err("must be at least the 8 hex digits that `millrace token list` shows");
+    }
+    Ok(format!("{HASH_PREFIX}{digits}"))
+}
+
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::New(new) => add(new)?,
+        Action::Revoke(revoke) => remove(revoke)?,
         Action::List(AccessFile { file }) => {
-            let rules = pem::read(file).and_then(|bytes| Rules::parse(&bytes));
+            let rules = pem::read(file).and_then(|bytes| Rules::parse_for_node(&bytes));
             list(&rules.map_err(|why| unusable(file, &why))?)?;
         }
     }
@@ -84,18 +114,52 @@ fn unusable(path: &Path, Unusable { why, fix }: &Unusable) -> Failure {
 
 fn add(new: &New) -> Result<(), Failure> {
     let token = match &new.from {
-        Some(path) => {
-            let read = Credentials::default().token_file(path);
-            let read = read.map_err(|error| Failure::Input(error.to_string()))?;
-            read.bearer().unwrap_or_default().to_owned()
-        }
+        Some(path) => token_in(path)?,
         None => {
             let mut random = [0; 32];
             getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
             format!("{TOKEN_PREFIX}{}", hex(&random))
         }
     };
-    let path = fs::canonicalize(&new.access.file).unwrap_or_else(|_| new.access.file.clone());
+    let rights = edit(&new.access.file, |document| add_to(document, new, &token))?;
+    if new.from.is_none() {
+        say(format_args!("{token}"))?;
+    }
+    let (name, path) = (&new.name, new.access.file.display());
+    eprintln!("millrace: added a token of {name} ({rights}) to {path}; every node needs it");
+    Ok(())
+}
+
+fn remove(revoke: &Revoke) -> Result<(), Failure> {
+    let start = match &revoke.from {
+        Some(path) => hash(token_in(path)?.as_bytes()),
+        None => revoke.hash.clone().unwrap_or_default(),
+    };
+    let (name, path) = (&revoke.name, &revoke.access.file);
+    // Only `token new` starts a file.
+    pem::read(path).map_err(|why| unusable(path, &why))?;
+    let (removed, left) = edit(path, |document| remove_from(document, name, &start))?;
+    eprintln!(
+        "millrace: removed {removed} of {} tokens of {name} from {}; a node accepts them until it \
+         has this file",
+        removed + left,
+        path.display()
+    );
+    Ok(())
+}
+
+fn token_in(path: &Path) -> Result<String, Failure> {
+    let read = Credentials::default().token_file(path);
+    let read = read.map_err(|error| Failure::Input(error.to_string()))?;
+    Ok(read.bearer().unwrap_or_default().to_owned())
+}
+
+/// Changes the access file in one step. A missing file counts as empty.
+fn edit<T>(
+    path: &Path,
+    change: impl FnOnce(&mut DocumentMut) -> Result<T, Unusable>,
+) -> Result<T, Failure> {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let unwritable = |error: io::Error| {
         let fix = "name a file in a folder that this user may change";
         unusable(&path, &Unusable::new(error, fix))
@@ -104,27 +168,50 @@ fn add(new: &New) -> Result<(), Failure> {
     let folder = path.parent().filter(|folder| *folder != "");
     let folder = File::open(folder.unwrap_or(Path::new("."))).map_err(unwritable)?;
     folder.lock().map_err(unwritable)?;
-    let (text, rights) = edited(&path, new, &token).map_err(|why| unusable(&path, &why))?;
-    replace(&path, &text).map_err(unwritable)?;
-    if new.from.is_none() {
-        say(format_args!("{token}"))?;
-    }
-    let (name, path) = (&new.name, path.display());
-    eprintln!("millrace: added a token of {name} ({rights}) to {path}; every node needs it");
-    Ok(())
+    let mut document = document(&path).map_err(|why| unusable(&path, &why))?;
+    let outcome = change(&mut document).map_err(|why| unusable(&path, &why))?;
+    replace(&path, &document.to_string()).map_err(unwritable)?;
+    Ok(outcome)
 }
 
-/// The text of the file with the token and the rights added, and all rights of the name.
-fn edited(path: &Path, new: &New, token: &str) -> Result<(String, String), Unusable> {
-    let before = if path.exists() {
+fn document(path: &Path) -> Result<DocumentMut, Unusable> {
+    let bytes = if path.exists() {
         pem::read(path)?
     } else {
         vec![]
     };
-    Rules::parse(&before)?;
-    let before = String::from_utf8_lossy(&before);
-    let document = before.parse::<DocumentMut>();
-    let mut document = document.map_err(|error| Unusable::new(error.message(), "correct it"))?;
+    Rules::parse(&bytes)?;
+    let document = String::from_utf8_lossy(&bytes).parse::<DocumentMut>();
+    document.map_err(|error| Unusable::new(error.message(), "correct it"))
+}
+
+/// Removes the hashes that begin with `start`. Returns how many were removed, and how many are
+/// left. The name stays: a node refuses a file without names, and would keep the old rules.
+fn remove_from(
+    document: &mut DocumentMut,
+    name: &str,
+    start: &str,
+) -> Result<(usize, usize), Unusable> {
+    let missing = |why: &str| {
+        let fix = "`millrace token list` shows the names and their tokens";
+        Unusable::new(format!("nothing was revoked: {why}"), fix)
+    };
+    // The name is not repeated, because it may be a pasted token.
+    let rule = document.get_mut(name).and_then(Item::as_table_like_mut);
+    let rule = rule.ok_or_else(|| missing("it does not have this name"))?;
+    let tokens = rule.get_mut("tokens").and_then(Item::as_array_mut);
+    let tokens = tokens.ok_or_else(|| missing("the name has no token"))?;
+    let before = tokens.len();
+    let is_selected = |hash: &str| hash.to_ascii_lowercase().starts_with(start);
+    tokens.retain(|hash| !hash.as_str().is_some_and(is_selected));
+    match before - tokens.len() {
+        0 => Err(missing("the name has no such token")),
+        removed => Ok((removed, tokens.len())),
+    }
+}
+
+/// Adds the token and the rights. Returns all rights of the name.
+fn add_to(document: &mut DocumentMut, new: &New, token: &str) -> Result<String, Unusable> {
     let rule = document.entry(&new.name).or_insert_with(toml_edit::table);
     let tokens = rule["tokens"].or_insert(value(Array::new())).as_array_mut();
     tokens.expect("checked above").push(hash(token.as_bytes()));
@@ -157,7 +244,7 @@ fn edited(path: &Path, new: &New, token: &str) -> Result<(String, String), Unusa
             fix,
         ));
     };
-    Ok((text, rights_of(rule)))
+    Ok(rights_of(rule))
 }
 
 /// Replaces the file, and keeps its mode and owner.
@@ -191,7 +278,7 @@ fn rights_of(rule: &Rule) -> String {
 fn list(rules: &Rules) -> io::Result<()> {
     let row = |rule: &Rule| {
         let identities = rule.identities().iter().map(|identity| match identity {
-            Identity::Token(hash) => hash[..15].to_owned(),
+            Identity::Token(hash) => hash[..HASH_PREFIX.len() + SHOWN_DIGITS].to_owned(),
             Identity::Certificate(name) => name.clone(),
             Identity::Cluster(id) => format!("cluster {id}"),
         });
