@@ -26,6 +26,9 @@ mod reading;
 mod records;
 mod routes;
 mod scouts;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod text;
 
 pub use batching::{NewRecord, shard_of_key};
 pub use codec::Codec;

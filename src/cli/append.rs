@@ -13,8 +13,8 @@ use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::driver::blocking::{Pending, Producer};
 use millrace::client::driver::{Ack, ClientError, ProducerConfig};
-use millrace::client::json::{self, BadLine};
-use millrace::client::{Codec, Failure as Refused, NewRecord};
+use millrace::client::json;
+use millrace::client::{Codec, Failure as Refused, NewRecord, text};
 use millrace::types::{Level, ShardId, whole};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -48,6 +48,10 @@ pub(super) struct Arguments {
     /// What a line holds.
     #[arg(long, value_enum, default_value_t = Format::Raw)]
     format: Format,
+    /// Take the input as text, for example from Windows: convert UTF-16 to UTF-8, and drop byte
+    /// order marks and the carriage returns that end lines. Without it, every byte is kept.
+    #[arg(long)]
+    text: bool,
     /// The key of all records that have none of their own. Its hash selects the shard.
     #[arg(long, conflicts_with = "shard")]
     key: Option<String>,
@@ -76,10 +80,13 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// The record of an input line. A blank line of JSON has none.
-    fn record(&self, line: Vec<u8>) -> Result<Option<NewRecord>, BadLine> {
+    fn record(&self, mut line: Vec<u8>) -> Result<Option<NewRecord>, String> {
+        if self.text {
+            text::finish_line(&mut line)?;
+        }
         let record = match self.format {
             Format::Raw => Some(NewRecord::new(line)),
-            Format::Json => json::parse(&line)?,
+            Format::Json => json::parse(&line).map_err(|error| error.to_string())?,
         };
         let Some(mut record) = record else {
             return Ok(None);
@@ -207,7 +214,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Format::Json => json::max_line_bytes(batch_bytes),
     };
     catch_signals();
-    let lines = Lines::of_standard_input(most);
+    let lines = Lines::of_standard_input(most, arguments.text);
     let mut counts = Counts::default();
     let waiting = send_lines(arguments, &producer, &lines, &mut counts);
     // Closing the producer resolves all pending appends.
@@ -301,6 +308,7 @@ fn send_lines(
 ) -> VecDeque<Pending> {
     let mut waiting: VecDeque<Pending> = VecDeque::new();
     let mut number = 0_u64;
+    let mut may_warn = arguments.format == Format::Raw && !arguments.text;
     loop {
         // Outcomes are reported in the order of the lines.
         while let Some(outcome) = waiting.front().and_then(Pending::poll) {
@@ -328,6 +336,13 @@ fn send_lines(
             Next::End => return waiting,
         };
         number += 1;
+        if may_warn && let Some(cause) = text::oddity(&line, number == 1) {
+            may_warn = false;
+            eprintln!(
+                "millrace: warning: line {number} {cause}; the records keep every byte; fix: for \
+                 text from Windows, pass --text"
+            );
+        }
         let len = line.len();
         let record = match arguments.record(line) {
             Ok(Some(record)) => record,

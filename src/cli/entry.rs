@@ -8,18 +8,30 @@ use super::http::{admin_port, get};
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
 use super::{Failure, encoded};
-use millrace::bucket::records::{At, Records};
-use millrace::bucket::{Operation, RecordPosition, Row};
+use millrace::bucket::records::{At, Found, Records};
+use millrace::bucket::{Operation, RecordPosition, Row, is_entry};
 use millrace::status::EntryPage;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// Poll interval for a record that the node does not know as committed yet.
+const LOOK: Duration = Duration::from_millis(20);
 
 pub(super) fn read(
     nodes: &Nodes,
     entry: &str,
     (from, to): (u64, u64),
     format: Format,
+    patience: Duration,
 ) -> Result<ExitCode, Failure> {
+    if !is_entry(entry) {
+        return Err(Failure::Input(format!(
+            "--entry {entry:?}: an entry's name has up to 255 letters, digits, _ and -, with / \
+             between its parts, and no pattern; fix: correct it; `millrace read --format json` \
+             shows the keys of a shard"
+        )));
+    }
     if from > to {
         let text = "--to-time: must not be before --from-time; fix: exchange them";
         return Err(Failure::Input(text.to_owned()));
@@ -29,6 +41,7 @@ pub(super) fn read(
     let mut records = Records::new(&node, &credentials());
     let mut out = BufWriter::new(io::stdout().lock());
     let (mut next, mut goes_on) = (Some(from), false);
+    let mut printed = 0_u64;
     while let Some(from) = next {
         let name = encoded(entry);
         let path = format!("/entry?name={name}&from={from}&to={to}&goes_on={goes_on}");
@@ -36,12 +49,18 @@ pub(super) fn read(
         let page: EntryPage = get(&port, &path)?;
         let rows: Vec<Row> = page.rows.into_iter().map(row).collect();
         for rows in rows.chunk_by(|one, other| one.time == other.time) {
-            print(&mut records, entry, rows, format, &mut out)?;
+            if let Some(found) = fetch(&mut records, entry, rows, patience)? {
+                print(&found, entry, &rows[0], format, &mut out)?;
+                printed += 1;
+            }
         }
         let last = rows.last().filter(|_| page.more);
         next = last.and_then(|last| last.time.checked_add(1));
     }
     out.flush()?;
+    if printed == 0 {
+        eprintln!("millrace: the bucket has no record of {entry} in this time range");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -57,21 +76,41 @@ fn row((time, shard, offset, is_update): (u64, u16, u64, bool)) -> Row {
     }
 }
 
-fn print(
+/// The record of these rows; `None` if retention has trimmed it.
+fn fetch(
     records: &mut Records,
     entry: &str,
     rows: &[Row],
+    patience: Duration,
+) -> Result<Option<Found>, Failure> {
+    let until = Instant::now() + patience;
+    let why = loop {
+        match records.read(entry, rows)? {
+            At::There(found) => return Ok(Some(found)),
+            At::Trimmed => return Ok(None),
+            At::Later if Instant::now() < until => std::thread::sleep(LOOK),
+            At::Later => break "the node does not have it as committed yet",
+            At::Other => break "the bucket's index does not fit the log",
+        }
+    };
+    Err(Failure::Failed(format!(
+        "the record of {entry} at time {} cannot be read: {why}; fix: see `millrace status`, then \
+         try again",
+        rows[0].time
+    )))
+}
+
+fn print(
+    found: &Found,
+    entry: &str,
+    row: &Row,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let At::There(found) = records.read(entry, rows)? else {
-        // Retention has already trimmed the record.
-        return Ok(());
-    };
     let labels = found.labels.iter();
     let shown = Shown {
-        offset: rows[0].place.offset,
-        timestamp: rows[0].time,
+        offset: row.place.offset,
+        timestamp: row.time,
         key: entry.as_bytes(),
         labels: labels
             .map(|(name, value)| (&name[..], &value[..]))

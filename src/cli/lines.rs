@@ -3,8 +3,9 @@
 //! A line above the record limit is reported at once and skipped to its end. So input without
 //! newlines takes no more memory than one line.
 
+use millrace::client::text::Decoder;
 use std::collections::VecDeque;
-use std::io::{self, BufRead, Read as _};
+use std::io::{self, BufRead, BufReader, Read};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -61,11 +62,18 @@ struct Shared {
 pub(super) struct Lines(Arc<Shared>);
 
 impl Lines {
-    /// Reads standard input; lines of `most` bytes at most.
-    pub(super) fn of_standard_input(most: usize) -> Lines {
+    /// Reads standard input; lines of `most` bytes at most. With `is_text` it is decoded first.
+    pub(super) fn of_standard_input(most: usize, is_text: bool) -> Lines {
         let shared = Arc::new(Shared::default());
         let reader = Arc::clone(&shared);
-        thread::spawn(move || reader.read_all(&mut io::stdin().lock(), most));
+        thread::spawn(move || {
+            let mut input = io::stdin().lock();
+            if is_text {
+                reader.read_all(&mut BufReader::new(Decoded::new(input)), most);
+            } else {
+                reader.read_all(&mut input, most);
+            }
+        });
         Lines(shared)
     }
 
@@ -154,6 +162,38 @@ impl Line {
             Line::Whole(line) => line.len(),
             Line::TooLong { .. } | Line::Failed(_) => 0,
         }
+    }
+}
+
+/// An input as UTF-8 with plain newlines.
+struct Decoded<R> {
+    input: R,
+    decoder: Decoder,
+    ready: VecDeque<u8>,
+    has_ended: bool,
+}
+
+impl<R> Decoded<R> {
+    fn new(input: R) -> Decoded<R> {
+        Decoded {
+            input,
+            decoder: Decoder::default(),
+            ready: VecDeque::new(),
+            has_ended: false,
+        }
+    }
+}
+
+impl<R: BufRead> Read for Decoded<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        while self.ready.is_empty() && !self.has_ended {
+            let bytes = self.input.fill_buf()?;
+            let len = bytes.len();
+            self.has_ended = len == 0;
+            self.ready = self.decoder.decode(bytes, self.has_ended).into();
+            self.input.consume(len);
+        }
+        self.ready.read(to)
     }
 }
 

@@ -123,7 +123,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if let Some(entry) = &arguments.entry {
         let from = arguments.from_time.unwrap_or(0);
         let times = (from, arguments.to_time.unwrap_or(u64::MAX));
-        return super::entry::read(&arguments.nodes, entry, times, arguments.format);
+        let patience = Duration::from_millis(arguments.timeout_ms);
+        return super::entry::read(&arguments.nodes, entry, times, arguments.format, patience);
     }
     let nodes = &arguments.nodes.addresses;
     let mut config = config(arguments);
@@ -216,6 +217,7 @@ fn print_all(
     committed: &mut Committed,
     out: &mut impl Write,
 ) -> Result<ExitCode, Failure> {
+    refuse_late_start(arguments, first)?;
     let mut next = first;
     let mut left = arguments.count.unwrap_or(u64::MAX);
     let mut is_first = true;
@@ -226,6 +228,9 @@ fn print_all(
         };
         if is_first && arguments.from == Position::Start && arguments.from_time.is_none() {
             tell_start(arguments, batch.first().0)?;
+        }
+        if is_first {
+            refuse_late_start(arguments, batch.first().0)?;
         }
         is_first = false;
         for (offset, record) in batch.records() {
@@ -274,6 +279,7 @@ fn next_batch(
             Some(OutOfRange { offset, end, .. }) if is_missing && offset > end => {
                 reader.seek(Start::Offset(Offset(offset)));
             }
+            Some(OutOfRange { offset, start, end }) => return Err(outside(offset, start, end)),
             Some(failure) => return Err(ClientError::from(failure).into()),
             None if is_missing => {}
             None => return Ok(None),
@@ -282,11 +288,39 @@ fn next_batch(
     }
 }
 
+/// The failure for an offset that the log does not hold. The library's text names its own methods.
+fn outside(offset: u64, start: u64, end: u64) -> Failure {
+    let why = if offset < start {
+        format!("earlier records were trimmed; fix: pass --from {start} or --from start")
+    } else {
+        format!("fix: pass --from with at most {end}, or --from end --follow for new records")
+    };
+    Failure::Failed(format!(
+        "offset {offset} is not in the log, which holds {start} to {end}; {why}"
+    ))
+}
+
+/// Refuses a `--to` below the offset where the read begins. Only the node knows that offset for
+/// `--from -N` and `--from-time`.
+fn refuse_late_start(arguments: &Arguments, first: u64) -> Result<(), Failure> {
+    match arguments.to {
+        Some(to) if to < first => Err(Failure::Input(format!(
+            "--to {to}: must not be below {first}, the offset where this read begins; fix: name a \
+             higher offset, or use --count for a number of records"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Handles a log that ended before `--to`, or a read to the log end. `next` is the first unread
 /// offset.
 fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCode, Failure> {
     let (readable, held) = ends.map_or((next, next), |ends| (ends.readable.0, ends.held.0));
     let behind = ends.map(behind).unwrap_or_default();
+    if arguments.from_time.is_some() && next == 0 {
+        // No record is that late, so the read begins at the end.
+        refuse_late_start(arguments, readable)?;
+    }
     match arguments.to {
         Some(to) if held > readable => Err(Failure::Failed(format!(
             "the readable records end at {readable}, before --to {to}: {behind}; fix: check this \

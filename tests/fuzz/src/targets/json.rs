@@ -1,8 +1,9 @@
-//! JSON lines: any input line of `append --format json`, and any record that `read` prints.
+//! The input of `append --format json` and `append --text`, and any record that `read` prints.
 
 use super::input::Input;
 use millrace::client::NewRecord;
 use millrace::client::json::{Shown, max_line_bytes, parse};
+use millrace::client::text::Decoder;
 use millrace::limits::BATCH_HEADER;
 
 /// The input is parsed as a line, and then cut into the fields of a record.
@@ -12,6 +13,9 @@ pub fn play(bytes: &[u8]) {
         Ok(None) => {}
         Err(error) => assert!(!error.to_string().contains(['\n', '\r']), "{error:?}"),
     }
+    let (mut decoder, (first, second)) = (Decoder::default(), bytes.split_at(bytes.len() / 2));
+    let text = [decoder.decode(first, false), decoder.decode(second, true)].concat();
+    assert!(text == Decoder::default().decode(bytes, true) && !text.contains(&b'\r'));
     let mut input = Input::new(bytes);
     let record = NewRecord::default().timestamp_us(input.u64());
     let record = record.key(input.run()).label(input.run(), input.run());
