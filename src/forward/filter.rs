@@ -12,7 +12,8 @@
 //!
 //! The constant's type decides how a label is compared. The constants 10 and 0.5 compare as
 //! numbers, `true` as the number 1, and "10" as text. Two labels compare as numbers if both are
-//! numbers.
+//! numbers. A label `True`, as Python writes it, is `true`. If no label has the exact name, a label
+//! whose name differs only in case is used: HTTP loses the case of names in a single write.
 //!
 //! With a missing label a comparison is neither true nor false, and neither is its `$not`. A record
 //! passes only if the whole condition is true; in `$or` another condition can make it so.
@@ -32,7 +33,7 @@ const SYNTAX: &str = "write {\"&label\": {\"$eq\": 10}} or {\"$and\": [condition
 
 /// Why a filter was refused, and what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FilterError(String);
+pub struct FilterError(pub(super) String);
 
 impl fmt::Display for FilterError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -161,24 +162,38 @@ impl When {
         if json.trim().is_empty() {
             return Ok(When(Condition::All(Vec::new())));
         }
-        if json.len() > WHEN_BYTES_MAX {
-            let what = format!("the condition has {} bytes", json.len());
-            return Err(FilterError(format!("{what}, at most {WHEN_BYTES_MAX}")));
-        }
-        let value: Json = serde_json::from_str(json)
-            .map_err(|error| FilterError(format!("the condition is not JSON: {error}")))?;
-        // The parser keeps only the last of two equal keys, and would drop a condition.
-        if colons(json) != members(&value) {
-            return Err(refuse("a key appears twice in one object"));
-        }
-        condition(&value, 1).map(When)
+        When::from_json(&parse_json(json)?)
+    }
+
+    pub(super) fn from_json(json: &Json) -> Result<When, FilterError> {
+        condition(json, 1).map(When)
     }
 
     /// Whether the condition is true for these labels, given by name and value. If two labels have
     /// the same name, the first is used.
     pub fn holds(&self, labels: &[(&str, &str)]) -> bool {
-        self.0.holds(labels) == Some(true)
+        self.decide(labels) == Ok(true)
     }
+
+    /// As `holds`, but an error names a missing label that leaves the condition undecided.
+    pub(super) fn decide(&self, labels: &[(&str, &str)]) -> Result<bool, &str> {
+        self.0.holds(labels)
+    }
+}
+
+/// Parses JSON that is or contains a condition.
+pub(super) fn parse_json(json: &str) -> Result<Json, FilterError> {
+    if json.len() > WHEN_BYTES_MAX {
+        let what = format!("the condition has {} bytes", json.len());
+        return Err(FilterError(format!("{what}, at most {WHEN_BYTES_MAX}")));
+    }
+    let value: Json = serde_json::from_str(json)
+        .map_err(|error| FilterError(format!("the condition is not JSON: {error}")))?;
+    // The parser keeps only the last of two equal keys, and would drop a condition.
+    if colons(json) != members(&value) {
+        return Err(refuse("a key appears twice in one object"));
+    }
+    Ok(value)
 }
 
 #[derive(Clone, Debug)]
@@ -195,48 +210,52 @@ enum Condition {
 }
 
 impl Condition {
-    /// None if a missing label leaves the result undecided.
-    fn holds(&self, labels: &[(&str, &str)]) -> Option<bool> {
+    /// An error names a missing label that leaves the result undecided.
+    fn holds(&self, labels: &[(&str, &str)]) -> Result<bool, &str> {
         match self {
             Condition::All(conditions) => decide(conditions, labels, false),
             Condition::Any(conditions) => decide(conditions, labels, true),
             Condition::Not(conditions) => decide(conditions, labels, true).map(|any| !any),
-            Condition::Exist(names) => Some(names.iter().all(|name| label(labels, name).is_some())),
+            Condition::Exist(names) => Ok(names.iter().all(|name| label(labels, name).is_some())),
             Condition::Truth(operand) => {
-                let value = operand.value(labels)?;
+                let value = operand.value(labels).ok_or(operand.text())?;
                 let number = value.number().map(|number| number != Number::Integer(0));
-                Some(number.unwrap_or(!value.text.is_empty()))
+                Ok(number.unwrap_or(!value.text.is_empty()))
             }
             Condition::Test(test, operands) => {
-                let (first, others) = operands.split_first()?;
-                let first = first.value(labels)?;
+                let first = operands[0].value(labels).ok_or(operands[0].text())?;
                 let mut any = false;
-                for other in others {
-                    any |= (test.holds)(first, other.value(labels)?);
+                for other in &operands[1..] {
+                    any |= (test.holds)(first, other.value(labels).ok_or(other.text())?);
                 }
-                Some(any != test.negated)
+                Ok(any != test.negated)
             }
         }
     }
 }
 
 /// Three-valued OR (`decisive` is true) or AND (false). Returns `decisive` if any condition has
-/// that result. Otherwise returns `None` if any condition is undecided, and else `!decisive`.
-fn decide(conditions: &[Condition], labels: &[(&str, &str)], decisive: bool) -> Option<bool> {
-    let mut result = Some(!decisive);
+/// that result. Otherwise returns an error if any condition is undecided, and else `!decisive`.
+fn decide<'a>(
+    conditions: &'a [Condition],
+    labels: &[(&str, &str)],
+    decisive: bool,
+) -> Result<bool, &'a str> {
+    let mut result = Ok(!decisive);
     for condition in conditions {
         match condition.holds(labels) {
-            Some(holds) if holds == decisive => return Some(decisive),
-            Some(_) => {}
-            None => result = None,
+            Ok(holds) if holds == decisive => return Ok(decisive),
+            Ok(_) => {}
+            Err(label) => result = result.and(Err(label)),
         }
     }
     result
 }
 
 fn label<'a>(labels: &[(&str, &'a str)], name: &str) -> Option<&'a str> {
-    let found = labels.iter().find(|(known, _)| *known == name);
-    found.map(|(_, value)| *value)
+    let exact = labels.iter().find(|(known, _)| *known == name);
+    let alike = || labels.iter().find(|it| it.0.eq_ignore_ascii_case(name));
+    exact.or_else(alike).map(|(_, value)| *value)
 }
 
 /// An operator that compares values.
@@ -291,6 +310,12 @@ enum Operand {
 }
 
 impl Operand {
+    /// The name of a label, or the text of a constant.
+    fn text(&self) -> &str {
+        let (Operand::Label(text) | Operand::Text(text) | Operand::Number(_, text)) = self;
+        text
+    }
+
     fn value<'a>(&'a self, labels: &[(&str, &'a str)]) -> Option<Value<'a>> {
         let (kind, text) = match self {
             Operand::Label(name) => (Kind::Label, label(labels, name)?),
@@ -348,8 +373,8 @@ enum Number {
 impl Number {
     fn parse(text: &str) -> Option<Number> {
         match text {
-            "true" => return Some(Number::Integer(1)),
-            "false" => return Some(Number::Integer(0)),
+            "true" | "True" | "TRUE" => return Some(Number::Integer(1)),
+            "false" | "False" | "FALSE" => return Some(Number::Integer(0)),
             _ => {}
         }
         let real = || text.parse().ok().filter(|real: &f64| real.is_finite());
@@ -432,6 +457,10 @@ fn operator(name: &str, operands: &[&Json], depth: usize) -> Result<Condition, F
         "$or" => return conditions().map(Condition::Any),
         "$not" => return conditions().map(Condition::Not),
         "$exists" => return exists(operands),
+        "$each_n" | "$each_t" | "$limit" => {
+            let rule = "counts records, so it works only at the top of a query";
+            return Err(refuse(format_args!("{name} {rule}")));
+        }
         _ => {}
     }
     let Some(test) = TESTS.iter().find(|test| test.name == name) else {

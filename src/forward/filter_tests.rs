@@ -28,6 +28,20 @@ fn check(cases: &[(&str, bool)]) {
 }
 
 #[test]
+fn labels_match_as_python_and_single_writes_spell_them() {
+    let holds = |json, labels: &[(&str, &str)]| When::parse(json).unwrap().holds(labels);
+    let anomaly = r#"{"&anomaly": {"$eq": true}}"#;
+    assert!(holds(anomaly, &[("anomaly", "True")]));
+    assert!(!holds(anomaly, &[("anomaly", "False")]));
+    assert!(!holds(r#"{"$and": ["&a"]}"#, &[("a", "False")]));
+    assert!(holds(r#"{"&a": {"$eq": "True"}}"#, &[("a", "True")]));
+    let device = r#"{"&deviceId": {"$eq": 7}}"#;
+    assert!(holds(device, &[("deviceid", "7")]));
+    assert!(holds(device, &[("deviceid", "8"), ("deviceId", "7")]));
+    assert!(holds(r#"{"$exists": "deviceid"}"#, &[("deviceId", "7")]));
+}
+
+#[test]
 fn numbers_are_compared_as_numbers() {
     check(&[
         (r#"{"&count": {"$eq": 7}}"#, true),
@@ -171,7 +185,7 @@ fn a_missing_label_makes_the_condition_false() {
 #[test]
 fn a_refused_condition_is_named_with_what_is_known() {
     for (json, named) in [
-        (r#"{"$each_t": "10s"}"#, "unknown operator \"$each_t\""),
+        (r#"{"$each_t": "10s"}"#, "$each_t counts records"),
         (r#"{"&a": {"$like": "x"}}"#, "unknown operator \"$like\""),
         (r#"{"&a": {"eq": "x"}}"#, "unknown operator \"eq\""),
         (r#"{"&a": {"$eq": [1, 2]}}"#, "$eq takes 2 operands, not 3"),
