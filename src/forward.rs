@@ -9,6 +9,8 @@
 
 pub mod filter;
 pub mod http;
+pub mod multi;
 pub mod ring;
+pub mod select;
 pub mod sender;
 pub mod verdict;

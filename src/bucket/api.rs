@@ -13,6 +13,8 @@
 //! | `PATCH .../ENTRY?ts=T`, `.../ENTRY/batch` | changes labels; an empty value removes one |
 //! | `GET .../ENTRY?ts=T`, `.../ENTRY` | a record, or the latest one (`source.rs`) |
 //! | `POST .../ENTRY/q`, then `GET .../ENTRY/batch?q=ID` until 204 | records by time (`query.rs`) |
+//! | `POST /io/BUCKET/write`, `PATCH .../update` | as the batches above, for several entries |
+//! | `POST /io/BUCKET/q`, then `GET .../read` until 204 | a query of several entries |
 //! | `DELETE` | 405: only retention deletes records |
 //!
 //! `HEAD` answers as `GET`, without a body. Read `path.rs` next, then `write.rs`.
@@ -21,16 +23,20 @@ mod access;
 mod answer;
 mod incoming;
 mod info;
+mod page;
 mod path;
 mod query;
+mod request;
+mod scan;
 mod source;
+mod wanted;
 mod write;
 
 use super::{Bucket, target};
 use crate::admin::gate;
 use crate::admin::listen::{self, Limits};
 use crate::config::{Config, ConfigError, open_port};
-use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS};
+use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS, FORWARD_WHEN_BYTES};
 use crate::security::Need;
 use crate::status::BUCKET_THREADS;
 use access::Access;
@@ -42,8 +48,10 @@ use axum::http::{Method, header};
 use axum::response::Response;
 use incoming::Incoming;
 use info::Info;
-use path::{Address, Entry, Part, number};
+use page::Format;
+use path::{Action, Address, Entry, Part, number};
 use query::Queries;
+use request::Changes;
 use source::Source;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
@@ -58,8 +66,6 @@ const LIMITS: Limits = Limits {
     timeout: Duration::from_secs(300),
     traffic_renews: true,
 };
-/// Size limit of a query's JSON body.
-const QUERY_BYTES: usize = 17 << 10;
 
 /// The port, bound and not served yet.
 pub(super) struct Api {
@@ -119,7 +125,7 @@ impl Api {
         if let Ok(address) = self.listener.local_addr() {
             tracing::info!(%address, has_token, "serving the bucket over HTTP");
         }
-        let source = Arc::new(Source::new(bucket));
+        let source = Arc::new(Source::new(bucket, self.max_batch_bytes));
         let server = Arc::new(Server {
             is_public: !self
                 .listener
@@ -161,7 +167,7 @@ async fn answer_to(State(server): State<Arc<Server>>, request: Request) -> Respo
     let waits = head.headers.contains_key(header::EXPECT);
     let mut body = Incoming::new(body, waits);
     let answer = server.carry_out(&head, &mut body).await;
-    body.drain().await;
+    body.discard();
     answer.unwrap_or_else(|refusal| {
         let Refusal { status, text } = &refusal;
         tracing::debug!(method = %head.method, path = head.uri.path(), status, "{text}");
@@ -175,7 +181,9 @@ impl Server {
         let address = Address::read(head.uri.path());
         let need = match &address {
             Some(Address::Alive) if reads => None,
-            Some(Address::Entry(_, Part::Query)) => Some(Need::Read(None)),
+            Some(Address::Entry(_, Part::Query) | Address::Entries(_, Action::Query)) => {
+                Some(Need::Read(None))
+            }
             // A sender asks whether the bucket exists before it writes.
             Some(Address::Bucket(_)) if head.method == Method::HEAD => Some(Need::Any),
             _ if reads => Some(Need::Read(None)),
@@ -219,8 +227,10 @@ impl Server {
                 Err(self.source.refuse_bucket(&name))
             }
             Some(Address::Entry(entry, part)) => {
-                self.source.check_index(&entry.name)?;
                 self.carry_out_entry(&entry, part, head, body).await
+            }
+            Some(Address::Entries(bucket, action)) => {
+                self.carry_out_entries(&bucket, action, head, body).await
             }
             _ => Err(refuse_method(&head.method)),
         }
@@ -235,30 +245,68 @@ impl Server {
     ) -> Result<Response, Refusal> {
         let query = head.uri.query();
         match (&head.method, part) {
-            (&Method::POST, Part::Query) => {
-                let wanted = body.all(QUERY_BYTES).await?;
-                query::open(&self.source, &self.queries, entry, &wanted).await
-            }
-            (&Method::POST, _) => self.writer.write(entry, part, head, body).await,
-            (&Method::PATCH, Part::Record | Part::Batch) => {
-                self.writer.update(entry, part, head).await
+            (&Method::POST, Part::Query) => self.open(&entry.bucket, Some(&entry.name), body).await,
+            (&Method::POST | &Method::PATCH, Part::Record | Part::Batch) => {
+                let changes = Changes::of_entry(entry, part, head)?;
+                self.writer.carry_out(changes, body).await
             }
             (&Method::GET | &Method::HEAD, Part::Record) => {
+                if number(query, "q")?.is_some() {
+                    let text = "a query is read in pages; fix: ask for .../batch?q=ID";
+                    return Err(Refusal::new(422, text));
+                }
                 self.source.read_one(entry, number(query, "ts")?).await
             }
-            (&Method::GET | &Method::HEAD, Part::Batch) => match number(query, "q")? {
-                Some(id) => query::read_page(&self.source, &self.queries, entry, id).await,
-                None => Err(Refusal::new(
-                    422,
-                    "'q' parameter is required for batched reads",
-                )),
-            },
+            (&Method::GET | &Method::HEAD, Part::Batch) => {
+                let text = "'q' parameter is required for batched reads";
+                let id = number(query, "q")?.ok_or_else(|| Refusal::new(422, text))?;
+                self.source.check_bucket(&entry.bucket)?;
+                let format = Format::OneEntry(entry.name.clone());
+                query::read_page(&self.source, &self.queries, id, format).await
+            }
             (&Method::GET | &Method::HEAD, Part::Query) => Err(Refusal::new(
                 405,
                 "a query begins with POST, and JSON as its body",
             )),
             (method, _) => Err(refuse_method(method)),
         }
+    }
+
+    async fn carry_out_entries(
+        &self,
+        bucket: &str,
+        action: Action,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<Response, Refusal> {
+        match (&head.method, action) {
+            (&Method::POST, Action::Query) => self.open(bucket, None, body).await,
+            (&Method::POST, Action::Write) | (&Method::PATCH, Action::Update) => {
+                let changes = Changes::of_entries(bucket, head)?;
+                self.writer.carry_out(changes, body).await
+            }
+            (&Method::GET | &Method::HEAD, Action::Read) => {
+                let id = head.headers.get("x-reduct-query-id");
+                let id = id.and_then(|id| id.to_str().ok()?.parse().ok());
+                let text = "the header x-reduct-query-id must hold the id of a query";
+                let id = id.ok_or_else(|| Refusal::new(422, text))?;
+                self.source.check_bucket(bucket)?;
+                query::read_page(&self.source, &self.queries, id, Format::Entries).await
+            }
+            (method, _) => Err(refuse_method(method)),
+        }
+    }
+
+    /// Starts a query of the entry in the address, or else of the entries that the body names.
+    async fn open(
+        &self,
+        bucket: &str,
+        entry: Option<&str>,
+        body: &mut Incoming,
+    ) -> Result<Response, Refusal> {
+        self.source.check_bucket(bucket)?;
+        let wanted = wanted::Wanted::read(&body.all(FORWARD_WHEN_BYTES).await?, entry)?;
+        query::open(&self.source, &self.queries, wanted).await
     }
 }
 

@@ -126,7 +126,7 @@ fn records_written_over_http_are_read_back() {
     let written = case.write("robot-1/cam?ts=100", &labels, b"first");
     assert_eq!(
         (written.status, written.header("x-reduct-api")),
-        (200, "1.17")
+        (200, "1.19")
     );
     let batch = [
         ("x-reduct-time-300", "3,,n=3"),
@@ -240,10 +240,10 @@ fn records_are_found_by_time_and_label() {
     let when = json!({ "query_type": "QUERY", "when": { "&n": { "$gte": 88 } } });
     assert_eq!(records(&case.query("cam", &when)), [2]);
 
-    let when = json!({ "query_type": "QUERY", "when": { "$each_n": 2 } }).to_string();
+    let when = json!({ "query_type": "QUERY", "when": { "$gate": 2 } }).to_string();
     let refused = case.write("cam/q", &[], when.as_bytes());
     let said = refused.error("");
-    assert!(refused.status == 422 && said.contains("$each_n"), "{said}");
+    assert!(refused.status == 422 && said.contains("$gate"), "{said}");
     assert_eq!(case.read("cam/batch?q=1").status, 404);
     let missing = case.write("dog/q", &[], br#"{"query_type":"QUERY"}"#);
     assert_eq!(missing.status, 404);
@@ -316,7 +316,7 @@ fn what_a_log_cannot_do_is_refused_with_the_reason() {
         ),
         ("GET", "/list", &page, b"", 403, "web page"),
         ("GET", "/alive", &page, b"", 200, ""),
-        ("GET", "/io/central/q", &[], b"", 404, "Not found"),
+        ("GET", "/tokens", &[], b"", 404, "Not found"),
     ];
     for (method, path, headers, body, status, word) in refused {
         let answer = case.ask(method, path, headers, body);

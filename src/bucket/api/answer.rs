@@ -7,7 +7,8 @@
 use crate::bucket::store::Trouble;
 use crate::client::Failure;
 use crate::client::driver::ClientError;
-use crate::forward::http::{Header, Malformed, RecordError, visible};
+use crate::forward::filter::FilterError;
+use crate::forward::http::{Header, Malformed, visible};
 use crate::wire::code::Code;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -15,8 +16,10 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// This API is a subset of this version of ReductStore's API.
-const VERSION: HeaderValue = HeaderValue::from_static("1.17");
+/// This API is a subset of this version of ReductStore's API. Its clients warn about a server that
+/// is more than two versions older than they are. From 1.21 on, a ReductStore may compress what it
+/// replicates.
+const VERSION: HeaderValue = HeaderValue::from_static("1.19");
 
 /// Why a request, or one record of it, was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +29,8 @@ pub(super) struct Refusal {
     pub(super) text: String,
 }
 
-/// Refused records, by time.
-pub(super) type Refusals = BTreeMap<u64, Refusal>;
+/// Refused records, by their place in the request.
+pub(super) type Refusals = BTreeMap<usize, Refusal>;
 
 impl Refusal {
     pub(super) fn new(status: u16, text: impl Into<String>) -> Refusal {
@@ -53,6 +56,12 @@ impl Refusal {
 impl From<Malformed> for Refusal {
     fn from(what: Malformed) -> Refusal {
         Refusal::new(422, what.0)
+    }
+}
+
+impl From<FilterError> for Refusal {
+    fn from(error: FilterError) -> Refusal {
+        Refusal::new(422, error.to_string())
     }
 }
 
@@ -88,15 +97,6 @@ pub(super) fn done() -> Response {
 pub(super) fn as_json(value: &Value) -> Response {
     let json = ("content-type".to_owned(), "application/json".to_owned());
     respond(200, vec![json], value.to_string().into())
-}
-
-/// The answer to a batch: 200 with an error for each refused record.
-pub(super) fn batch(refusals: Refusals) -> Response {
-    let headers = refusals.into_iter().map(|(time, refusal)| {
-        let (code, message) = (refusal.status, refusal.text);
-        RecordError { code, message }.to_header(time)
-    });
-    respond(200, headers.collect(), Body::empty())
 }
 
 pub(super) fn respond(status: u16, headers: Vec<Header>, body: Body) -> Response {

@@ -5,17 +5,15 @@
 
 use super::answer::Refusal;
 use crate::limits::{BUCKET_BODY_BYTES, BUCKET_ROOM_BYTES};
-use axum::body::{Body, BodyDataStream, Bytes};
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use futures_lite::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// Base timeout for receiving a value. Every `SLOWEST_BYTES_PER_S` bytes add a second. Senders
-/// start with the same estimate for an unmeasured link (`forward/sender.rs`).
-const PATIENCE: Duration = Duration::from_secs(30);
-const SLOWEST_BYTES_PER_S: u64 = 4_000;
+/// A request fails if nothing of its body arrives for this long. A body that moves has no deadline.
+const SILENCE: Duration = Duration::from_secs(30);
 /// How long a request waits for memory that others use.
 const WAIT: Duration = Duration::from_secs(10);
 /// Memory is counted in units of so many bytes.
@@ -46,67 +44,75 @@ impl Incoming {
         length: u64,
         mut keep: impl FnMut(&[u8]),
     ) -> Result<(), Refusal> {
-        let most = PATIENCE + Duration::from_secs(length / SLOWEST_BYTES_PER_S);
-        let all = async {
-            let mut left = length;
-            while left > 0 {
-                if self.rest.is_empty() {
-                    self.rest = self.next().await?;
-                }
-                let size = self
-                    .rest
-                    .len()
-                    .min(usize::try_from(left).unwrap_or(usize::MAX));
-                keep(&self.rest.split_to(size));
-                left -= size as u64;
+        let mut left = length;
+        while left > 0 {
+            let Some(mut piece) = self.next().await? else {
+                let text = "Content is shorter than expected: no more data to read";
+                return Err(Refusal::new(400, text));
+            };
+            let size = piece.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+            keep(&piece.split_to(size));
+            self.rest = piece;
+            left -= size as u64;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the body ends here. A chunked body may be longer than its headers say.
+    pub(super) async fn end(&mut self) -> Result<(), Refusal> {
+        while let Some(piece) = self.next().await? {
+            if !piece.is_empty() {
+                let text = "the body is longer than its headers say; fix: give the size in bytes";
+                return Err(Refusal::new(422, text));
             }
-            Ok(())
-        };
-        // Not status 400: a replicating ReductStore would not retry.
-        let late = || Err(Refusal::new(503, "Timeout while receiving data"));
-        timeout(most, all).await.unwrap_or_else(|_| late())
+        }
+        Ok(())
     }
 
     /// Reads the whole body. Refuses a body of more than `most` bytes.
     pub(super) async fn all(&mut self, most: usize) -> Result<Vec<u8>, Refusal> {
         let mut bytes = Vec::new();
-        let all = async {
-            while let Some(piece) = self.stream.next().await {
-                bytes.extend(piece.map_err(broken)?);
-                if bytes.len() > most {
-                    let text = format!("this request takes at most {most} bytes");
-                    return Err(Refusal::new(413, text));
-                }
+        while self.announced().saturating_add(bytes.len() as u64) <= most as u64 {
+            match self.next().await? {
+                Some(piece) => bytes.extend(piece),
+                None => return Ok(bytes),
             }
-            Ok(())
-        };
-        let late = || Err(Refusal::new(400, "Timeout while receiving data"));
-        timeout(PATIENCE, all).await.unwrap_or_else(|_| late())?;
-        Ok(bytes)
-    }
-
-    async fn next(&mut self) -> Result<Bytes, Refusal> {
-        self.waits = false;
-        let cut = || {
-            Refusal::new(
-                400,
-                "Content is shorter than expected: no more data to read",
-            )
-        };
-        self.stream.next().await.ok_or_else(cut)?.map_err(broken)
-    }
-
-    /// Discards the rest of the body. Otherwise a client that is still sending would miss the
-    /// response.
-    pub(super) async fn drain(mut self) {
-        let mut left = BUCKET_BODY_BYTES;
-        // A slower client misses the response.
-        while !self.waits
-            && left > 0
-            && let Ok(Some(Ok(piece))) = timeout(PATIENCE, self.stream.next()).await
-        {
-            left = left.saturating_sub(piece.len() as u64);
         }
+        let text = format!("this request takes at most {most} bytes");
+        Err(Refusal::new(413, text))
+    }
+
+    /// The bytes that `content-length` still promises; 0 for a chunked body.
+    fn announced(&self) -> u64 {
+        HttpBody::size_hint(&self.stream).lower()
+    }
+
+    /// The next bytes; none at the end of the body.
+    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+        self.waits = false;
+        if !self.rest.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.rest)));
+        }
+        // Not status 400: a replicating ReductStore would not retry.
+        let late = |_| Refusal::new(503, "Timeout while receiving data");
+        let piece = timeout(SILENCE, self.stream.next()).await.map_err(late)?;
+        piece.transpose().map_err(broken)
+    }
+
+    /// Discards the rest of the body while the response goes out. Otherwise a client that is still
+    /// sending would miss the response. After `BUCKET_BODY_BYTES` the connection is closed.
+    pub(super) fn discard(mut self) {
+        if self.waits || self.stream.is_end_stream() {
+            return;
+        }
+        tokio::spawn(async move {
+            let mut left = BUCKET_BODY_BYTES;
+            while left > 0
+                && let Ok(Some(piece)) = self.next().await
+            {
+                left = left.saturating_sub(piece.len() as u64);
+            }
+        });
     }
 }
 

@@ -21,6 +21,18 @@ pub(super) enum Address {
     Bucket(String),
     /// `b/BUCKET/ENTRY`, with what follows it.
     Entry(Entry, Part),
+    /// `io/BUCKET/ACTION`: records of several entries.
+    Entries(String, Action),
+}
+
+/// What a request does with records of several entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Write,
+    Update,
+    Remove,
+    Query,
+    Read,
 }
 
 /// An entry of a bucket, neither of which need exist.
@@ -49,6 +61,7 @@ impl Address {
             "alive" => return Some(Address::Alive),
             "info" => return Some(Address::Info),
             "list" => return Some(Address::List),
+            other if other.starts_with("io/") => return Address::of_entries(&other[3..]),
             other => other.strip_prefix("b/")?,
         };
         let Some((bucket, entry)) = place.split_once('/') else {
@@ -63,6 +76,19 @@ impl Address {
         let (bucket, name) = (bucket.to_owned(), name.to_owned());
         let is_whole = !bucket.is_empty() && !name.is_empty();
         is_whole.then_some(Address::Entry(Entry { bucket, name }, part))
+    }
+
+    fn of_entries(place: &str) -> Option<Address> {
+        let (bucket, action) = place.split_once('/')?;
+        let action = match action {
+            "write" => Action::Write,
+            "update" => Action::Update,
+            "remove" => Action::Remove,
+            "q" => Action::Query,
+            "read" => Action::Read,
+            _ => return None,
+        };
+        Some(Address::Entries(bucket.to_owned(), action))
     }
 }
 

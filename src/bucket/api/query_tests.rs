@@ -1,69 +1,51 @@
-//! Tests query parsing: the options that clients send, and the errors for unsupported options.
+//! Tests how long queries are kept, and which query makes room for a new one.
 
 use super::*;
 
-fn read(json: &str) -> Result<Wanted, Refusal> {
-    Wanted::read(json.as_bytes(), "cam/a")
+fn scan(ttl: u64) -> Scan {
+    let json = json!({ "query_type": "QUERY", "ttl": ttl }).to_string();
+    Scan::new(Wanted::read(json.as_bytes(), Some("cam")).expect("a query"))
 }
 
-#[test]
-fn queries_of_clients_are_read() {
-    // What reduct-py sends.
-    let wanted = read(
-        r#"{"query_type":"QUERY","entries":["cam/a"],"start":5,"stop":9,"ttl":100,
-            "only_metadata":false,"continuous":null,"when":null,"strict":null,"ext":null}"#,
-    );
-    let wanted = wanted.expect("a query");
-    assert_eq!((wanted.times, wanted.kept.as_secs()), ((5, 8), 100));
-    let wanted = read(r#"{"query_type":"QUERY"}"#).expect("a query");
-    assert_eq!((wanted.times, wanted.kept.as_secs()), ((0, u64::MAX), 60));
-    assert!(wanted.when.holds(&[]));
-    let wanted = read(r#"{"query_type":"QUERY","when":{"&a":{"$gt":1}}}"#).expect("a query");
-    assert!(wanted.when.holds(&[("a", "2")]) && !wanted.when.holds(&[("a", "1")]));
-}
-
-#[test]
-fn what_is_not_supported_is_refused_by_name() {
-    for (more, word) in [
-        (r#","when":{"$each_t":1}"#, "$each_t"),
-        (r#","ext":{"img":{}}"#, "ext"),
-        (r#","strict":true"#, "strict"),
-        (r#","limit":5"#, "limit"),
-        (r#","entries":["other"]"#, "entries"),
-        (r#","start":"now""#, "start"),
-        (r#","start":9,"stop":5"#, "Start time"),
-        (",", "Invalid JSON"),
-    ] {
-        let refusal = read(&format!(r#"{{"query_type":"QUERY"{more}}}"#)).expect_err(more);
-        assert!(
-            refusal.status == 422 && refusal.text.contains(word),
-            "{refusal:?}"
-        );
+fn served(bytes: usize, is_finished: bool) -> Served {
+    Served {
+        bytes,
+        is_finished,
+        entries: 1,
     }
-    let refusal = read(r#"{"query_type":"REMOVE"}"#).expect_err("refused");
-    assert!(refusal.status == 405 && refusal.text.contains("retention"));
-    assert_eq!(read("{}").expect_err("refused").status, 422);
+}
+
+#[test]
+fn a_query_lives_for_its_ttl_after_a_slow_line_has_delivered_its_page() {
+    let (mut queries, start) = (Queries::new(), Instant::now());
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let long = queries.open(scan(10_000), start).expect("room");
+    assert!(queries.get(long, at(9_999)).is_ok());
+    assert_eq!(queries.get(long, at(20_000)).expect_err("old").status, 404);
+    // A line of 64 kbit/s needs 131 s for this page.
+    let slow = queries.open(scan(0), start).expect("room");
+    queries.note(slow, &served(1 << 20, false), start);
+    assert!(queries.get(slow, at(131 + 59)).is_ok());
+    assert_eq!(queries.get(slow, at(250)).expect_err("old").status, 404);
 }
 
 #[test]
 fn the_number_of_queries_is_bounded() {
-    let mut queries = Queries::new();
-    let query = || Query {
-        entry: "cam/a".to_owned(),
-        wanted: read(r#"{"query_type":"QUERY"}"#).expect("a query"),
-        behind: None,
-    };
+    let (mut queries, start) = (Queries::new(), Instant::now());
     let ids: Vec<u64> = (0..BUCKET_QUERIES)
-        .map(|_| queries.open(query()).expect("room"))
+        .map(|_| queries.open(scan(u64::MAX), start).expect("room"))
         .collect();
-    assert!(ids.iter().all(|id| queries.get(*id).is_ok()));
-    let refusal = queries.open(query()).expect_err("full");
+    let refusal = queries.open(scan(0), start).expect_err("full");
     assert!(
         refusal.status == 503 && refusal.text.contains("1000 queries"),
         "{refusal:?}"
     );
-    let open = queries.open.get_mut(&ids[7]).expect("open");
-    open.kept = Duration::ZERO;
-    assert_eq!(queries.get(ids[7]).expect_err("too old").status, 404);
-    assert!(queries.open(query()).is_ok());
+    queries.note(ids[7], &served(5, true), start);
+    assert!(queries.open(scan(u64::MAX), start).is_ok());
+    assert_eq!(queries.get(ids[7], start).expect_err("gone").status, 404);
+    // Queries that a client leaked with a long ttl do not lock other clients out.
+    let later = start + Duration::from_secs(BUCKET_QUERY_S);
+    assert!(queries.get(ids[8], later).is_ok());
+    assert!(queries.open(scan(0), later).is_ok());
+    assert!(queries.get(ids[8], later).is_ok());
 }

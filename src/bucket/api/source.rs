@@ -10,12 +10,14 @@ use crate::bucket::index::Row;
 use crate::bucket::records::{At, Found, Records};
 use crate::bucket::store::{Base, Store, Trouble, lock};
 use crate::bucket::{Bucket, desk};
-use crate::forward::http::{BYTES_MOST, Head, write_record};
+use crate::forward::http::{Head, write_record};
 use crate::forward::ring::Operation;
+use crate::limits::BUCKET_PAGE_BYTES;
 use axum::response::Response;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// How often the log starts are refreshed. Each refresh takes a snapshot of the whole node.
 const LOOK: Duration = Duration::from_secs(1);
@@ -31,15 +33,18 @@ pub(super) struct Source {
     starts: Mutex<Starts>,
     /// Memory for outgoing values. Writes have their own, so readers do not stop writers.
     room: Room,
+    /// The most bytes of values in one response.
+    response_bytes: u64,
 }
 
 impl Source {
-    pub(super) fn new(bucket: Arc<Bucket>) -> Source {
+    pub(super) fn new(bucket: Arc<Bucket>, max_batch_bytes: usize) -> Source {
         Source {
             bucket,
             readers: Mutex::default(),
             starts: Mutex::default(),
             room: Room::new(),
+            response_bytes: BUCKET_PAGE_BYTES.max(max_batch_bytes) as u64,
         }
     }
 
@@ -47,8 +52,9 @@ impl Source {
         &self.bucket.base
     }
 
-    pub(super) fn room(&self) -> &Room {
-        &self.room
+    /// Reserves memory for the values of one response.
+    pub(super) async fn reserve(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        self.room.take(self.response_bytes).await
     }
 
     /// Fails unless `name` is this node's bucket.
@@ -79,10 +85,14 @@ impl Source {
         desk::open(&self.bucket).map_err(|why| Refusal::new(503, why))
     }
 
-    /// An error while the index may lack records of an entry that the log has.
-    pub(super) fn check_index(&self, entry: &str) -> Result<(), Refusal> {
+    /// An error while the index may lack records that the log has, of this entry or else of any.
+    pub(super) fn check_index(&self, entry: Option<&str>) -> Result<(), Refusal> {
         let store = self.store()?;
-        if store.progress.has_reached(store.shard_of(entry)) {
+        let has_reached = |shard| store.progress.has_reached(shard);
+        if match entry {
+            Some(entry) => has_reached(store.shard_of(entry)),
+            None => (0..store.base.shards).all(has_reached),
+        } {
             return Ok(());
         }
         let text = "the index is catching up with the log; fix: try again in a moment, and see \
@@ -118,7 +128,8 @@ impl Source {
         time: Option<u64>,
     ) -> Result<Response, Refusal> {
         self.check_bucket(&entry.bucket)?;
-        let room = self.room.take(BYTES_MOST).await?;
+        self.check_index(Some(&entry.name))?;
+        let room = self.reserve().await?;
         let name = entry.name.clone();
         let (time, found) = self
             .apart(move |source, store| source.find(store, &name, time))
@@ -135,7 +146,13 @@ impl Source {
         ))
     }
 
-    fn find(&self, store: &Store, entry: &str, time: Option<u64>) -> Result<(u64, Found), Refusal> {
+    /// The record with this time, or else the latest one, and its time.
+    pub(super) fn find(
+        &self,
+        store: &Store,
+        entry: &str,
+        time: Option<u64>,
+    ) -> Result<(u64, Found), Refusal> {
         let (latest, rows) = store.index(|index| {
             let look = index.look()?;
             let latest = look.ends(entry)?.map(|(_, last)| last.time);

@@ -8,9 +8,9 @@
 //! reason: a replicating ReductStore retries a failed request, but drops a record that gets its own
 //! 503 in a successful request. On the retry, the records that were written get 409.
 
-use super::answer::{Refusal, Refusals, batch, done};
+use super::answer::{Refusal, Refusals};
 use super::incoming::{Incoming, Room};
-use super::path::{Entry, Part, number};
+use super::request::Changes;
 use super::source::Source;
 use crate::bucket::index::RecordPosition;
 use crate::bucket::is_entry;
@@ -18,11 +18,9 @@ use crate::bucket::store::{LeftOut, Store, lock};
 use crate::client::NewRecord;
 use crate::client::driver::tokio::Producer;
 use crate::client::driver::{Ack, ProducerConfig};
-use crate::forward::http::{CONTENT_TYPE, DEFAULT_TYPE, Head, read_batch};
-use crate::limits::BATCH_HEADER;
+use crate::forward::http::{CONTENT_TYPE, DEFAULT_TYPE, Head};
+use crate::limits::{BATCH_HEADER, BUCKET_BODY_BYTES};
 use crate::types::OriginId;
-use axum::http::HeaderMap;
-use axum::http::request::Parts;
 use axum::response::Response;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -72,34 +70,56 @@ impl Writer {
         Ok(self.producer.get_or_try_init(connect).await?)
     }
 
-    pub(super) async fn write(
+    /// Writes the records of a request, or changes their labels.
+    pub(super) async fn carry_out(
         &self,
-        entry: &Entry,
-        part: Part,
-        head: &Parts,
+        changes: Changes,
         body: &mut Incoming,
     ) -> Result<Response, Refusal> {
-        let heads = heads(part, head)?;
-        let bytes = heads
-            .iter()
-            .fold(0u64, |sum, head| sum.saturating_add(head.length));
-        let length = head.headers.get("content-length");
-        if length.is_some_and(|length| *length != bytes.to_string()) {
-            let text = "content-length header does not match the sum of the content-lengths in the \
-                        headers";
-            return Err(Refusal::new(422, text));
+        let store = self.source.store()?;
+        for (entry, _) in changes.records() {
+            self.source.check_index(Some(entry))?;
         }
-        finish(part, self.append(entry, heads, body).await?)
+        let refusals = if changes.is_update {
+            self.update(&store, &changes).await?
+        } else {
+            let mut refusals = self.check_all(&store, &changes)?;
+            self.append(&store, &changes, body, &mut refusals).await?;
+            refusals
+        };
+        changes.answer(refusals)
     }
 
-    async fn append(
-        &self,
-        entry: &Entry,
-        heads: Vec<Head>,
-        body: &mut Incoming,
-    ) -> Result<Refusals, Refusal> {
-        let store = self.source.store()?;
-        let shard = store.shard_of(&entry.name);
+    /// Finds the records that are refused whatever their values are.
+    fn check_all(&self, store: &Store, changes: &Changes) -> Result<Refusals, Refusal> {
+        let (mut refusals, mut unwanted) = (Refusals::new(), 0u64);
+        for (place, (entry, head)) in changes.records().enumerate() {
+            self.check_late(store, store.shard_of(entry))?;
+            let bucket = self.source.check_bucket(&changes.bucket);
+            match bucket.and_then(|()| self.check(store, entry, head)) {
+                Ok(()) if unwanted > BUCKET_BODY_BYTES => {
+                    let text = format!(
+                        "record {} follows {unwanted} bytes of records that are too large; fix: \
+                         leave them out, or raise link.max_batch_bytes on all nodes",
+                        head.time
+                    );
+                    return Err(Refusal::new(413, text));
+                }
+                Ok(()) => {}
+                Err(refusal) if refusal.status == 503 => return Err(refusal),
+                Err(refusal) => {
+                    if head.length > self.max_batch_bytes as u64 {
+                        unwanted = unwanted.saturating_add(head.length);
+                    }
+                    refusals.insert(place, refusal);
+                }
+            }
+        }
+        Ok(refusals)
+    }
+
+    /// Fails while an earlier append to this shard is missing from the index.
+    fn check_late(&self, store: &Store, shard: u16) -> Result<(), Refusal> {
         let late = lock(&self.late).get(&shard).copied();
         let indexed = store.progress.next(shard);
         if let Some((offset, cluster)) = late
@@ -113,72 +133,71 @@ impl Writer {
             }
             lock(&self.late).remove(&shard);
         }
-        let producer = self.producer().await?;
-        let (mut refusals, mut sent) = (Refusals::new(), Vec::new());
-        for head in heads {
-            let (time, length) = (head.time, head.length);
-            match self.check(&store, entry, &head) {
-                Ok(()) => {}
-                Err(refusal) if refusal.status == 503 => return Err(refusal),
-                Err(refusal) => {
-                    body.take(length, |_| {}).await?;
-                    refusals.insert(time, refusal);
-                    continue;
-                }
+        Ok(())
+    }
+
+    /// Appends the records that are not refused yet. Reads the body only up to the last of them.
+    async fn append(
+        &self,
+        store: &Store,
+        changes: &Changes,
+        body: &mut Incoming,
+        refusals: &mut Refusals,
+    ) -> Result<(), Refusal> {
+        let (mut sent, mut skipped) = (Vec::new(), 0u64);
+        let count = changes.records().len();
+        for (place, (entry, head)) in changes.records().enumerate() {
+            if refusals.contains_key(&place) {
+                skipped = skipped.saturating_add(head.length);
+                continue;
             }
-            let _room = self.room.take(length).await?;
-            let mut value = Vec::with_capacity(length as usize);
-            body.take(length, |piece| value.extend_from_slice(piece))
+            let producer = self.producer().await?;
+            body.take(std::mem::take(&mut skipped), |_| {}).await?;
+            let _room = self.room.take(head.length).await?;
+            let mut value = Vec::with_capacity(head.length as usize);
+            body.take(head.length, |piece| value.extend_from_slice(piece))
                 .await?;
-            match producer
-                .send(record(&entry.name, head, value))
-                .await
-                .map_err(Refusal::from)
-            {
-                Ok(pending) => sent.push((time, pending)),
+            if place + 1 == count {
+                body.end().await?;
+            }
+            let mut record = record(entry, head.clone(), value);
+            record
+                .labels
+                .retain(|(_, value)| changes.keeps_empty_labels() || !value.is_empty());
+            match producer.send(record).await.map_err(Refusal::from) {
+                Ok(pending) => sent.push(((place, entry, head.time), pending)),
                 // No retry can succeed, so refuse only this record.
                 Err(refusal) if matches!(refusal.status, 413 | 422) => {
-                    refusals.insert(time, refusal);
+                    refusals.insert(place, refusal);
                 }
                 Err(refusal) => return Err(refusal),
             }
         }
-        let mut acks = Vec::new();
-        for (time, pending) in sent {
-            acks.push((time, pending.await?));
+        let (mut records, mut acks) = (Vec::new(), Vec::new());
+        for (record, pending) in sent {
+            records.push(record);
+            acks.push(pending.await?);
         }
-        let ends = acks.iter().map(|(_, ack)| ack);
-        self.wait(&store, ends.max_by_key(|ack| ack.offset)).await?;
-        for (time, ack) in acks {
-            let rows =
-                store.index(|index| index.look()?.rows(&entry.name, time, time, usize::MAX))?;
+        self.wait(store, &acks).await?;
+        for ((place, entry, time), ack) in records.into_iter().zip(acks) {
+            let rows = store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
             let (shard, offset) = (ack.shard.0, ack.offset.0);
-            if !rows
-                .iter()
-                .any(|row| row.place == RecordPosition { shard, offset })
-            {
-                refusals.insert(time, taken(time));
+            let own = RecordPosition { shard, offset };
+            if !rows.iter().any(|row| row.place == own) {
+                refusals.insert(place, taken(time));
             }
         }
-        Ok(refusals)
+        Ok(())
     }
 
     /// Whether a record may be appended.
-    fn check(&self, store: &Store, entry: &Entry, head: &Head) -> Result<(), Refusal> {
-        self.source.check_bucket(&entry.bucket)?;
-        if !is_entry(&entry.name) {
+    fn check(&self, store: &Store, entry: &str, head: &Head) -> Result<(), Refusal> {
+        if !is_entry(entry) {
             let text = "Entry name can contain only letters, digits and [-,_,/] symbols, at most \
                         255";
             return Err(Refusal::new(422, text));
         }
-        if let Some(fault) = &head.fault {
-            return Err(Refusal::new(422, fault.to_string()));
-        }
-        if head.labels.contains_key(CONTENT_TYPE) {
-            let text = "the label content-type is for the content type of the record; fix: choose \
-                        another name";
-            return Err(Refusal::new(422, text));
-        }
+        check_labels(head)?;
         let most = (self.max_batch_bytes - BATCH_HEADER) as u64;
         if head.length > most {
             self.source.base().leave_out(LeftOut::Large, 1);
@@ -189,7 +208,7 @@ impl Writer {
             );
             return Err(Refusal::new(413, text));
         }
-        match self.has(store, &entry.name, head.time)? {
+        match self.has(store, entry, head.time)? {
             true => Err(taken(head.time)),
             false => Ok(()),
         }
@@ -201,17 +220,17 @@ impl Writer {
         Ok(rows.iter().any(|row| self.source.is_kept(row)))
     }
 
-    /// Waits until the last append is indexed. After a timeout, writes to that shard are refused
+    /// Waits until these appends are indexed. After a timeout, writes to their shards are refused
     /// until the index catches up. Otherwise a retrying client would fill the log with duplicates.
-    async fn wait(&self, store: &Store, last: Option<&Ack>) -> Result<(), Refusal> {
-        let Some(last) = last else {
-            return Ok(());
-        };
-        let cluster = self.producer().await?.cluster().cluster;
+    async fn wait(&self, store: &Store, acks: &[Ack]) -> Result<(), Refusal> {
+        let is_late = |ack: &&Ack| store.progress.next(ack.shard.0) <= ack.offset.0;
         let until = Instant::now() + INDEX;
-        while store.progress.next(last.shard.0) <= last.offset.0 {
+        while acks.iter().any(|ack| is_late(&ack)) {
             if store.is_closed() || Instant::now() > until {
-                lock(&self.late).insert(last.shard.0, (last.offset.0, cluster));
+                let cluster = self.producer().await?.cluster().cluster;
+                // The acks of a shard come in the order of their offsets.
+                let late = acks.iter().filter(is_late);
+                lock(&self.late).extend(late.map(|ack| (ack.shard.0, (ack.offset.0, cluster))));
                 return Err(not_indexed());
             }
             store.progress.hurry.store(true, Ordering::Release);
@@ -220,81 +239,66 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) async fn update(
-        &self,
-        entry: &Entry,
-        part: Part,
-        head: &Parts,
-    ) -> Result<Response, Refusal> {
-        self.source.check_bucket(&entry.bucket)?;
-        let heads = match part {
-            Part::Batch => heads(part, head)?,
-            _ => {
-                // An update has no value, so the declared length does not matter.
-                let pairs = pairs(&head.headers)?.into_iter();
-                let labels = pairs.filter(|(name, _)| *name != "content-length");
-                let time = time_of(head)?;
-                vec![Head::from_single(
-                    time,
-                    labels.chain([("content-length", "0")]),
-                )?]
-            }
-        };
-        let store = self.source.store()?;
+    async fn update(&self, store: &Store, changes: &Changes) -> Result<Refusals, Refusal> {
+        self.source.check_bucket(&changes.bucket)?;
         let producer = self.producer().await?;
         let (mut refusals, mut sent) = (Refusals::new(), Vec::new());
-        for mut head in heads {
-            let time = head.time;
-            // Clients name a content type in every request.
-            head.content_type.clear();
-            if !self.has(&store, &entry.name, time)? {
-                refusals.insert(time, self.source.no_record(&entry.name, time));
+        for (place, (entry, head)) in changes.records().enumerate() {
+            if let Some(fault) = &head.fault {
+                refusals.insert(place, fault.clone().into());
+            } else if !self.has(store, entry, head.time)? {
+                refusals.insert(place, self.source.no_record(entry, head.time));
             } else if !head.labels.is_empty() {
-                sent.push(
-                    producer
-                        .update(record(&entry.name, head, Vec::new()))
-                        .await?,
-                );
+                let mut head = head.clone();
+                // Clients name a content type in every request.
+                head.content_type.clear();
+                let mut update = record(entry, head.clone(), Vec::new());
+                if changes.is_single() {
+                    self.restore_case(entry, head.time, &mut update).await?;
+                }
+                sent.push(producer.update(update).await?);
             }
         }
-        let mut last: Option<Ack> = None;
+        let mut acks = Vec::new();
         for pending in sent {
-            let ack = pending.await?;
-            last = last.filter(|last| last.offset > ack.offset).or(Some(ack));
+            acks.push(pending.await?);
         }
-        self.wait(&store, last.as_ref()).await?;
-        finish(part, refusals)
+        self.wait(store, &acks).await?;
+        Ok(refusals)
+    }
+
+    /// Spells the labels of an update as the record does. HTTP turns `deviceId` into `deviceid` in
+    /// a request for one record, which would add a second label beside the record's own.
+    async fn restore_case(
+        &self,
+        entry: &str,
+        time: u64,
+        update: &mut NewRecord,
+    ) -> Result<(), Refusal> {
+        let entry = entry.to_owned();
+        let find = move |source: &Source, store: &Store| source.find(store, &entry, Some(time));
+        let own = self.source.apart(find).await?.1.labels;
+        for (name, _) in &mut update.labels {
+            if !own.contains_key(name)
+                && let Some(known) = own.keys().find(|known| known.eq_ignore_ascii_case(name))
+            {
+                name.clone_from(known);
+            }
+        }
+        Ok(())
     }
 }
 
-/// The headers of a request. Refuses a value that is not visible ASCII, because clients could not
-/// read it back.
-fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
-    let pairs = headers.iter().map(|(name, value)| {
-        let name = name.as_str();
-        match value.to_str() {
-            Ok(value) => Ok((name, value)),
-            Err(_) if !name.starts_with("x-reduct-") => Ok((name, "")),
-            Err(_) => {
-                let text = format!("{name} is not ASCII; fix: percent-encode it");
-                Err(Refusal::new(422, text))
-            }
-        }
-    });
-    pairs.collect()
-}
-
-fn heads(part: Part, head: &Parts) -> Result<Vec<Head>, Refusal> {
-    let pairs = pairs(&head.headers)?;
-    Ok(match part {
-        Part::Batch => read_batch(pairs)?,
-        _ => vec![Head::from_single(time_of(head)?, pairs)?],
-    })
-}
-
-fn time_of(head: &Parts) -> Result<u64, Refusal> {
-    let time = number(head.uri.query(), "ts")?;
-    time.ok_or_else(|| Refusal::new(422, "'ts' parameter is required"))
+fn check_labels(head: &Head) -> Result<(), Refusal> {
+    if let Some(fault) = &head.fault {
+        return Err(fault.clone().into());
+    }
+    if head.labels.contains_key(CONTENT_TYPE) {
+        let text = "the label content-type is for the content type of the record; fix: choose \
+                    another name";
+        return Err(Refusal::new(422, text));
+    }
+    Ok(())
 }
 
 /// A record, or the labels that change.
@@ -326,16 +330,4 @@ fn not_indexed() -> Refusal {
     let text = "the records were appended, but the index does not have them yet; fix: try again; a \
                 409 then means that the record is already written";
     Refusal::new(503, text)
-}
-
-/// Builds the response. A single-record request gets the status of its record.
-fn finish(part: Part, mut refusals: Refusals) -> Result<Response, Refusal> {
-    match (part, refusals.pop_first()) {
-        (_, None) => Ok(done()),
-        (Part::Batch, Some((time, refusal))) => {
-            refusals.insert(time, refusal);
-            Ok(batch(refusals))
-        }
-        (_, Some((_, refusal))) => Err(refusal),
-    }
 }
