@@ -1,0 +1,79 @@
+"""Prints the notices of the libraries that are linked into `millrace`.
+
+They are the crates' own license files, including those of the C libraries that crates bundle, and
+the notices of Rust's standard library. Equal texts are printed once. scripts/package runs this.
+"""
+
+import html
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+NOTICE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)", re.IGNORECASE)
+SOURCES = {".c", ".h", ".py", ".rs", ".sh", ".toml"}
+RULE = "=" * 80
+
+
+def output(*command: str) -> str:
+    return subprocess.check_output(command, cwd=ROOT, text=True)
+
+
+def linked() -> set[str]:
+    """The crates of the program as `NAME vVERSION`, without those that only build or test it."""
+    tree = output(
+        *("cargo", "tree", "--locked", "--package", "millrace", "--prefix", "none"),
+        *("--edges", "normal,no-proc-macro"),
+    )
+    return {" ".join(line.split()[:2]) for line in tree.splitlines()}
+
+
+def notice_files(folder: Path) -> list[Path]:
+    def is_notice(path: Path) -> bool:
+        named = NOTICE.match(path.name) or path.parent.name.lower() == "licenses"
+        return bool(named) and path.is_file() and path.suffix not in SOURCES
+
+    return sorted(filter(is_notice, folder.rglob("*")))
+
+
+def standard_library() -> str:
+    sysroot = Path(output("rustc", "--print", "sysroot").strip())
+    page = sysroot / "share/doc/rust/COPYRIGHT-library.html"
+    if not page.is_file():
+        sys.exit(f"{page} is missing; fix: build the package with a toolchain of rustup")
+    text = html.unescape(re.sub(r"<[^>]*>", "", page.read_text(encoding="utf-8")))
+    return re.sub(r"\n\s*\n\s*\n", "\n\n", text).strip()
+
+
+def main() -> None:
+    wanted = linked()
+    host = output("rustc", "--print", "host-tuple").strip()
+    metadata = output(
+        "cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", host
+    )
+    holders: dict[str, list[str]] = {}
+    print("millrace is linked with Rust's standard library and with these libraries.\n")
+    for crate in json.loads(metadata)["packages"]:
+        name = f"{crate['name']} v{crate['version']}"
+        if name not in wanted or crate["source"] is None:
+            continue
+        folder = Path(crate["manifest_path"]).parent
+        files = notice_files(folder)
+        if not files and not crate["license"]:
+            sys.exit(f"{name} states no license; fix: ask its authors, or do without it")
+        print(f"{name}: {crate['license'] or 'see below'}")
+        if not files:
+            authors = ", ".join(crate["authors"]) or "its authors"
+            print(f"    by {authors}; it has no license file, see {crate['repository']}")
+        for file in files:
+            text = file.read_text(encoding="utf-8", errors="replace").strip()
+            holders.setdefault(text, []).append(f"{name}: {file.relative_to(folder)}")
+    holders[standard_library()] = ["Rust's standard library"]
+    for text, names in holders.items():
+        print("", RULE, *names, RULE, "", text, sep="\n")
+
+
+if __name__ == "__main__":
+    main()
