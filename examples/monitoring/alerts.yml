@@ -97,6 +97,17 @@ groups:
           summary: "{{ $labels.instance }} does not mirror shard {{ $labels.shard }}"
           description: "A forced promotion of this cluster may lose the newer records. /healthz of the node says why."
 
+      - alert: MillraceSecondaryBehind
+        # Needs only the primary's metrics: a secondary that is down reports nothing.
+        expr: |
+          max by (job, origin, shard, cluster) (millrace_star_feeds) == 0
+          or min by (job, origin, shard, cluster) (millrace_feed_lag_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} does not keep up with shard {{ $labels.shard }} of {{ $labels.job }}"
+          description: "It is down, cut off or full, or has a gap. `millrace star show` names the cause and the fix."
+
       - alert: MillracePrimaryRefuses
         expr: millrace_star_refuses_appends == 1
         for: 15s

@@ -65,6 +65,21 @@ tests:
       - {expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 1m, exp_samples: [{labels: '{}', value: 0}]}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 5m, exp_samples: [{labels: '{}', value: 0}]}
 
+  - name: the primary reports a secondary without a feed, and one that lags
+    interval: 15s
+    input_series:
+      - {series: 'millrace_star_feeds{job="millrace", instance="a", origin="1", shard="0", cluster="2"}', values: '0x20'}
+      - {series: 'millrace_star_feeds{job="millrace", instance="a", origin="1", shard="0", cluster="3"}', values: '1x20'}
+      - {series: 'millrace_star_feeds{job="millrace", instance="a", origin="1", shard="0", cluster="4"}', values: '1x20'}
+      - {series: 'millrace_feed_lag_seconds{job="millrace", instance="a", origin="1", shard="0", cluster="3", peer="1"}', values: '0+15x20'}
+      - {series: 'millrace_feed_lag_seconds{job="millrace", instance="a", origin="1", shard="0", cluster="4", peer="1"}', values: '0.1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="MillraceSecondaryBehind", cluster="2"}', value: 1}
+          - {labels: '{alertname="MillraceSecondaryBehind", cluster="3"}', value: 1}
+
   - name: a secondary needs no leader, but its mirrors must replicate
     interval: 15s
     input_series:

@@ -5,7 +5,7 @@
 //! `problems.rs` checks the result for problems.
 
 use super::Failure;
-use super::nodes::{Nodes, statuses};
+use super::nodes::{Nodes, in_short, statuses};
 use super::table::{age, aligned, cell};
 use millrace::status_json::{Link, LinkState, Log, MirrorState, Role, Status};
 use std::collections::BTreeSet;
@@ -183,7 +183,7 @@ impl Cluster {
                     let up_ms = status.uptime_s * 1000.0;
                     (cell(&status.version), age(up_ms as u64))
                 }
-                Err(_) => ("-".to_owned(), "no answer".to_owned()),
+                Err(why) => ("-".to_owned(), in_short(why)),
             };
             lines.push(vec![
                 member.id.to_string(),
@@ -222,8 +222,8 @@ impl Cluster {
 
     /// The state of a node's replica of a log, in a word or two.
     fn state(&self, log: LogId, member: &Member) -> String {
-        if member.status.is_err() {
-            return "no answer".to_owned();
+        if let Err(why) = &member.status {
+            return in_short(why);
         }
         let Some(replica) = self.replica(member, log) else {
             return "-".to_owned();

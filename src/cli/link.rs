@@ -2,11 +2,11 @@
 //!
 //! It finds the HTTP port in each given node's status and sends an *order* (an admin request)
 //! there. A pause covers all links between the two nodes, in both directions, until `resume` or a
-//! restart.
+//! restart. The command fails if a node that runs did not carry out the order.
 
 use super::Failure;
 use super::http::{admin_port_of, order};
-use super::nodes::{Nodes, status};
+use super::nodes::{Nodes, is_refusal, status};
 use clap::{Args, Subcommand};
 use millrace::types::whole;
 use std::process::ExitCode;
@@ -55,13 +55,30 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             (format!("/catch-up/{bytes_per_s}"), nodes, 0)
         }
     };
-    nodes.each(|node| {
-        let status = status(node).map_err(Failure::Failed)?;
-        // A node has no link to itself, so skip the peer if several nodes are given.
-        if nodes.addresses.len() > 1 && status.node == peer {
-            return Ok(());
+    let (mut refusals, mut silent, mut is_done) = (Vec::new(), Vec::new(), false);
+    for node in &nodes.addresses {
+        match status(node) {
+            // A node has no link to itself, so skip the peer if several nodes are given.
+            Ok(status) if nodes.addresses.len() > 1 && status.node == peer => {}
+            Ok(status) => match admin_port_of(node, &status).and_then(|it| order(&it, &path)) {
+                Ok(()) => is_done = true,
+                Err(Failure::Failed(why)) => refusals.push(why),
+                Err(bad_input) => return Err(bad_input),
+            },
+            Err(why) if is_refusal(&why) => refusals.push(why),
+            // A node that is down needs no order: none outlasts a restart.
+            Err(why) => silent.push(why),
         }
-        order(&admin_port_of(node, &status)?, &path)
-    })?;
-    Ok(ExitCode::SUCCESS)
+    }
+    if is_done && refusals.is_empty() {
+        silent.iter().for_each(|why| eprintln!("millrace: {why}"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    refusals.extend(silent);
+    if refusals.is_empty() {
+        refusals.push(format!(
+            "every address leads to node {peer}; fix: name another node"
+        ));
+    }
+    Err(Failure::Failed(refusals.join("; ")))
 }

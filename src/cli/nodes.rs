@@ -9,6 +9,7 @@ use super::{Failure, node_address};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::status_json::Status;
+use millrace::wire::code::Code;
 use std::sync::mpsc;
 use std::thread;
 
@@ -98,6 +99,23 @@ pub(super) fn status(address: &str) -> Result<Status, String> {
              node's version"
         )
     })
+}
+
+/// Whether the node answered, and refused this command's request or credentials. `why` is an error
+/// of [`status`]. Such a node runs, so advice to start or replace it would be wrong.
+pub(super) fn is_refusal(why: &str) -> bool {
+    let has_code = |code: &Code| why.contains(&format!("{}: {}", code.name(), code.text()));
+    Code::ALL.iter().any(has_code) || why.contains("certificate") || why.contains("TLS")
+}
+
+/// An error of [`status`] for the cell of a table.
+pub(super) fn in_short(why: &str) -> String {
+    let words = if is_refusal(why) {
+        "refused"
+    } else {
+        "no answer"
+    };
+    words.to_owned()
 }
 
 /// The statuses of several nodes, asked at the same time, in the order of the addresses.

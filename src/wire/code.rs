@@ -5,6 +5,13 @@
 
 use super::capability::Capabilities;
 
+/// The second detail of `NoSource` for a reader that waits at the end of a diverged mirror.
+pub const MIRROR_DIVERGED: u64 = 1;
+/// The same for a mirror whose cluster was removed from the star.
+pub const MIRROR_REMOVED: u64 = 2;
+/// The same for a mirror whose next records are trimmed everywhere.
+pub const MIRROR_GAP: u64 = 3;
+
 /// Whether and where to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
@@ -214,8 +221,9 @@ codes! {
          remove the members.toml that is wrong and restart its node";
     NotPrimary 60 Elsewhere "this cluster is a secondary and takes no appends",
         "append to the primary; `millrace star show` lists its addresses";
-    NoSource 61 Elsewhere "this node cannot feed the mirror",
-        "none: the mirror chooses another source";
+    NoSource 61 Elsewhere "this node has no new records to pass on",
+        "read from the primary, which `millrace star show` lists; a mirror chooses another source \
+         by itself";
     LeaseExpired 62 Later "the primary has not reached another cluster for star.lease_ms",
         "restore the line to a secondary, or remove the secondaries with `millrace star apply`";
     WrongStar 63 Final "the clusters differ in origin, shard count or block limits",
@@ -297,6 +305,18 @@ impl Code {
         [both as u64, (both >> 64) as u64]
     }
 
+    /// The details of a missing right on a shard: the name in 14 bytes, then the shard with its top
+    /// bit set, high byte first. That byte ends the name for clients that know of no shard.
+    pub fn details_of_shard(name: &str, shard: u16) -> [u64; 2] {
+        let [one, two] = Code::details_of_name(name);
+        let mut bytes = two.to_le_bytes();
+        if name.len() > 14 {
+            bytes[5] = b'~';
+        }
+        bytes[6..].copy_from_slice(&(shard | 0x8000).to_be_bytes());
+        [one, u64::from_le_bytes(bytes)]
+    }
+
     /// One line with the code's meaning, name, detail numbers and fix.
     pub fn explain(self, details: [u64; 2]) -> String {
         let names = self.details();
@@ -322,8 +342,17 @@ impl Code {
             _ if (Code::NoRights..=Code::NoMirrorRight).contains(&self) => {
                 let bytes = details.into_iter().flat_map(u64::to_le_bytes);
                 let name = bytes.take_while(u8::is_ascii_graphic).map(char::from);
-                format!(" (name: {})", name.collect::<String>())
+                let name: String = name.collect();
+                match ((details[1] >> 48) as u16).swap_bytes().checked_sub(0x8000) {
+                    Some(shard) => format!(" (name: {name}, shard: {shard})"),
+                    None => format!(" (name: {name})"),
+                }
             }
+            [0, MIRROR_DIVERGED] if self == Code::NoSource => " (its log has diverged)".to_owned(),
+            [0, MIRROR_REMOVED] if self == Code::NoSource => {
+                " (its cluster was removed)".to_owned()
+            }
+            [0, MIRROR_GAP] if self == Code::NoSource => " (its log has a gap)".to_owned(),
             _ => format!(" ({})", numbers.join(", ")),
         };
         let (name, text, fix) = (self.name(), self.text(), self.fix());

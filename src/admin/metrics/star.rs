@@ -6,7 +6,7 @@
 
 use super::{LinkGauge, Page, Sample, of_link, of_log, seconds_of_us};
 use crate::star::{MirrorState, Status};
-use crate::status::{LogStatus, Snapshot};
+use crate::status::{LogStatus, Role, Snapshot};
 use crate::types::{BlockNo, Offset};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
@@ -87,6 +87,7 @@ pub(super) fn star(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         )?;
     }
     mirrors(page, look)?;
+    secondaries(page, look)?;
     feeds(page, look)
 }
 
@@ -110,6 +111,22 @@ fn mirrors(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         help,
         rows.collect(),
     )
+}
+
+/// A secondary that is down or has a gap has no feed, and so no other metric at the primary.
+fn secondaries(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
+    let mut rows = Vec::new();
+    for log in look.shards.iter().filter(|log| log.role == Role::Leader) {
+        let clusters = log.star.topology.iter().flat_map(|it| &it.clusters);
+        for cluster in clusters.filter(|it| !it.removed && it.id.0 != look.status.cluster) {
+            let feeds = log.star.feeds.iter().filter(|(to, _)| *to == cluster.id);
+            let mut labels = of_log(log.log);
+            labels.push(("cluster", cluster.id.to_string()));
+            rows.push((labels, Sample::Whole(feeds.count() as u64)));
+        }
+    }
+    let help = "Nodes of the secondary to which this leader sends blocks";
+    page.gauge("star_feeds", None, help, rows)
 }
 
 fn feeds(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {

@@ -10,7 +10,7 @@ use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::limits::SWITCH_LAG_MS;
 use millrace::star::change::{self, Order, Refusal};
-use millrace::status_json::{MirrorState, Role};
+use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::{OriginId, whole};
 use std::time::Duration;
 
@@ -78,31 +78,43 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     }) {
         return Ok(());
     }
-    let mut causes = vec![format!("{} answer", watch.nodes(to).count())];
-    causes.extend(watch.nodes(to).filter_map(|it| obstacle(it, &ends)));
+    let listed = watch.topology()?.cluster(to).into_iter();
+    let causes = listed.flat_map(|it| &it.nodes).filter_map(|node| {
+        let why = match watch.nodes(to).find(|it| it.node == node.id) {
+            Some(seen) => obstacle(seen, &ends)?,
+            None => watch.at(&node.address).err().unwrap_or_else(|| {
+                let address = &node.address;
+                format!("another node answers at {address}; fix: correct the star's addresses")
+            }),
+        };
+        Some(format!("\n  node {}: {why}", node.id))
+    });
     Err(Failure::Failed(format!(
-        "cluster {to} is not connected, or is too far behind: {needed} of its nodes must be ready \
-         ({}); fix: start all its nodes, watch `millrace star show`, then retry",
-        causes.join(", ")
+        "cluster {to} cannot take over: {} of its nodes are ready, {needed} must be{}",
+        ready(watch),
+        causes.collect::<String>()
     )))
 }
 
-/// Why a node could not vote right after a switch.
+/// Why a node could not vote right after a switch, with the fix.
 fn obstacle(node: &Seen, ends: &[u64]) -> Option<String> {
     (0..).zip(ends).find_map(|(shard, end)| {
         let (log, lag) = (node.shard(shard), end.saturating_sub(node.committed(shard)));
-        let mirror_is = |state| log.is_some_and(|log| log.mirror_is(state));
-        let why = if mirror_is(MirrorState::Diverged) {
-            "has diverged and needs `millrace star rejoin`".to_owned()
-        } else if !node.has_role(shard, Role::Mirror) || !mirror_is(MirrorState::Replicating) {
-            "is not replicating".to_owned()
-        } else if !node.can_vote(shard) {
-            "cannot vote yet".to_owned()
-        } else if lag > 0 {
-            format!("lacks {lag} records")
-        } else {
-            return None;
+        let mirror = log
+            .filter(|it| it.role == Role::Mirror)
+            .and_then(Log::mirror);
+        let why = match (log, mirror) {
+            (Some(log), _) if log.role == Role::Failed => format!("is closed: {}", log.failed),
+            (_, None) => "is not a mirror yet; fix: retry in a few seconds".to_owned(),
+            (_, Some(it)) if it.state != MirrorState::Replicating => {
+                format!("is not replicating: {}", it.cause)
+            }
+            _ if !node.can_vote(shard) => {
+                "cannot vote yet; fix: start all nodes of its cluster, so that it sees them".into()
+            }
+            _ if lag > 0 => format!("lacks {lag} records; fix: retry when it has caught up"),
+            _ => return None,
         };
-        Some(format!("shard {shard} of node {} {why}", node.node))
+        Some(format!("shard {shard} {why}"))
     })
 }
