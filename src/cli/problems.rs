@@ -4,6 +4,7 @@
 //! line.
 
 use super::cluster::{Cluster, LogId, Member, is_behind};
+use super::nodes::is_refusal;
 use super::table::cell;
 use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
 use std::collections::BTreeMap;
@@ -24,6 +25,12 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
     for member in &cluster.members {
         match &member.status {
             Ok(status) => node_problems(&mut found, member, status),
+            Err(why) if is_refusal(why) => {
+                found.add(format!(
+                    "node {} runs, but cannot be asked: {why}",
+                    member.id
+                ));
+            }
             Err(why) if member.is_connected => found.add(format!(
                 "node {} runs and other nodes are connected to it, but it does not answer here: \
                  {why}",
@@ -276,8 +283,10 @@ fn no_leader(cluster: &Cluster, log: LogId) -> Option<String> {
         .members
         .iter()
         .any(|one| is_silent(one) && one.is_connected);
+    let refuses = |member: &Member| member.status.as_ref().is_err_and(|why| is_refusal(why));
     // In a mesh each node leads its own logs, and an unreachable node is already reported.
     if has_silent_leader
+        || cluster.members.iter().any(refuses)
         || !cluster.is_set
         || has_role(Role::Opening)
         || has_role(Role::Failed) && replicas.len() == 1

@@ -138,9 +138,12 @@ impl Pass {
 impl Denial {
     /// The code and the details of its `Error` frame.
     pub fn on_wire(&self) -> (Code, [u64; 2]) {
-        match &self.name[..] {
-            UNKNOWN => (self.code, self.details),
-            name => (self.code, Code::details_of_name(name)),
+        match (&self.name[..], self.need) {
+            (UNKNOWN, _) => (self.code, self.details),
+            (name, Need::Append(Some(shard)) | Need::Read(Some(shard))) => {
+                (self.code, Code::details_of_shard(name, shard))
+            }
+            (name, _) => (self.code, Code::details_of_name(name)),
         }
     }
 

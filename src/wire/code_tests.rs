@@ -89,3 +89,11 @@ fn a_missing_right_names_the_caller() {
     assert!(shown("billing-producers").contains("(name: billing-produce~)"));
     assert!(shown("a\x1b[2J").contains("(name: a)"));
 }
+
+#[test]
+fn a_missing_right_names_the_shard() {
+    let shown = |name, shard| Code::NoAppendRight.explain(Code::details_of_shard(name, shard));
+    assert!(shown("sensor", 0).contains("(name: sensor, shard: 0)"));
+    assert!(shown("billing-worker", 65).contains("(name: billing-worker, shard: 65)"));
+    assert!(shown("billing-producer", 1023).contains("(name: billing-produ~, shard: 1023)"));
+}

@@ -192,6 +192,29 @@ fn the_page_shows_a_node_that_is_killed_and_back() {
     fits_and_can_be_read(&browser);
 }
 
+#[test]
+fn the_primarys_page_and_metrics_show_a_secondary_that_is_down() {
+    let [primary, mut secondary] = crate::support::star::star(1);
+    let browser = Browser::start();
+    browser.open(&format!("http://{}/", secondary.admin(1)));
+    browser.wait_for(&format!("node 1: {}", primary.address(1)));
+    browser.open(&format!("http://{}/", primary.admin(1)));
+    browser.wait_for(&format!("node 1: {}", secondary.address(1)));
+    browser.wait_for("✓ Node 1 is well");
+    let has_feeds = |count: &str| {
+        let page = get(&primary, 1, "/metrics").1;
+        let mut lines = page.lines();
+        lines.any(|line| line.starts_with("millrace_star_feeds{") && line.ends_with(count))
+    };
+    assert!(has_feeds(" 1"));
+    secondary.kill_all();
+    browser.wait_for("luster 2 does not mirror 1 log of this node");
+    browser.wait_for("others need a look");
+    assert!(has_feeds(" 0"));
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+    fits_and_can_be_read(&browser);
+}
+
 /// Nothing sticks out at the width of a phone, and every control and table has a name.
 fn fits_and_can_be_read(browser: &Browser) {
     for (width, scheme) in [(390, "dark"), (1280, "light")] {

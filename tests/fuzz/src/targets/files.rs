@@ -63,6 +63,9 @@ fn headers(bytes: &[u8]) {
         checkpoint::write(&mut again, &facts);
         assert_eq!(again, bytes[..CHECKPOINT_COPY], "{facts:?}");
     }
+    if let sealed::Contents::Checked(text) = sealed::read(bytes, "format = ") {
+        assert_eq!(sealed::write(text).as_bytes(), bytes);
+    }
     if let Some(base) = std::str::from_utf8(bytes).ok().and_then(segment::base_of) {
         assert_eq!(segment::file_name(base).as_bytes(), bytes);
     }
