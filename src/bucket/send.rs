@@ -9,7 +9,7 @@ use super::follow::News;
 use super::index::Row;
 use super::records::{At, Labels, Records};
 use super::store::{Store, Task, Trouble, lock};
-use super::target::{Heard, Target};
+use super::target::{Heard, Target, Unready, fix_of_proxy};
 use crate::faults::{self, Fault};
 use crate::forward::http::{Answer, Attempt, Batch, Head, query, read_lengths};
 use crate::forward::ring::Operation;
@@ -49,13 +49,15 @@ struct Sending<'a> {
     task: &'a Task,
     sender: Sender,
     records: Records,
-    target: Result<Target, String>,
+    target: Result<Target, Unready>,
     news: &'a SyncSender<News>,
     /// Shards that the indexer has caught up on. References queued for them from now on are new.
     shards: BTreeSet<u16>,
     /// Losses since the last line about them.
     unlogged: u64,
     logged: Option<Instant>,
+    /// The cause in the last line about the link.
+    logged_cause: String,
     since: Instant,
 }
 
@@ -79,6 +81,7 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
         shards: BTreeSet::new(),
         unlogged: 0,
         logged: None,
+        logged_cause: String::new(),
         since: Instant::now(),
     };
     loop {
@@ -162,19 +165,23 @@ impl Sending<'_> {
         }
     }
 
-    /// Publishes the state of the link.
-    fn tell(&self) {
+    /// Publishes the state of the link, and logs each new status or cause.
+    fn tell(&mut self) {
         let mut status = self.sender.status().clone();
-        if let Err(why) = &self.target
+        status.fix = fix_of_proxy(&status.cause).unwrap_or(status.fix);
+        if let Err(unready) = &self.target
             && status.word != LinkStatus::Paused
         {
             status.word = LinkStatus::Disconnected;
-            status.cause.clone_from(why);
-            status.fix = "create the file, or correct its path in the configuration";
+            status.cause.clone_from(&unready.why);
+            status.fix = unready.fix;
         }
         let mut told = lock(&self.task.told);
         if told.status != status.word {
             told.since = Instant::now();
+        }
+        if told.status != status.word || self.logged_cause != status.cause {
+            self.logged_cause.clone_from(&status.cause);
             let (task, cause, fix) = (&self.task.config.name, &status.cause, status.fix);
             match status.word {
                 LinkStatus::Disconnected => {
@@ -183,7 +190,10 @@ impl Sending<'_> {
                 LinkStatus::WaitingForCredit => {
                     tracing::warn!(id = "ForwardWaits", %task, "{cause}; fix: {fix}");
                 }
-                word => tracing::info!(id = "ForwardStatus", %task, "{}", word.name()),
+                word if cause.is_empty() => {
+                    tracing::info!(id = "ForwardStatus", %task, "{}", word.name());
+                }
+                word => tracing::info!(id = "ForwardStatus", %task, "{}; {cause}", word.name()),
             }
         }
         told.status = status.word;
@@ -261,7 +271,7 @@ impl Sending<'_> {
             self.target = Target::new(&self.task.config);
         }
         let reply = match (&self.target, request.kind) {
-            (Err(why), _) => Reply::Nothing(why.clone()),
+            (Err(unready), _) => Reply::Nothing(unready.why.clone()),
             (Ok(target), Kind::CreateBucket) => {
                 let json = vec![("content-type".to_owned(), "application/json".to_owned())];
                 let time = self.time_out(0);
@@ -285,11 +295,46 @@ impl Sending<'_> {
         Duration::from_micros(self.sender.time_out(bytes))
     }
 
-    /// The entry's path at the target, relative to the bucket.
-    fn path(&self, request: &Request) -> String {
+    /// The entry's name at the target.
+    fn entry(&self, request: &Request) -> String {
         let prefix = &self.task.config.prefix;
         let slash = if prefix.is_empty() { "" } else { "/" };
-        format!("/{prefix}{slash}{}", request.target_entry())
+        format!("{prefix}{slash}{}", request.target_entry())
+    }
+
+    /// A request without records for the entry at the target.
+    fn batch(&self, request: &Request, attempt: Attempt) -> Batch {
+        Batch::to(&self.entry(request), attempt, self.decodes())
+    }
+
+    fn decodes(&self) -> bool {
+        self.target.as_ref().is_ok_and(Target::decodes)
+    }
+
+    /// Starts a query for the records from one time to another. Returns the path of its pages.
+    fn query(&self, target: &Target, request: &Request, times: [u64; 2]) -> Result<String, Reply> {
+        let entry = self.entry(request);
+        let json = vec![("content-type".to_owned(), "application/json".to_owned())];
+        let (path, body) = (format!("/{entry}/q"), query(times[0], times[1]));
+        let asked = match target.ask("POST", &path, &json, body.into(), self.time_out(0)) {
+            Ok(heard) if heard.status == 200 => heard,
+            other => return Err(answer(other, None)),
+        };
+        let id: Option<serde_json::Value> = serde_json::from_slice(&asked.body).ok();
+        match id.and_then(|answer| answer["id"].as_u64()) {
+            Some(id) => Ok(format!("/{entry}/batch?q={id}")),
+            None => Err(Reply::Nothing("the answer to a query has no id".to_owned())),
+        }
+    }
+
+    /// The times and lengths on a query's next page, and whether it is the last one.
+    fn page(&self, target: &Target, pages: &str) -> Result<(Vec<(u64, u64)>, bool), String> {
+        let page = target.ask("HEAD", pages, &[], Vec::new(), self.time_out(0))?;
+        match page.status {
+            204 => Ok((Vec::new(), true)),
+            200 => read_lengths(page.headers()).map_err(|error| error.to_string()),
+            status => Err(format!("a page of a query ended with {status}")),
+        }
     }
 
     /// Asks which records the target has.
@@ -297,59 +342,36 @@ impl Sending<'_> {
         let (Some(first), Some(last)) = (request.times.first(), request.times.last()) else {
             return Err(Reply::Unsent);
         };
-        let (path, time) = (self.path(request), self.time_out(0));
-        let json = vec![("content-type".to_owned(), "application/json".to_owned())];
-        let body = query(*first, *last).into_bytes();
-        let asked = match target.ask("POST", &format!("{path}/q"), &json, body, time) {
-            Ok(heard) if heard.status == 200 => heard,
-            other => return Err(answer(other, None)),
-        };
-        let id: Option<serde_json::Value> = serde_json::from_slice(&asked.body).ok();
-        let Some(id) = id.and_then(|answer| answer["id"].as_u64()) else {
-            return Err(Reply::Nothing("the answer to a query has no id".to_owned()));
-        };
-        let mut listing = Listing {
-            found: Vec::new(),
-            through: *first,
-        };
+        let pages = self.query(target, request, [*first, *last])?;
+        let (mut found, mut through) = (Vec::new(), None);
         for _ in 0..PAGES_MOST {
-            let page = format!("{path}/batch?q={id}");
-            let page = target.ask("HEAD", &page, &[], Vec::new(), time);
-            let page = page.map_err(Reply::Nothing)?;
-            let is_last = match page.status {
-                204 => true,
-                200 => {
-                    let lengths = read_lengths(page.headers());
-                    let (records, is_last) =
-                        lengths.map_err(|error| Reply::Nothing(error.to_string()))?;
-                    let last = records.last().map_or(0, |(time, _)| *time);
-                    listing.through = listing.through.max(last);
-                    let records = records.into_iter();
-                    let wanted = records.filter(|(time, _)| request.times.contains(time));
-                    listing.found.extend(wanted);
-                    is_last
-                }
-                status => {
-                    let why = format!("a page of a query ended with {status}");
-                    return Err(Reply::Nothing(why));
-                }
+            let (records, is_last) = match self.page(target, &pages) {
+                Ok(page) => page,
+                // On a slow line, the query may expire while a page travels.
+                Err(_) if through.is_some() => break,
+                Err(why) => return Err(Reply::Nothing(why)),
             };
+            through = through.max(records.last().map(|(time, _)| *time));
+            let records = records.into_iter();
+            found.extend(records.filter(|(time, _)| request.times.contains(time)));
             if is_last {
-                listing.through = *last;
+                through = Some(*last);
                 break;
             }
         }
-        Ok(listing)
+        let through = through.unwrap_or(*first);
+        Ok(Listing { found, through })
     }
 
     /// Compares what the target has with the records here, value by value.
     fn compare(&mut self, request: &Request, listing: &Listing) -> Result<Reply, Trouble> {
         let (mut times, mut others) = (Vec::new(), Vec::new());
+        let (mut through, mut encoded) = (listing.through, 0);
         let found = listing.found.iter().map(|(time, _)| *time);
         let rows = self.rows(&request.entry, &found.collect::<Vec<_>>())?;
         for ((time, rows), (_, length)) in rows.into_iter().zip(&listing.found) {
-            let own = match self.read(&request.entry, Attempt::Write, &rows) {
-                Ok(Some((_, own))) => own,
+            let (labels, own) = match self.read(&request.entry, Attempt::Write, &rows) {
+                Ok(Some(record)) => record,
                 // Retention trimmed the local record, so accept the target's copy.
                 Ok(None) => {
                     times.push(time);
@@ -363,42 +385,77 @@ impl Sending<'_> {
             let is_same = own.len() as u64 == *length
                 && match self.fetch(request, time, *length) {
                     Ok(value) => value == Some(own),
-                    Err(why) => return Ok(Reply::Nothing(why)),
+                    Err(reply) if times.is_empty() && others.is_empty() => return Ok(reply),
+                    // Keep what is known: a line that often breaks may never carry all values.
+                    Err(_) => {
+                        through = time.saturating_sub(1);
+                        break;
+                    }
                 };
             if is_same {
                 times.push(time);
+                let mut batch = self.batch(request, Attempt::Write);
+                if batch.add(time, *length, pairs(&labels), 0).is_ok() {
+                    encoded += batch.heads()[0].encoded();
+                }
             } else {
                 others.push(time);
             }
         }
+        self.count_encoded(&request.entry, encoded);
         Ok(Reply::Listed {
             times,
             others,
-            through: listing.through,
+            through,
         })
     }
 
     /// Fetches a value from the target. Returns None if the target cannot read it: `GET` returns
-    /// 404 or 500, or two attempts fail. An attempt fails if the body has the wrong length, or if
-    /// the target responds to `HEAD` but not to `GET`.
-    fn fetch(&self, request: &Request, time: u64, length: u64) -> Result<Option<Vec<u8>>, String> {
-        let target = self.target.as_ref().map_err(String::clone)?;
-        let path = format!("{}?ts={time}", self.path(request));
-        let ask = |method| target.ask(method, &path, &[], Vec::new(), self.time_out(length));
+    /// 204, 404 or 500, or two attempts fail. An attempt fails if the body has the wrong length, or
+    /// if the target responds to `HEAD` but not to `GET`.
+    ///
+    /// It uses a query, because some entries have no address for single records, and the answer
+    /// there has a header for each label.
+    fn fetch(&self, request: &Request, time: u64, length: u64) -> Result<Option<Vec<u8>>, Reply> {
+        let Ok(target) = &self.target else {
+            return Err(Reply::Unsent);
+        };
         for _ in 0..2 {
-            let Ok(heard) = ask("GET") else {
-                ask("HEAD")?;
+            let pages = self.query(target, request, [time, time])?;
+            let Ok(heard) = target.ask("GET", &pages, &[], Vec::new(), self.time_out(length))
+            else {
+                let pages = self.query(target, request, [time, time])?;
+                self.page(target, &pages).map_err(Reply::Nothing)?;
                 continue;
             };
             match heard.status {
                 200 if heard.body.len() as u64 == length => return Ok(Some(heard.body)),
                 200 => {}
                 // The target lists the record but does not return its value.
-                404 | 500 => return Ok(None),
-                status => return Err(format!("a record was not read: {status}")),
+                204 | 404 | 500 => return Ok(None),
+                status => return Err(Reply::Nothing(format!("a record was not read: {status}"))),
             }
         }
         Ok(None)
+    }
+
+    /// Counts percent-encoded labels that have arrived, unless the target has decoded them.
+    fn count_encoded(&self, entry: &str, labels: u64) {
+        if labels == 0 || self.decodes() {
+            return;
+        }
+        let mut is_first = false;
+        self.rings().count(entry, |tally| {
+            is_first = tally.encoded == 0;
+            tally.encoded += labels;
+        });
+        if is_first {
+            let task = &self.task.config.name;
+            tracing::warn!(id = "ForwardEncoded", %task, %entry,
+                "the target cannot hold some labels of this entry, so they arrive percent-encoded; \
+                 fix: use the characters that docs/forward.md lists, or upgrade the target if it \
+                 is a millrace");
+        }
     }
 
     /// Writes records, or updates labels.
@@ -407,8 +464,8 @@ impl Sending<'_> {
             Kind::Update => (Attempt::Update, "PATCH"),
             _ => (Attempt::Write, "POST"),
         };
-        let mut batch = Batch::new(attempt);
-        let (mut body, mut taken, mut lost, mut encoded) = (Vec::new(), 0, Vec::new(), 0);
+        let mut batch = self.batch(request, attempt);
+        let (mut body, mut taken, mut lost) = (Vec::new(), 0, Vec::new());
         for (time, rows) in self.rows(&request.entry, &request.times)? {
             let read = match self.read(&request.entry, attempt, &rows) {
                 Err(error @ (Trouble::Node(_) | Trouble::Later)) if taken == 0 => {
@@ -418,16 +475,12 @@ impl Sending<'_> {
                 Err(Trouble::Node(_) | Trouble::Later) => break,
                 read => read?,
             };
-            let head = read.as_ref().map(|(labels, value)| {
-                let labels = labels.iter().map(|(name, value)| (&name[..], &value[..]));
-                Head::new(time, value.len() as u64, labels)
+            let is_added = read.as_ref().map(|(labels, value)| {
+                batch.add(time, value.len() as u64, pairs(labels), request.bytes_most)
             });
-            let (cause, why) = match head {
-                Some(Ok((head, changed))) => {
-                    if !batch.push(head, request.bytes_most) {
-                        break;
-                    }
-                    encoded += changed;
+            let (cause, why) = match is_added {
+                Some(Ok(false)) => break,
+                Some(Ok(true)) => {
                     body.extend(read.into_iter().flat_map(|(_, value)| value));
                     taken += 1;
                     continue;
@@ -444,19 +497,23 @@ impl Sending<'_> {
         let bytes = batch.bytes();
         let reply = match &self.target {
             _ if batch.is_empty() => Reply::Unsent,
-            Err(why) => Reply::Nothing(why.clone()),
+            Err(unready) => Reply::Nothing(unready.why.clone()),
             Ok(target) => {
-                let path = self.path(request) + &batch.address_end();
-                let time = self.time_out(bytes);
+                let path = format!("/{}{}", self.entry(request), batch.address_end());
+                let time = self.time_out(bytes + batch.header_bytes() as u64);
                 let heard = target.ask(operation, &path, &batch.headers(), body, time);
                 answer(heard, batch.single())
             }
         };
-        if matches!(&reply, Reply::Answer(answer) if answer.status == 200) {
-            self.rings().count(&request.entry, |tally| {
-                tally.encoded += encoded;
-                tally.bytes += bytes;
-            });
+        if let Reply::Answer(answer) = &reply
+            && (200..300).contains(&answer.status)
+        {
+            let heads = batch.heads().iter();
+            let stored = heads.filter(|head| !answer.errors.contains_key(&head.time));
+            let bytes: u64 = stored.clone().map(|head| head.length).sum();
+            self.rings()
+                .count(&request.entry, |tally| tally.bytes += bytes);
+            self.count_encoded(&request.entry, stored.map(Head::encoded).sum());
         }
         Ok(Report {
             reply,
@@ -511,6 +568,10 @@ impl Sending<'_> {
             }
         }
     }
+}
+
+fn pairs(labels: &Labels) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
+    labels.iter().map(|(name, value)| (&name[..], &value[..]))
 }
 
 fn unread(why: String) -> Report {

@@ -8,12 +8,15 @@
 //! PATCH .../ENTRY/batch     x-reduct-time-TIME: 0,,changed=value,removed=
 //! HEAD  .../ENTRY/batch?q=  x-reduct-time-TIME: as in POST; x-reduct-last: true or false
 //! answer to a batch         x-reduct-error-TIME: 409,message
+//! any write or update       x-millrace-encoded: TIME=MARKS,TIME=MARKS
+//! any answer of a millrace  x-millrace-encoded: decoded
 //! ```
 //!
 //! A body holds the values in ascending order of time. One invalid label fails a whole batch and
-//! can even stop a ReductStore server. So every record's headers go through [`Head::new`], which
-//! percent-encodes characters that a header cannot carry. Header names are lower case, as HTTP
-//! libraries return them. `verdict.rs` interprets the responses.
+//! can even stop a ReductStore server. So [`Head::new`] percent-encodes each name or value that the
+//! request cannot carry, and no other. The *marks* say which ones: a millrace decodes them, and any
+//! other target ignores the marks. Header names are lower case, as HTTP libraries return them.
+//! `verdict.rs` interprets the responses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +27,12 @@ pub const RECORDS_MOST: usize = 80;
 pub const BYTES_MOST: u64 = 8_000_000;
 /// Bytes of headers that one request may have, unless a single record has more.
 pub const HEADERS_MOST: usize = 64 * 1024;
+/// Bytes of headers that a single record may have. ReductStore and millrace take 408 KiB a request.
+pub const HEAD_MOST: usize = 384 * 1024;
+/// Limits on a record's labels. Beyond them a ReductStore stores the record, and stops when it is
+/// read: its HTTP library takes header names of 64 KiB, and 24,576 headers.
+const NAME_MOST: usize = 65_000;
+const LABELS_MOST: usize = 16_384;
 /// Exclusive upper limit for record times, in microseconds: the start of the year 10000. Later
 /// times stop a ReductStore server.
 pub const TIME_END: u64 = 253_402_300_800_000_000;
@@ -35,6 +44,19 @@ pub const DEFAULT_TYPE: &str = "application/octet-stream";
 const TIME: &str = "x-reduct-time-";
 const LABEL: &str = "x-reduct-label-";
 const ERROR: &str = "x-reduct-error-";
+/// The header with the marks of a request's records. A target that decodes them has it in every
+/// answer.
+pub const ENCODED: &str = "x-millrace-encoded";
+
+// Marks are digits: one for the content type, then one for each label, in the order of the names
+// as sent. `PLAIN` fits both.
+const PLAIN: u8 = 0;
+const NAME_ENCODED: u8 = 1;
+const VALUE_ENCODED: u8 = 2;
+const TYPE_ENCODED: u8 = 1;
+/// The record names the default content type itself. Only here the target loses nothing.
+const TYPE_DEFAULT: u8 = 2;
+const TYPE_EMPTY: u8 = 3;
 
 /// Name and value.
 pub type Header = (String, String);
@@ -68,33 +90,149 @@ pub struct Head {
     pub labels: BTreeMap<String, String>,
     /// Why the record cannot be taken.
     pub fault: Option<Malformed>,
+    /// What is encoded; empty if nothing is.
+    marks: Vec<u8>,
+}
+
+/// The kind of request that carries a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Carrier {
+    /// Each label has a header of its own.
+    Single,
+    /// All labels share a header, where a quote can end a value.
+    Batch,
 }
 
 impl Head {
-    /// The head of a record from the log, and how many of its labels had to be percent-encoded. The
-    /// last of several labels with one name wins.
+    /// The head of a record from the log, for a target. The last of several labels with one name
+    /// wins. Fails if no request can carry the record.
     pub fn new<'a>(
         time: u64,
         length: u64,
         labels: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
-    ) -> Result<(Head, u64), Malformed> {
+        attempt: Attempt,
+        carrier: Carrier,
+    ) -> Result<Head, Malformed> {
         let mut head = Head::empty(check_time(time)?, length);
-        let mut encoded = 0;
-        for (name, value) in labels {
-            if name == CONTENT_TYPE.as_bytes() {
-                head.content_type = encode(value, |byte| byte != b',');
-                continue;
+        let mut labels: BTreeMap<&[u8], &[u8]> = labels.into_iter().collect();
+        let content_type = labels.remove(CONTENT_TYPE.as_bytes());
+        let type_mark = content_type.map_or(PLAIN, |text| head.set_type(text, attempt));
+        // Plain names go first, so that an encoded name never takes the place of one.
+        let (plain, others): (Vec<_>, Vec<_>) =
+            labels.into_iter().partition(|(name, _)| is_token(name));
+        let mut marks = BTreeMap::new();
+        for (name, value) in plain.into_iter().chain(others) {
+            let is_plain = is_token(name);
+            let mut mark = if is_plain { PLAIN } else { NAME_ENCODED };
+            let mut name = encode_name(name, |byte| is_plain && byte == b'%');
+            while marks.contains_key(&name) {
+                name.push('%');
             }
-            let header_name = encode_name(name, |_| false);
-            let header_value = encode(value, |byte| !matches!(byte, b'"' | b'%'));
-            let same = header_name.as_bytes() == name && header_value.as_bytes() == value;
-            encoded += u64::from(!same);
-            head.labels.insert(header_name, header_value);
+            let mut text = encode(value, |_| true);
+            let is_cut = text.starts_with('"') || (text.contains('"') && text.contains(','));
+            if text.as_bytes() != value || (is_cut && carrier == Carrier::Batch) {
+                text = encode(value, |byte| !matches!(byte, b'"' | b'%'));
+                mark |= VALUE_ENCODED;
+            }
+            marks.insert(name.clone(), mark);
+            head.labels.insert(name, text);
         }
-        Ok((head, encoded))
+        if type_mark != PLAIN || marks.values().any(|mark| *mark != PLAIN) {
+            head.marks = std::iter::once(type_mark)
+                .chain(marks.into_values())
+                .collect();
+        }
+        head.check_size()
     }
 
-    /// The head of a log record, for clients that read from this node. Unlike [`Head::new`], it
+    /// Sets the content type from its label, and returns its mark.
+    fn set_type(&mut self, label: &[u8], attempt: Attempt) -> u8 {
+        self.content_type = encode(label, |byte| byte != b',');
+        if label.is_empty() {
+            TYPE_EMPTY
+        } else if self.content_type.as_bytes() != label || attempt == Attempt::Update {
+            // Without a mark, a target ignores the content type of an update.
+            self.content_type = encode(label, |byte| !matches!(byte, b',' | b'%'));
+            TYPE_ENCODED
+        } else if self.content_type == DEFAULT_TYPE {
+            TYPE_DEFAULT
+        } else {
+            PLAIN
+        }
+    }
+
+    fn check_size(self) -> Result<Head, Malformed> {
+        let (count, bytes) = (self.labels.len(), self.header_bytes());
+        let name = self.labels.keys().map(String::len).max().unwrap_or(0);
+        if count > LABELS_MOST || bytes > HEAD_MOST || name > NAME_MOST {
+            return malformed(format!(
+                "record {} has {count} labels of {bytes} bytes as HTTP headers; a request carries \
+                 at most {LABELS_MOST} labels, {HEAD_MOST} bytes, and names of {NAME_MOST} bytes; \
+                 fix: put such data into the value",
+                self.time
+            ));
+        }
+        Ok(self)
+    }
+
+    /// Bytes that the record adds to the headers of a batch.
+    fn header_bytes(&self) -> usize {
+        let (name, value) = self.to_batch();
+        name.len() + value.len() + 4 + self.to_marks().map_or(0, |marks| marks.len() + 1)
+    }
+
+    /// How many labels arrive changed at a target that does not decode them.
+    pub fn encoded(&self) -> u64 {
+        let Some((of_type, of_labels)) = self.marks.split_first() else {
+            return 0;
+        };
+        let labels = of_labels.iter().filter(|mark| **mark != PLAIN).count();
+        labels as u64 + u64::from(!matches!(*of_type, PLAIN | TYPE_DEFAULT))
+    }
+
+    fn to_marks(&self) -> Option<String> {
+        let digits = self.marks.iter().map(|mark| char::from(b'0' + mark));
+        let digits: String = digits.collect();
+        (!digits.is_empty()).then(|| format!("{}={digits}", self.time))
+    }
+
+    fn set_marks(&mut self, digits: &str) -> Result<(), Malformed> {
+        let is_mark = |digit: u8| matches!(digit, b'0'..=b'3');
+        if digits.len() != self.labels.len() + 1 || !digits.bytes().all(is_mark) {
+            let time = self.time;
+            return malformed(format!(
+                "{ENCODED} does not fit the labels of record {time}"
+            ));
+        }
+        self.marks = digits.bytes().map(|digit| digit - b'0').collect();
+        Ok(())
+    }
+
+    /// The labels for the log, the content type among them, as they were before [`Head::new`].
+    pub fn into_labels(self, attempt: Attempt) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut marks = self.marks.into_iter();
+        let content_type = match marks.next().unwrap_or(PLAIN) {
+            TYPE_ENCODED => Some(decode(&self.content_type)),
+            TYPE_DEFAULT => Some(DEFAULT_TYPE.into()),
+            TYPE_EMPTY => Some(Vec::new()),
+            // Clients name a content type in every request.
+            _ if attempt == Attempt::Update => None,
+            _ if matches!(&self.content_type[..], "" | DEFAULT_TYPE) => None,
+            _ => Some(self.content_type.into_bytes()),
+        };
+        let labels = self.labels.into_iter().map(|(name, value)| {
+            let mark = marks.next().unwrap_or(PLAIN);
+            let bytes = |text: String, flag: u8| match mark & flag {
+                PLAIN => text.into_bytes(),
+                _ => decode(&text),
+            };
+            (bytes(name, NAME_ENCODED), bytes(value, VALUE_ENCODED))
+        });
+        let content_type = content_type.map(|text| (CONTENT_TYPE.into(), text));
+        labels.chain(content_type).collect()
+    }
+
+    /// The head of a log record, for clients that read from this node. It has no marks and
     /// does not encode `%` and quotes, so labels written over HTTP are returned unchanged.
     pub fn to_read<'a>(
         time: u64,
@@ -121,6 +259,7 @@ impl Head {
             content_type: String::new(),
             labels: BTreeMap::new(),
             fault: None,
+            marks: Vec::new(),
         }
     }
 
@@ -181,15 +320,20 @@ impl Head {
         headers: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Head, Malformed> {
         let mut head = Head::empty(check_time(time)?, 0);
-        let mut length = None;
+        let (mut length, mut marks) = (None, "");
         for (name, value) in headers {
             if name == "content-length" {
                 length = Some(number(value)?);
             } else if name == CONTENT_TYPE {
                 head.content_type = value.trim().to_owned();
+            } else if name == ENCODED {
+                marks = value;
             } else if let Some(name) = name.strip_prefix(LABEL) {
                 head.add(name, value.trim())?;
             }
+        }
+        if let Some(digits) = read_marks(marks)?.get(&time) {
+            head.set_marks(digits)?;
         }
         head.length = length.ok_or_else(|| Malformed("no content-length".to_owned()))?;
         Ok(head)
@@ -237,12 +381,12 @@ fn take_value(text: &str) -> (&str, &str) {
     (text.trim(), "")
 }
 
-/// Percent-encodes bytes that are not visible ASCII or that `wanted` rejects. Encodes spaces only
-/// at the ends, where servers strip them.
+/// Percent-encodes bytes that are not visible ASCII or that `wanted` rejects. Encodes spaces and
+/// tabs only at the ends, where servers strip them.
 fn encode(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for (at, byte) in bytes.iter().copied().enumerate() {
-        let inner_blank = byte == b' ' && at > 0 && at + 1 < bytes.len();
+        let inner_blank = matches!(byte, b' ' | b'\t') && at > 0 && at + 1 < bytes.len();
         if wanted(byte) && (byte.is_ascii_graphic() || inner_blank) {
             text.push(char::from(byte));
         } else {
@@ -252,14 +396,51 @@ fn encode(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> String {
     text
 }
 
+/// Reverses [`encode`] and [`encode_name`]. A `%` without two hexadecimal digits is dropped.
+fn decode(text: &str) -> Vec<u8> {
+    let mut pieces = text.as_bytes().split(|byte| *byte == b'%');
+    let mut bytes = pieces.next().unwrap_or_default().to_vec();
+    for piece in pieces {
+        let digit = |at: usize| char::from(*piece.get(at)?).to_digit(16);
+        if let (Some(high), Some(low)) = (digit(0), digit(1)) {
+            bytes.push((high * 16 + low) as u8);
+            bytes.extend(&piece[2..]);
+        } else {
+            bytes.extend(piece);
+        }
+    }
+    bytes
+}
+
+fn is_of_token(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+}
+
+/// Whether a header name can hold this label name.
+fn is_token(name: &[u8]) -> bool {
+    !name.is_empty() && name.iter().copied().all(is_of_token)
+}
+
 /// Percent-encodes bytes that a header name cannot contain. Also encodes `%` unless `wanted`
-/// accepts it, so that names never collide. A lone `%` encodes the empty name.
+/// accepts it. A lone `%` encodes the empty name.
 fn encode_name(name: &[u8], wanted: impl Fn(u8) -> bool) -> String {
-    let token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte);
     match name {
         b"" => "%".to_owned(),
-        name => encode(name, |byte| token(byte) || wanted(byte)),
+        name => encode(name, |byte| {
+            (is_of_token(byte) && byte != b'%') || wanted(byte)
+        }),
     }
+}
+
+/// The marks of a request's records, by time.
+fn read_marks(text: &str) -> Result<BTreeMap<u64, &str>, Malformed> {
+    let records = text.split_terminator(',').map(|record| {
+        let Some((time, digits)) = record.trim().split_once('=') else {
+            return malformed(format!("{ENCODED} must be a list of TIME=DIGITS"));
+        };
+        Ok((number(time)?, digits))
+    });
+    records.collect()
 }
 
 /// A text that a header can carry: what is not visible ASCII is percent-encoded.
@@ -285,8 +466,11 @@ fn number(text: &str) -> Result<u64, Malformed> {
 pub fn read_batch<'a>(
     headers: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Vec<Head>, Malformed> {
-    let mut heads = BTreeMap::new();
+    let (mut heads, mut marks) = (BTreeMap::new(), "");
     for (name, value) in headers {
+        if name == ENCODED {
+            marks = value;
+        }
         let Some(time) = name.strip_prefix(TIME) else {
             continue;
         };
@@ -303,6 +487,11 @@ pub fn read_batch<'a>(
         };
         if heads.insert(time, head).is_some() {
             return malformed(format!("record {time} is there twice"));
+        }
+    }
+    for (time, digits) in read_marks(marks)? {
+        if let Some(head) = heads.get_mut(&time).filter(|head| head.fault.is_none()) {
+            head.fault = head.set_marks(digits).err();
         }
     }
     Ok(heads.into_values().collect())
@@ -368,6 +557,12 @@ pub struct Batch {
     heads: Vec<Head>,
     bytes: u64,
     header_bytes: usize,
+    /// The entry has an address for single records.
+    has_single: bool,
+    /// The target decodes what is encoded.
+    decodes: bool,
+    /// The record needs the request for single records, so no other may join it.
+    is_alone: bool,
 }
 
 impl Batch {
@@ -378,21 +573,58 @@ impl Batch {
             heads: Vec::new(),
             bytes: 0,
             header_bytes: 0,
+            has_single: true,
+            decodes: false,
+            is_alone: false,
         }
+    }
+
+    /// A request to this entry of a target. `decodes`: the target's last answer had [`ENCODED`].
+    pub fn to(entry: &str, attempt: Attempt, decodes: bool) -> Batch {
+        // A target takes the end of these names for a route, and would run a value as a query.
+        let is_route = entry.ends_with("/q") || entry.ends_with("/batch") || entry == "rename";
+        Batch {
+            has_single: !is_route,
+            decodes,
+            ..Batch::new(attempt)
+        }
+    }
+
+    /// Adds a record from the log, as [`Batch::push`] does. It goes alone if the target then gets
+    /// more of its labels unchanged.
+    pub fn add<'a>(
+        &mut self,
+        time: u64,
+        length: u64,
+        labels: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+        bytes_most: u64,
+    ) -> Result<bool, Malformed> {
+        let attempt = self.attempt;
+        let head = |carrier| Head::new(time, length, labels.clone(), attempt, carrier);
+        let shared = head(Carrier::Batch)?;
+        if shared.encoded() > 0 && self.has_single && !self.decodes && shared.fits_single() {
+            let alone = head(Carrier::Single)?;
+            if alone.encoded() < shared.encoded() {
+                let is_added = self.is_empty() && self.push(alone, bytes_most);
+                self.is_alone |= is_added;
+                return Ok(is_added);
+            }
+        }
+        Ok(self.push(shared, bytes_most))
     }
 
     /// Adds a record unless it makes the request larger than allowed; the first always fits. Add
     /// records in ascending order of time, and their values to the body in the same order.
     pub fn push(&mut self, head: Head, bytes_most: u64) -> bool {
-        let (name, value) = head.to_batch();
         let bytes = self.bytes.saturating_add(head.length);
-        let header_bytes = self.header_bytes + name.len() + value.len() + 4;
+        let header_bytes = self.header_bytes + head.header_bytes();
         let last = self.heads.last();
         assert!(
             last.is_none_or(|last| last.time < head.time),
             "not in order"
         );
-        let fits = self.heads.len() < RECORDS_MOST
+        let fits = !self.is_alone
+            && self.heads.len() < RECORDS_MOST
             && bytes <= bytes_most.min(BYTES_MOST)
             && header_bytes <= HEADERS_MOST;
         if !fits && !self.heads.is_empty() {
@@ -408,6 +640,11 @@ impl Batch {
         self.bytes
     }
 
+    /// Bytes of the records' headers.
+    pub fn header_bytes(&self) -> usize {
+        self.header_bytes
+    }
+
     /// The records, in ascending order of time.
     pub fn heads(&self) -> &[Head] {
         &self.heads
@@ -420,11 +657,9 @@ impl Batch {
 
     /// The record's time, if it uses a single-record request, which a disconnect cannot corrupt.
     pub fn single(&self) -> Option<u64> {
+        let is_wanted = self.is_alone || (self.has_single && self.attempt == Attempt::Write);
         match &self.heads[..] {
-            [head] if self.attempt == Attempt::Write => {
-                let fits = head.fits_single() && self.header_bytes <= HEADERS_MOST;
-                fits.then_some(head.time)
-            }
+            [head] if is_wanted && head.fits_single() => Some(head.time),
             _ => None,
         }
     }
@@ -439,10 +674,15 @@ impl Batch {
 
     /// The headers, without `content-length`.
     pub fn headers(&self) -> Vec<Header> {
-        match self.single() {
+        let mut headers = match self.single() {
             Some(_) => self.heads[0].to_single(),
             None => self.heads.iter().map(Head::to_batch).collect(),
+        };
+        let marks: Vec<String> = self.heads.iter().filter_map(Head::to_marks).collect();
+        if !marks.is_empty() {
+            headers.push((ENCODED.to_owned(), marks.join(",")));
         }
+        headers
     }
 }
 
@@ -511,9 +751,9 @@ impl Answer {
             message: message.clone().unwrap_or_default(),
             errors,
         };
-        if matches!(status, 200..=299 | 400 | 422 | 431) && !reduct {
+        if matches!(status, 200..=299 | 400 | 422) && !reduct {
             // A captive portal answers 200, and an HTTPS port answers 400 to plain HTTP. Neither
-            // may settle or drop a record. A proxy's 413 counts, so that requests shrink.
+            // may settle or drop a record. A proxy's 413 and 431 count, so that requests shrink.
             answer.status = 0;
             answer.message = "the answer does not come from a ReductStore".to_owned();
         } else if status == 400 && is_cut(&answer.message) {
@@ -530,6 +770,19 @@ impl Answer {
         }
         answer
     }
+}
+
+/// The status of an answer with this body. nginx and Apache refuse large headers with 400, and
+/// only their page tells that from other causes.
+pub fn status_of(status: u16, body: &[u8]) -> u16 {
+    let says = |words: &str| {
+        body.windows(words.len())
+            .any(|text| text == words.as_bytes())
+    };
+    if status == 400 && (says("Header Or Cookie Too Large") || says("exceeds server limit")) {
+        return 431;
+    }
+    status
 }
 
 /// Whether the target timed out waiting for the rest of a request. It answers 400, but the records

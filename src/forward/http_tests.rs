@@ -8,8 +8,27 @@ const NOW: u64 = 1_767_225_600_000_000;
 type Labels<'a> = &'a [(&'a [u8], &'a [u8])];
 
 fn head(labels: Labels<'_>) -> Head {
-    let head = Head::new(NOW, 5, labels.iter().copied());
-    head.expect("a record").0
+    written(NOW, 5, labels).expect("a record")
+}
+
+fn written(time: u64, length: u64, labels: Labels<'_>) -> Result<Head, Malformed> {
+    Head::new(
+        time,
+        length,
+        labels.iter().copied(),
+        Attempt::Write,
+        Carrier::Batch,
+    )
+}
+
+/// A request to the entry `a` with one record.
+fn request(attempt: Attempt, labels: Labels<'_>, decodes: bool) -> Batch {
+    let mut batch = Batch::to("a", attempt, decodes);
+    assert_eq!(
+        batch.add(NOW, 5, labels.iter().copied(), BYTES_MOST),
+        Ok(true)
+    );
+    batch
 }
 
 fn pairs(headers: &[Header]) -> impl Iterator<Item = (&str, &str)> {
@@ -39,8 +58,8 @@ fn a_record_is_written_as_the_server_reads_it() {
         header("x-reduct-label-x", "1"),
     ];
     assert_eq!(head.to_single(), single);
-    let update = Head::new(7, 0, [(&b"x"[..], &b"2"[..]), (b"gone", b"")]);
-    let update = update.expect("an update").0.to_batch();
+    let update = written(7, 0, &[(b"x", b"2"), (b"gone", b"")]);
+    let update = update.expect("an update").to_batch();
     assert_eq!(update, header("x-reduct-time-7", "0,,gone=,x=2"));
 }
 
@@ -50,22 +69,103 @@ fn labels_that_headers_cannot_carry_are_percent_encoded() {
     for (name, value, expected) in [
         ("k", "M\u{fc}nchen", "k=M%C3%BCnchen"),
         ("k", "\"a\",b", "k=\"%22a%22,b\""),
-        ("k", "50%", "k=50%25"),
+        ("k", "50%\n", "k=50%25%0A"),
         ("k", " a b ", "k=%20a b%20"),
         ("k", "a\r\nb", "k=a%0D%0Ab"),
         ("two words", "v", "two%20words=v"),
         ("@computed", "v", "%40computed=v"),
         ("a=b", "v", "a%3Db=v"),
-        ("a%20b", "v", "a%2520b=v"),
+        ("a% b", "v", "a%25%20b=v"),
         ("", "v", "%=v"),
     ] {
-        let labels = [(name.as_bytes(), value.as_bytes())];
-        let (head, encoded) = Head::new(NOW, 5, labels).expect("a record");
+        let head = head(&[(name.as_bytes(), value.as_bytes())]);
         assert_eq!(head.to_batch().1, format!("5,,{expected}"));
-        assert_eq!(encoded, 1, "{expected}");
+        assert_eq!(head.encoded(), 1, "{expected}");
     }
-    let plain = Head::new(NOW, 5, [(&b"k"[..], &b"v"[..])]);
-    assert_eq!(plain.expect("a record").1, 0);
+}
+
+#[test]
+fn labels_that_headers_can_carry_stay_as_they_are() {
+    let head = head(&[
+        (b"battery", b"87%"),
+        (b"load%", b"5\" a\tb"),
+        (b"u", b"%20,"),
+    ]);
+    assert_eq!(
+        head.to_batch().1,
+        "5,,battery=87%,load%=5\" a\tb,u=\"%20,\""
+    );
+    assert_eq!((head.encoded(), head.to_marks()), (0, None));
+}
+
+#[test]
+fn marks_say_what_is_encoded() {
+    let labels: Labels<'_> = &[
+        (b"a b", b"1"),
+        (b"a%20b", b"\n"),
+        (b"c", b"%0A"),
+        (b"content-type", b"x,y"),
+    ];
+    let expected = [
+        header(&format!("{TIME}{NOW}"), "5,x%2Cy,a%20b=%0A,a%20b%=1,c=%0A"),
+        header("x-millrace-encoded", "1767225600000000=1210"),
+    ];
+    assert_eq!(request(Attempt::Update, labels, true).headers(), expected);
+    for marks in ["1=0", "1=000", "1=04", "1=0\u{e9}"] {
+        let heads = read_batch([("x-reduct-time-1", "0,,a=1"), (ENCODED, marks)]);
+        assert!(heads.expect("a batch")[0].fault.is_some(), "{marks}");
+    }
+    assert!(read_batch([(ENCODED, "1")]).is_err());
+}
+
+/// ReductStore ends a quoted value of a batch at the first quote.
+#[test]
+fn a_value_that_only_a_single_request_carries_goes_alone() {
+    let json: Labels<'_> = &[(b"k", br#"{"x":1,"y":2}"#)];
+    for attempt in [Attempt::Write, Attempt::Update] {
+        let mut batch = request(attempt, json, false);
+        assert_eq!(
+            batch.headers()[1..],
+            [header("x-reduct-label-k", r#"{"x":1,"y":2}"#)]
+        );
+        assert_eq!(batch.add(NOW + 1, 5, [].into_iter(), BYTES_MOST), Ok(false));
+        for decodes in [false, true] {
+            let mut batch = request(attempt, &[], decodes);
+            let is_added = batch.add(NOW + 1, 5, json.iter().copied(), BYTES_MOST);
+            assert_eq!(is_added, Ok(decodes));
+        }
+    }
+}
+
+#[test]
+fn a_value_never_goes_to_the_address_of_another_route() {
+    for (entry, is_single) in [
+        ("arm/q", false),
+        ("line1/batch", false),
+        ("rename", false),
+        ("q", true),
+        ("a/faq", true),
+        ("a/q/b", true),
+    ] {
+        let mut batch = Batch::to(entry, Attempt::Write, false);
+        let labels = [(&b"k"[..], &b"\"a\""[..])].into_iter();
+        assert_eq!(batch.add(NOW, 5, labels, BYTES_MOST), Ok(true));
+        assert_eq!(batch.address_end() != "/batch", is_single, "{entry}");
+    }
+}
+
+#[test]
+fn labels_that_no_request_carries_are_refused() {
+    let long = [0xFF; 65_535];
+    assert!(written(NOW, 0, &[(b"a", &long), (&[b'n'; NAME_MOST], b"")]).is_ok());
+    assert!(written(NOW, 0, &[(b"a", &long), (b"b", &long)]).is_err());
+    assert!(written(NOW, 0, &[(&long[..22_000], b"")]).is_err());
+    let names: Vec<String> = (0..=LABELS_MOST).map(|name| name.to_string()).collect();
+    let labels: Vec<_> = names
+        .iter()
+        .map(|name| (name.as_bytes(), &b""[..]))
+        .collect();
+    assert!(written(NOW, 0, &labels).is_err() && written(NOW, 0, &labels[1..]).is_ok());
 }
 
 #[test]
@@ -93,9 +193,9 @@ fn readers_of_a_bucket_find_labels_as_they_were_written() {
 
 #[test]
 fn times_after_the_year_9999_are_refused() {
-    assert!(Head::new(TIME_END - 1, 0, []).is_ok());
+    assert!(written(TIME_END - 1, 0, &[]).is_ok());
     for time in [TIME_END, 1 << 63, u64::MAX] {
-        assert!(Head::new(time, 0, []).is_err());
+        assert!(written(time, 0, &[]).is_err());
         assert!(Head::from_batch(time, "0,").is_err());
         assert!(Head::from_single(time, [("content-length", "0")]).is_err());
     }
@@ -192,16 +292,14 @@ fn a_batch_is_read_in_the_order_of_its_values() {
 
 #[test]
 fn a_request_stays_within_its_limits() {
-    let record = |time, length, labels: Labels<'_>| {
-        let head = Head::new(time, length, labels.iter().copied());
-        head.expect("a record").0
-    };
+    let record =
+        |time, length, labels: Labels<'_>| written(time, length, labels).expect("a record");
     let fill = |length, labels: Labels<'_>, bytes_most| {
         let mut batch = Batch::new(Attempt::Write);
         let fits =
             (1..200).take_while(|time| batch.push(record(*time, length, labels), bytes_most));
         let count = fits.count();
-        assert_eq!(batch.headers().len(), count.max(1));
+        assert_eq!(batch.heads().len(), count);
         (count, batch.bytes())
     };
     assert_eq!(fill(10, &[], BYTES_MOST), (RECORDS_MOST, 800));
@@ -285,15 +383,23 @@ fn answers_name_the_error_of_each_record() {
 /// A log-in page answers 200 to everything, and nginx answers 400 if TLS is missing.
 #[test]
 fn answers_of_others_settle_nothing() {
-    for status in [200, 204, 400, 422, 431] {
+    for status in [200, 204, 400, 422] {
         assert_eq!(
             Answer::read(status, [("server", "nginx")], Some(5)).status,
             0
         );
     }
-    for status in [413, 502] {
+    for status in [413, 431, 502] {
         assert_eq!(Answer::read(status, [], Some(5)).status, status);
     }
+    assert_eq!(
+        status_of(400, b"<h1>400 Request Header Or Cookie Too Large</h1>"),
+        431
+    );
+    assert_eq!(
+        status_of(400, b"The plain HTTP request was sent to HTTPS port"),
+        400
+    );
     let strange = [("x-reduct-api", "1.21"), ("x-reduct-error-x", "409,?")];
     assert_eq!(Answer::read(200, strange, None).status, 0);
 }
@@ -311,58 +417,44 @@ fn long_hostile_texts_are_read_quickly() {
     }
 }
 
-fn decode(text: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        rest = behind;
-        if *first == b'%'
-            && let Some((digits, behind)) = behind.split_at_checked(2)
-        {
-            let digits = std::str::from_utf8(digits).expect("two digits");
-            bytes.push(u8::from_str_radix(digits, 16).expect("two digits"));
-            rest = behind;
-        } else if *first != b'%' {
-            bytes.push(*first);
-        }
-    }
-    bytes
-}
-
 /// Random bytes, biased towards characters with a special meaning in headers.
 fn label_bytes() -> impl Strategy<Value = Vec<u8>> {
     let special = prop::sample::select(&b" ,=\"%@\t\n\x00\xffaB1"[..]);
-    prop::collection::vec(prop_oneof![special, any::<u8>()], 0..12)
+    let bytes = prop::collection::vec(prop_oneof![special, any::<u8>()], 0..12);
+    let texts = "(a|%20|%| |,|\"|=){0,4}".prop_map(String::into_bytes);
+    prop_oneof![4 => bytes, 4 => texts, 1 => Just(DEFAULT_TYPE.as_bytes().to_vec())]
 }
 
 proptest! {
     /// Every record comes back as it went, and no label is lost or becomes another one.
     #[test]
     fn records_survive_the_trip(
-        time in 0..TIME_END,
-        length: u64,
-        content_type in label_bytes(),
-        labels in prop::collection::btree_map(label_bytes(), label_bytes(), 0..6),
+        is_update: bool,
+        decodes: bool,
+        content_type in prop::option::of(label_bytes()),
+        mut labels in prop::collection::btree_map(label_bytes(), label_bytes(), 0..4),
     ) {
-        let typed = (&b"content-type"[..], &content_type[..]);
-        let all = labels.iter().map(|(name, value)| (&name[..], &value[..]));
-        let (head, _) = Head::new(time, length, all.chain([typed])).expect("a record");
-        let decoded = head.labels.iter().map(|(name, value)| (decode(name), decode(value)));
-        prop_assert_eq!(decoded.collect::<BTreeMap<_, _>>(), labels);
-
-        let (name, text) = head.to_batch();
-        prop_assert!(text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()));
-        let read = read_batch([(&name[..], &text[..])]);
-        prop_assert_eq!(read, Ok(vec![head.clone()]));
-
-        let length = length.to_string();
-        let mut single = head.to_single();
-        single.push(header("content-length", &length));
-        let mut read = Head::from_single(time, pairs(&single)).expect("a record");
-        if head.content_type.is_empty() {
-            read.content_type.clear();
-        }
-        prop_assert_eq!(read, head);
+        labels.extend(content_type.map(|text| (CONTENT_TYPE.into(), text)));
+        let attempt = if is_update { Attempt::Update } else { Attempt::Write };
+        let all: Vec<_> = labels.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+        let batch = request(attempt, &all, decodes);
+        let mut headers = batch.headers();
+        let plain = |byte: u8| matches!(byte, b' ' | b'\t') || byte.is_ascii_graphic();
+        prop_assert!(headers.iter().all(|(_, text)| text.bytes().all(plain)));
+        headers.push(header("content-length", "5"));
+        let read = match batch.single() {
+            Some(time) => Head::from_single(time, pairs(&headers)).expect("a record"),
+            None => read_batch(pairs(&headers)).expect("a batch").remove(0),
+        };
+        prop_assert_eq!(&read.fault, &None);
+        // A target that ignores the marks has as many labels changed as are counted.
+        let is_kept = |(name, value): &(&String, &String)| {
+            labels.get(name.as_bytes()).is_some_and(|own| own == value.as_bytes())
+        };
+        let changed = read.labels.len() - read.labels.iter().filter(is_kept).count();
+        let of_type = u64::from(labels.contains_key(CONTENT_TYPE.as_bytes()));
+        prop_assert!((changed as u64..=changed as u64 + of_type).contains(&read.encoded()));
+        prop_assert_eq!(BTreeMap::from_iter(read.into_labels(attempt)), labels);
     }
 
     /// What a client wrote to the API of a bucket comes back in its answers.
@@ -388,6 +480,8 @@ proptest! {
     #[test]
     fn any_text_is_read_or_refused(name in ".{0,20}", text in "[0-9]{0,3}[,=\" a@%\u{e9}]{0,20}") {
         let _ = Head::from_batch(NOW, &text);
+        let _ = read_batch([(ENCODED, &text[..])]);
+        let _ = decode(&text);
         for prefix in ["", TIME, LABEL, ERROR] {
             let headers = [(&format!("{prefix}{name}")[..], &text[..])];
             let _ = read_batch(headers);

@@ -4,7 +4,7 @@
 //!
 //! 1. [`Sender::offer`] the oldest pending references of each entry whose ring changed.
 //! 2. [`Sender::next`] says which request to send, or how long to wait.
-//! 3. Send it, within [`Sender::time_out`], and [`Sender::finish`] it with the outcome.
+//! 3. Send it, until nothing has moved for [`Sender::time_out`]. [`Sender::finish`] it.
 //! 4. Do what the returned [`Action`]s say; offer the entry again, because its ring changed.
 //!
 //! Times are microseconds; `now` comes from any monotonic clock. After a start or a failure, a
@@ -34,7 +34,8 @@ const LOOK: u64 = SECOND / 10;
 /// Requests grow while they take less than `FAST`, and shrink if one takes more than `SLOW`.
 const FAST: u64 = 2 * SECOND;
 const SLOW: u64 = 10 * SECOND;
-/// A socket buffers megabytes at once, so the timeout must grow with the body size.
+/// How long a request may stand still. A proxy buffers megabytes at once and passes them on unseen,
+/// so the time grows with the size of the request.
 const TIME_OUT: u64 = 30 * SECOND;
 /// Assumed link rate in bytes per second, until a request measures a higher one.
 const SLOWEST_LINK: u64 = 4_000;
@@ -150,9 +151,10 @@ impl Sender {
         &self.status
     }
 
-    /// Microseconds to allow for a request with so many bytes.
+    /// Microseconds for which a request with so many bytes may stand still.
     pub fn time_out(&self, bytes: u64) -> u64 {
-        TIME_OUT.saturating_add(bytes.saturating_mul(10 * SECOND) / self.rate)
+        let rate = (self.rate / 10).max(SLOWEST_LINK);
+        TIME_OUT.saturating_add(bytes.saturating_mul(SECOND) / rate)
     }
 
     /// What to do next. Call it again after a wait, however long it was.
@@ -178,17 +180,18 @@ impl Sender {
 
     /// Chooses the next request, round-robin over the entries.
     fn choose(&self, now: u64) -> Option<(Request, u64)> {
-        let most = self.settings.max_bytes_per_s;
+        // Large records after small ones must not make a request that takes minutes.
+        let fits = self.rate.saturating_mul(SLOW / SECOND).min(BYTES_MOST);
+        let bytes_most = match self.settings.max_bytes_per_s {
+            0 => fits,
+            most => most.min(fits),
+        };
         let request = |kind, entry: &str, resent, times| Request {
             kind,
             entry: entry.to_owned(),
             resent,
             times,
-            bytes_most: if most == 0 {
-                BYTES_MOST
-            } else {
-                most.min(BYTES_MOST)
-            },
+            bytes_most,
         };
         if self.bucket == Bucket::Create {
             return Some((request(Kind::CreateBucket, &self.served, 0, Vec::new()), 0));
@@ -223,8 +226,8 @@ impl Sender {
         }
         if let Reply::Nothing(why) = &report.reply {
             outcome.cause.clone_from(why);
-            if report.bytes > 0 && now.saturating_sub(flight.started) >= TIME_OUT {
-                self.rate = (self.rate / 2).max(SLOWEST_LINK);
+            if now.saturating_sub(flight.started) >= TIME_OUT {
+                self.rate = SLOWEST_LINK;
             }
         }
         if report.reply != Reply::Unsent {

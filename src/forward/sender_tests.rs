@@ -267,12 +267,12 @@ fn the_byte_rate_is_kept() {
     );
 }
 
-/// The timeout is 30 s + 10 x bytes / rate. The rate is 4 KB/s until it has been measured.
+/// The timeout is 30 s + bytes / rate, at a tenth of the measured rate and at least 4 KB/s.
 #[test]
 fn time_outs_follow_the_size_and_the_rate() {
     let mut sender = sender(&["a"]);
     assert_eq!(sender.time_out(0), 30 * SECOND);
-    assert_eq!(sender.time_out(4_000_000), 10_030 * SECOND);
+    assert_eq!(sender.time_out(4_000_000), 1_030 * SECOND);
     let mut send = |now: u64, took, bytes, reply: Report| {
         sender.offer("a", &references(now / SECOND..now / SECOND + 1));
         request(&mut sender, now);
@@ -289,8 +289,69 @@ fn time_outs_follow_the_size_and_the_rate() {
     // The next attempt gets more time: a fixed time-out repeats a large record for ever.
     assert_eq!(
         send(4 * START, 60 * SECOND, 4_000_000, no_answer()),
-        190 * SECOND
+        1_030 * SECOND
     );
+}
+
+#[test]
+fn a_request_holds_what_the_link_carries_in_ten_seconds() {
+    let mut sender = sender(&["a"]);
+    for (at, bytes, expected) in [
+        (1, 8_000, 40_000),
+        (2, 9_000_000, 80_000),
+        (3, 0, BYTES_MOST),
+    ] {
+        sender.offer("a", &references(at..at + 1));
+        assert_eq!(request(&mut sender, at * START).bytes_most, expected);
+        sender.finish(
+            at * START + SECOND,
+            Report {
+                bytes,
+                ..answer(200)
+            },
+        );
+    }
+}
+
+/// The first record is larger than the target's quota, or a middlebox cuts every request with it.
+#[test]
+fn a_record_that_never_gets_through_holds_up_no_other_and_is_kept() {
+    let full = record_errors(&[(1_001, "500,storage limit exceeded")]);
+    for failure in [full, no_answer()] {
+        let mut sender = sender(&["a"]);
+        let mut pending = references(1..500);
+        let (mut now, mut attempts) = (START, 0);
+        while !pending.is_empty() {
+            assert!(now < START + 600 * SECOND, "{} are held up", pending.len());
+            sender.offer("a", &pending);
+            let request = match sender.next(now) {
+                Next::Send(request) => request,
+                Next::Wait(until) => {
+                    now = until;
+                    continue;
+                }
+            };
+            let is_stuck = request.times.contains(&1_001) && attempts < 8;
+            let report = match request.kind {
+                Kind::Ask => answer(404),
+                _ if is_stuck => {
+                    attempts += 1;
+                    assert_eq!(pending.len(), if attempts <= 3 { 499 } else { 1 });
+                    failure.clone()
+                }
+                _ => answer(200),
+            };
+            let actions = sender.finish(now, report);
+            assert!(
+                !actions
+                    .iter()
+                    .any(|action| matches!(action, Action::Lose { .. }))
+            );
+            let settled = settled(&actions);
+            pending.retain(|reference| !settled.contains(&reference.sequence));
+        }
+        assert_eq!(attempts, 8);
+    }
 }
 
 /// Updates are sent first. A record that is written whole includes its updates.

@@ -50,7 +50,7 @@ impl Link {
     pub fn fix(self) -> &'static str {
         match self {
             Link::Open => "",
-            Link::Full => "raise the quota of the target's bucket, or free disk space there",
+            Link::Full => "raise the target's quota or storage limit, or free disk space there",
             Link::Away => "check that the target runs, and the url and the network to it",
             Link::Token => "give the token in token_file the right to read and write the bucket",
             Link::Bucket => "create the bucket at the target, or correct its name",
@@ -122,10 +122,11 @@ fn judge_record(error: &RecordError, attempt: Attempt) -> (Fate, Link) {
         409 if says("being deleted") || attempt == Attempt::Update => (Fate::Stays, Link::Away),
         409 => (Fate::Doubtful, Link::Open),
         400 if says("Quota") => (Fate::Stays, Link::Full),
+        500 if says("storage limit") || says("No space left") => (Fate::Stays, Link::Full),
         429 | 507 => (Fate::Stays, Link::Full),
         401 | 403 => (Fate::Stays, Link::Token),
         408 | 502..=504 => (Fate::Unknown, Link::Away),
-        422 => (Fate::Refused, Link::Open),
+        413 | 422 => (Fate::Refused, Link::Open),
         _ => (Fate::ThreeTries, Link::Open),
     }
 }

@@ -157,6 +157,21 @@ fn errors_of_a_record_settle_what_can_be_settled() {
             Stays,
             Full,
         ),
+        record(
+            "the server is full",
+            (500, "storage limit exceeded"),
+            WRITE,
+            Stays,
+            Full,
+        ),
+        record(
+            "the disk is full",
+            (500, "No space left on device"),
+            WRITE,
+            Stays,
+            Full,
+        ),
+        record("too large for a millrace", (413, ""), WRITE, Refused, Open),
         record("name or label not allowed", name, WRITE, Refused, Open),
         record(
             "larger than the whole quota",

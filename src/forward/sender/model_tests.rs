@@ -10,7 +10,7 @@ mod target;
 
 use super::*;
 use crate::forward::http::{
-    Answer, Batch, Head, Header, RecordError, read_batch, read_lengths, write_page,
+    Answer, Batch, Carrier, Head, Header, RecordError, read_batch, read_lengths, write_page,
 };
 use crate::forward::verdict::Loss;
 use target::{Stored, Target};
@@ -179,11 +179,14 @@ impl World {
         };
         let labels = [("content-type", content_type), ("newest", &label)];
         let labels = labels.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        Some(
-            Head::new(time, 100 + time % 900, labels)
-                .expect("a record")
-                .0,
-        )
+        let head = Head::new(
+            time,
+            100 + time % 900,
+            labels,
+            Attempt::Write,
+            Carrier::Batch,
+        );
+        Some(head.expect("a record"))
     }
 
     fn fault(&mut self) -> Fault {

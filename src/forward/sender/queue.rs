@@ -13,6 +13,9 @@
 //!   +--- ready for ENTRY/resent <--- not listed a second time
 //! ```
 //!
+//! A record that fails alone again and again is *set aside* for a while: it stays pending, and
+//! later records go first.
+//!
 //! `sender.rs` chooses the entry and owns the link.
 
 use super::super::http::{Answer, Attempt, RECORDS_MOST};
@@ -27,6 +30,8 @@ const UNFINISHED_AFTER: u64 = 5 * SECOND;
 const FIRST_RETRY: u64 = SECOND;
 const LONGEST_RETRY: u64 = 60 * SECOND;
 const TRIES: u32 = 3;
+/// How long a record is set aside. It exceeds the longest pause, so that others get their turn.
+const ASIDE: u64 = 2 * LONGEST_RETRY;
 /// Maximum nesting of `/resent` entries. The second level is needed only if the server is killed
 /// during a resend.
 const RESENT_MOST: u32 = 3;
@@ -83,6 +88,10 @@ struct Record {
     tries: u32,
     /// `Sent::arrived` when the target last failed on this record. Other records go first.
     failed_at: Option<u64>,
+    /// Requests with only this record that found the target full or got no clear answer.
+    stalls: u32,
+    /// Until this time the record is sent only if there is no other.
+    aside_until: u64,
     /// The number of `/resent` suffixes on the entry name.
     resent: u32,
 }
@@ -169,7 +178,7 @@ impl Queue {
             return None;
         }
         let asks = |record: &Record| record.whole && record.ask_at.is_some_and(|at| at <= now);
-        let fresh = |record: &Record| record.failed_at.is_none();
+        let fresh = |record: &Record| record.failed_at.is_none() && record.aside_until <= now;
         self.pick(Kind::Update, size, |record| !record.whole && fresh(record))
             .or_else(|| self.pick(Kind::Ask, RECORDS_MOST, asks))
             .or_else(|| {
@@ -184,8 +193,8 @@ impl Queue {
     fn failed_first(&self) -> Option<(Kind, u32, Vec<u64>)> {
         let records = self.records.iter();
         let ready = records.filter(|(_, record)| !record.whole || record.ask_at.is_none());
-        let failed = ready.filter_map(|(time, record)| Some((record.failed_at?, *time)));
-        let (_, time) = failed.min()?;
+        let failed = ready.map(|(time, record)| (record.aside_until, record.failed_at, *time));
+        let (_, _, time) = failed.min()?;
         let record = &self.records[&time];
         let kind = if record.whole {
             Kind::Write
@@ -321,6 +330,9 @@ impl Queue {
             if outcome.link == Link::Open && (link != Link::Open || fate == Fate::ThreeTries) {
                 (outcome.link, outcome.cause) = (link, cause(answer, time));
             }
+            if sent.times.len() == 1 && (fate == Fate::Unknown || link == Link::Full) {
+                self.stalled(now, time);
+            }
             let lost = match fate {
                 Fate::Delivered => {
                     self.delivered(time, sent, outcome);
@@ -350,7 +362,27 @@ impl Queue {
         }
     }
 
+    /// Notes that a request with only this record failed. The record may be larger than the target's
+    /// quota or than the network allows. Both can change, so it is never dropped.
+    fn stalled(&mut self, now: u64, time: u64) {
+        let record = self.records.entry(time).or_default();
+        record.stalls += 1;
+        if record.stalls >= TRIES {
+            record.aside_until = now + ASIDE;
+        }
+    }
+
     fn delivered(&mut self, time: u64, sent: &Sent<'_>, outcome: &mut Outcome) {
+        // The cause that held up this record probably held up the others too.
+        if self
+            .records
+            .get(&time)
+            .is_some_and(|record| record.aside_until > 0)
+        {
+            self.records
+                .values_mut()
+                .for_each(|record| record.aside_until = 0);
+        }
         let counts = &mut outcome.counts;
         match sent.attempt {
             Attempt::Write => counts.delivered += 1,

@@ -3,9 +3,11 @@
 use super::input::Input;
 use millrace::forward::filter::{Entries, When};
 use millrace::forward::http::{
-    Answer, CONTENT_TYPE, Head, RECORDS_MOST, TIME_END, read_batch, read_lengths,
+    Answer, Attempt, BYTES_MOST, Batch, CONTENT_TYPE, Head, RECORDS_MOST, TIME_END, read_batch,
+    read_lengths,
 };
 use millrace::forward::ring::{Damaged, Operation, Reference, Ring};
+use std::collections::BTreeMap;
 
 /// Maximum size of a generated queue file. The input is padded with zeros.
 const FILE_BYTES: usize = 16 + 9 * 64;
@@ -37,6 +39,9 @@ fn headers(text: &str) {
     assert!(times.iter().all(|(time, _)| *time < TIME_END));
     let (lengths, _) = read_lengths(pairs()).expect("what has sound heads has sound lengths");
     assert_eq!(lengths, times, "both walk the same body");
+    for head in heads {
+        head.into_labels(Attempt::Write);
+    }
 }
 
 /// A record of the log with any labels can be sent, and arrives unchanged.
@@ -46,11 +51,25 @@ fn labels(mut input: Input<'_>) {
     while !input.is_empty() && labels.len() < RECORDS_MOST {
         labels.push((input.run(), input.run()));
     }
-    let (head, _) = Head::new(time, length, labels.iter().copied()).expect("a time that is taken");
-    let (name, text) = head.to_batch();
-    let plain = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
-    assert!(text.bytes().all(plain), "{text:?}");
-    assert_eq!(read_batch([(&name[..], &text[..])]), Ok(vec![head]));
+    let mut batch = Batch::to("a/q", Attempt::Write, true);
+    if batch
+        .add(time, length, labels.iter().copied(), BYTES_MOST)
+        .is_err()
+    {
+        return;
+    }
+    let headers = batch.headers();
+    let plain = |byte: u8| matches!(byte, b' ' | b'\t') || byte.is_ascii_graphic();
+    assert!(headers.iter().all(|(_, text)| text.bytes().all(plain)));
+    let heads = read_batch(headers.iter().map(|(name, text)| (&name[..], &text[..])));
+    let read = heads
+        .expect("a batch")
+        .remove(0)
+        .into_labels(Attempt::Write);
+    let own = labels
+        .iter()
+        .map(|(name, value)| (name.to_vec(), value.to_vec()));
+    assert_eq!(BTreeMap::from_iter(read), BTreeMap::from_iter(own));
     let shown = Head::to_read(time, length, labels).to_batch().1;
     assert!(shown.bytes().all(plain), "{shown:?}");
 }
