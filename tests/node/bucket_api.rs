@@ -4,6 +4,8 @@
 //! The unit tests are in `src/bucket/api/`. Here everything works together: appends, the index, the
 //! log and the port.
 
+mod limits;
+
 use crate::support::{Node, PATIENCE, Place, ports, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
