@@ -13,8 +13,9 @@ use clap::{Args, Subcommand};
 use millrace::client::Start;
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
-use millrace::status_json::Status;
+use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
 use millrace::types::{Epoch, LogId, Offset, ReadLevel, Tick};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 /// Arguments of `diverge`.
@@ -26,7 +27,8 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the logs that differ, and each node's range of blocks in them.
+    /// List the logs that differ, and each node's range of blocks in them. Exits with 0 only if the
+    /// copies of all nodes that answer were compared and agree.
     Show(Show),
     /// Truncate a log of this stopped node at an offset, so that another node's blocks are kept.
     Resolve(Resolve),
@@ -121,14 +123,54 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
             one.leader, one.peer, one.origin, one.shard, one.leader, one.leader
         ))?;
     }
-    if differing.is_empty() {
-        say(format_args!(
-            "no log of these nodes differs from a peer's. Only leaders compare logs, so include \
-             every leader with --node"
-        ))?;
-        return Ok(ExitCode::SUCCESS);
+    if !differing.is_empty() {
+        return Ok(ExitCode::from(1));
     }
-    Ok(ExitCode::from(1))
+    let doubts: BTreeSet<String> = statuses
+        .iter()
+        .flat_map(|it| doubts(it, &statuses))
+        .collect();
+    for doubt in &doubts {
+        say(format_args!("{doubt}"))?;
+    }
+    if doubts.is_empty() {
+        say(format_args!(
+            "no log differs between the nodes that answered"
+        ))?;
+    }
+    Ok(ExitCode::from(u8::from(!doubts.is_empty())))
+}
+
+/// Why the logs of a node are not known to agree with their other copies. Only leaders compare a
+/// log with its followers, and only over a working link. A mirror compares itself with its source.
+fn doubts(status: &Status, all: &[Status]) -> Vec<String> {
+    let of_log = |log: &Log| {
+        let (name, node) = (format!("log {}-{}", log.origin, log.shard), status.node);
+        if let Some(mirror) = log.star.as_ref().and_then(|it| it.mirror.as_ref()) {
+            let (state, cause) = (&mirror.state, &mirror.cause);
+            let agrees = matches!(state, MirrorState::Replicating | MirrorState::Removed);
+            return (!agrees).then(|| format!("{name}: node {node}'s mirror is {state}: {cause}"));
+        }
+        let leads = |it: &Status| it.log(log.id()).is_some_and(|it| it.role == Role::Leader);
+        (!all.iter().any(leads)).then(|| {
+            format!(
+                "{name} was not compared: none of these nodes leads it; fix: name all nodes with \
+                 --node, and see `millrace status`"
+            )
+        })
+    };
+    let is_down = |state: &LinkState| matches!(state, LinkState::Disconnected | LinkState::Paused);
+    let answered = |node| all.iter().any(|it| it.node == node);
+    let links = status.links.iter();
+    let links = links.filter(|link| is_down(&link.status) && answered(link.peer));
+    let of_links = links.map(|link| {
+        format!(
+            "log {}-{} was not compared with node {}: the link is {}; fix: see `millrace status`",
+            link.origin, link.shard, link.peer, link.status
+        )
+    });
+    let of_logs = status.shards.iter().filter_map(of_log);
+    of_logs.chain(of_links).collect()
 }
 
 fn differing(status: &Status) -> Vec<Differing> {

@@ -6,6 +6,7 @@ use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::Config;
 use millrace::datadir::identity;
+use millrace::offline::salvage::tails::Tails;
 use millrace::offline::salvage::{self, GivenUp, Survey};
 use millrace::types::{BlockNo, LogId, Offset, OriginId, ShardId};
 use std::fs::File;
@@ -23,6 +24,10 @@ pub(super) struct Arguments {
     /// Truncate the log where the damage begins. Without this flag nothing is changed.
     #[arg(long)]
     yes: bool,
+    /// In the primary of a star: truncate although a secondary may still hold the records. Every
+    /// secondary that does must then start again with empty data directories.
+    #[arg(long)]
+    despite_secondaries: bool,
 }
 
 /// A log of a stopped node.
@@ -116,7 +121,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         stopped.log
     ))?;
     let Some(damage) = &survey.damage else {
-        say(format_args!("no damage: the node can start"))?;
+        say(format_args!("no damage in this log"))?;
         return Ok(ExitCode::SUCCESS);
     };
     say(format_args!(
@@ -137,6 +142,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
              all other nodes are up. Use this command only if the other nodes cannot help"
         ))?;
     }
+    if !arguments.despite_secondaries {
+        refuse_if_mirrored(&stopped)?;
+    }
     if !arguments.yes {
         say(format_args!(
             "nothing was changed; with --yes the log ends at block {} and the rest is kept in {}",
@@ -153,4 +161,22 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         done.aside.display()
     ))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A primary of one node would write new records where its secondaries hold the acknowledged ones.
+fn refuse_if_mirrored(stopped: &Stopped) -> Result<(), Failure> {
+    let own = stopped.config.cluster.id;
+    let topology = Tails::open(&stopped.config)?.topology()?;
+    let is_alone = topology.primary == own && !stopped.has_peers();
+    let mut clusters = topology.clusters.iter();
+    match clusters.find(|it| it.id != own && !it.removed) {
+        Some(secondary) if is_alone => Err(Failure::Failed(format!(
+            "nothing was changed: this cluster is the primary of a star, and cluster {} may hold \
+             the damaged records; fix: run `millrace star promote --force` there, then move this \
+             node's data directory aside, set star.origin and star.join, and start it. If no \
+             secondary has the records, pass --despite-secondaries",
+            secondary.id
+        ))),
+        _ => Ok(()),
+    }
 }

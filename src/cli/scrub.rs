@@ -7,7 +7,7 @@ use super::http::{admin_port, order};
 use super::nodes::{Nodes, status};
 use super::{Failure, say};
 use clap::Args;
-use millrace::status_json::Log;
+use millrace::status_json::{Log, Role};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,8 @@ const REPAIR: Duration = Duration::from_secs(30);
 /// node.admin and node.admin_control. Several nodes are handled one at a time.
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
-    /// Scrub every log of the node now and wait for the result; exit code 1 if damage remains.
+    /// Scrub every log of the node now and wait for the result; exit code 1 unless every log of
+    /// every named node was read and is sound.
     #[arg(long)]
     now: bool,
     /// Retry the repair from the other nodes now and wait for it; exit code 1 if damage remains.
@@ -39,19 +40,21 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let nodes = &arguments.nodes;
-    let mut is_damaged = false;
+    let mut sound = 0;
     nodes.each(|node| {
         if nodes.addresses.len() > 1 {
             say(format_args!("{node}:"))?;
         }
-        is_damaged |= scrub(arguments, node)?;
+        sound += usize::from(!scrub(arguments, node)?);
         Ok(())
     })?;
-    Ok(ExitCode::from(u8::from(is_damaged)))
+    let only_shows = !arguments.now && !arguments.repair;
+    let is_done = only_shows || sound == nodes.addresses.len();
+    Ok(ExitCode::from(u8::from(!is_done)))
 }
 
 /// Sends the `--now` and `--repair` requests to one node and shows its damage. Returns whether
-/// damage remains that should have been repaired.
+/// damage remains, or a log could not be checked.
 fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
     let Arguments { now, repair, .. } = arguments;
     if !now && !repair {
@@ -62,9 +65,13 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
     }
     let address = admin_port(node)?;
     if *now {
-        let before: Vec<u64> = shards(node)?.iter().map(passes).collect();
-        order(&address, "/scrub/now")?;
-        follow(node, &before)?;
+        // A pass in progress goes on, and has read its first part before this command began.
+        let is_running = shards(node)?.iter().any(|it| it.damage.running.is_some());
+        for _ in 0..=u8::from(is_running) {
+            let before: Vec<u64> = shards(node)?.iter().map(passes).collect();
+            order(&address, "/scrub/now")?;
+            follow(node, &before)?;
+        }
     }
     if *repair {
         order(&address, "/scrub/repair")?;
@@ -84,7 +91,8 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
             for shard in &shards {
                 say(format_args!("{}", line(shard)))?;
             }
-            return Ok(open);
+            let is_unchecked = |log: &Log| !log.failed.is_empty() || *now && !log.damage.scrubbed;
+            return Ok(open || shards.iter().any(is_unchecked));
         }
         std::thread::sleep(LOOK);
     }
@@ -132,8 +140,12 @@ fn line(log: &Log) -> String {
     let mut parts = Vec::new();
     if !log.failed.is_empty() {
         parts.push(format!("closed: {}", log.failed));
+    } else if log.role == Role::Recovering {
+        parts.push("not scrubbed yet: the node is starting".to_owned());
     } else if !damage.scrubbed {
-        parts.push("not scrubbed: no other node holds it".to_owned());
+        let text =
+            "not scrubbed: no other node holds it (`millrace salvage` checks a stopped node)";
+        parts.push(text.to_owned());
     }
     if let Some(pass) = damage.running {
         let (read, all) = (pass.bytes, damage.bytes);
