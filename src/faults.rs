@@ -67,6 +67,8 @@ pub enum Fault {
     ForgetOrder,
     /// Measure the age of a segment by the log's ticks, which any leader's clock can advance.
     TrimByTick,
+    /// After a restore, open the epoch that follows the backup's last one.
+    RestoreReusesEpoch,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -76,7 +78,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 29] = [
+    pub const ALL: [(Fault, &'static str); 30] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -106,6 +108,7 @@ impl Fault {
         (Fault::FeedUncommitted, "feed_uncommitted"),
         (Fault::FeedWhileStale, "feed_while_stale"),
         (Fault::ForgetOrder, "forget_order"),
+        (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
     ];
 }
 

@@ -17,6 +17,7 @@ pub mod event;
 mod loading;
 mod reads;
 mod repair;
+pub mod restored;
 mod retention;
 pub mod status;
 mod view;

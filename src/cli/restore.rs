@@ -1,11 +1,11 @@
 //! `millrace restore`: creates the data directory of a new cluster's first node from a backup.
 
-use super::backup::{damaged, print};
+use super::backup::{damaged, print, print_age};
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::Kind;
 use millrace::offline::backup::Backup;
-use millrace::offline::restore::{RestoreError, makes_secondary, restore};
+use millrace::offline::restore::{RestoreError, makes_secondary, restore, shortfalls};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -15,6 +15,9 @@ pub(super) struct Arguments {
     /// The directory of the backup.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
+    /// Restore a backup that is known to be incomplete. A missing log starts empty.
+    #[arg(long)]
+    incomplete: bool,
     #[command(flatten)]
     config: ConfigArguments,
 }
@@ -22,16 +25,20 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let backup = Backup::open(&arguments.from)?;
-    let held = restore(&backup, &config).map_err(|error| match error {
-        RestoreError::Config(error) => error.into(),
-        RestoreError::Files(error) => error.into(),
-        RestoreError::Damaged(damage) => {
-            let text = format!("nothing was restored: {}", damaged(&damage));
-            Failure::Failed(text)
-        }
-    })?;
-    for held in &held {
+    let lacks = shortfalls(&backup).map_err(failure)?;
+    for line in &lacks {
+        eprintln!("millrace: {line}");
+    }
+    if !lacks.is_empty() && !arguments.incomplete {
+        let text = "nothing was restored: the backup is incomplete; fix: use another backup, or \
+                    pass --incomplete to restore what this one holds";
+        return Err(Failure::Failed(text.to_owned()));
+    }
+    for held in &restore(&backup, &config).map_err(failure)? {
         print(held, "restored")?;
+    }
+    if lacks.is_empty() {
+        print_age(&backup)?;
     }
     let nodes = config.cluster.nodes.len();
     let (node, directory) = (config.node.id, config.node.data_dir.display());
@@ -51,4 +58,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         ))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn failure(error: RestoreError) -> Failure {
+    match error {
+        RestoreError::Config(error) => error.into(),
+        RestoreError::Files(error) => error.into(),
+        RestoreError::Damaged(damage) => {
+            Failure::Failed(format!("nothing was restored: {}", damaged(&damage)))
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! The files of a backup: the committed blocks of every log, in the node's format.
 //!
 //! ```text
-//! DIR/backup.toml                 which cluster, how many shards
+//! DIR/backup.toml                 which cluster, and its last complete run (`manifest.rs`)
 //! DIR/7-0/checkpoint              where the log begins; all below its high watermark is durable
 //! DIR/7-0/00000000000000000000.seg
 //! DIR/7-0.offsets-0-4711/         what was copied before a gap
@@ -12,41 +12,35 @@
 //! truncates the rest. If the node trimmed blocks before they were copied, the backup moves its
 //! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
 
+mod manifest;
+
 use super::scan::{Damage, Headers, Segment, Stop, after, segments, walk};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, parse_log_directory};
 use crate::datadir::hard_links::open_unshared;
-use crate::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
-use crate::types::{BlockNo, LogId, OriginId};
-use crate::wire::block;
+use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
+use crate::types::{BlockNo, LogId, Offset, OriginId};
 use crate::wire::checkpoint::{self, Checkpoint, LogStart};
 use crate::wire::segment::{self, SegmentHeader, file_name};
-use serde::{Deserialize, Serialize};
+use crate::wire::topology::Topology;
+use crate::wire::{batch, block};
+pub use manifest::LastRun;
+use manifest::Manifest;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Version of the directory's layout.
-const FORMAT: u32 = 1;
 const MANIFEST: &str = "backup.toml";
 
 /// Bytes written between syncs. A killed backup copies at most this much again.
 const SAVE_BYTES: u64 = 64 << 20;
 
-/// Identifies the cluster that the backup belongs to.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-#[serde(deny_unknown_fields)]
-struct Manifest {
-    format: u32,
-    cluster: u32,
-    shards: u16,
-}
-
 /// A backup that this process has opened for exclusive use.
 #[derive(Debug)]
 pub struct Backup {
     directory: PathBuf,
+    manifest: Manifest,
     /// None if the directory is read-only.
     _lock: Option<File>,
 }
@@ -144,25 +138,15 @@ impl Backup {
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         };
-        let backup = Backup {
-            _lock: Some(lock),
-            directory: directory.to_owned(),
-        };
         if !path.exists() {
-            let manifest = Manifest {
-                format: FORMAT,
-                cluster: cluster.0,
-                shards,
-            };
-            let text = toml::to_string(&manifest).map_err(io::Error::other)?;
-            atomic_file::write(&path, text.as_bytes())?;
+            atomic_file::write(&path, Manifest::new(cluster, shards).text().as_bytes())?;
         }
-        backup.of(cluster, shards)
+        Backup::locked(directory, Some(lock))?.of(cluster, shards)
     }
 
     /// Returns `self`, or an error if the backup has another cluster id or shard count.
     pub fn of(self, cluster: OriginId, shards: u16) -> io::Result<Backup> {
-        let found = self.manifest()?;
+        let found = &self.manifest;
         if (found.cluster, found.shards) == (cluster.0, shards) {
             return Ok(self);
         }
@@ -180,55 +164,86 @@ impl Backup {
     pub fn open(directory: &Path) -> io::Result<Backup> {
         if !directory.join(MANIFEST).is_file() {
             let text = format!(
-                "{} is not a backup: it has no {MANIFEST}",
+                "{} is not a backup: it has no {MANIFEST}; fix: name the directory that \
+                 `millrace backup --to` was given",
                 directory.display()
             );
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
-        let backup = Backup {
-            _lock: lock(directory)?,
-            directory: directory.to_owned(),
-        };
-        backup.manifest()?;
-        Ok(backup)
+        Backup::locked(directory, lock(directory)?)
     }
 
-    fn manifest(&self) -> io::Result<Manifest> {
-        let path = self.directory.join(MANIFEST);
-        let bad = |what: &dyn std::fmt::Display| {
-            let text = format!("{}: {what}", path.display());
+    fn locked(directory: &Path, lock: Option<File>) -> io::Result<Backup> {
+        let path = directory.join(MANIFEST);
+        let text = fs::read_to_string(&path).map_err(|error| error.to_string());
+        let manifest = text.and_then(|text| Manifest::parse(&text));
+        let manifest = manifest.map_err(|why| {
+            let text = format!("{}: {why}", path.display());
             io::Error::new(io::ErrorKind::InvalidData, text)
-        };
-        let text = fs::read_to_string(&path).map_err(|error| bad(&error))?;
-        let manifest: Manifest = toml::from_str(&text).map_err(|error| bad(&error.message()))?;
-        match manifest.format {
-            FORMAT => Ok(manifest),
-            other => Err(bad(&format!(
-                "its format is {other}, but this version reads format {FORMAT}; fix: use the \
-                 version of millrace that wrote it, or a newer one"
-            ))),
-        }
+        })?;
+        Ok(Backup {
+            directory: directory.to_owned(),
+            manifest,
+            _lock: lock,
+        })
     }
 
-    /// The logs that it holds, ascending.
+    /// The logs that it should hold, ascending. A log whose directory is missing reads as empty.
     pub fn logs(&self) -> io::Result<Vec<LogId>> {
-        let mut logs = Vec::new();
+        let mut found = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
-            logs.extend(entry?.file_name().to_str().and_then(parse_log_directory));
+            found.extend(entry?.file_name().to_str().and_then(parse_log_directory));
         }
-        logs.sort_unstable();
-        Ok(logs)
+        Ok(self.manifest.logs(&found))
     }
 
-    /// Reads every block of a log. Checks its CRCs, and that it continues the previous block.
+    /// Whether a run was ever complete, and when.
+    pub fn last_run(&self) -> LastRun {
+        self.manifest.last_run()
+    }
+
+    /// Why a log is incomplete: it is empty, or shorter than after the last complete run.
+    pub fn shortfall(&self, held: &Held) -> Option<String> {
+        self.manifest.shortfall(held)
+    }
+
+    /// The first offset of a log after the last complete run.
+    pub fn recorded_start(&self, log: LogId) -> Option<Offset> {
+        self.manifest.copied(log).map(|it| it.start())
+    }
+
+    /// Records that `logs` hold all that was committed at the time `began`. They must be saved.
+    pub fn complete(&mut self, began: String, logs: &[Held]) -> io::Result<()> {
+        self.manifest.complete(began, logs);
+        let path = self.directory.join(MANIFEST);
+        atomic_file::write(&path, self.manifest.text().as_bytes())
+    }
+
+    /// Reads every block of a log, and of its parts before gaps. Checks its CRCs, and that it
+    /// continues the previous block.
     pub fn verify(&self, log: LogId) -> io::Result<Result<Held, Damage>> {
+        for (from, to) in self.before(log)? {
+            let part = self.directory.join(part_name(log, (from, to)));
+            if let Err(damage) = self.scan_in(&part, log, true)? {
+                return Ok(Err(damage));
+            }
+        }
         Ok(self.scan(log, true)?.map(|scan| scan.held))
+    }
+
+    /// The newest topology of a star in a log. Each segment repeats the current topology, so only
+    /// the last segment with blocks is read.
+    pub fn topology(&self, log: LogId) -> io::Result<Result<Option<Topology>, Damage>> {
+        match self.scan(log, false)? {
+            Ok(scan) => newest_topology(&scan).map(Ok),
+            Err(damage) => Ok(Err(damage)),
+        }
     }
 
     /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
     pub fn copy(&self, log: LogId) -> io::Result<Result<Copy, Damage>> {
         let directory = self.directory.join(log.to_string());
-        if !directory.join("checkpoint").exists() {
+        if is_unused(&directory, log)? {
             create_directory(&directory)?;
             save(
                 &directory,
@@ -265,12 +280,23 @@ impl Backup {
 
     /// Scans all files of a log, or only the newest durable file and later ones.
     pub(super) fn scan(&self, log: LogId, whole: bool) -> io::Result<Result<Scan, Damage>> {
-        let directory = self.directory.join(log.to_string());
-        let known = match read_checkpoint(&directory, log)? {
-            Ok(known) => known,
-            Err(damage) => return Ok(Err(damage)),
+        self.scan_in(&self.directory.join(log.to_string()), log, whole)
+    }
+
+    fn scan_in(
+        &self,
+        directory: &Path,
+        log: LogId,
+        whole: bool,
+    ) -> io::Result<Result<Scan, Damage>> {
+        let (known, segments) = if is_unused(directory, log)? {
+            Default::default()
+        } else {
+            match read_checkpoint(directory, log)? {
+                Ok(known) => (known, segments(directory, log)?),
+                Err(damage) => return Ok(Err(damage)),
+            }
         };
-        let segments = segments(&directory, log)?;
         let newest = segments
             .iter()
             .rfind(|one| one.named < known.high_watermark);
@@ -278,7 +304,7 @@ impl Backup {
         let start = newest.unwrap_or(known.log_start);
         let stop = walk(&segments, start, log, Headers::Required, |_| true)?;
         if stop.end.block < known.high_watermark {
-            return Ok(Err(stop.damage(&directory, &segments)));
+            return Ok(Err(stop.damage(directory, &segments)));
         }
         let held = Held {
             log,
@@ -406,7 +432,7 @@ impl Copy {
         let log = self.held.log;
         if !self.is_empty() {
             let range = (self.held.start.offset.0, self.held.end.offset.0);
-            let aside = format!("{log}.offsets-{}-{}", range.0, range.1);
+            let aside = part_name(log, range);
             fs::rename(&self.directory, self.directory.with_file_name(aside))?;
             self.held.before.push(range);
             create_directory(&self.directory)?;
@@ -428,6 +454,41 @@ impl Copy {
         } = &self.held;
         save(&self.directory, *log, self.sequence, start, end)
     }
+}
+
+/// The directory of the offsets that were copied before a gap.
+fn part_name(log: LogId, (from, to): (u64, u64)) -> String {
+    format!("{log}.offsets-{from}-{to}")
+}
+
+/// Whether a log's directory is missing, or has neither a checkpoint nor segments.
+fn is_unused(directory: &Path, log: LogId) -> io::Result<bool> {
+    Ok(!directory.try_exists()?
+        || !directory.join("checkpoint").try_exists()? && segments(directory, log)?.is_empty())
+}
+
+fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
+    let end = scan.held.end.block;
+    let Some(segment) = scan.segments.iter().rfind(|one| one.named < end) else {
+        return Ok(None);
+    };
+    let file = File::open(&segment.path)?;
+    let (mut position, mut newest) = (SEGMENT_HEADER as u64, None);
+    for _ in segment.named.0..end.0 {
+        let mut bytes = vec![0; DISK_ALIGNMENT];
+        file.read_exact_at(&mut bytes, position)?;
+        let header = block::read_header(&bytes).map_err(|_| io::ErrorKind::InvalidData)?;
+        bytes.resize(header.padded_len(), 0);
+        file.read_exact_at(&mut bytes, position)?;
+        position += bytes.len() as u64;
+        for (batch, prefix) in block::walk(&bytes, &header) {
+            if prefix.kind == batch::Kind::Config.number() {
+                let body = &batch[usize::from(prefix.header_len)..prefix.total_len()];
+                newest = Topology::decode(body).map(|it| it.0).or(newest);
+            }
+        }
+    }
+    Ok(newest)
 }
 
 /// Durably records that a log holds the blocks from `start` to `end`.

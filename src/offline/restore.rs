@@ -8,22 +8,20 @@
 //! that star may still be running with newer records. So the restored cluster never becomes its
 //! primary: it either follows as a secondary or leaves the star.
 
-use super::backup::{Backup, Held, Scan, two_copies};
+use super::backup::{Backup, Held, LastRun, Scan, two_copies};
 use super::scan::Damage;
 use crate::atomic_file;
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::datadir::identity;
-use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
-use crate::star::change::{self, Order, Plan, Planned};
-use crate::types::LogId;
-use crate::wire::checkpoint::{Checkpoint, History};
+use crate::shard::restored::{self, Restored};
+use crate::star::change::Planned;
+use crate::types::{LogId, Time};
 use crate::wire::topology::{Node, Topology, Version};
-use crate::wire::{batch, block};
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// What `node.toml` says while a restore is under way.
 const UNFINISHED: &str = "the_restore_was_interrupted_run_it_again = true\n";
@@ -52,6 +50,20 @@ impl From<ConfigError> for RestoreError {
     fn from(error: ConfigError) -> RestoreError {
         RestoreError::Config(error)
     }
+}
+
+/// Why a backup is incomplete, one line a cause. Reads only the newest file of each log.
+pub fn shortfalls(backup: &Backup) -> Result<Vec<String>, RestoreError> {
+    let mut found = Vec::new();
+    if backup.last_run() == LastRun::NoneComplete {
+        found.push("no run of `millrace backup` was complete".to_owned());
+    }
+    for log in backup.logs()? {
+        let scan = backup.scan(log, false)?.map_err(RestoreError::Damaged)?;
+        let why = backup.shortfall(&scan.held);
+        found.extend(why.map(|why| format!("log {log}: {why}")));
+    }
+    Ok(found)
 }
 
 /// Restores a backup into the configured data directory. Returns what each log holds.
@@ -108,8 +120,7 @@ fn topologies(
 ) -> Result<Vec<Option<Topology>>, RestoreError> {
     let mut found = Vec::new();
     for log in logs {
-        let scan = backup.scan(*log, false)?.map_err(RestoreError::Damaged)?;
-        found.push(newest_topology(&scan)?);
+        found.push(backup.topology(*log)?.map_err(RestoreError::Damaged)?);
     }
     let (cluster, join) = (&config.cluster, &config.star.join);
     let refuse = |rule: &str, fix: &str| {
@@ -141,59 +152,23 @@ fn topologies(
     Ok(found)
 }
 
-/// The topology for leaving the star: a forced promotion that lists only the restored cluster. That
-/// cluster then dials no other cluster, and the others ignore a topology that does not list them.
+/// The topology of a cluster that leaves the star after the version `after`.
 fn standalone_topology(config: &Config, after: Version) -> Result<Topology, ConfigError> {
     let cluster = &config.cluster;
     let nodes = cluster.nodes.iter().map(|node| Node {
         id: node.id,
         address: node.address.clone(),
     });
-    let plan = Plan {
-        clusters: vec![Planned {
-            id: cluster.id,
-            shards: cluster.shards,
-            from_now: false,
-            nodes: nodes.collect(),
-        }],
-        edges: Vec::new(),
+    let planned = Planned {
+        id: cluster.id,
+        shards: cluster.shards,
+        from_now: false,
+        nodes: nodes.collect(),
     };
-    let founded = change::next(None, cluster.id, &Order::Apply(plan)).map_err(|_| {
+    restored::alone(planned, after).ok_or_else(|| {
         let (rule, fix) = ("must fit a topology", "use short, plain host names");
         ConfigError::new("cluster.nodes", "(the addresses)", rule, fix)
-    })?;
-    let version = after.forced(0);
-    Ok(Topology {
-        version,
-        reign: version,
-        ..founded
     })
-}
-
-/// The newest topology in a log. Each segment repeats the current topology, so only the last
-/// segment with blocks is read.
-fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
-    let end = scan.held.end.block;
-    let Some(segment) = scan.segments.iter().rfind(|one| one.named < end) else {
-        return Ok(None);
-    };
-    let file = File::open(&segment.path)?;
-    let (mut position, mut newest) = (SEGMENT_HEADER as u64, None);
-    for _ in segment.named.0..end.0 {
-        let mut bytes = vec![0; DISK_ALIGNMENT];
-        file.read_exact_at(&mut bytes, position)?;
-        let header = block::read_header(&bytes).map_err(|_| io::ErrorKind::InvalidData)?;
-        bytes.resize(header.padded_len(), 0);
-        file.read_exact_at(&mut bytes, position)?;
-        position += bytes.len() as u64;
-        for (batch, prefix) in block::walk(&bytes, &header) {
-            if prefix.kind == batch::Kind::Config.number() {
-                let body = &batch[usize::from(prefix.header_len)..prefix.total_len()];
-                newest = Topology::decode(body).map(|it| it.0).or(newest);
-            }
-        }
-    }
-    Ok(newest)
 }
 
 /// Copies a log's blocks, and writes a checkpoint that marks them all as committed.
@@ -222,19 +197,16 @@ fn copy(
     let Held {
         log, start, end, ..
     } = scan.held;
-    let known = Checkpoint {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let restored = Restored {
         log,
-        sequence: 1,
-        promised: end.prev_epoch,
         members: config.cluster.members(),
-        log_start: start,
-        scan_from: end.block,
-        high_watermark: end.block,
-        history: History::Whole,
-        clean: true,
+        start,
+        end,
         topology,
-        ..Checkpoint::default()
+        is_mirror: makes_secondary(config),
     };
+    let known = restored.checkpoint(Time(now.as_micros() as u64));
     atomic_file::write(&directory.join("checkpoint"), &two_copies(&known))
 }
 

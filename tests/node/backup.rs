@@ -2,7 +2,8 @@
 //! into new ones.
 
 use crate::support::{
-    self, Node, Place, assert_appended, copies, finish, millrace, ports, prints, text, wait_until,
+    self, Cluster, Node, Place, assert_appended, copies, finish, millrace, ports, prints, text,
+    wait_until,
 };
 use millrace::limits::FRAME_HEADER;
 use millrace::wire::body::{Body, Error};
@@ -204,6 +205,10 @@ fn a_gap_is_named() {
     assert!(said.contains("are missing"), "{said}");
     let said = prints(&["backup", "--verify", path(&backup)], 0);
     assert!(said.contains("are missing"), "{said}");
+    let kept = backup.join(format!("7-0.offsets-0-7/{:020}.seg", 0));
+    flip(&kept, 2 * 4096 + 300);
+    let said = prints(&["backup", "--verify", path(&backup)], 1);
+    assert!(said.contains(path(&kept)), "{said}");
 
     let restored = Place::new();
     let config = restored.write_config(1, "");
@@ -342,4 +347,84 @@ fn an_older_node_is_named() {
     let said = prints(&["backup", "--node", &older, "--to", path(&backup)], 1);
     assert!(said.contains("an older version of millrace"), "{said}");
     assert!(said.contains("no node returned the whole log"), "{said}");
+}
+
+/// Runs `restore` into a new directory. A refusal must leave nothing there.
+fn restore(single: &Cluster, backup: &Path, more: &[&str], code: i32) -> String {
+    let config = single.config(1);
+    let words = ["restore", "--from", path(backup), "--config", path(&config)];
+    let said = prints(&[&words[..], more].concat(), code);
+    assert_eq!(single.data(1).exists(), code == 0, "{said}");
+    said
+}
+
+#[test]
+fn a_backup_that_lost_a_log_or_its_end_is_refused() {
+    let old = Cluster::new(1).shards(2).started();
+    let (backup, earlier) = (old.file("backup"), old.file("earlier"));
+    let run = ["backup", "--node", &old.address(1), "--to", path(&backup)];
+    let verify = ["backup", "--verify", path(&backup)];
+    old.append(0..10);
+    prints(&run, 0);
+    copies::link_all(&backup, &earlier);
+    old.append(10..20);
+    prints(&run, 0);
+    assert!(prints(&verify, 0).contains("the last complete run began at 20"));
+
+    let mut new = Cluster::new(1).shards(2);
+    let is_refused = |words: &str| {
+        for said in [prints(&verify, 1), restore(&new, &backup, &[], 1)] {
+            assert!(said.contains(words) && said.contains("fix: "), "{said}");
+        }
+    };
+    fs::remove_dir_all(backup.join("7-1")).unwrap();
+    copies::link_all(&earlier.join("7-1"), &backup.join("7-1"));
+    is_refused("log 7-1: it ends at offset 10, but the last complete run copied offsets 0 to 20");
+    assert!(prints(&run, 0).contains("it is copied again"));
+    prints(&verify, 0);
+    fs::remove_dir_all(backup.join("7-1")).unwrap();
+    is_refused("log 7-1: it is missing or empty");
+
+    restore(&new, &backup, &["--incomplete"], 0);
+    new.start_all();
+    assert_appended(&support::append(&new.address(1), 1, "again\n", &[]));
+    assert_eq!([0, 1].map(|shard| new.read(1, shard).len()), [20, 1]);
+}
+
+#[test]
+fn a_backup_whose_only_run_was_interrupted_is_refused() {
+    let old = Cluster::new(1).started();
+    old.append(0..500);
+    let backup = old.file("backup");
+    let mut slow = old.command("backup --bytes-per-s 1");
+    support::die_with_us(&mut slow);
+    let mut child = slow.arg("--to").arg(&backup).spawn().unwrap();
+    let segment = backup.join(format!("7-0/{:020}.seg", 0));
+    wait_until("the first blocks", || segment.exists());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    let said = prints(&["backup", "--verify", path(&backup)], 1);
+    assert!(said.contains("every run was interrupted"), "{said}");
+    restore(&Cluster::new(1), &backup, &[], 1);
+}
+
+/// The logs of both formats are alike, so only `backup.toml` is set back.
+#[test]
+fn a_backup_of_format_1_is_checked_restored_and_continued() {
+    let old = Cluster::new(1).shards(2).started();
+    old.append(0..10);
+    let backup = old.file("backup");
+    let run = ["backup", "--node", &old.address(1), "--to", path(&backup)];
+    let verify = ["backup", "--verify", path(&backup)];
+    prints(&run, 0);
+    let format_1 = "format = 1\ncluster = 7\nshards = 2\n";
+    fs::write(backup.join("backup.toml"), format_1).unwrap();
+    assert!(prints(&verify, 0).contains("an older version wrote this backup"));
+    let new = Cluster::new(1).shards(2);
+    restore(&new, &backup, &[], 0);
+    new.started().assert_holds(0..10);
+    fs::remove_dir_all(backup.join("7-1")).unwrap();
+    assert!(prints(&verify, 1).contains("log 7-1: it is missing"));
+    prints(&run, 0);
+    assert!(prints(&verify, 0).contains("the last complete run"));
 }

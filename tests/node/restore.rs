@@ -1,6 +1,9 @@
 //! Disaster recovery: a backup is taken under load, then every node loses its disk.
 
-use crate::support::{Cluster, Node, finish, millrace, prints, wait_until};
+use crate::support::{Cluster, Node, finish, millrace, prints, succeeds, wait_until};
+use millrace::client::Failure;
+use millrace::client::driver::blocking::Reader;
+use millrace::client::driver::{ClientError, ReaderConfig};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -104,4 +107,65 @@ fn a_backup_under_load_brings_an_erased_set_back() {
             });
         }
     }
+}
+
+/// A reader that has read the whole log, which ends at `end`.
+fn reader_at(cluster: &Cluster, end: usize) -> Reader {
+    let mut reader = Reader::connect(cluster.addresses(), &ReaderConfig::new(0)).unwrap();
+    let records = std::iter::from_fn(|| reader.next_record().unwrap());
+    assert_eq!(records.count(), end);
+    reader
+}
+
+#[track_caller]
+fn assert_truncated(mut reader: Reader, at: u64) {
+    let next = reader.next_record().map(|it| it.map(|it| it.offset));
+    let Err(ClientError::Failed(Failure::Truncated { last_common })) = next else {
+        panic!("the reader goes on with {next:?}");
+    };
+    assert_eq!(last_common, at);
+}
+
+/// The restart opens the epoch after the backup's last one. The second round restores the same
+/// backup again.
+#[test]
+fn a_reader_beyond_the_backup_learns_of_each_restore() {
+    let mut single = Cluster::new(1).started();
+    single.append(0..100);
+    let backup = single.file("backup").display().to_string();
+    succeeds(single.command(&format!("backup --to {backup}")));
+    single.stop_all();
+    single.start_all();
+    single.append(100..150);
+    for end in [150, 180] {
+        let reader = reader_at(&single, end as usize);
+        single.stop_all();
+        single.erase(1);
+        // Restores within a quarter of a second may get the same epoch.
+        std::thread::sleep(Duration::from_millis(300));
+        succeeds(single.command_on(1, &format!("restore --from {backup}")));
+        single.start_all();
+        single.append(100..end + 30);
+        assert_truncated(reader, 100);
+    }
+}
+
+/// Node 3 misses an epoch. Then the two nodes that knew it lose the log.
+#[test]
+fn a_reader_learns_of_a_recovery_after_a_majority_lost_data() {
+    let mut set = Cluster::new(3).shards(1).started();
+    set.append(0..100);
+    set.wait_until_equal();
+    set.kill_all();
+    (1..=2).for_each(|node| set.start_node(node));
+    set.append(100..150);
+    let reader = reader_at(&set, 150);
+    set.kill_all();
+    for node in 1..=2 {
+        std::fs::remove_dir_all(set.data(node).join("7-0")).unwrap();
+    }
+    set.start_node(3);
+    set.start_node_with(2, "serve --new-member");
+    set.append(100..180);
+    assert_truncated(reader, 100);
 }

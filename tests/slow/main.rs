@@ -23,6 +23,7 @@ mod mount;
 mod names;
 mod ordinary_user;
 mod pki;
+mod procedures;
 mod repair;
 mod rolling;
 mod secret;

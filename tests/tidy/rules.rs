@@ -96,6 +96,7 @@ const ROWS: &[Row] = &[
             "buffers",
             "wire",
             "wal",
+            "shard",
             "star",
             "config",
             "datadir",

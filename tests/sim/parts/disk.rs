@@ -169,7 +169,6 @@ impl Disk {
     }
 
     /// Durably creates, replaces or removes a file, bypassing the log.
-    #[allow(dead_code, reason = "only the fuzz targets use it")]
     pub fn put_file(&mut self, name: FileName, content: Option<Content>) {
         self.names.remove(&name);
         if let Some(content) = content {

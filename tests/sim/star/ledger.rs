@@ -50,6 +50,8 @@ pub struct Ledger {
     histories: BTreeMap<(usize, u32), History>,
     /// The cluster that wrote each epoch of each shard.
     epochs: BTreeMap<(usize, u32), OriginId>,
+    /// The epochs that were used before the whole star was restored from a backup.
+    retired: BTreeSet<(usize, u32)>,
     /// Acknowledged blocks that were not yet found at the end of a disk's life.
     owed: BTreeSet<Key>,
     /// Arguments of `fed` that can be judged only when their branch has begun.
@@ -84,6 +86,10 @@ impl Ledger {
                 facts.epoch
             )
         })?;
+        let is_fresh = !self.retired.contains(&(key.0, facts.epoch));
+        ensure(is_fresh, Name::EpochShared, || {
+            format!("{key:?} has epoch {} of the lost history", facts.epoch)
+        })?;
         if let Some(topology) = &topology
             && facts.end_offset > facts.base_offset
         {
@@ -114,6 +120,16 @@ impl Ledger {
         ensure(alone, Name::TwoWriters, || {
             format!("cluster {cluster} wrote records in {key:?} before all logs committed {reign}")
         })
+    }
+
+    /// No new block may have an epoch that was used so far.
+    pub fn retire_epochs(&mut self) {
+        self.retired.extend(self.epochs.keys());
+    }
+
+    /// The newest topology in this block or before it.
+    pub fn topology_at(&self, key: Key) -> Option<Topology> {
+        self.blocks[&key].topology.as_deref().cloned()
     }
 
     /// The block is durable in `log`.

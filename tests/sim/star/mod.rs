@@ -9,6 +9,7 @@ mod chaos;
 mod ledger;
 mod operator;
 mod producer;
+mod restore;
 mod scenarios;
 mod swarm;
 mod world;

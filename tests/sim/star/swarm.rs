@@ -2,6 +2,7 @@
 
 use super::chaos::FAULTS;
 use super::operator::Operator;
+use super::restore::Backup;
 use super::world::{SHARDS, World};
 use crate::checks::verdict::{Checked, Verdict};
 use crate::parts::rng::{Chance, Rng};
@@ -19,6 +20,8 @@ pub const KINDS: &[&str] = &[
     "add_from_now",
     "add_from_start",
     "remove",
+    "restore_secondary",
+    "restore_alone",
     "diverged",
     "gap",
     "retry_across_clusters",
@@ -93,8 +96,16 @@ pub fn run(seed: u64, trace: Traced) -> Result<Report, Verdict> {
         {
             add(&mut it, site)?;
         }
+        let members = it.members();
+        let site = *it.world.rng.pick(&members);
+        let backup = Backup::take(&it.world, site).filter(|_| it.is_complete(site));
         change_primary(&mut it)?;
         linger(&mut it)?;
+        match (backup, it.world.rng.below(10)) {
+            (Some(backup), 0) => return backup.restore_alone(it),
+            (Some(backup), 1..=5) => backup.restore_secondary(&mut it)?,
+            _ => {}
+        }
         if it.world.rng.below(5) == 0 {
             let (gone, mut rest) = (secondaries(&mut it)[0], it.members());
             rest.retain(|site| *site != gone);

@@ -1,0 +1,268 @@
+//! Copies one log from the nodes that `run.rs` finds, and says why the copy is not complete.
+//!
+//! Any node with newer committed blocks extends the copy. Only a leader knows where the log ends,
+//! and only once it has committed a block of its own epoch.
+
+use millrace::client;
+use millrace::client::driver::ClientError;
+use millrace::client::driver::blocking::Client;
+use millrace::limits::MAX_BLOCK_BYTES;
+use millrace::offline::backup::{Copy, Held, Refused};
+use millrace::types::{BlockNo, Epoch};
+use millrace::wire::body::BlocksOk;
+use millrace::wire::checkpoint::LogStart;
+use millrace::wire::code::{Code, Retry};
+use std::io;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Pause before a retry.
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
+
+/// The progress of copying one log.
+pub(super) struct OneLog {
+    copy: Copy,
+    from: BlockNo,
+    /// The highest high watermark that any node has reported.
+    committed_end: BlockNo,
+    /// The block that the backup must reach. Each node's first answer gives a high watermark, and
+    /// this is the highest of them.
+    target: Option<BlockNo>,
+    /// The highest epoch whose leader has reported its high watermark.
+    led: Option<Epoch>,
+    /// The lowest log start among the nodes that have trimmed the next block.
+    resumes_at: Option<LogStart>,
+    /// Records were trimmed before they were copied.
+    has_new_gap: bool,
+    /// A node's blocks differ from the backup's.
+    differs: bool,
+}
+
+/// Why copying a log from a node stopped.
+pub(super) enum Stopped {
+    /// The node failed; another node may still supply the blocks.
+    Node(String),
+    /// The backup's own files or their contents are at fault.
+    Backup(String),
+}
+
+/// How the copy of a log stands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It holds all that was committed when the command began.
+    Complete,
+    /// As `Complete`, but retention removed some records before they were copied.
+    NewGap,
+    /// It is not a copy of this log.
+    Differs,
+    /// A node has committed blocks that no node returned, or no node answered for this log.
+    Short,
+    /// No leader has confirmed the end.
+    Unconfirmed,
+    /// The cluster's log ends at this block, before the backup's.
+    Ahead(BlockNo),
+}
+
+impl OneLog {
+    pub(super) fn new(copy: Copy) -> OneLog {
+        OneLog {
+            from: copy.held().end.block,
+            copy,
+            committed_end: BlockNo(0),
+            target: None,
+            led: None,
+            resumes_at: None,
+            has_new_gap: false,
+            differs: false,
+        }
+    }
+
+    pub(super) fn held(&self) -> &Held {
+        self.copy.held()
+    }
+
+    /// Makes the copy durable. Returns the number of blocks that this run has added.
+    pub(super) fn save(&mut self) -> io::Result<u64> {
+        self.copy.save()?;
+        Ok(self.held().end.block.0.saturating_sub(self.from.0))
+    }
+
+    pub(super) fn outcome(&self) -> Outcome {
+        let end = self.held().end;
+        match self.led {
+            _ if self.differs => Outcome::Differs,
+            _ if self.target.is_none_or(|target| end.block < target) => Outcome::Short,
+            Some(_) if self.committed_end < end.block => Outcome::Ahead(self.committed_end),
+            Some(epoch) if epoch <= end.prev_epoch && self.has_new_gap => Outcome::NewGap,
+            Some(epoch) if epoch <= end.prev_epoch => Outcome::Complete,
+            _ => Outcome::Unconfirmed,
+        }
+    }
+
+    /// Accepts the copy's end without a leader, because the log can get no further block.
+    pub(super) fn confirm(&mut self) {
+        self.led = Some(self.held().end.prev_epoch);
+    }
+
+    /// Copies up to the high watermark in the node's first answer. The target is fixed because a
+    /// live log keeps growing. Fetches the backup's last block again to check that the node has the
+    /// same log. `leads` is the node's epoch if it is the leader.
+    pub(super) fn take(
+        &mut self,
+        client: &mut Client,
+        leads: Option<Epoch>,
+        pace: &mut Pace,
+        patience: &mut Duration,
+    ) -> Result<(), Stopped> {
+        let Held { log, end, .. } = *self.held();
+        let mut first = BlockNo(end.block.0 - u64::from(!self.copy.is_empty()));
+        // After a gap the target stays: retention may be faster than this copy, without end.
+        let mut target = self.target.filter(|_| self.has_new_gap);
+        loop {
+            let (ok, run) = loop {
+                match client.blocks(log, first, MAX_BLOCK_BYTES as u32) {
+                    Ok(answer) => break answer,
+                    Err(error) if is_later(&error) && !patience.is_zero() => {
+                        thread::sleep(PAUSE);
+                        *patience = patience.saturating_sub(PAUSE);
+                    }
+                    Err(error) => return Err(Stopped::Node(explain(&error))),
+                }
+            };
+            if target.is_none() {
+                (self.target, self.led) =
+                    (self.target.max(Some(ok.committed_end)), self.led.max(leads));
+            }
+            let target = *target.get_or_insert(ok.committed_end);
+            self.committed_end = self.committed_end.max(ok.committed_end);
+            if run.is_empty() && first < ok.log_start {
+                if !self.may_continue_at(log_start(&ok))? {
+                    return Ok(());
+                }
+                first = ok.log_start;
+                continue;
+            }
+            self.add(&run)?;
+            pace.wait(run.len());
+            first = self.held().end.block;
+            if run.is_empty() || first >= target {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Handles a node whose log starts after the requested block. If that would leave a gap, the
+    /// other nodes are asked first: they may have trimmed less.
+    fn may_continue_at(&mut self, start: LogStart) -> Result<bool, Stopped> {
+        if start == self.held().end {
+            return Ok(true);
+        }
+        if self.copy.is_empty() {
+            let begun = self.begin_at(start);
+            begun.map_err(|error| Stopped::Backup(error.to_string()))?;
+            return Ok(true);
+        }
+        if start.block == self.held().end.block {
+            return Err(self.refused(Refused::Parted(start.block)));
+        }
+        if self.resumes_at.is_none_or(|it| start.block < it.block) {
+            self.resumes_at = Some(start);
+        }
+        Ok(false)
+    }
+
+    /// Continues after a gap if no node had the missing blocks. Returns whether it did.
+    pub(super) fn skip_gap(&mut self) -> io::Result<bool> {
+        let end = self.held().end.block;
+        let start = self.resumes_at.take().filter(|it| end < it.block);
+        let Some(start) = start.filter(|_| self.outcome() == Outcome::Short) else {
+            return Ok(false);
+        };
+        self.has_new_gap = true;
+        self.begin_at(start)?;
+        Ok(true)
+    }
+
+    fn begin_at(&mut self, start: LogStart) -> io::Result<()> {
+        self.from = start.block;
+        self.copy.begin_anew(start)
+    }
+
+    fn add(&mut self, run: &[u8]) -> Result<(), Stopped> {
+        self.copy.add(run).map_err(|refused| self.refused(refused))
+    }
+
+    fn refused(&mut self, refused: Refused) -> Stopped {
+        match refused {
+            Refused::Files(error) => Stopped::Backup(error.to_string()),
+            Refused::Unsound(block) => Stopped::Node(format!(
+                "block {block} arrived damaged; fix: run the command again, and `millrace scrub` \
+                 on that node if it repeats"
+            )),
+            Refused::Parted(block) => {
+                self.differs = true;
+                Stopped::Node(format!(
+                    "block {block} differs from the backup: this is another cluster, or it lost \
+                     records; fix: begin a new backup in an empty directory, and keep this one"
+                ))
+            }
+        }
+    }
+}
+
+fn log_start(ok: &BlocksOk) -> LogStart {
+    LogStart {
+        block: ok.log_start,
+        offset: ok.start_offset,
+        prev_epoch: ok.prev_epoch,
+        prev_crc: ok.prev_crc,
+    }
+}
+
+/// Whether a retry may succeed soon.
+pub(in crate::cli) fn is_later(error: &ClientError) -> bool {
+    code_of(error).is_some_and(|code| code.retry() == Retry::Later)
+}
+
+fn code_of(error: &ClientError) -> Option<Code> {
+    match error {
+        ClientError::Failed(client::Failure::Refused { code, .. }) => *code,
+        _ => None,
+    }
+}
+
+fn explain(error: &ClientError) -> String {
+    match code_of(error) {
+        Some(Code::Unsupported) => "this node runs an older version of millrace, which cannot \
+                                    serve backups; fix: upgrade it, or name a newer node"
+            .to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+/// Limits the copy rate, to leave disk and network bandwidth for the cluster's clients.
+pub(super) struct Pace {
+    bytes_per_s: u64,
+    begun: Instant,
+    bytes: u64,
+}
+
+impl Pace {
+    pub(super) fn new(bytes_per_s: u64) -> Pace {
+        Pace {
+            bytes_per_s,
+            begun: Instant::now(),
+            bytes: 0,
+        }
+    }
+
+    /// Counts received bytes and sleeps to stay within the rate limit.
+    fn wait(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+        if self.bytes_per_s > 0 {
+            let due = self.bytes as f64 / self.bytes_per_s as f64;
+            let due = self.begun + Duration::from_secs_f64(due);
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+        }
+    }
+}

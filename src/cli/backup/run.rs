@@ -1,0 +1,271 @@
+//! One run of `millrace backup`: asks every node in turn, and judges the result.
+//!
+//! It asks the given nodes first, then the other members, and in a secondary cluster then the
+//! primary's nodes, which have the leaders. The run is complete, and exits with 0, only if a leader
+//! has confirmed the end of every log. During an election it asks all nodes again.
+
+use super::copying::{OneLog, Outcome, PAUSE, Pace, Stopped};
+use super::{Arguments, damaged, print};
+use crate::cli::Failure;
+use crate::cli::credentials::credentials;
+use millrace::client::driver::blocking::Client;
+use millrace::offline::backup::Backup;
+use millrace::types::{Epoch, LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
+use millrace::wire::body::MetadataOk;
+use millrace::wire::topology::Topology;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// Total time spent retrying one node's temporary errors.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for leaders after all nodes were asked. An election takes less.
+const LEADER_PATIENCE: Duration = Duration::from_secs(4);
+
+pub(super) struct Run<'a> {
+    directory: &'a Path,
+    backup: Option<Backup>,
+    /// The nodes, in the order in which they are asked.
+    addresses: Vec<String>,
+    logs: BTreeMap<LogId, OneLog>,
+    /// Logs whose files were lost since the last complete run, with their first offsets then.
+    lost: BTreeMap<LogId, Offset>,
+    /// The cluster that was asked, if it was removed from its star.
+    removed: Option<OriginId>,
+    /// Each warning is printed once, however often the nodes are asked.
+    warned: BTreeSet<String>,
+    pace: Pace,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(arguments: &Arguments, directory: &'a Path) -> Run<'a> {
+        Run {
+            directory,
+            backup: None,
+            addresses: arguments.node.clone(),
+            logs: BTreeMap::new(),
+            lost: BTreeMap::new(),
+            removed: None,
+            warned: BTreeSet::new(),
+            pace: Pace::new(arguments.bytes_per_s),
+        }
+    }
+
+    pub(super) fn copy(mut self) -> Result<ExitCode, Failure> {
+        let began = OffsetDateTime::now_utc().truncate_to_second();
+        let mut until = None;
+        loop {
+            self.ask_all()?;
+            self.confirm_removed()?;
+            let mut skipped = false;
+            for one in self.logs.values_mut() {
+                skipped |= one.skip_gap()?;
+            }
+            if skipped {
+                continue;
+            }
+            let until = *until.get_or_insert_with(|| Instant::now() + LEADER_PATIENCE);
+            if !self.logs.values().any(waits_for_leader) || Instant::now() > until {
+                return self.end(began.format(&Rfc3339).unwrap_or_default());
+            }
+            std::thread::sleep(2 * PAUSE);
+        }
+    }
+
+    fn warn(&mut self, text: String) {
+        if !self.warned.contains(&text) {
+            eprintln!("millrace: {text}");
+            self.warned.insert(text);
+        }
+    }
+
+    fn ask_all(&mut self) -> Result<(), Failure> {
+        let mut asked: BTreeSet<(OriginId, NodeId)> = BTreeSet::new();
+        let mut next = 0;
+        while let Some(address) = self.addresses.get(next).cloned() {
+            next += 1;
+            let mut client = match Client::connect_with(&address, &credentials()) {
+                Ok(client) => client,
+                Err(error) => {
+                    self.warn(error.to_string());
+                    continue;
+                }
+            };
+            let cluster = client.cluster().clone();
+            if !asked.insert((cluster.cluster, cluster.node)) {
+                continue;
+            }
+            self.open(&cluster)?;
+            let others = cluster.nodes.iter();
+            let others = others.filter(|it| !asked.contains(&(cluster.cluster, it.node)));
+            self.learn(others.map(|it| &it.address));
+            match client.topology() {
+                Ok(Some(topology)) => self.follow(&topology, cluster.cluster),
+                Ok(None) => {}
+                Err(error) => self.warn(format!("{address}: {error}")),
+            }
+            self.ask(&mut client, &address)?;
+        }
+        Ok(())
+    }
+
+    fn learn<'n>(&mut self, addresses: impl Iterator<Item = &'n String>) {
+        for address in addresses {
+            if !self.addresses.contains(address) {
+                self.addresses.push(address.clone());
+            }
+        }
+    }
+
+    /// Adds the primary's nodes for a secondary. A removed cluster has no primary any more.
+    fn follow(&mut self, topology: &Topology, cluster: OriginId) {
+        if is_removed(topology, cluster) {
+            self.removed = Some(cluster);
+        } else if topology.primary != cluster {
+            let primary = topology.cluster(topology.primary).into_iter();
+            self.learn(primary.flat_map(|it| &it.nodes).map(|it| &it.address));
+        }
+    }
+
+    /// The log of a removed cluster ends with the block that removed it.
+    fn confirm_removed(&mut self) -> Result<(), Failure> {
+        let (Some(cluster), Some(backup)) = (self.removed, &self.backup) else {
+            return Ok(());
+        };
+        for (log, one) in &mut self.logs {
+            one.save()?;
+            if let Ok(Some(topology)) = backup.topology(*log)?
+                && is_removed(&topology, cluster)
+            {
+                one.confirm();
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the backup with the first node that answers; the others must be of the same cluster.
+    fn open(&mut self, cluster: &MetadataOk) -> Result<(), Failure> {
+        let shards = cluster.leaders.len() as u16;
+        // Identify a set's backup by the origin of its logs. All clusters of a star share that
+        // origin, so any of them can extend the backup.
+        let is_set = cluster.default_read_level == ReadLevel::Committed.number();
+        let id = if is_set {
+            cluster.origin
+        } else {
+            cluster.cluster
+        };
+        // If the backup is already open, only check that the cluster matches.
+        let backup = match self.backup.take() {
+            Some(backup) => backup.of(id, shards)?,
+            None => Backup::create(self.directory, id, shards)?,
+        };
+        if !self.logs.is_empty() {
+            self.backup = Some(backup);
+            return Ok(());
+        }
+        for shard in (0..shards).map(ShardId) {
+            for origin in cluster.origins.iter().copied() {
+                let log = LogId { origin, shard };
+                let copy = backup.copy(log)?;
+                let copy = copy.map_err(|damage| Failure::Failed(damaged(&damage)))?;
+                if let Some(start) = backup.recorded_start(log)
+                    && let Some(why) = backup.shortfall(copy.held())
+                {
+                    self.warn(format!("log {log}: {why}; it is copied again"));
+                    self.lost.insert(log, start);
+                }
+                self.logs.insert(log, OneLog::new(copy));
+            }
+        }
+        self.backup = Some(backup);
+        Ok(())
+    }
+
+    /// Copies from a node the blocks that the backup lacks.
+    fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
+        let (mut patience, mut warnings) = (PATIENCE, Vec::new());
+        for (log, one) in &mut self.logs {
+            let leads = leads(client.cluster(), *log);
+            match one.take(client, leads, &mut self.pace, &mut patience) {
+                Ok(()) => {}
+                Err(Stopped::Backup(text)) => {
+                    let text = format!("{}: {text}", self.directory.display());
+                    return Err(Failure::Failed(text));
+                }
+                Err(Stopped::Node(text)) => warnings.push(format!("{address}: log {log}: {text}")),
+            }
+        }
+        warnings.into_iter().for_each(|text| self.warn(text));
+        Ok(())
+    }
+
+    fn end(mut self, began: String) -> Result<ExitCode, Failure> {
+        let Some(mut backup) = self.backup else {
+            let text = "no node answered: nothing was copied; fix: see above, and name a node \
+                        that runs";
+            return Err(Failure::Failed(text.to_owned()));
+        };
+        let (mut reaches_ends, mut is_whole) = (true, true);
+        for (log, one) in &mut self.logs {
+            let new = one.save()?;
+            let (held, outcome) = (one.held(), one.outcome());
+            print(held, &format!("{new} blocks new"))?;
+            if let Some(text) = explain(outcome) {
+                eprintln!("millrace: log {log}: {text}");
+            }
+            reaches_ends &= matches!(outcome, Outcome::Complete | Outcome::NewGap);
+            is_whole &= outcome == Outcome::Complete;
+            if let Some(start) = self.lost.get(log).filter(|it| **it < held.start.offset) {
+                let end = held.start.offset;
+                eprintln!(
+                    "millrace: log {log}: offsets {start} to {end} were lost from the backup, and \
+                     the cluster has trimmed them; fix: keep any older copy of this backup"
+                );
+                is_whole = false;
+            }
+        }
+        if reaches_ends {
+            let logs: Vec<_> = self.logs.values().map(|one| one.held().clone()).collect();
+            backup.complete(began, &logs)?;
+        }
+        Ok(ExitCode::from(u8::from(!is_whole)))
+    }
+}
+
+fn is_removed(topology: &Topology, cluster: OriginId) -> bool {
+    topology.cluster(cluster).is_some_and(|it| it.removed)
+}
+
+fn waits_for_leader(one: &OneLog) -> bool {
+    matches!(one.outcome(), Outcome::Unconfirmed | Outcome::Ahead(_))
+}
+
+/// The open epoch in which the answering node leads this log.
+fn leads(cluster: &MetadataOk, log: LogId) -> Option<Epoch> {
+    let shard = usize::from(log.shard.0);
+    let is_leader = log.origin == cluster.origin && *cluster.leaders.get(shard)? == cluster.node;
+    let epoch = *cluster.epochs.get(shard)?;
+    (is_leader && epoch > Epoch(0)).then_some(epoch)
+}
+
+/// The line for an outcome that no earlier line explains.
+fn explain(outcome: Outcome) -> Option<String> {
+    Some(match outcome {
+        Outcome::Complete | Outcome::NewGap | Outcome::Differs => return None,
+        Outcome::Short => {
+            "no node returned the whole log; fix: see above, and run the command again".to_owned()
+        }
+        Outcome::Unconfirmed => "no leader confirmed the end of the log, so newer records may be \
+            missing; fix: start the nodes that are down, and run the command again. A backup of a \
+            secondary cluster also needs a connection to the primary, and the right to read there"
+            .to_owned(),
+        Outcome::Ahead(end) => format!(
+            "the cluster has blocks up to {end} only, fewer than the backup; fix: if the cluster \
+             was restored or lost records, keep this backup and begin a new one in an empty \
+             directory; else run the command again"
+        ),
+    })
+}
