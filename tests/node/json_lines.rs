@@ -213,3 +213,59 @@ fn read_counts_back_no_further_than_the_log_start() {
         .count();
     assert!((1..200).contains(&printed), "{printed}");
 }
+
+#[test]
+fn text_from_windows_keeps_its_bytes_with_a_warning_or_is_converted() {
+    let cluster = Cluster::new(1).started();
+    let wide = "\u{feff}größe\r\nb\r\n".encode_utf16();
+    let wide: Vec<u8> = wide.flat_map(u16::to_le_bytes).collect();
+    // Returns the standard error, and the new values.
+    let run = |input: &[u8], flags: &[&str]| {
+        let before = stored(&cluster, 0).len();
+        let output = append(&cluster.address(1), 0, input, flags);
+        assert_appended(&output);
+        let new = stored(&cluster, 0).into_iter().skip(before);
+        let new: Vec<Vec<u8>> = new.map(|it| it.value.to_vec()).collect();
+        (text(&output.stderr), new.join(&b'\n'))
+    };
+    let plain = (String::new(), "größe\nb".as_bytes().to_vec());
+    assert_eq!(run(&plain.1, &[]), plain);
+    for (input, cause) in [
+        (&wide[..], "line 1 looks like UTF-16"),
+        (
+            "\u{feff}größe\r\nb\r".as_bytes(),
+            "line 1 begins with a byte order mark",
+        ),
+        (
+            "größe\nb\r".as_bytes(),
+            "line 2 ends with a carriage return",
+        ),
+    ] {
+        let (said, kept) = run(input, &[]);
+        assert!(said.contains(cause) && said.contains("--text"), "{said}");
+        assert_eq!((said.lines().count(), &kept[..]), (1, input));
+        assert_eq!(run(input, &["--text"]), plain);
+    }
+    let latin = append(&cluster.address(1), 0, b"a\ngr\xf6\xdfe\n", &["--text"]);
+    assert!(!latin.status.success() && text(&latin.stderr).contains("line 2: it is not text"));
+}
+
+#[test]
+fn a_read_that_cannot_print_anything_is_an_error() {
+    let cluster = Cluster::new(1).started();
+    store(
+        &cluster,
+        (0..10).map(|at| NewRecord::new("a").timestamp_us(at)),
+    );
+    for (flags, words) in [
+        ("--from -5 --to 2", "must not be below 5"),
+        ("--from-time 5us --to 2", "must not be below 5"),
+        ("--from-time 99us --to 2", "must not be below 10"),
+        ("--from 11", "pass --from with at most 10"),
+        ("--entry sensor.1", "an entry's name"),
+        ("--entry sensor-*", "an entry's name"),
+    ] {
+        crate::support::fails(cluster.command(&format!("read {flags}")), &[words]);
+    }
+    assert_eq!(succeeds(cluster.command("read --from -5 --to 6")), "a\n");
+}
