@@ -22,9 +22,11 @@ mod api;
 mod desk;
 mod files;
 mod follow;
+mod history;
 mod index;
 mod indexer;
 mod marks;
+mod pages;
 mod rebuild;
 pub mod records;
 mod requeue;
@@ -34,6 +36,7 @@ mod store;
 mod sweep;
 mod tally;
 mod target;
+mod trimmed;
 
 pub use crate::forward::ring::Operation;
 /// The released name of [`RecordPosition`].
@@ -48,7 +51,7 @@ use crate::status::{BUCKET_THREADS, Board};
 use follow::News;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -57,6 +60,9 @@ use store::{Base, Store, Task, Told, Trouble, lock, paths};
 /// Pauses before the bucket is opened again.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+/// How long a stop waits for the index. If that is too short, the next start checks the index.
+const CLOSE: Duration = Duration::from_secs(4);
 
 /// Capacity of the channel from the readers to the indexer.
 const NEWS: usize = 16;
@@ -113,10 +119,26 @@ struct Bucket {
     problem: Mutex<Option<String>>,
 }
 
+/// A bucket that runs.
+pub struct Running {
+    base: Arc<Base>,
+    /// Gets a message when the index is closed for good.
+    closed: Receiver<()>,
+}
+
+impl Running {
+    /// Saves and closes the index, so that the next start need not check it or repeat work.
+    pub fn close(self) {
+        self.base.run.is_stopping.store(true, Ordering::Release);
+        // An index that is closed already may not answer.
+        let _ = self.closed.recv_timeout(CLOSE);
+    }
+}
+
 /// Starts the bucket of a node, if it has one. Returns at once.
-pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> {
+pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<Option<Running>, ConfigError> {
     let Some(named) = &config.bucket else {
-        return Ok(());
+        return Ok(None);
     };
     let api = api::bind(config)?;
     let filters = filters(config)?.into_iter();
@@ -144,9 +166,11 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
         restarts: AtomicU64::new(0),
         removed: AtomicU64::new(0),
         left_out: Default::default(),
+        segment_bytes: config.log.segment_bytes,
+        run: Default::default(),
     });
     let bucket = Arc::new(Bucket {
-        base,
+        base: base.clone(),
         store: RwLock::new(None),
         problem: Mutex::new(None),
     });
@@ -155,8 +179,9 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
     }
     let desk = bucket.clone();
     spawn("desk", move || desk::run(&desk)).map_err(refused)?;
-    spawn("open", move || bucket.keep_open()).map_err(refused)?;
-    Ok(())
+    let (open, closed) = mpsc::channel();
+    spawn("open", move || bucket.keep_open(&open)).map_err(refused)?;
+    Ok(Some(Running { base, closed }))
 }
 
 fn refused(error: std::io::Error) -> ConfigError {
@@ -199,12 +224,17 @@ fn local(address: &str) -> String {
 }
 
 impl Bucket {
-    /// Opens and runs the index, and reopens it after any failure.
-    fn keep_open(&self) {
+    /// Opens and runs the index, and reopens it after any failure until the node stops.
+    fn keep_open(&self, stop: &Sender<()>) {
         let mut pause = FIRST_PAUSE;
         loop {
             let began = Instant::now();
             let trouble = caught(|| self.work());
+            if !trouble.is_damage() && self.base.run.is_stopping.load(Ordering::Acquire) {
+                // The stop may have given up waiting.
+                let _ = stop.send(());
+                return;
+            }
             if began.elapsed() > LONGEST_PAUSE {
                 pause = FIRST_PAUSE;
             }
@@ -243,7 +273,9 @@ impl Bucket {
             Err(trouble) => trouble,
         };
         *write(&self.store) = None;
-        store.close();
+        if let (Some(index), Trouble::Stopped) = (store.close(), &ended) {
+            index.close()?;
+        }
         Err(ended)
     }
 

@@ -322,10 +322,15 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     })?;
     bucket::check_filters(&config)?;
     let of_bucket = config.clone();
-    Ok(runtime::serve(config, options, signals, |board| {
-        bucket::start(&of_bucket, board.clone())?;
+    let mut running = None;
+    let code = runtime::serve(config, options, signals, |board| {
+        running = bucket::start(&of_bucket, board.clone())?;
         admin.map_or(Ok(()), |admin| admin.start(board))
-    })?)
+    })?;
+    if let Some(bucket) = running {
+        bucket.close();
+    }
+    Ok(code)
 }
 
 /// Prints every key, even of an invalid configuration, then reports any error.

@@ -12,6 +12,7 @@ use super::tally::Tally;
 use crate::forward::filter::Entries;
 use crate::forward::ring::Operation;
 use crate::forward::verdict::Loss;
+use crate::link::LinkStatus;
 use crate::status::{
     BackfillProgress, BucketAnswer, BucketOrder, BucketReport, BucketWish, EntryPage, TaskReport,
 };
@@ -24,21 +25,39 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const EVERY: Duration = Duration::from_secs(1);
+/// A change of the API's readiness is published within this time.
+const POLL: Duration = Duration::from_millis(50);
+/// An index that lacks records and has read nothing for so long is stuck.
+const STUCK: Duration = Duration::from_secs(10);
 /// Rates are means over about this time, seconds.
 const RATE_S: f64 = 5.0;
 /// How long an order waits for the indexer to delete a ring's state or to catch up.
 const FORGOTTEN: Duration = Duration::from_secs(3);
 /// The cores publish their state ten times a second.
 const PUBLISHED: Duration = Duration::from_millis(150);
+const CATCHES_UP: &str = "the index is catching up with the log";
 /// Rows in one answer.
 const ROWS: usize = 1_000;
 
-/// A task's counters at the last sample, and its rates.
+/// A task's counters at the last sample, its rates, and its last loss. They outlive the store.
 #[derive(Clone, Copy, Default)]
 struct Pace {
     sent: u64,
     new: u64,
     rates: Option<(f64, f64)>,
+    lost_at: Option<Instant>,
+}
+
+/// For each shard of which the index lacks records: the next offset to read, and since when.
+type Waits = BTreeMap<u16, (u64, Instant)>;
+
+/// What a report needs to know of a log.
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    start: u64,
+    committed: u64,
+    /// Without the unused part of the newest segment.
+    bytes: u64,
 }
 
 /// Publishes and answers until the process ends.
@@ -46,21 +65,23 @@ pub(super) fn run(bucket: &Bucket) {
     let (orders, inbox) = mpsc::channel();
     bucket.base.board.bucket().open(orders);
     let mut paces = vec![Pace::default(); bucket.base.tasks.len()];
+    let (slot, mut waits) = (&bucket.base.board.bucket().report, Waits::new());
     let mut publish = |passed: Duration| {
-        let report = AssertUnwindSafe(|| report(bucket, &mut paces, passed.as_secs_f64()));
-        if let Ok(report) = catch_unwind(report) {
-            bucket.base.board.bucket().report.put(Some(report));
+        let report = || report(bucket, &mut paces, &mut waits, passed.as_secs_f64());
+        if let Ok(report) = catch_unwind(AssertUnwindSafe(report)) {
+            slot.put(Some(report));
         }
     };
     let mut looked = Instant::now();
     publish(EVERY);
     loop {
         let passed = looked.elapsed();
-        if passed >= EVERY {
+        let published = Option::as_ref(&slot.read()).map(|report| report.unready.is_some());
+        if passed >= EVERY || published != Some(unready(bucket).is_some()) {
             looked = Instant::now();
             publish(passed);
         }
-        match inbox.recv_timeout(EVERY.saturating_sub(looked.elapsed())) {
+        match inbox.recv_timeout(POLL) {
             Ok(BucketOrder { wish, answer }) => {
                 let done = catch_unwind(AssertUnwindSafe(|| carry_out(bucket, wish)));
                 let done = done.unwrap_or_else(|_| Err("it failed; see the node's log".to_owned()));
@@ -73,42 +94,104 @@ pub(super) fn run(bucket: &Bucket) {
     }
 }
 
-fn report(bucket: &Bucket, paces: &mut [Pace], passed_s: f64) -> BucketReport {
+/// Why the HTTP API answers 503 now, if there is one.
+fn unready(bucket: &Bucket) -> Option<String> {
+    bucket.base.listen.as_ref()?;
+    let store = match open(bucket) {
+        Ok(store) => store,
+        Err(why) => return Some(why),
+    };
+    let is_whole = (0..bucket.base.shards).all(|shard| store.is_whole(shard));
+    (!is_whole).then(|| CATCHES_UP.to_owned())
+}
+
+fn report(bucket: &Bucket, paces: &mut [Pace], waits: &mut Waits, passed_s: f64) -> BucketReport {
     let base = &bucket.base;
     let store = bucket.store();
-    let logs = base.logs();
-    let lag = |store: &std::sync::Arc<Store>| {
-        let lag = logs.iter().map(|(shard, (start, committed))| {
-            committed.saturating_sub(store.progress.next(*shard).max(*start))
-        });
-        lag.sum()
-    };
-    let starts = logs.iter().map(|(shard, (start, _))| (*shard, *start));
-    let starts: BTreeMap<u16, u64> = starts.collect();
+    let mut logs = BTreeMap::new();
+    for log in base.board.snapshot().shards {
+        let extent = Extent {
+            start: log.log_start_offset.0,
+            committed: log.committed_offset.0,
+            bytes: log.damage.bytes,
+        };
+        logs.extend((log.log.origin == base.origin).then_some((log.log.shard.0, extent)));
+    }
+    let store = store.as_deref();
+    let index_lag = |store| logs.iter().map(|(it, log)| lag(store, *it, log)).sum();
     let tasks = paces
         .iter_mut()
         .enumerate()
-        .map(|(place, pace)| task_report(bucket, store.as_deref(), place, &starts, pace, passed_s));
+        .map(|(place, pace)| task_report(bucket, store, place, &logs, pace, passed_s));
+    let lost = lock(&base.run.lost).clone();
     BucketReport {
         name: base.name.clone(),
         listen: base.listen.clone(),
         problem: lock(&bucket.problem).clone(),
-        rebuilds: store
-            .as_ref()
-            .is_some_and(|store| store.rebuilds.load(Ordering::Relaxed)),
-        index_lag: store.as_ref().map_or(0, lag),
+        unready: unready(bucket),
+        stuck: store.and_then(|store| stuck(store, &logs, waits)),
+        rebuilds: store.is_some_and(|store| store.rebuilds.load(Ordering::Relaxed)),
+        index_lag: store.map_or(0, index_lag),
         left_out: base.counts_left_out(),
+        last_left_out: lost.map(|(at, why)| (at.elapsed(), why)),
         removed: base.removed.load(Ordering::Relaxed),
         restarts: base.restarts.load(Ordering::Relaxed),
         tasks: tasks.collect(),
     }
 }
 
+/// Committed records of a log that the index lacks.
+fn lag(store: &Store, shard: u16, log: &Extent) -> u64 {
+    let next = store.progress.next(shard).max(log.start);
+    log.committed.saturating_sub(next)
+}
+
+/// Why the index has stopped following a log, if it has.
+fn stuck(store: &Store, logs: &BTreeMap<u16, Extent>, waits: &mut Waits) -> Option<String> {
+    let mut found = None;
+    for (shard, log) in logs {
+        let next = store.progress.next(*shard);
+        let before = waits.remove(shard).filter(|(known, _)| *known == next);
+        if lag(store, *shard, log) == 0 && store.progress.has_reached(*shard) {
+            lock(&store.progress.errors).remove(shard);
+            continue;
+        }
+        let since = before.map_or_else(Instant::now, |(_, since)| since);
+        waits.insert(*shard, (next, since));
+        if since.elapsed() >= STUCK {
+            let why = lock(&store.progress.errors).get(shard).cloned();
+            let why = why.map_or_else(String::new, |why| format!(" ({why})"));
+            let seconds = since.elapsed().as_secs();
+            found = Some(format!(
+                "the index has waited {seconds} s for offset {next} of shard {shard}{why}"
+            ));
+        }
+    }
+    found
+}
+
+/// The first offset of each shard that a task still has to send.
+fn needed(store: &Store, place: usize) -> BTreeMap<u16, u64> {
+    let mut needed: BTreeMap<u16, u64> = BTreeMap::new();
+    let mut need = |shard, offset: u64| {
+        let first = needed.entry(shard).or_insert(offset);
+        *first = offset.min(*first);
+    };
+    for ring in lock(&store.rings[place]).view().filter(|it| it.pending > 0) {
+        need(store.shard_of(ring.entry), ring.oldest);
+    }
+    let name = &store.base.tasks[place].config.name;
+    for gap in lock(&store.gaps).iter().filter(|gap| *gap.task == **name) {
+        need(gap.first.shard, gap.first.offset);
+    }
+    needed
+}
+
 fn task_report(
     bucket: &Bucket,
     store: Option<&Store>,
     place: usize,
-    starts: &BTreeMap<u16, u64>,
+    logs: &BTreeMap<u16, Extent>,
     pace: &mut Pace,
     passed_s: f64,
 ) -> TaskReport {
@@ -116,36 +199,30 @@ fn task_report(
     let told = lock(&task.told).clone();
     let mut tally = Tally::default();
     let (mut pending, mut oldest, mut trimmed_in_s) = (BTreeMap::new(), None, None);
+    let (mut is_half_gone, mut older) = (false, 0);
     if let Some(store) = store {
-        // The first offset that is still needed of each shard.
-        let mut needed: BTreeMap<u16, u64> = BTreeMap::new();
-        for ring in lock(&store.rings[place]).view() {
+        let rings = lock(&store.rings[place]);
+        for ring in rings.view() {
             tally.add(ring.tally);
             pending.insert(ring.entry.clone(), ring.pending);
-            if let Some((time, offset)) = ring.first {
-                oldest = Some(oldest.map_or(time, |oldest: u64| oldest.min(time)));
-                let first = needed.entry(store.shard_of(ring.entry)).or_insert(u64::MAX);
-                *first = offset.map_or(*first, |offset| offset.min(*first));
-            }
+            oldest = oldest.into_iter().chain(ring.first_us).min();
         }
-        for gap in lock(&store.gaps)
-            .iter()
-            .filter(|gap| *gap.task == *task.config.name)
-        {
-            let first = needed.entry(gap.first.shard).or_insert(u64::MAX);
-            *first = gap.first.offset.min(*first);
+        pace.lost_at = pace.lost_at.max(rings.lost_at);
+        drop(rings);
+        for (shard, offset) in needed(store, place) {
+            let log = logs.get(&shard).copied().unwrap_or_default();
+            let seconds = trimmed_in(store, shard, [log.start, offset]);
+            trimmed_in_s = trimmed_in_s.into_iter().chain(seconds).reduce(f64::min);
+            is_half_gone |= has_spent_half(store, &log, RecordPosition { shard, offset });
         }
-        let needed = needed.into_iter().filter(|(_, offset)| *offset < u64::MAX);
-        let kept = needed.filter_map(|(shard, offset)| {
-            trimmed_in(
-                store,
-                shard,
-                [starts.get(&shard).copied().unwrap_or(0), offset],
-            )
-        });
-        trimmed_in_s = kept.reduce(f64::min);
+        for (shard, log) in logs {
+            let start = lock(&store.marks).start(&task.config.name, *shard);
+            older += start.map_or(0, |start| start.saturating_sub(log.start));
+        }
         pace.take(&tally, passed_s);
     }
+    let mut counts = tally.names();
+    counts.insert("older", older);
     let lost = Loss::ALL.iter().zip(tally.lost);
     TaskReport {
         name: task.config.name.clone(),
@@ -157,7 +234,10 @@ fn task_report(
         oldest_s: oldest.map(|time| super::now_us().saturating_sub(time) as f64 / 1e6),
         trimmed_in_s,
         rates: pace.rates.unwrap_or_default(),
-        counts: tally.names(),
+        counts,
+        is_half_gone,
+        lost_for_good: tally.lost_for_good(),
+        since_loss: pace.lost_at.map(|at| at.elapsed()),
         lost: lost.map(|(cause, count)| (cause.name(), count)).collect(),
         last_loss: told.last_loss,
         requeues: store.is_some_and(|store| {
@@ -167,6 +247,22 @@ fn task_report(
         errors: told.errors,
         pending,
     }
+}
+
+/// Whether a record has spent half of the bytes or half of the time for which retention keeps it.
+fn has_spent_half(store: &Store, log: &Extent, record: RecordPosition) -> bool {
+    let base = &store.base;
+    let by_bytes = base.retention.trim_bytes.is_some_and(|most| {
+        // Retention removes whole segments, and counts the newest one as full.
+        let kept = most.saturating_sub(base.segment_bytes);
+        let [later, all] = [record.offset, log.start].map(|it| log.committed.saturating_sub(it));
+        2.0 * log.bytes as f64 * later as f64 / all.max(1) as f64 >= kept.max(1) as f64
+    });
+    let by_age = base.retention.age_s.is_some_and(|age_s| {
+        let tick = store.index(|index| index.tick(record)).ok().flatten();
+        tick.is_some_and(|(_, tick)| super::now_us().saturating_sub(tick) / 500_000 >= age_s)
+    });
+    by_bytes || by_age
 }
 
 /// Seconds until retention trims the record at an offset. None if retention is unlimited.
@@ -221,13 +317,11 @@ fn carry_out(bucket: &Bucket, wish: BucketWish) -> BucketAnswer {
             times,
             is_first,
         } => {
-            let rows = |store: &Store| {
-                if is_first {
-                    catch_up(store, store.shard_of(&entry));
-                }
-                rows(store, &entry, times)
-            };
-            rows(&*open(bucket)?).map_err(|trouble| trouble.to_string())
+            let store = open(bucket)?;
+            if is_first {
+                catch_up(&store, store.shard_of(&entry))?;
+            }
+            rows(&store, &entry, times).map_err(|trouble| trouble.to_string())
         }
     }
 }
@@ -320,6 +414,7 @@ fn backfill(
         return Err("the first time is after the last one; fix: exchange them".to_owned());
     }
     let parsed = Entries::parse(entries).map_err(|error| error.to_string())?;
+    lock(&store.marks).backfill(name, (from, to));
     let mut copies = lock(&store.copies);
     let before = copies.iter().find(|copying| copying.task == task);
     if before.is_some_and(|copying| !copying.is_queued) {
@@ -341,7 +436,7 @@ fn backfill(
 fn lost(rings: &Rings) -> u64 {
     rings
         .view()
-        .map(|ring| ring.tally.lost.iter().sum::<u64>())
+        .map(|ring| ring.tally.lost.iter().sum::<u64>() + ring.tally.conflicts)
         .sum()
 }
 
@@ -359,25 +454,41 @@ fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
         .last
         .iter()
         .all(|(entry, end)| rings.read(entry) >= *end);
+    let known = &bucket.base.tasks[task];
+    let paused = known.is_paused.load(Ordering::Acquire);
+    let told = lock(&known.told).clone();
+    let waits = match told.status {
+        LinkStatus::Replicating | LinkStatus::Paused => String::new(),
+        status => format!("{}: {}; fix: {}", status.name(), told.cause, told.fix),
+    };
     let progress = BackfillProgress {
+        paused,
+        waits,
         task: name.to_owned(),
         seen: copying.seen,
         queued: copying.queued,
-        lost: lost(&rings).saturating_sub(copying.lost_before),
+        lost: lost(&rings).saturating_sub(copying.lost_before) + copying.left_out,
         done: copying.is_queued && arrived,
     };
     Ok(json!(progress))
 }
 
 /// Waits until the index has all records committed before this call, as reported by the cores.
-fn catch_up(store: &Store, shard: u16) {
+fn catch_up(store: &Store, shard: u16) -> Result<(), String> {
     thread::sleep(PUBLISHED);
-    let (_, committed) = store.base.logs().get(&shard).copied().unwrap_or_default();
+    let (start, committed) = store.base.logs().get(&shard).copied().unwrap_or_default();
     let until = Instant::now() + FORGOTTEN;
-    while store.progress.next(shard) < committed && Instant::now() < until {
+    while !store.is_whole(shard) || store.progress.next(shard).max(start) < committed {
+        if Instant::now() >= until {
+            return Err(format!(
+                "{CATCHES_UP}; fix: try again in a moment, and see `millrace status` if it takes \
+                 longer"
+            ));
+        }
         store.progress.hurry.store(true, Ordering::Release);
         thread::sleep(Duration::from_millis(5));
     }
+    Ok(())
 }
 
 fn rows(store: &Store, entry: &str, (from, to): (u64, u64)) -> Result<Value, Trouble> {

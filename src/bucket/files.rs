@@ -1,9 +1,10 @@
 //! Creates, reads, writes and resizes ring files.
 //!
-//! No file stays open. The caller holds the task's lock. Read `rings.rs` for how the files are
-//! used.
+//! No file stays open, and a file with a hard link is copied before it is written. The caller holds
+//! the task's lock. Read `rings.rs` for how the files are used.
 
 use crate::atomic_file;
+use crate::datadir::hard_links::open_unshared;
 use crate::forward::ring::{self, Damaged, HEADER, Reference, Ring, Totals};
 use std::fmt;
 use std::fs::{self, File};
@@ -56,7 +57,9 @@ pub(super) fn create(path: &Path, capacity: u32) -> Result<()> {
     let folder = path.parent().expect("a ring file is in a folder");
     fs::create_dir_all(folder).map_err(at(folder))?;
     let write = || {
-        let mut file = File::create(path)?;
+        // The old file may have a hard link. If it stays, the next line fails.
+        let _ = fs::remove_file(path);
+        let mut file = File::create_new(path)?;
         let bytes = ring::file_bytes(capacity);
         let zeros = vec![0; PIECE];
         for from in (0..bytes).step_by(PIECE) {
@@ -72,7 +75,7 @@ pub(super) fn create(path: &Path, capacity: u32) -> Result<()> {
 /// Writes bytes at offsets of a ring file.
 pub(super) fn write_all(path: &Path, writes: &[(u64, Vec<u8>)]) -> Result<()> {
     let write = || {
-        let file = File::options().write(true).open(path)?;
+        let file = open_unshared(path)?;
         let mut writes = writes.iter();
         writes.try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))
     };
@@ -121,6 +124,13 @@ pub(super) fn read_header(path: &Path) -> Result<(Totals, Option<Reference>)> {
     read(0, &mut header)?;
     let ring = Ring::from_header(bytes, &header)?;
     Ok((ring.totals(), ring.newest(read)?))
+}
+
+/// The checksum of the slots between the positions that `totals` give.
+pub(super) fn checksum(path: &Path, totals: Totals) -> Result<u64> {
+    let bytes = size(path)?;
+    let ring = Ring::open(ring::capacity_of(bytes)?, bytes, totals)?;
+    ring.read_checksum(totals.read..totals.written, reader(path))
 }
 
 /// Resizes a ring file to `capacity`. Returns the totals to open it with. References that do not

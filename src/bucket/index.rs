@@ -1,7 +1,7 @@
 //! The index of a bucket: it maps an entry and a time to a position in the log.
 //!
 //! The index is a cache on disk. If it is missing or damaged, `bucket.rs` rebuilds it from the log.
-//! The ring positions then come from the ring files, and gaps and start times from `marks.rs`. The
+//! The ring positions then come from the ring files, and gaps and starts from `marks.rs`. The
 //! counters are lost. One thread writes (`indexer.rs`). Never keep a transaction open while waiting
 //! for the network or a log: the file would grow.
 //!
@@ -13,13 +13,17 @@
 //! | `rings` | task, entry | totals and counters, each a u64, big-endian |
 //! | `gaps` | task, entry, shard, first offset | end offset: still to be queued again |
 //! | `ticks` | shard, offset | append time (tick) of that record's batch, one row a second |
-//! | `tasks` | task | when it was first configured: it gets the records from then on |
+//! | `marks` | | a copy of `tasks.json` |
+//! | `tasks` | task | when it was first configured; only older versions write it |
 
+use super::pages::Pages;
 use super::tally::RingState;
 use crate::forward::ring::Operation;
 use crate::types::Epoch;
 use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 use std::collections::BTreeMap;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,7 +33,7 @@ const EPOCHS: TableDefinition<u16, u32> = TableDefinition::new("epochs");
 const RINGS: TableDefinition<(&str, &str), &[u8]> = TableDefinition::new("rings");
 const GAPS: TableDefinition<(&str, &str, u16, u64), u64> = TableDefinition::new("gaps");
 const TICKS: TableDefinition<(u16, u64), u64> = TableDefinition::new("ticks");
-
+const MARKS: TableDefinition<(), &[u8]> = TableDefinition::new("marks");
 const TASKS: TableDefinition<&str, u64> = TableDefinition::new("tasks");
 
 /// Memory for pages of the file.
@@ -40,6 +44,10 @@ pub(super) type Result<T> = std::result::Result<T, Box<redb::Error>>;
 
 fn boxed<E: Into<redb::Error>>(error: E) -> Box<redb::Error> {
     Box::new(error.into())
+}
+
+fn damaged() -> Box<redb::Error> {
+    boxed(redb::Error::Corrupted("the file is damaged".to_owned()))
 }
 
 /// Where a record is.
@@ -86,6 +94,7 @@ pub(super) struct Changes {
     pub(super) rings: Vec<(Arc<str>, Arc<str>, Option<RingState>)>,
     pub(super) gaps: Vec<Gap>,
     pub(super) closed: Vec<Gap>,
+    pub(super) marks: Option<Vec<u8>>,
 }
 
 impl Changes {
@@ -101,20 +110,52 @@ impl Changes {
 #[derive(Debug)]
 pub(super) struct Index {
     database: Database,
+    pages: Pages,
 }
 
 impl Index {
-    /// Opens the index, or creates an empty one. Reads the whole file, so corruption causes an
-    /// error now instead of a wrong result later.
+    /// Opens the index, or creates an empty one. Unless it was closed by [`Index::close`], this
+    /// reads the whole file, so corruption causes an error now instead of a wrong result later.
     pub(super) fn open(path: &Path) -> Result<Index> {
-        let mut builder = Database::builder();
-        builder.set_cache_size(CACHE_BYTES);
-        builder.set_check_integrity_on_open(true);
-        let database = builder.create(path).map_err(boxed)?;
-        let index = Index { database };
-        // Readers need the tables to be there.
-        index.commit(&Changes::default(), true)?;
-        Ok(index)
+        let (pages, is_clean) = Pages::open(path).map_err(boxed)?;
+        if !is_clean && path.metadata().is_ok_and(|found| found.len() > 0) {
+            tracing::info!("the index of the bucket was not closed cleanly, and is checked");
+        }
+        let open = || {
+            let mut builder = Database::builder();
+            builder.set_cache_size(CACHE_BYTES);
+            builder.set_check_integrity_on_open(!is_clean);
+            let database = builder.create_with_backend(pages.clone()).map_err(boxed)?;
+            let pages = pages.clone();
+            let index = Index { database, pages };
+            // Readers need the tables to be there.
+            index.commit(&Changes::default(), true)?;
+            Ok(index)
+        };
+        match catch_unwind(AssertUnwindSafe(open)) {
+            Ok(opened) if !pages.is_damaged() => opened,
+            _ => Err(damaged()),
+        }
+    }
+
+    /// Fails once any thread has read a damaged page.
+    pub(super) fn check(&self) -> Result<()> {
+        if self.pages.is_damaged() {
+            return Err(damaged());
+        }
+        Ok(())
+    }
+
+    /// Durably renames the file.
+    pub(super) fn rename(&self, to: &Path) -> io::Result<()> {
+        self.pages.rename(to)
+    }
+
+    /// Closes the index so that the next start need not check it.
+    pub(super) fn close(self) -> Result<()> {
+        self.check()?;
+        self.database.close().map_err(boxed)?;
+        self.pages.save_sums().map_err(boxed)
     }
 
     /// Commits changes atomically. Without `durable`, a crash rolls back to the last durable
@@ -138,19 +179,22 @@ impl Index {
         Ok(Look { records })
     }
 
-    /// When a task was first configured, microseconds since the Unix epoch; `now` if it is new.
-    pub(super) fn since(&self, task: &str, now: u64) -> Result<u64> {
-        let transaction = self.database.begin_write().map_err(boxed)?;
-        let since = {
-            let mut tasks = transaction.open_table(TASKS).map_err(boxed)?;
-            let known = tasks.get(task).map_err(boxed)?.map(|since| since.value());
-            if known.is_none() {
-                tasks.insert(task, now).map_err(boxed)?;
-            }
-            known.unwrap_or(now)
+    /// The copy of `tasks.json`.
+    pub(super) fn marks(&self) -> Result<Option<Vec<u8>>> {
+        let transaction = self.database.begin_read().map_err(boxed)?;
+        let table = transaction.open_table(MARKS).map_err(boxed)?;
+        let marks = table.get(()).map_err(boxed)?;
+        Ok(marks.map(|marks| marks.value().to_vec()))
+    }
+
+    /// When a task was first configured, if an older version noted that.
+    pub(super) fn since(&self, task: &str) -> Result<Option<u64>> {
+        let transaction = self.database.begin_read().map_err(boxed)?;
+        let table = match transaction.open_table(TASKS) {
+            Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
+            table => table.map_err(boxed)?,
         };
-        transaction.commit().map_err(boxed)?;
-        Ok(since)
+        Ok(table.get(task).map_err(boxed)?.map(|since| since.value()))
     }
 
     /// The next offset to read of each log.
@@ -267,6 +311,10 @@ fn write(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> 
             Some(state) => rings.insert(key, &state.to_bytes()[..]).map_err(boxed)?,
             None => rings.remove(key).map_err(boxed)?,
         };
+    }
+    let mut marks = transaction.open_table(MARKS).map_err(boxed)?;
+    if let Some(bytes) = &changes.marks {
+        marks.insert((), &bytes[..]).map_err(boxed)?;
     }
     let mut gaps = transaction.open_table(GAPS).map_err(boxed)?;
     let key = |gap: &Gap| (gap.first.shard, gap.first.offset);

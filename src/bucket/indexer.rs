@@ -4,13 +4,14 @@
 //! then appends references to the rings. So a sender always finds the index row that a reference
 //! points to.
 //!
-//! Every few seconds it durably commits each ring's positions together with the log offsets read.
+//! From time to time it durably commits each ring's positions together with the log offsets read.
 //! After a crash it replays from those offsets, which puts the same references into the same slots.
 //! `forward/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
 //! `sweep.rs` next.
 
 use super::files::{self, RingError};
 use super::follow::{Again, News};
+use super::history;
 use super::index::{Changes, Gap, Look, RecordPosition, Row};
 use super::rebuild;
 use super::records::{self, At, Labels, Records};
@@ -35,15 +36,21 @@ const GATHER: Duration = Duration::from_millis(100);
 const GATHER_FULL: Duration = Duration::from_secs(1);
 /// Rows of one commit, about.
 const GATHER_ROWS: usize = 4_096;
-/// Between two durable commits.
-const DURABLE: Duration = Duration::from_secs(5);
+/// Between two rounds of housekeeping, each of which may commit durably.
+const KEEP: Duration = Duration::from_secs(5);
+/// A durable commit writes many pages, which would wear out the flash memory of a quiet node. So it
+/// waits until a crash would repeat this much work, or for `DURABLE` at most. Each record that is
+/// read or sent counts as its bytes plus `RECORD_WORK`.
+const DURABLE_WORK: u64 = 4 << 20;
+const RECORD_WORK: u64 = 4 << 10;
+const DURABLE: Duration = Duration::from_secs(300);
 /// Entries whose latest time is kept in memory.
 const LATEST_MOST: usize = 100_000;
 /// The index stores one append time (tick) of each shard per interval, in microseconds.
 const TICK_US: u64 = 1_000_000;
 
-/// New references of each ring.
-type Queued = BTreeMap<(usize, Arc<str>), Vec<Reference>>;
+/// New references of each ring, after the offset of the first one.
+type Queued = BTreeMap<(usize, Arc<str>), (u64, Vec<Reference>)>;
 
 pub(super) struct Indexer<'a> {
     pub(super) store: &'a Store,
@@ -70,7 +77,16 @@ pub(super) struct Indexer<'a> {
     /// Tasks that had rings before the index was lost: `rebuild.rs` queues their records.
     pub(super) had_rings: Vec<bool>,
     stored_gaps: Vec<Gap>,
+    stored_marks: Vec<u8>,
+    /// The start of each task in the shard of the current batch.
+    starts: Vec<u64>,
+    kept_at: Instant,
     durable_at: Instant,
+    /// Where a crash would continue in each log, unless nothing was read from it since.
+    replay_from: BTreeMap<u16, u64>,
+    /// The work of reading, ever, and all work as of the last durable commit.
+    read_work: u64,
+    durable_work: u64,
     is_dirty: bool,
     is_full: bool,
     sweep: Sweep,
@@ -96,12 +112,18 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         unread: (0..store.base.shards).collect(),
         rebuilds,
         had_rings: if rebuilds {
-            rebuild::had_rings(store)?
+            rebuild::had_rings(&store.base)?
         } else {
             Vec::new()
         },
         stored_gaps: lock(&store.gaps).clone(),
+        stored_marks: Vec::new(),
+        starts: Vec::new(),
+        kept_at: Instant::now(),
         durable_at: Instant::now(),
+        replay_from: BTreeMap::new(),
+        read_work: 0,
+        durable_work: 0,
         is_dirty: true,
         is_full: false,
         sweep: Sweep::default(),
@@ -111,8 +133,14 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
     while !store.is_closed() {
         indexer.gather(news)?;
         indexer.flush()?;
+        if store.base.run.is_stopping.load(Ordering::Acquire) {
+            indexer.commit_durably()?;
+            return Err(Trouble::Stopped);
+        }
+        // Another thread may have read a damaged page.
+        store.index(|_| Ok(()))?;
         indexer.sweep()?;
-        if indexer.durable_at.elapsed() >= DURABLE || !lock(&store.removed).is_empty() {
+        if indexer.kept_at.elapsed() >= KEEP || !lock(&store.removed).is_empty() {
             indexer.keep()?;
         }
     }
@@ -154,6 +182,9 @@ impl Indexer<'_> {
                 let is_last = self.unread.remove(&shard) && self.unread.is_empty();
                 if is_last && std::mem::take(&mut self.rebuilds) {
                     rebuild::finish(self)?;
+                } else if is_last {
+                    // The starts of new tasks are known now.
+                    self.commit_durably()?;
                 }
                 Ok(())
             }
@@ -163,10 +194,12 @@ impl Indexer<'_> {
                 self.renew(task, &entry)
             }
             News::Truncated(places) => {
-                lock(&self.store.marks).save_truncation(self.store, &places)?;
+                let mut marks = lock(&self.store.marks);
+                marks.truncate(&places);
+                marks.save()?;
                 let RecordPosition { shard, offset } = places[0];
                 Err(Trouble::Stale(format!(
-                    "shard {shard} was truncated at offset {offset}"
+                    "shard {shard} lacks indexed records from offset {offset} on"
                 )))
             }
             News::Failed(trouble) => Err(trouble),
@@ -209,15 +242,19 @@ impl Indexer<'_> {
             // Flush first, so that a lookup finds the record being updated.
             self.flush()?;
         }
+        let offset = batch.first().0;
+        let first = RecordPosition { shard, offset };
         let noted = self.ticks.entry(shard).or_default();
         if batch.tick.0 >= *noted + TICK_US {
             *noted = batch.tick.0;
-            let offset = batch.first().0;
-            self.changes
-                .ticks
-                .push((RecordPosition { shard, offset }, batch.tick.0));
+            self.changes.ticks.push((first, batch.tick.0));
         }
+        self.replay_from.entry(shard).or_insert(offset);
+        lock(&self.store.marks).lower_starts(first, batch.epoch);
+        let tasks = 0..self.store.base.tasks.len();
+        self.starts = tasks.map(|task| self.store.start(task, shard)).collect();
         for (offset, record) in batch.records() {
+            self.read_work += RECORD_WORK + record.value.len() as u64;
             let offset = offset.0;
             let Some(entry) = self.entry_of(shard, &record) else {
                 self.store.base.leave_out(LeftOut::Key, 1);
@@ -225,11 +262,11 @@ impl Indexer<'_> {
             };
             let place = RecordPosition { shard, offset };
             if batch.is_update() {
-                self.take_update(entry, place, &record, batch.tick.0)?;
+                self.take_update(entry, place, &record)?;
             } else if self.is_taken(&entry, record.timestamp, place)? {
                 self.store.base.leave_out(LeftOut::Taken, 1);
             } else {
-                self.take_record(entry, place, &record, batch.tick.0);
+                self.take_record(entry, place, &record)?;
             }
         }
         self.next.insert(shard, batch.end().0);
@@ -293,8 +330,7 @@ impl Indexer<'_> {
         entry: Arc<str>,
         place: RecordPosition,
         record: &Record<'_>,
-        tick: u64,
-    ) {
+    ) -> Result<(), Trouble> {
         let time = record.timestamp;
         let row = Row {
             time,
@@ -302,8 +338,9 @@ impl Indexer<'_> {
             operation: Operation::Write,
         };
         self.fresh.insert((entry.clone(), time));
-        self.offer(&entry, row, &records::labels_of(record), tick);
+        self.offer(&entry, row, &records::labels_of(record), &[])?;
         self.changes.rows.push((entry, row));
+        Ok(())
     }
 
     fn take_update(
@@ -311,7 +348,6 @@ impl Indexer<'_> {
         entry: Arc<str>,
         place: RecordPosition,
         record: &Record<'_>,
-        tick: u64,
     ) -> Result<(), Trouble> {
         let time = record.timestamp;
         let mut rows = self.look()?.rows(&entry, time, time, usize::MAX)?;
@@ -333,28 +369,37 @@ impl Indexer<'_> {
             place,
             operation: Operation::Update,
         };
-        self.offer(&entry, row, &found.labels, tick);
+        self.offer(&entry, row, &found.labels, &rows)?;
         self.changes.rows.push((entry, row));
         Ok(())
     }
 
-    /// Queues a record or an update for every task that wants it.
-    fn offer(&mut self, entry: &Arc<str>, row: Row, labels: &Labels, tick: u64) {
-        for (place, task) in self.store.base.tasks.iter().enumerate() {
-            // Records appended before the task was configured do not count as new.
-            let is_old = tick < self.store.since_us[place];
-            if is_old || self.rebuilds && self.had_rings[place] {
+    /// Queues a record or an update for every task that wants it. An update comes with the
+    /// `earlier` rows of its record.
+    fn offer(
+        &mut self,
+        entry: &Arc<str>,
+        row: Row,
+        labels: &Labels,
+        earlier: &[Row],
+    ) -> Result<(), Trouble> {
+        let store = self.store;
+        for (place, task) in store.base.tasks.iter().enumerate() {
+            if row.place.offset < self.starts[place] || self.rebuilds && self.had_rings[place] {
                 continue;
             }
-            if task.wants_new() && task.passes(entry, labels) {
-                let reference = Reference {
+            if task.passes(entry, labels)
+                || history::has_passed(store, place, &mut self.records, entry, earlier)?
+            {
+                let queue = self.queued.entry((place, entry.clone()));
+                let (_, references) = queue.or_insert((row.place.offset, Vec::new()));
+                references.push(Reference {
                     operation: row.operation,
                     time_us: row.time,
-                };
-                let queue = self.queued.entry((place, entry.clone())).or_default();
-                queue.push(reference);
+                });
             }
         }
+        Ok(())
     }
 
     fn queue_again(&mut self, again: &Again) -> Result<(), Trouble> {
@@ -377,10 +422,10 @@ impl Indexer<'_> {
             self.is_dirty = true;
         }
         if fits && count > 0 {
-            let append = |rings: &mut Rings| rings.append(entry, &again.references);
+            let append = |rings: &mut Rings| rings.append(entry, &again.references, again.oldest);
             let lost = self.with_ring(task, entry, append)?;
             self.lose(task, entry, &lost)?;
-            lock(&self.store.rings[task]).queue_again(entry, count as u64, again.oldest);
+            lock(&self.store.rings[task]).queue_again(entry, count as u64);
             self.is_dirty = true;
         }
         // The requesting thread may have ended.
@@ -399,13 +444,13 @@ impl Indexer<'_> {
             self.store.index(|index| index.commit(&changes, false))?;
         }
         let mut has_overflowed = false;
-        for ((task, entry), references) in &queued {
+        for ((task, entry), (oldest, references)) in &queued {
             if !lock(&self.store.rings[*task]).takes(entry) {
                 let count = references.len() as u64;
                 self.store.base.leave_out(LeftOut::Entries, count);
                 continue;
             }
-            let append = |rings: &mut Rings| rings.append(entry, references);
+            let append = |rings: &mut Rings| rings.append(entry, references, *oldest);
             let lost = self.with_ring(*task, entry, append)?;
             self.lose(*task, entry, &lost)?;
             has_overflowed |= !lost.is_empty();
@@ -426,7 +471,7 @@ impl Indexer<'_> {
     /// Makes room in rings that are full, durably, before newer references take the slots.
     fn make_room(&mut self, queued: &Queued) -> Result<(), Trouble> {
         self.is_full = false;
-        for ((task, entry), references) in queued {
+        for ((task, entry), (_, references)) in queued {
             let count = references.len();
             if lock(&self.store.rings[*task]).has_room(entry, count) {
                 continue;
@@ -483,12 +528,29 @@ impl Indexer<'_> {
             self.changes.ticks_from = self.sweep.ticks_from(self.store)?;
             self.flush()?;
         }
-        let has_removed = !lock(&self.store.removed).is_empty();
-        if self.is_dirty || has_removed || self.store.has_news() {
+        if self.needs_durable_commit() {
             self.commit_durably()?;
         }
-        self.durable_at = Instant::now();
+        self.kept_at = Instant::now();
         Ok(())
+    }
+
+    fn needs_durable_commit(&self) -> bool {
+        let store = self.store;
+        let is_urgent = store.rings.iter().any(|rings| lock(rings).is_urgent);
+        // After a crash, records that retention has removed meanwhile would count as never indexed.
+        let mut replays = self.replay_from.iter();
+        let is_trimmed = replays.any(|(shard, from)| *from < self.sweep.start(*shard));
+        let is_old = self.durable_at.elapsed() >= DURABLE && (self.is_dirty || store.has_news());
+        let is_much = self.work() >= self.durable_work + DURABLE_WORK;
+        is_urgent || is_trimmed || is_old || is_much || !lock(&store.removed).is_empty()
+    }
+
+    /// The work of reading and sending, ever.
+    fn work(&self) -> u64 {
+        let done = self.store.rings.iter().map(|rings| lock(rings).done());
+        let sent = done.map(|(references, bytes)| references * RECORD_WORK + bytes);
+        self.read_work + sent.sum::<u64>()
     }
 
     /// Makes all appends and commits so far durable: first the ring slots, then the index with the
@@ -502,10 +564,9 @@ impl Indexer<'_> {
                 synced.map_err(|error| Trouble::Io(path, error))?;
             }
         }
-        // During a rebuild the saved marks are still needed.
-        if !self.rebuilds {
-            lock(&self.store.marks).save(self.store)?;
-        }
+        changes.marks = self.save_marks()?;
+        (self.durable_at, self.durable_work) = (Instant::now(), self.work());
+        self.replay_from.clear();
         for (task, rings) in self.store.base.tasks.iter().zip(&self.store.rings) {
             let name: Arc<str> = task.config.name.as_str().into();
             let news = lock(rings).news().into_iter();
@@ -531,5 +592,21 @@ impl Indexer<'_> {
         }
         self.is_dirty = false;
         Ok(())
+    }
+
+    /// Saves the marks in their file. Returns them if the index's copy is out of date.
+    fn save_marks(&mut self) -> Result<Option<Vec<u8>>, Trouble> {
+        let gaps = lock(&self.store.gaps).clone();
+        let mut marks = lock(&self.store.marks);
+        // During a rebuild the saved gaps are still needed.
+        if !self.rebuilds {
+            marks.set_gaps(&gaps);
+        }
+        let saved = marks.save()?;
+        if saved == self.stored_marks {
+            return Ok(None);
+        }
+        self.stored_marks = saved.to_vec();
+        Ok(Some(saved.to_vec()))
     }
 }

@@ -6,13 +6,12 @@
 //! Afterwards `finish` keeps each ring, and requeues the records after its newest reference. If
 //! older records were waiting to be requeued (`marks.rs`), it starts with those.
 //!
-//! For a task without ring files, the indexer queues all records appended since the task was first
-//! configured.
+//! For a task without ring files, the indexer queues all records from the task's start on.
 
+use super::index::RecordPosition;
 use super::indexer::Indexer;
 use super::rings::{Adopted, path_of};
-use super::store::{Store, Trouble, lock, paths};
-use crate::atomic_file;
+use super::store::{Base, Store, Trouble, lock, paths};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,17 +26,14 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
         let name = &store.base.tasks[place].config.name;
         let has_ring = |entry: &&Arc<str>| path_of(&store.base.folder, entry, name).exists();
         for entry in entries.iter().filter(|_| indexer.had_rings[place]) {
-            let adopted = match has_ring(&entry) {
-                true => lock(&store.rings[place]).adopt(entry)?,
-                false => Adopted::Empty,
-            };
             let shard = store.shard_of(entry);
-            let from = match adopted {
-                // An entry may have got its first record just before the index was lost.
-                Adopted::Empty => {
-                    let since = store.since_us[place];
-                    store.index(|index| index.offset_at(shard, since))?
-                }
+            let oldest = store.start(place, shard).min(indexer.next_of(shard));
+            let adopted = if has_ring(&entry) {
+                lock(&store.rings[place]).adopt(entry, oldest)?
+            } else {
+                Adopted::Empty
+            };
+            let offset = match adopted {
                 Adopted::UpTo(newest) => {
                     let time = newest.time_us;
                     let rows =
@@ -48,16 +44,18 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
                     let row = rows.find(|row| row.operation == newest.operation);
                     row.map_or(0, |row| row.place.offset + 1)
                 }
-                Adopted::Damaged => 0,
+                // An entry may have got its first record just before the index was lost.
+                Adopted::Empty | Adopted::Damaged => 0,
             };
-            let gap = lock(&store.marks).gap(name, entry, shard);
-            let from = gap.map_or(from, |gap| gap.min(from));
+            let queued_to = RecordPosition { shard, offset };
+            let from = lock(&store.marks).requeue_from(name, entry, queued_to);
             store.open_gap(place, entry, (from, indexer.next_of(shard)));
         }
     }
     indexer.commit_durably()?;
-    let [whole, new] = paths(&store.base.folder);
-    atomic_file::commit(&new, &whole).map_err(|error| Trouble::Io(whole, error))?;
+    let [whole, _] = paths(&store.base.folder);
+    let renamed = store.index(|index| Ok(index.rename(&whole)))?;
+    renamed.map_err(|error| Trouble::Io(whole, error))?;
     store.rebuilds.store(false, Ordering::Release);
     tracing::info!(
         entries = entries.len(),
@@ -67,25 +65,25 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
 }
 
 /// Which tasks have ring files.
-pub(super) fn had_rings(store: &Store) -> Result<Vec<bool>, Trouble> {
-    let entries = entries_with_folders(store)?;
-    let tasks = store.base.tasks.iter().map(|task| {
-        let path = |entry| path_of(&store.base.folder, entry, &task.config.name);
+pub(super) fn had_rings(base: &Base) -> Result<Vec<bool>, Trouble> {
+    let entries = entries_with_folders(base)?;
+    let tasks = base.tasks.iter().map(|task| {
+        let path = |entry| path_of(&base.folder, entry, &task.config.name);
         entries.iter().any(|entry| path(entry).exists())
     });
     Ok(tasks.collect())
 }
 
-fn entries_with_folders(store: &Store) -> Result<Vec<Arc<str>>, Trouble> {
+fn entries_with_folders(base: &Base) -> Result<Vec<Arc<str>>, Trouble> {
     let mut found = Vec::new();
-    let folder = &store.base.folder;
+    let folder = &base.folder;
     folders(folder, folder, &mut found).map_err(|error| Trouble::Io(folder.clone(), error))?;
     Ok(found)
 }
 
 /// Every entry that the index has, or that has a folder.
 fn entries(store: &Store) -> Result<Vec<Arc<str>>, Trouble> {
-    let mut found = entries_with_folders(store)?;
+    let mut found = entries_with_folders(&store.base)?;
     let mut behind: Arc<str> = "".into();
     while let Some(next) = store.index(|index| index.look()?.next_entry(&behind))? {
         found.push(next.clone());

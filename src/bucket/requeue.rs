@@ -6,9 +6,11 @@
 //! thread finds and filters rows; the indexer appends them.
 
 use super::follow::{Again, News};
+use super::history;
 use super::index::{Gap, Row};
 use super::records::{At, Records};
 use super::store::{LeftOut, Store, Trouble, lock};
+use super::trimmed::Trimmed;
 use crate::forward::filter::Entries;
 use crate::forward::ring::{Operation, Reference};
 use std::collections::BinaryHeap;
@@ -37,6 +39,8 @@ pub(super) struct Copying {
     /// Records seen and queued so far.
     pub(super) seen: u64,
     pub(super) queued: u64,
+    /// Of those queued, the records of entries that cannot get a ring.
+    pub(super) left_out: u64,
     pub(super) is_queued: bool,
     /// The task's count of lost records when the backfill began.
     pub(super) lost_before: u64,
@@ -49,6 +53,7 @@ pub(super) struct Requeue<'a> {
     store: &'a Store,
     news: &'a SyncSender<News>,
     records: Records,
+    trimmed: Trimmed,
 }
 
 /// Works until the store is closed.
@@ -57,8 +62,10 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         store,
         news,
         records: store.base.records(),
+        trimmed: Trimmed::default(),
     };
     while !store.is_closed() {
+        requeue.trimmed.count(store)?;
         let gaps = lock(&store.gaps).clone();
         let mut is_idle = true;
         for gap in gaps {
@@ -82,6 +89,10 @@ impl Requeue<'_> {
         let Some(task) = self.store.place_of(&gap.task) else {
             return Ok(false);
         };
+        // Until then the index may lack rows of the gap.
+        if !self.store.is_whole(gap.first.shard) {
+            return Ok(false);
+        }
         if !lock(&self.store.rings[task]).takes(&gap.entry) {
             self.store.base.leave_out(LeftOut::Entries, 1);
             lock(&self.store.gaps).retain(|known| known != gap);
@@ -116,6 +127,7 @@ impl Requeue<'_> {
             self.visit(gap, |row| trimmed += u64::from(row.place.offset < end))?;
         }
         let moves = Some((gap.first.offset, end));
+        self.trimmed.note(self.store, task, trimmed);
         Ok(self.queue(task, &gap.entry, &[], moves, trimmed)?.is_some())
     }
 
@@ -186,7 +198,7 @@ impl Requeue<'_> {
     ) -> Result<Option<u64>, Trouble> {
         let mut references = Vec::new();
         for row in rows {
-            if self.passes(task, entry, row)? {
+            if self.passes(task, entry, row, moves.is_some())? {
                 references.push(Reference {
                     operation: row.operation,
                     time_us: row.time,
@@ -197,7 +209,7 @@ impl Requeue<'_> {
         let has_ring = lock(&self.store.rings[task]).takes(entry);
         if moves.is_none() && (count == 0 || !has_ring) {
             self.store.base.leave_out(LeftOut::Entries, count);
-            return Ok(Some(0));
+            return Ok(Some(count));
         }
         let oldest = rows.iter().map(|row| row.place.offset).min();
         let (done, told) = mpsc::sync_channel(1);
@@ -215,8 +227,15 @@ impl Requeue<'_> {
         Ok(fits.then_some(count))
     }
 
-    fn passes(&mut self, task: usize, entry: &str, row: &Row) -> Result<bool, Trouble> {
-        let task = &self.store.base.tasks[task];
+    /// A backfill judges a record by its current labels. A gap restores what the indexer queued.
+    fn passes(
+        &mut self,
+        place: usize,
+        entry: &str,
+        row: &Row,
+        is_gap: bool,
+    ) -> Result<bool, Trouble> {
+        let task = &self.store.base.tasks[place];
         if !task.filter.entries.matches(entry) {
             return Ok(false);
         }
@@ -228,7 +247,11 @@ impl Requeue<'_> {
             .store
             .index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
         match self.records.read(entry, &rows)? {
-            At::There(found) => Ok(task.passes(entry, &found.labels)),
+            At::There(found) if task.passes(entry, &found.labels) => Ok(true),
+            At::There(_) if is_gap && rows.len() > 1 => {
+                history::has_passed(self.store, place, &mut self.records, entry, &rows)
+            }
+            At::There(_) => Ok(false),
             // The sender will count it as lost.
             At::Trimmed => Ok(true),
             At::Later => Err(Trouble::Later),
@@ -242,6 +265,9 @@ impl Requeue<'_> {
     fn copy(&mut self) -> Result<bool, Trouble> {
         let copies = lock(&self.store.copies).clone();
         let mut has_moved = false;
+        if !(0..self.store.base.shards).all(|shard| self.store.is_whole(shard)) {
+            return Ok(false);
+        }
         for mut copying in copies.into_iter().filter(|copying| !copying.is_queued) {
             if self.copy_some(&mut copying)? {
                 self.publish(&copying);
@@ -277,6 +303,9 @@ impl Requeue<'_> {
         let Some(queued) = self.queue(copying.task, &entry, &writes, None, 0)? else {
             return Ok(false);
         };
+        if !lock(&self.store.rings[copying.task]).takes(&entry) {
+            copying.left_out += queued;
+        }
         copying.seen += writes.len() as u64;
         copying.queued += queued;
         copying.row = rows.last().copied();

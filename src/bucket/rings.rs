@@ -3,15 +3,19 @@
 //! Each entry has a ring at `<bucket>/<entry>/<task>.log`. The indexer appends references and the
 //! task's sender removes them, each holding the task's lock for one ring at a time. There may be
 //! thousands of rings, so no file stays open. The index stores their counters (`indexer.rs`).
+//!
+//! A changed slot could name another record, and its own record would never be sent. So a ring's
+//! checksum is verified when the ring is opened, and again whenever it becomes empty.
 
 use super::files::{self, Result, RingError};
 use super::tally::{RingState, Tally};
-use crate::forward::ring::{self, Pending, Reference, Ring, Totals};
+use crate::forward::ring::{self, Damaged, Pending, Reference, Ring, Totals};
 use crate::forward::verdict::Loss;
 use crate::limits::BUCKET_RINGS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 #[derive(Debug)]
 struct Queue {
@@ -27,8 +31,14 @@ struct Queue {
     /// Until the ring is read up to this sequence, requeued old records may follow newer ones. The
     /// first pending record is then not necessarily the oldest.
     mixed_to: u64,
-    /// Time and offset of the first pending record.
-    first: Option<(u64, Option<u64>)>,
+    /// Time of the first pending record.
+    first_us: Option<u64>,
+    /// The lowest offset that was pending since the checksum was last verified.
+    unverified_from: u64,
+    /// The references that left the ring were not those that entered it.
+    is_unsound: bool,
+    /// The references that the sender saw last. True if they have been counted as trimmed since.
+    offered: BTreeMap<u64, bool>,
 }
 
 /// The state of a ring file that is unknown to the index.
@@ -46,8 +56,10 @@ pub(super) struct View<'a> {
     pub(super) entry: &'a Arc<str>,
     pub(super) pending: u64,
     pub(super) tally: &'a Tally,
-    /// Time and offset of the first pending record, once `sweep.rs` has looked them up.
-    pub(super) first: Option<(u64, Option<u64>)>,
+    /// Time of the first pending record, once `sweep.rs` has looked it up.
+    pub(super) first_us: Option<u64>,
+    /// A lower bound for the offsets of the pending records.
+    pub(super) oldest: u64,
 }
 
 /// The rings of one task.
@@ -59,6 +71,10 @@ pub(super) struct Rings {
     queues: BTreeMap<Arc<str>, Queue>,
     /// Entries whose pending references changed since the sender looked.
     touched: BTreeSet<Arc<str>>,
+    /// When a record was last lost for good.
+    pub(super) lost_at: Option<Instant>,
+    /// A ring is new or has lost records, and the index does not have that yet.
+    pub(super) is_urgent: bool,
 }
 
 impl Rings {
@@ -70,6 +86,8 @@ impl Rings {
             capacity,
             queues: BTreeMap::new(),
             touched: BTreeSet::new(),
+            lost_at: None,
+            is_urgent: false,
         }
     }
 
@@ -82,14 +100,11 @@ impl Rings {
     pub(super) fn open(&mut self, entry: &Arc<str>, mut state: RingState) -> Result<u64> {
         let path = self.path(entry);
         let before = state.totals;
-        let cause = match files::fit(&path, self.capacity, before) {
-            Ok(totals) => {
-                state.totals = totals;
-                Loss::Overflow
-            }
+        let cause = match self.verify_and_fit(&path, &mut state) {
+            Ok(()) => Loss::Overflow,
             Err(RingError::Damaged(why)) => {
                 files::create(&path, self.capacity)?;
-                state.totals.read = before.written;
+                (state.totals.read, state.checksum) = (before.written, Some(0));
                 if before.read < before.written {
                     let path = path.display();
                     tracing::warn!(id = "ForwardRing", %path, %why,
@@ -105,8 +120,22 @@ impl Rings {
         Ok(lost)
     }
 
-    /// Takes over a ring file that the index knows nothing of.
-    pub(super) fn adopt(&mut self, entry: &Arc<str>) -> Result<Adopted> {
+    fn verify_and_fit(&self, path: &Path, state: &mut RingState) -> Result<()> {
+        let mut checksum = files::checksum(path, state.totals)?;
+        if state.checksum.is_some_and(|stored| stored != checksum) {
+            return Err(Damaged::new("its references do not match their checksum").into());
+        }
+        let totals = files::fit(path, self.capacity, state.totals)?;
+        if totals != state.totals {
+            checksum = files::checksum(path, totals)?;
+        }
+        (state.totals, state.checksum) = (totals, Some(checksum));
+        Ok(())
+    }
+
+    /// Takes over a ring file that the index knows nothing of. Damage to it will requeue the
+    /// records from offset `oldest` on.
+    pub(super) fn adopt(&mut self, entry: &Arc<str>, oldest: u64) -> Result<Adopted> {
         let path = self.path(entry);
         let (totals, adopted) = match files::read_header(&path) {
             Ok((totals, Some(newest))) => (totals, Adopted::UpTo(newest)),
@@ -116,6 +145,7 @@ impl Rings {
         };
         let state = RingState {
             totals,
+            oldest,
             ..RingState::default()
         };
         let lost = self.open(entry, state)?;
@@ -137,7 +167,10 @@ impl Rings {
             is_news,
             is_unsynced: true,
             mixed_to: state.totals.written,
-            first: None,
+            first_us: None,
+            unverified_from: state.oldest,
+            is_unsound: false,
+            offered: BTreeMap::new(),
         };
         self.queues.insert(entry.clone(), queue);
         self.touched.insert(entry.clone());
@@ -168,24 +201,34 @@ impl Rings {
         let Some(queue) = self.queues.get_mut(entry) else {
             return Ok(Vec::new());
         };
-        let references = queue.ring.make_room(count, files::reader(&path))?;
+        let references =
+            queue.advance(&path, |ring| ring.make_room(count, files::reader(&path)))?;
         self.touched.insert(entry.into());
         Ok(queue.discarded(references))
     }
 
-    /// Appends references. A full ring discards its oldest ones, which are returned.
+    /// Appends references to records at offset `oldest` or later. A full ring discards its oldest
+    /// references, which are returned.
     pub(super) fn append(
         &mut self,
         entry: &Arc<str>,
         references: &[Reference],
+        oldest: u64,
     ) -> Result<Vec<Reference>> {
         let path = self.path(entry);
         if !self.queues.contains_key(entry) {
             files::create(&path, self.capacity)?;
             self.insert(entry, RingState::default(), true)?;
+            self.is_urgent = true;
         }
         let queue = self.queues.get_mut(entry).expect("made above");
-        let appended = queue.ring.append(references, files::reader(&path))?;
+        let was_empty = queue.ring.pending() == 0;
+        let append = |ring: &mut Ring| ring.append(references, files::reader(&path));
+        let appended = queue.advance(&path, append)?;
+        let kept = &references[references.len().saturating_sub(self.capacity as usize)..];
+        let checksum = queue.state.checksum.unwrap_or(0);
+        queue.state.checksum = Some(checksum.wrapping_add(ring::checksum(kept)));
+        queue.note_oldest(oldest, was_empty);
         files::write_all(&path, &appended.writes)?;
         (queue.is_news, queue.is_unsynced) = (true, true);
         queue.state.tally.queued += references.len() as u64;
@@ -208,24 +251,58 @@ impl Rings {
         std::mem::take(&mut self.touched)
     }
 
-    /// The oldest pending references, at most `count`.
-    pub(super) fn peek(&self, entry: &str, count: usize) -> Result<Vec<Pending>> {
-        match self.queues.get(entry) {
-            Some(queue) => queue.ring.peek(count, files::reader(&self.path(entry))),
-            None => Ok(Vec::new()),
+    /// The oldest pending references, at most `count`, for the sender.
+    pub(super) fn peek(&mut self, entry: &str, count: usize) -> Result<Vec<Pending>> {
+        let pending = self.peek_from(entry, 0, count)?;
+        if let Some(queue) = self.queues.get_mut(entry) {
+            queue.offered = pending.iter().map(|it| (it.sequence, false)).collect();
         }
+        Ok(pending)
     }
 
-    /// Takes references out of a ring.
-    pub(super) fn settle(&mut self, entry: &Arc<str>, sequences: &[u64]) -> Result<()> {
+    /// The pending references from the sequence number `first` on, at most `count`.
+    pub(super) fn peek_from(&self, entry: &str, first: u64, count: usize) -> Result<Vec<Pending>> {
+        let Some(queue) = self.queues.get(entry) else {
+            return Ok(Vec::new());
+        };
         let path = self.path(entry);
+        queue.ring.peek_from(first, count, files::reader(&path))
+    }
+
+    /// Takes references out of a ring for the sender, which counts what became of them.
+    pub(super) fn settle(&mut self, entry: &Arc<str>, sequences: &[u64]) -> Result<()> {
         if let Some(queue) = self.queues.get_mut(entry) {
-            queue.ring.settle(sequences);
-            queue.is_news = true;
-            files::write_all(&path, &[queue.ring.header()])?;
-            self.touched.insert(entry.clone());
+            // Retention may have removed records while they were being sent.
+            let counted = sequences.iter().map(|it| queue.offered.remove(it));
+            let counted = counted.filter(|it| *it == Some(true)).count();
+            queue.state.tally.regain(Loss::Trimmed, counted as u64);
         }
-        Ok(())
+        self.take_out(entry, sequences).map(|_| ())
+    }
+
+    /// Takes references to trimmed records out of a ring. Returns how many it counted as lost.
+    pub(super) fn give_up(&mut self, entry: &Arc<str>, sequences: &[u64]) -> Result<u64> {
+        let count = self.take_out(entry, sequences)?;
+        self.count(entry, |tally| tally.lose(Loss::Trimmed, count));
+        if let Some(queue) = self.queues.get_mut(entry) {
+            for sequence in sequences {
+                queue.offered.entry(*sequence).and_modify(|it| *it = true);
+            }
+        }
+        Ok(count)
+    }
+
+    /// Returns how many of the references were still pending.
+    fn take_out(&mut self, entry: &Arc<str>, sequences: &[u64]) -> Result<u64> {
+        let path = self.path(entry);
+        let Some(queue) = self.queues.get_mut(entry) else {
+            return Ok(0);
+        };
+        let count = queue.advance(&path, |ring| Ok(ring.settle(sequences)))?;
+        queue.is_news = true;
+        files::write_all(&path, &[queue.ring.header()])?;
+        self.touched.insert(entry.clone());
+        Ok(count)
     }
 
     /// The sequence number that the entry's next reference will get.
@@ -243,31 +320,47 @@ impl Rings {
     /// Updates an entry's counters.
     pub(super) fn count(&mut self, entry: &str, change: impl FnOnce(&mut Tally)) {
         if let Some(queue) = self.queues.get_mut(entry) {
+            let before = queue.state.tally.lost_for_good();
             change(&mut queue.state.tally);
             queue.is_news = true;
+            if queue.state.tally.lost_for_good() > before {
+                (self.lost_at, self.is_urgent) = (Some(Instant::now()), true);
+            }
         }
     }
 
-    /// Notes time and offset of the first pending record of an entry.
-    pub(super) fn set_oldest(&mut self, entry: &str, time_us: u64, offset: Option<u64>) {
+    /// Notes the first pending reference of an entry, and the offset of its record.
+    pub(super) fn set_first(&mut self, entry: &str, first: Pending, offset: Option<u64>) {
         let Some(queue) = self.queues.get_mut(entry) else {
             return;
         };
-        queue.first = Some((time_us, offset));
+        queue.first_us = Some(first.reference.time_us);
         if let Some(offset) = offset
-            && queue.ring.totals().read >= queue.mixed_to
+            && first.sequence >= queue.mixed_to
         {
-            queue.is_news |= queue.state.oldest != offset;
-            queue.state.oldest = offset;
+            // An update may seem older than it is, if its record has had other updates.
+            queue.state.oldest = offset.max(queue.state.oldest);
         }
     }
 
-    /// Counts the last `count` references as requeued, not new. `oldest` is their lowest offset.
-    pub(super) fn queue_again(&mut self, entry: &str, count: u64, oldest: u64) {
+    /// The sequence number from which an entry's references are in the order of the log.
+    pub(super) fn mixed_to(&self, entry: &str) -> u64 {
+        self.queues.get(entry).map_or(0, |queue| queue.mixed_to)
+    }
+
+    /// Notes what a scan of the ring found: the lowest offset, and [`Rings::mixed_to`].
+    pub(super) fn set_order(&mut self, entry: &str, oldest: u64, mixed_to: u64) {
+        if let Some(queue) = self.queues.get_mut(entry) {
+            queue.state.oldest = oldest.max(queue.state.oldest);
+            queue.mixed_to = mixed_to;
+        }
+    }
+
+    /// Counts the last `count` references as requeued, not new.
+    pub(super) fn queue_again(&mut self, entry: &str, count: u64) {
         if let Some(queue) = self.queues.get_mut(entry) {
             queue.state.tally.requeued += count;
             queue.state.tally.queued -= count;
-            queue.state.oldest = queue.state.oldest.min(oldest);
             queue.mixed_to = queue.ring.totals().written;
         }
     }
@@ -284,6 +377,22 @@ impl Rings {
         let waiting = self.queues.iter();
         let waiting = waiting.filter(|(_, queue)| queue.ring.pending() > 0);
         waiting.map(|(entry, _)| entry.clone()).collect()
+    }
+
+    /// Entries whose ring has failed its checksum.
+    pub(super) fn unsound(&self) -> Vec<Arc<str>> {
+        let unsound = self.queues.iter().filter(|(_, queue)| queue.is_unsound);
+        unsound.map(|(entry, _)| entry.clone()).collect()
+    }
+
+    /// References and bytes that have left the rings, ever.
+    pub(super) fn done(&self) -> (u64, u64) {
+        self.queues.values().fold((0, 0), |(read, bytes), queue| {
+            (
+                read + queue.ring.totals().read,
+                bytes + queue.state.tally.bytes,
+            )
+        })
     }
 
     /// Whether the index lacks the state of a ring.
@@ -303,9 +412,18 @@ impl Rings {
             read: totals.written,
             ..totals
         };
-        files::create(&self.path(entry), self.capacity)?;
+        state.checksum = Some(0);
+        let from = if queue.is_unsound {
+            queue.unverified_from
+        } else {
+            state.oldest
+        };
+        let path = self.path(entry);
+        tracing::warn!(id = "ForwardRing", path = %path.display(),
+            "a queue file was damaged and is recreated; its records are queued again");
+        files::create(&path, self.capacity)?;
         self.insert(entry, state, true)?;
-        Ok(state.oldest)
+        Ok(from)
     }
 
     /// Files with slots that the disk may not have yet.
@@ -321,6 +439,7 @@ impl Rings {
 
     /// States that the index does not have yet. Call [`Rings::saved`] after committing them.
     pub(super) fn news(&mut self) -> Vec<(Arc<str>, RingState)> {
+        self.is_urgent = false;
         let mut found = Vec::new();
         for (entry, queue) in &mut self.queues {
             queue.state.totals = queue.ring.totals();
@@ -347,13 +466,43 @@ impl Rings {
                 entry,
                 pending,
                 tally: &queue.state.tally,
-                first: queue.first.filter(|_| pending > 0),
+                first_us: queue.first_us.filter(|_| pending > 0),
+                oldest: queue.state.oldest,
             }
         })
     }
 }
 
 impl Queue {
+    /// Changes the ring, and takes the references that leave it out of the checksum. Their slots
+    /// must not be overwritten yet.
+    fn advance<T>(
+        &mut self,
+        path: &Path,
+        change: impl FnOnce(&mut Ring) -> Result<T>,
+    ) -> Result<T> {
+        let before = self.ring.totals();
+        let result = change(&mut self.ring)?;
+        let read = self.ring.totals().read.min(before.written);
+        let gone = self
+            .ring
+            .read_checksum(before.read..read, files::reader(path));
+        self.is_unsound |= gone.is_err();
+        let left = self.state.checksum.unwrap_or(0).wrapping_sub(gone?);
+        self.is_unsound |= read == before.written && left != 0;
+        self.state.checksum = Some(left);
+        Ok(result)
+    }
+
+    /// Notes the lowest offset of references that were appended.
+    fn note_oldest(&mut self, oldest: u64, was_empty: bool) {
+        if was_empty && !self.is_unsound {
+            (self.state.oldest, self.unverified_from, self.first_us) = (oldest, oldest, None);
+        }
+        self.state.oldest = self.state.oldest.min(oldest);
+        self.unverified_from = self.unverified_from.min(oldest);
+    }
+
     fn discarded(&mut self, references: Vec<Reference>) -> Vec<Reference> {
         self.is_news |= !references.is_empty();
         let count = references.len() as u64;
@@ -366,3 +515,7 @@ impl Queue {
 pub(super) fn path_of(folder: &Path, entry: &str, task: &str) -> PathBuf {
     folder.join(entry).join(format!("{task}.log"))
 }
+
+#[cfg(test)]
+#[path = "rings_tests.rs"]
+mod tests;

@@ -7,6 +7,7 @@
 use super::files::RingError;
 use super::index::{Gap, Index, RecordPosition};
 use super::marks::Marks;
+use super::rebuild;
 use super::records::Records;
 use super::records::{Labels, texts};
 use super::requeue::Copying;
@@ -17,15 +18,18 @@ use crate::config::{Forward, Mode, Retention};
 use crate::forward::filter::Filter;
 use crate::link::LinkStatus;
 use crate::status::Board;
-use crate::types::{LogId, OriginId, ShardId};
+use crate::types::{Epoch, LogId, OriginId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use thiserror::Error;
+
+/// How often the threads that wait for the logs' recovery take a snapshot of the node, together.
+pub(super) const RECOVERY_POLL: Duration = Duration::from_millis(20);
 
 /// Why a thread of the bucket cannot go on.
 #[derive(Debug, Error)]
@@ -57,6 +61,9 @@ pub(super) enum Trouble {
     /// Another thread failed first.
     #[error("the index is closed")]
     Closed,
+    /// The node stops, and the index holds everything that was read.
+    #[error("the node stops")]
+    Stopped,
 }
 
 impl Trouble {
@@ -132,6 +139,22 @@ pub(super) struct Base {
     /// Pending references that were deleted together with their tasks.
     pub(super) removed: AtomicU64,
     pub(super) left_out: [AtomicU64; LeftOut::ALL.len()],
+    pub(super) segment_bytes: u64,
+    pub(super) run: Run,
+}
+
+type RecoveredEnds = BTreeMap<u16, (u64, Epoch)>;
+
+/// What the bucket has learned since the node started.
+#[derive(Default)]
+pub(super) struct Run {
+    /// The end offset and last epoch that recovery found in each log, and when that was looked up.
+    recovered: Mutex<(RecoveredEnds, Option<Instant>)>,
+    /// Shards from which the index may have records of this run.
+    pub(super) indexed: Mutex<BTreeSet<u16>>,
+    /// When and why records were last left out that a task might have sent.
+    pub(super) lost: Mutex<Option<(Instant, String)>>,
+    pub(super) is_stopping: AtomicBool,
 }
 
 impl Base {
@@ -143,7 +166,7 @@ impl Base {
     pub(super) fn leave_out(&self, reason: LeftOut, count: u64) {
         let place = LeftOut::ALL.iter().position(|(known, _)| *known == reason);
         let before = self.left_out[place.unwrap_or(0)].fetch_add(count, Ordering::Relaxed);
-        if before == 0 && count > 0 {
+        if count > 0 {
             let (why, fix) = match reason {
                 LeftOut::Key => (
                     "a key is not a valid entry name",
@@ -171,7 +194,12 @@ impl Base {
                     "use fewer keys, or name the entries that matter in the task",
                 ),
             };
-            tracing::warn!(id = "BucketLeftOut", "{why}; fix: {fix}");
+            if before == 0 {
+                tracing::warn!(id = "BucketLeftOut", "{why}; fix: {fix}");
+            }
+            if matches!(reason, LeftOut::Trimmed | LeftOut::Entries) && !self.tasks.is_empty() {
+                *lock(&self.run.lost) = Some((Instant::now(), format!("{why}; fix: {fix}")));
+            }
         }
     }
 
@@ -191,6 +219,20 @@ impl Base {
         let files = files.into_iter().flatten().flatten();
         let sizes = files.filter_map(|file| file.metadata().ok());
         sizes.map(|found| found.len()).sum()
+    }
+
+    /// Where a log ended when the node started, and its last epoch. None until it has recovered.
+    pub(super) fn recovered(&self, shard: u16) -> Option<(u64, Epoch)> {
+        let (ends, looked) = &mut *lock(&self.run.recovered);
+        if !ends.contains_key(&shard) && looked.is_none_or(|at| at.elapsed() >= RECOVERY_POLL) {
+            let logs = self.board.snapshot().shards;
+            for log in logs.iter().filter(|it| it.log.origin == self.origin) {
+                let end = log.recovered_end.map(|(end, epoch)| (end.0, epoch));
+                ends.extend(end.map(|end| (log.log.shard.0, end)));
+            }
+            *looked = Some(Instant::now());
+        }
+        ends.get(&shard).copied()
     }
 
     /// The high watermark of a shard, once its log records that `cluster` is no longer the star's
@@ -272,6 +314,8 @@ pub(super) struct Progress {
     next: Mutex<BTreeMap<u16, u64>>,
     /// Shards that were read to their end since the store was opened.
     reached: Mutex<BTreeSet<u16>>,
+    /// The last error in reading each shard.
+    pub(super) errors: Mutex<BTreeMap<u16, String>>,
     /// Set by a thread that waits for the index, so that the indexer commits at once.
     pub(super) hurry: AtomicBool,
 }
@@ -302,11 +346,9 @@ pub(super) struct Store {
     index: RwLock<Option<Index>>,
     /// The rings of each task, in the order of `Base::tasks`.
     pub(super) rings: Vec<Mutex<Rings>>,
-    /// When each task was first configured, microseconds since the Unix epoch.
-    pub(super) since_us: Vec<u64>,
     /// What is to be queued again.
     pub(super) gaps: Mutex<Vec<Gap>>,
-    /// The saved copy of `since_us` and `gaps` that outlives the index.
+    /// The tasks' starts, and the copy of `gaps` that outlives the index.
     pub(super) marks: Mutex<Marks>,
     /// Task and entry of rings that were deleted, for the index to forget at once.
     pub(super) removed: Mutex<Vec<(Arc<str>, Arc<str>)>>,
@@ -335,18 +377,13 @@ impl Store {
             let Forward { name, capacity, .. } = &task.config;
             Mutex::new(Rings::new(&base.folder, name, *capacity))
         });
-        let marks = Marks::read(&base.folder);
-        let since_us = base.tasks.iter().map(|task| {
-            let name = &task.config.name;
-            index.since(name, marks.since_us(name).unwrap_or(base.started_us))
-        });
-        // A stored time may be in the future, if the clock was ahead. The task would skip records.
-        let since_us = since_us.map(|since| since.map(|since| since.min(base.started_us)));
-        let since_us = since_us.collect::<super::index::Result<_>>()?;
+        let marks = read_marks(base, &index)?;
+        if marks.has_truncation() && !rebuilds {
+            return Err(Trouble::Stale("a log was truncated".to_owned()));
+        }
         let store = Store {
             base: base.clone(),
             rings: rings.collect(),
-            since_us,
             gaps: Mutex::new(index.gaps()?),
             marks: Mutex::new(marks),
             removed: Mutex::default(),
@@ -372,10 +409,16 @@ impl Store {
         Ok(store)
     }
 
-    /// A task's position in `Base::tasks`, `rings` and `since_us`.
+    /// A task's position in `Base::tasks` and `rings`.
     pub(super) fn place_of(&self, task: &str) -> Option<usize> {
         let tasks = &self.base.tasks;
         tasks.iter().position(|known| known.config.name == task)
+    }
+
+    /// The first offset of a shard that a task forwards; `u64::MAX` if there is none.
+    pub(super) fn start(&self, task: usize, shard: u16) -> u64 {
+        let name = &self.base.tasks[task].config.name;
+        lock(&self.marks).start(name, shard).unwrap_or(u64::MAX)
     }
 
     /// The shard of an entry.
@@ -390,7 +433,9 @@ impl Store {
     ) -> Result<T, Trouble> {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let index = index.as_ref().ok_or(Trouble::Closed)?;
-        Ok(work(index)?)
+        let done = work(index);
+        index.check()?;
+        Ok(done?)
     }
 
     /// Marks an entry's records at offsets `first..end` for requeuing. A ring has only one gap, so
@@ -445,15 +490,37 @@ impl Store {
         self.rings.iter().any(|rings| lock(rings).has_news())
     }
 
-    /// Closes the index: every thread that asks for it ends.
-    pub(super) fn close(&self) {
-        *self.index.write().unwrap_or_else(PoisonError::into_inner) = None;
+    /// Takes the index away: every thread that asks for it ends.
+    pub(super) fn close(&self) -> Option<Index> {
+        let index = self.index.write();
+        index.unwrap_or_else(PoisonError::into_inner).take()
     }
 
     pub(super) fn is_closed(&self) -> bool {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         index.is_none()
     }
+}
+
+/// The marks of the configured tasks.
+fn read_marks(base: &Base, index: &Index) -> Result<Marks, Trouble> {
+    let mut marks = Marks::read(&base.folder, index.marks()?.as_deref());
+    marks.retain(|name| base.tasks.iter().any(|task| task.config.name == name));
+    let mut had_rings = Vec::new();
+    if !marks.is_known() {
+        had_rings = rebuild::had_rings(base)?;
+    }
+    for (place, task) in base.tasks.iter().enumerate() {
+        let name = &task.config.name;
+        let since_us = match had_rings.get(place) {
+            None => base.started_us,
+            // A task with rings is not new. Sending too much is better than skipping records.
+            Some(true) => index.since(name)?.unwrap_or(0),
+            Some(false) => index.since(name)?.unwrap_or(base.started_us),
+        };
+        marks.configure(name, task.wants_new().then_some(since_us));
+    }
+    Ok(marks)
 }
 
 /// Locks a mutex and ignores poisoning: the state of a failed thread is about to be reopened.

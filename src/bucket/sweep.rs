@@ -7,6 +7,7 @@
 use super::files::RingError;
 use super::index::{Gap, RecordPosition, Row};
 use super::store::{Store, Trouble, lock};
+use super::trimmed::{Place, locate};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -41,9 +42,10 @@ impl Sweep {
             .map(|(shard, (start, _))| (*shard, *start))
             .collect();
         for (place, rings) in store.rings.iter().enumerate() {
+            damaged.extend(lock(rings).unsound().into_iter().map(|it| (place, it)));
             let entries = lock(rings).waiting();
             for entry in entries {
-                let oldest = match lock(rings).peek(&entry, 1) {
+                let oldest = match lock(rings).peek_from(&entry, 0, 1) {
                     Ok(oldest) => oldest,
                     Err(RingError::Damaged(_)) => {
                         damaged.push((place, entry));
@@ -51,13 +53,16 @@ impl Sweep {
                     }
                     Err(error) => return Err(error.into()),
                 };
-                let Some(oldest) = oldest.first().map(|pending| pending.reference) else {
+                let Some(first) = oldest.first().copied() else {
                     continue;
                 };
-                let time = oldest.time_us;
-                let rows = store.index(|index| index.look()?.rows(&entry, time, time, 1))?;
-                let offset = rows.first().map(|row| row.place.offset);
-                lock(&store.rings[place]).set_oldest(&entry, time, offset);
+                // If an earlier row is trimmed, `trimmed.rs` decides.
+                let found = store.index(|it| locate(&it.look()?, &entry, first.reference, 0))?;
+                let offset = match found {
+                    Place::Kept(offset) => Some(offset),
+                    Place::Trimmed | Place::Unknown => None,
+                };
+                lock(rings).set_first(&entry, first, offset);
             }
         }
         Ok(damaged)

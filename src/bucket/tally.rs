@@ -32,8 +32,18 @@ pub struct Tally {
 impl Tally {
     /// Counts losses.
     pub fn lose(&mut self, cause: Loss, count: u64) {
-        let place = Loss::ALL.iter().position(|known| *known == cause);
-        self.lost[place.expect("every cause is in the list")] += count;
+        self.lost[place_of(cause)] += count;
+    }
+
+    /// Takes back losses that were counted too early.
+    pub fn regain(&mut self, cause: Loss, count: u64) {
+        let lost = &mut self.lost[place_of(cause)];
+        *lost = lost.saturating_sub(count);
+    }
+
+    /// Records that will never reach the target. Other losses are queued again.
+    pub fn lost_for_good(&self) -> u64 {
+        self.lost[place_of(Loss::Trimmed)] + self.lost[place_of(Loss::Refused)] + self.conflicts
     }
 
     /// All counters except losses, by name.
@@ -88,6 +98,11 @@ impl Tally {
     }
 }
 
+fn place_of(cause: Loss) -> usize {
+    let place = Loss::ALL.iter().position(|known| *known == cause);
+    place.expect("every cause is in the list")
+}
+
 /// What the index keeps of a ring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RingState {
@@ -95,12 +110,15 @@ pub(super) struct RingState {
     /// No pending reference names a record below this offset.
     pub(super) oldest: u64,
     pub(super) tally: Tally,
+    /// Of the slots between the positions. Older versions store none, and ignore it.
+    pub(super) checksum: Option<u64>,
 }
 
 impl RingState {
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let first = [self.totals.written, self.totals.read, self.oldest];
         let numbers = first.into_iter().chain(self.tally.numbers());
+        let numbers = numbers.chain(self.checksum);
         numbers.flat_map(u64::to_be_bytes).collect()
     }
 
@@ -115,7 +133,12 @@ impl RingState {
         RingState {
             totals,
             oldest: next(),
-            tally: Tally::from_numbers(numbers),
+            tally: Tally::from_numbers(&mut numbers),
+            checksum: numbers.next(),
         }
     }
 }
+
+#[cfg(test)]
+#[path = "tally_tests.rs"]
+mod tests;

@@ -10,7 +10,7 @@ use super::time::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
 use millrace::forward::ring::{HEADER, Ring};
-use millrace::status::BackfillProgress;
+use millrace::status::{BackfillProgress, BucketReport};
 use millrace::status_json;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -31,7 +31,8 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show each task's status, pending records and losses.
+    /// Show each task's status, pending records and losses. Exits with 1 if records were lost in
+    /// the last hour or soon will be, or if the index does not work.
     List {
         #[command(flatten)]
         nodes: Nodes,
@@ -112,13 +113,11 @@ fn duration(seconds: Option<f64>) -> String {
 }
 
 fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
-    let Some(bucket) = nodes.first()?.status.bucket else {
+    let status = nodes.first()?.status;
+    let Some(bucket) = status.bucket else {
         let text = "this node has no bucket; fix: set bucket.name and restart it";
         return Err(Failure::Failed(text.to_owned()));
     };
-    if let Some(problem) = &bucket.problem {
-        eprintln!("millrace: nothing is forwarded: {problem}");
-    }
     table(COLUMNS, &bucket.tasks)?;
     for task in &bucket.tasks {
         losses(task)?;
@@ -140,7 +139,13 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
         };
         say(format_args!("not forwarded: {count} {text}"))?;
     }
-    Ok(ExitCode::SUCCESS)
+    let mut code = ExitCode::SUCCESS;
+    let reasons = status.reasons.iter();
+    for reason in reasons.filter_map(|it| it.strip_prefix(BucketReport::REASON)) {
+        eprintln!("millrace: {reason}");
+        code = ExitCode::FAILURE;
+    }
+    Ok(code)
 }
 
 /// Prints a task's lost records by cause, and any advice for the operator.
@@ -171,6 +176,12 @@ fn losses(task: &status_json::Task) -> Result<(), Failure> {
              target; set prefix if several devices write the same entries"
         ))?;
     }
+    if let Some(older) = task.counts.get("older").filter(|older| **older > 0) {
+        say(format_args!(
+            "{name}: the logs hold {older} records from before the task began here; only `millrace \
+             forward backfill {name}` sends them"
+        ))?;
+    }
     if !task.fix.is_empty() {
         say(format_args!("{name}: {}", task.fix))?;
     }
@@ -184,16 +195,29 @@ fn backfill(wanted: &Backfill) -> Result<ExitCode, Failure> {
     let range = format!("from={}&to={}", from.unwrap_or(0), to.unwrap_or(u64::MAX));
     let entries = encoded(wanted.entries.as_deref().unwrap_or(""));
     post(&port, &format!("{path}?{range}&entries={entries}"), "")?;
+    let (name, mut said) = (&wanted.task.task, String::new());
     loop {
         thread::sleep(LOOK);
         let progress: BackfillProgress = get(&port, &path)?;
         if !progress.done {
+            if progress.paused {
+                return Err(Failure::Failed(format!(
+                    "{name} is paused: the records are queued, but not sent; fix: `millrace \
+                     forward resume {name}`"
+                )));
+            }
+            if progress.waits != said && !progress.waits.is_empty() {
+                eprintln!("millrace: waiting for {name}, which is {}", progress.waits);
+                said = progress.waits;
+            }
             continue;
         }
         let (queued, seen, lost) = (progress.queued, progress.seen, progress.lost);
-        say(format_args!(
-            "queued {queued} of {seen} records; the target has them, {lost} were lost meanwhile"
-        ))?;
+        let outcome = match lost {
+            0 => "the target has them, 0 were lost meanwhile".to_owned(),
+            _ => format!("{lost} were lost meanwhile, see `millrace forward list`"),
+        };
+        say(format_args!("queued {queued} of {seen} records; {outcome}"))?;
         return Ok(ExitCode::from(u8::from(lost > 0)));
     }
 }

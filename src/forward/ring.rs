@@ -14,10 +14,13 @@
 //! of slots. The index stores two totals: references written and references read. They determine
 //! both positions, so replaying the log puts the same references into the same slots.
 //!
+//! The file has no room for a checksum, so the index stores one of the slots between the positions.
+//!
 //! The caller does all I/O for this module. `sender.rs` decides when a reference leaves the ring.
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
 /// Bytes before the first slot.
 pub const HEADER: usize = 16;
@@ -228,7 +231,7 @@ impl Ring {
         let written = self.totals.written;
         let keep_from = (written + count as u64).saturating_sub(self.capacity());
         let keep_from = keep_from.clamp(self.totals.read, written);
-        let discarded = self.load(keep_from, usize::MAX, read)?;
+        let discarded = self.load(0..keep_from, usize::MAX, read)?;
         self.move_read(keep_from);
         Ok(discarded.iter().map(|pending| pending.reference).collect())
     }
@@ -268,7 +271,37 @@ impl Ring {
         count: usize,
         read: impl FnMut(u64, &mut [u8]) -> Result<(), E>,
     ) -> Result<Vec<Pending>, E> {
-        self.load(self.totals.written, count, read)
+        self.peek_from(0, count, read)
+    }
+
+    /// As [`Ring::peek`], but skips the references before the sequence number `first`.
+    pub fn peek_from<E: From<Damaged>>(
+        &self,
+        first: u64,
+        count: usize,
+        read: impl FnMut(u64, &mut [u8]) -> Result<(), E>,
+    ) -> Result<Vec<Pending>, E> {
+        self.load(first..self.totals.written, count, read)
+    }
+
+    /// The [`checksum`] of the references that the file holds for these sequence numbers, settled
+    /// or not; `read` as in [`Ring::make_room`].
+    pub fn read_checksum<E>(
+        &self,
+        mut sequences: Range<u64>,
+        mut read: impl FnMut(u64, &mut [u8]) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        let (mut sum, mut bytes) = (0, Vec::new());
+        while !sequences.is_empty() {
+            let run = (sequences.end - sequences.start).min(READ_SLOTS);
+            let run = run.min(self.slots_behind(sequences.start));
+            bytes.resize(run as usize * SLOT, 0);
+            read(self.position(sequences.start), &mut bytes)?;
+            let slots = bytes.as_chunks().0.iter();
+            sum = slots.map(hash).fold(sum, u64::wrapping_add);
+            sequences.start += run;
+        }
+        Ok(sum)
     }
 
     /// The reference written last, settled or not, or `None` if the ring was never written. After
@@ -309,16 +342,16 @@ impl Ring {
         }
     }
 
-    /// Pending references before the sequence number `end`, oldest first, at most `count`.
+    /// Pending references with these sequence numbers, oldest first, at most `count`.
     fn load<E: From<Damaged>>(
         &self,
-        end: u64,
+        Range { start, end }: Range<u64>,
         count: usize,
         mut read: impl FnMut(u64, &mut [u8]) -> Result<(), E>,
     ) -> Result<Vec<Pending>, E> {
         let mut found = Vec::new();
         let mut bytes = Vec::new();
-        let mut sequence = self.totals.read;
+        let mut sequence = self.totals.read.max(start);
         while sequence < end && found.len() < count {
             let run = (end - sequence).min(self.slots_behind(sequence));
             let run = run.min(count as u64).min(READ_SLOTS);
@@ -347,6 +380,17 @@ impl Ring {
     fn slots_behind(&self, sequence: u64) -> u64 {
         self.slots - sequence % self.slots
     }
+}
+
+/// The wrapping sum of the CRC-32 of each reference's slot. So the checksum of a ring grows by that
+/// of the references that enter it, and shrinks by that of the references that leave.
+pub fn checksum(references: &[Reference]) -> u64 {
+    let slots = references.iter().map(|reference| slot_of(*reference));
+    slots.map(|slot| hash(&slot)).fold(0, u64::wrapping_add)
+}
+
+fn hash(slot: &[u8; SLOT]) -> u64 {
+    crc32fast::hash(slot).into()
 }
 
 fn slot_of(reference: Reference) -> [u8; SLOT] {

@@ -14,7 +14,11 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// How long a loss of records makes the node unhealthy.
+const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 
 /// Name prefix of the bucket's threads. A panic in one does not stop the node: these threads parse
 /// external input, they are restarted, and no core depends on them.
@@ -29,12 +33,18 @@ pub struct BucketReport {
     pub listen: Option<String>,
     /// Why the index cannot be used now.
     pub problem: Option<String>,
+    /// Why the HTTP API answers 503 now.
+    pub unready: Option<String>,
+    /// Why the index does not follow a log.
+    pub stuck: Option<String>,
     /// Whether the index is being made anew from the logs.
     pub rebuilds: bool,
     /// Committed records that are not in the index yet.
     pub index_lag: u64,
     /// Records that the index leaves out, by reason.
     pub left_out: BTreeMap<&'static str, u64>,
+    /// How long ago records were last left out that a task might have sent, why, and the fix.
+    pub last_left_out: Option<(Duration, String)>,
     /// Pending references that were deleted together with their tasks.
     pub removed: u64,
     /// Threads of the bucket that failed and were started again.
@@ -62,6 +72,12 @@ pub struct TaskReport {
     pub oldest_s: Option<f64>,
     /// Seconds until retention trims the oldest pending record; `None` if it keeps everything.
     pub trimmed_in_s: Option<f64>,
+    /// Whether a pending record has spent half of the bytes or time that retention gives it.
+    pub is_half_gone: bool,
+    /// Records that will never reach the target.
+    pub lost_for_good: u64,
+    /// Time since that number last grew; `None` if it has not since the node started.
+    pub since_loss: Option<Duration>,
     /// Records per second: delivered to the target, and newly queued.
     pub rates: (f64, f64),
     /// What was counted, by name.
@@ -94,6 +110,39 @@ impl TaskReport {
         }
     }
 
+    /// Whether retention will remove pending records soon, unless the task speeds up.
+    pub fn is_loss_near(&self) -> bool {
+        let times = self.caught_up_in_s().zip(self.trimmed_in_s);
+        let is_in_time = times.is_some_and(|(caught_up, trimmed)| caught_up < trimmed);
+        self.is_half_gone && !(self.status == LinkStatus::Replicating && is_in_time)
+    }
+
+    fn reasons(&self) -> impl Iterator<Item = String> {
+        let name = &self.name;
+        let fix = match self.status {
+            LinkStatus::Paused => format!("`millrace forward resume {name}`"),
+            LinkStatus::Replicating => "use a faster line, or send fewer records".to_owned(),
+            _ => format!("{} ({})", self.fix, self.cause),
+        };
+        let lost = self.since_loss.filter(|since| *since < LOSS_SHOWN);
+        let lost = lost.map(|since| {
+            format!(
+                "task {name} has lost {} records, the last {} s ago; fix: see `millrace forward \
+                 list` for the cause; this line stays for an hour after a loss",
+                self.lost_for_good,
+                since.as_secs()
+            )
+        });
+        let near = self.is_loss_near().then(|| {
+            format!(
+                "task {name} has {} records pending, and retention will soon remove the oldest; \
+                 fix: {fix}, or keep more (log.retention_bytes, log.retention_age_s)",
+                self.pending()
+            )
+        });
+        lost.into_iter().chain(near)
+    }
+
     fn status(&self) -> Task {
         let entries = self.pending.iter().filter(|(_, pending)| **pending > 0);
         Task {
@@ -120,6 +169,31 @@ impl TaskReport {
 }
 
 impl BucketReport {
+    /// How every line of [`BucketReport::reasons`] begins.
+    pub const REASON: &str = "bucket: ";
+
+    /// Why the bucket makes the node unhealthy. A target that is away does not, until records are
+    /// about to be lost: an edge node is made for that.
+    pub fn reasons(&self) -> Vec<String> {
+        let closed = self.problem.iter().map(|problem| {
+            format!(
+                "the index of the bucket is closed, and nothing is forwarded: {problem}; fix: see \
+                 the node's log for why"
+            )
+        });
+        let stuck = self.stuck.iter().map(|why| {
+            format!("{why}, so later records are not forwarded; fix: see `millrace status`")
+        });
+        let left_out = self.last_left_out.iter();
+        let left_out = left_out.filter(|(since, _)| *since < LOSS_SHOWN);
+        let all = closed
+            .chain(stuck)
+            .chain(left_out.map(|(_, why)| why.clone()));
+        let all = all.chain(self.tasks.iter().flat_map(TaskReport::reasons));
+        all.map(|reason| format!("{}{reason}", Self::REASON))
+            .collect()
+    }
+
     /// The part `bucket` of the node's status.
     pub fn status(&self) -> Bucket {
         Bucket {
@@ -199,6 +273,12 @@ pub struct BackfillProgress {
     pub lost: u64,
     /// Whether every queued record has arrived or is lost.
     pub done: bool,
+    /// Whether the task is paused.
+    #[serde(default)]
+    pub paused: bool,
+    /// Why the target takes no records now, and the fix; empty if it does.
+    #[serde(default)]
+    pub waits: String,
 }
 
 /// The answer to [`BucketWish::Rows`].

@@ -8,7 +8,7 @@
 //!
 //! [`reasons`] serves `/healthz`, [`unready`] serves `/readyz`, and [`hung`] serves `/livez`.
 
-use super::{Behind, LinkStatus, LinkView, LogStatus, Role, Snapshot};
+use super::{Behind, BucketReport, LinkStatus, LinkView, LogStatus, Role, Snapshot};
 use crate::shard::status::PAUSED_THERE;
 use crate::star::MirrorState;
 use crate::types::{LogId, NodeId};
@@ -46,12 +46,7 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         );
     }
     let bucket = snapshot.bucket.as_ref().as_ref();
-    if let Some(problem) = bucket.and_then(|bucket| bucket.problem.as_ref()) {
-        reasons.push(format!(
-            "the index of the bucket is closed, and nothing is forwarded: {problem}; fix: see the \
-             node's log for why"
-        ));
-    }
+    reasons.extend(bucket.into_iter().flat_map(BucketReport::reasons));
     for shard in &snapshot.shards {
         let log = shard.log;
         if shard.role == Role::Leader && snapshot.status.is_set() {
@@ -88,9 +83,10 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     reasons
 }
 
-/// Why the node is not ready: it is starting or stopping, a log is closed, reads would be stale, or
-/// clients refuse its certificate. A rolling restart waits for readiness before it restarts the
-/// next node. So problems that the next restart would not worsen, such as a full disk, are omitted.
+/// Why the node is not ready: it is starting or stopping, a log is closed, reads would be stale,
+/// clients refuse its certificate, or the bucket's API cannot answer. A rolling restart waits for
+/// readiness before it restarts the next node. So problems that the next restart would not worsen,
+/// such as a full disk, are omitted.
 pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
     let mut reasons = Vec::new();
     for (core, report) in snapshot.cores.iter().enumerate() {
@@ -127,6 +123,9 @@ pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
             }
             Role::Leader | Role::Follower => {}
         }
+    }
+    if let Some(why) = Option::as_ref(&snapshot.bucket).and_then(|it| it.unready.as_ref()) {
+        reasons.push(format!("the HTTP API of the bucket answers 503: {why}"));
     }
     reasons
 }

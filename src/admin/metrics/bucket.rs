@@ -34,6 +34,12 @@ const GAUGES: &[Gauge] = &[
         "How long retention will still keep the oldest pending record; alarm on this",
         |task| task.trimmed_in_s.map(Sample::Real),
     ),
+    (
+        "forward_loss_near",
+        None,
+        "1 if retention will soon remove pending records, unless the task speeds up",
+        |task| Some(Sample::Whole(task.is_loss_near().into())),
+    ),
 ];
 
 /// Counters of each task: name on the page, name in the report, help.
@@ -141,8 +147,8 @@ fn whole(page: &mut Page<'_>, bucket: &BucketReport) -> fmt::Result {
         help,
         one(bucket.index_lag),
     )?;
-    let help = "1 while the index of the bucket cannot be used";
-    let closed = u64::from(bucket.problem.is_some());
+    let help = "1 while the index of the bucket cannot be used, or does not follow a log";
+    let closed = u64::from(bucket.problem.is_some() || bucket.stuck.is_some());
     page.gauge("bucket_closed", None, help, one(closed))?;
     let help = "Threads of the bucket that failed and were started again";
     page.counter("bucket_restarts", None, help, one(bucket.restarts))?;
