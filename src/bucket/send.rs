@@ -143,6 +143,10 @@ impl Sending<'_> {
             Next::Send(request) => {
                 let report = self.carry(&request)?;
                 self.count(&report);
+                if matches!(report.reply, Reply::Nothing(_)) && self.task.config.ca_file.is_some() {
+                    // The target may have a certificate of a CA that the file has gained since.
+                    self.target = Target::new(&self.task.config);
+                }
                 let actions = self.sender.finish(self.now(), report);
                 for action in actions {
                     self.act(action)?;

@@ -339,6 +339,12 @@ impl Code {
         let numbers: Vec<String> = named.take(if one { 1 } else { 2 }).map(said).collect();
         let numbers = match details {
             [0, 0] => String::new(),
+            [end_s, 0] if self == Code::WrongCertificate => {
+                format!(" (by the node's clock it expired at Unix time {end_s})")
+            }
+            [0, start_s] if self == Code::WrongCertificate => {
+                format!(" (by the node's clock it is not valid before Unix time {start_s})")
+            }
             _ if (Code::NoRights..=Code::NoMirrorRight).contains(&self) => {
                 let bytes = details.into_iter().flat_map(u64::to_le_bytes);
                 let name = bytes.take_while(u8::is_ascii_graphic).map(char::from);
