@@ -117,9 +117,17 @@ groups:
           description: "Its lease has expired, or a switch is stuck. See `millrace star show`."
 
       - alert: MillraceCertificateExpires
-        expr: millrace_tls_certificate_expiry_seconds - time() < 14 * 86400
+        expr: millrace_tls_certificate_expiry_seconds - time() < 30 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within 14 days"
+          summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within 30 days"
           description: "New connections will then fail. Replace the file; the node needs no restart."
+
+      - alert: MillraceSecurityFileUnusable
+        expr: millrace_security_problems > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate or the access file of {{ $labels.instance }} is unusable"
+          description: "A certificate is not valid, or a changed file is not in force. /healthz of the node says which, and what to do."

@@ -97,13 +97,16 @@ tests:
           - {labels: '{alertname="MillraceMirrorStopped", instance="b"}', value: 1}
           - {labels: '{alertname="MillracePrimaryRefuses", instance="d"}', value: 1}
 
-  - name: a certificate with 13 days left alerts, one with 15 does not
+  - name: an unusable file and a certificate with 29 days left alert, one with 31 does not
     interval: 1m
     input_series:
-      - {series: 'millrace_tls_certificate_expiry_seconds{job="millrace", instance="a", file="tls.cert_file"}', values: '1123200x10'}
-      - {series: 'millrace_tls_certificate_expiry_seconds{job="millrace", instance="b", file="tls.cert_file"}', values: '1296000x10'}
+      - {series: 'millrace_tls_certificate_expiry_seconds{job="millrace", instance="a", file="tls.cert_file"}', values: '2505600x10'}
+      - {series: 'millrace_tls_certificate_expiry_seconds{job="millrace", instance="b", file="tls.cert_file"}', values: '2678400x10'}
+      - {series: 'millrace_security_problems{job="millrace", instance="b"}', values: '0x10'}
+      - {series: 'millrace_security_problems{job="millrace", instance="c"}', values: '1x10'}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 8m
         exp_samples:
           - {labels: '{alertname="MillraceCertificateExpires", instance="a"}', value: 1}
+          - {labels: '{alertname="MillraceSecurityFileUnusable", instance="c"}', value: 1}
