@@ -179,6 +179,7 @@ impl Server {
     async fn carry_out(&self, head: &Parts, body: &mut Incoming) -> Result<Response, Refusal> {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let address = Address::read(head.uri.path());
+        let address = address.map(|address| address.with_parameters(head.uri.query()));
         let need = match &address {
             Some(Address::Alive) if reads => None,
             Some(Address::Entry(_, Part::Query) | Address::Entries(_, Action::Query)) => {

@@ -679,7 +679,8 @@ impl Batch {
             None => self.heads.iter().map(Head::to_batch).collect(),
         };
         let marks: Vec<String> = self.heads.iter().filter_map(Head::to_marks).collect();
-        if !marks.is_empty() {
+        // Even without marks, the header tells a millrace to take the names as they are.
+        if !marks.is_empty() || self.is_alone {
             headers.push((ENCODED.to_owned(), marks.join(",")));
         }
         headers

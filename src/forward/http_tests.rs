@@ -125,7 +125,7 @@ fn a_value_that_only_a_single_request_carries_goes_alone() {
     for attempt in [Attempt::Write, Attempt::Update] {
         let mut batch = request(attempt, json, false);
         assert_eq!(
-            batch.headers()[1..],
+            batch.headers()[1..2],
             [header("x-reduct-label-k", r#"{"x":1,"y":2}"#)]
         );
         assert_eq!(batch.add(NOW + 1, 5, [].into_iter(), BYTES_MOST), Ok(false));

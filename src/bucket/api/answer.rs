@@ -8,7 +8,7 @@ use crate::bucket::store::Trouble;
 use crate::client::Failure;
 use crate::client::driver::ClientError;
 use crate::forward::filter::FilterError;
-use crate::forward::http::{Header, Malformed, visible};
+use crate::forward::http::{ENCODED, Header, Malformed, visible};
 use crate::wire::code::Code;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -103,6 +103,8 @@ pub(super) fn respond(status: u16, headers: Vec<Header>, body: Body) -> Response
     let mut answer = Response::new(body);
     *answer.status_mut() = StatusCode::from_u16(status).expect("statuses are constants");
     answer.headers_mut().insert("x-reduct-api", VERSION);
+    let decoded = HeaderValue::from_static("decoded");
+    answer.headers_mut().insert(ENCODED, decoded);
     for (name, value) in headers {
         let header = HeaderName::try_from(name)
             .ok()

@@ -1,7 +1,7 @@
 //! Parses the paths of the API.
 //!
 //! Entry names contain `/`, so paths are parsed by hand. A final `batch` or `q` belongs to the API,
-//! as in ReductStore: an entry `a/batch` cannot be reached. `api.rs` lists the routes.
+//! as in ReductStore, unless the request names a record's time. `api.rs` lists the routes.
 
 use super::answer::Refusal;
 use percent_encoding::percent_decode_str;
@@ -76,6 +76,19 @@ impl Address {
         let (bucket, name) = (bucket.to_owned(), name.to_owned());
         let is_whole = !bucket.is_empty() && !name.is_empty();
         is_whole.then_some(Address::Entry(Entry { bucket, name }, part))
+    }
+
+    /// The address of a request with these parameters. `ts` names one record, so a final `batch` or
+    /// `q` is then part of the entry's name: a value must never be run as a query.
+    pub(super) fn with_parameters(self, query: Option<&str>) -> Address {
+        let has_time = number(query, "ts") != Ok(None);
+        let (mut entry, end) = match self {
+            Address::Entry(entry, Part::Batch) if has_time => (entry, "/batch"),
+            Address::Entry(entry, Part::Query) if has_time => (entry, "/q"),
+            other => return other,
+        };
+        entry.name += end;
+        Address::Entry(entry, Part::Record)
     }
 
     fn of_entries(place: &str) -> Option<Address> {

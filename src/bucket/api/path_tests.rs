@@ -8,6 +8,20 @@ fn entry(bucket: &str, name: &str, part: Part) -> Option<Address> {
     Some(Address::Entry(Entry { bucket, name }, part))
 }
 
+/// Older versions forward a single record of the entry `arm/q` like this.
+#[test]
+fn a_time_makes_the_end_of_a_route_part_of_the_name() {
+    for (name, query, expected) in [
+        ("arm/q", Some("ts=1"), entry("c", "arm/q", Part::Record)),
+        ("a/batch", Some("ts=x"), entry("c", "a/batch", Part::Record)),
+        ("a/batch", Some("q=1"), entry("c", "a", Part::Batch)),
+        ("arm/q", None, entry("c", "arm", Part::Query)),
+    ] {
+        let address = Address::read(&format!("/api/v1/b/c/{name}"));
+        assert_eq!(address.map(|it| it.with_parameters(query)), expected);
+    }
+}
+
 #[test]
 fn addresses_of_clients_are_read() {
     for (path, expected) in [

@@ -5,7 +5,7 @@
 
 use super::answer::{Refusal, Refusals, done, respond};
 use super::path::{Entry, Part, number};
-use crate::forward::http::{Head, RecordError, read_batch};
+use crate::forward::http::{ENCODED, Head, RecordError, read_batch};
 use crate::forward::multi;
 use crate::limits::BUCKET_PAGE_HEADER_BYTES;
 use axum::body::Body;
@@ -19,6 +19,8 @@ pub(super) struct Changes {
     /// The request changes labels, and has no values.
     pub(super) is_update: bool,
     form: Form,
+    /// The request comes from a millrace, which spells every label exactly.
+    is_exact: bool,
 }
 
 enum Form {
@@ -59,6 +61,7 @@ impl Changes {
             bucket: bucket.to_owned(),
             is_update: head.method == Method::PATCH,
             form,
+            is_exact: head.headers.contains_key(ENCODED),
         };
         let lengths = changes.records().map(|(_, head)| head.length);
         let bytes = lengths.fold(0, u64::saturating_add);
@@ -85,8 +88,9 @@ impl Changes {
         records.into_iter()
     }
 
-    pub(super) fn is_single(&self) -> bool {
-        matches!(self.form, Form::Single(..))
+    /// Whether HTTP may have turned the names of labels into lower case.
+    pub(super) fn has_lost_case(&self) -> bool {
+        matches!(self.form, Form::Single(..)) && !self.is_exact
     }
 
     /// Whether a written record keeps a label with an empty value. In a batch of several entries,

@@ -18,7 +18,7 @@ use crate::bucket::store::{LeftOut, Store, lock};
 use crate::client::NewRecord;
 use crate::client::driver::tokio::Producer;
 use crate::client::driver::{Ack, ProducerConfig};
-use crate::forward::http::{CONTENT_TYPE, DEFAULT_TYPE, Head};
+use crate::forward::http::{Attempt, CONTENT_TYPE, Head};
 use crate::limits::{BATCH_HEADER, BUCKET_BODY_BYTES};
 use crate::types::OriginId;
 use axum::response::Response;
@@ -160,7 +160,7 @@ impl Writer {
             if place + 1 == count {
                 body.end().await?;
             }
-            let mut record = record(entry, head.clone(), value);
+            let mut record = record(entry, head, Attempt::Write, value);
             record
                 .labels
                 .retain(|(_, value)| changes.keeps_empty_labels() || !value.is_empty());
@@ -248,12 +248,12 @@ impl Writer {
                 refusals.insert(place, fault.clone().into());
             } else if !self.has(store, entry, head.time)? {
                 refusals.insert(place, self.source.no_record(entry, head.time));
-            } else if !head.labels.is_empty() {
-                let mut head = head.clone();
-                // Clients name a content type in every request.
-                head.content_type.clear();
-                let mut update = record(entry, head.clone(), Vec::new());
-                if changes.is_single() {
+            } else {
+                let mut update = record(entry, head, Attempt::Update, Vec::new());
+                if update.labels.is_empty() {
+                    continue;
+                }
+                if changes.has_lost_case() {
                     self.restore_case(entry, head.time, &mut update).await?;
                 }
                 sent.push(producer.update(update).await?);
@@ -302,19 +302,12 @@ fn check_labels(head: &Head) -> Result<(), Refusal> {
 }
 
 /// A record, or the labels that change.
-fn record(entry: &str, head: Head, value: Vec<u8>) -> NewRecord {
-    let labels = head.labels.into_iter();
-    let mut labels: Vec<(Vec<u8>, Vec<u8>)> = labels
-        .map(|(name, value)| (name.into_bytes(), value.into_bytes()))
-        .collect();
-    if !matches!(&head.content_type[..], "" | DEFAULT_TYPE) {
-        labels.push((CONTENT_TYPE.into(), head.content_type.into_bytes()));
-    }
+fn record(entry: &str, head: &Head, attempt: Attempt, value: Vec<u8>) -> NewRecord {
     NewRecord {
         shard: None,
         timestamp_us: Some(head.time),
         key: entry.into(),
-        labels,
+        labels: head.clone().into_labels(attempt),
         value,
     }
 }

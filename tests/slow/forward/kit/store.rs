@@ -55,7 +55,7 @@ impl Store {
             .open(store.token_file());
         let written = token.and_then(|mut file| file.write_all(TOKEN.as_bytes()));
         written.expect("the token is written");
-        store.launch();
+        store.launch(&[]);
         store
     }
 
@@ -137,10 +137,15 @@ impl Store {
     /// Starts the server again with its port and data, and waits until it answers. Stops it first
     /// if it runs.
     pub fn restart(&mut self) {
+        self.restart_with(&[]);
+    }
+
+    /// [`Store::restart`] with more environment variables, which hold until the next start.
+    pub fn restart_with(&mut self, variables: &[(&str, &str)]) {
         if self.server.is_some() {
             self.stop();
         }
-        self.launch();
+        self.launch(variables);
     }
 
     /// Stops every thread of the server; its connections stay open. Returns when all have stopped.
@@ -204,7 +209,7 @@ impl Store {
         command
     }
 
-    fn launch(&mut self) {
+    fn launch(&mut self, variables: &[(&str, &str)]) {
         let log = File::options()
             .create(true)
             .append(true)
@@ -216,6 +221,7 @@ impl Store {
             self.reductstore()
         };
         command
+            .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log);
