@@ -131,3 +131,39 @@ groups:
         annotations:
           summary: "A certificate or the access file of {{ $labels.instance }} is unusable"
           description: "A certificate is not valid, or a changed file is not in force. /healthz of the node says which, and what to do."
+
+      - alert: MillraceForwardStopped
+        expr: |
+          sum without (entry) (millrace_forward_pending_records) > 0
+          and ignoring (status) millrace_forward_status{status="replicating"} == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Task {{ $labels.task }} of {{ $labels.instance }} does not send its {{ $value }} pending records"
+          description: "They wait in the log. `millrace forward list` says why, and how long retention keeps them."
+
+      - alert: MillraceForwardLossNear
+        expr: millrace_forward_loss_near == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Retention will soon remove records that task {{ $labels.task }} of {{ $labels.instance }} has not sent"
+          description: "Bring the target back, or keep more (log.retention_bytes, log.retention_age_s)."
+
+      - alert: MillraceForwardLoses
+        expr: |
+          increase(millrace_forward_lost_records_total{cause=~"trimmed|refused"}[1h]) > 0
+          or increase(millrace_forward_conflicts_total[1h]) > 0
+          or increase(millrace_bucket_left_out_records_total{reason=~"trimmed|entries"}[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost records that it should have forwarded"
+          description: "They will never reach the target. `millrace forward list` names the cause."
+
+      - alert: MillraceBucketClosed
+        expr: millrace_bucket_closed == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The bucket of {{ $labels.instance }} neither indexes nor forwards new records"
+          description: "/healthz of the node says why."

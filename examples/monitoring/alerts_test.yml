@@ -110,3 +110,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="MillraceCertificateExpires", instance="a"}', value: 1}
           - {labels: '{alertname="MillraceSecurityFileUnusable", instance="c"}', value: 1}
+
+  - name: forwarding alerts for a stopped task, a near loss and a loss, but not for an overflow
+    interval: 1m
+    input_series:
+      - {series: 'millrace_forward_pending_records{job="millrace", instance="a", task="t", entry="e"}', values: '5x20'}
+      - {series: 'millrace_forward_status{job="millrace", instance="a", task="t", status="replicating"}', values: '1x20'}
+      - {series: 'millrace_forward_lost_records_total{job="millrace", instance="a", task="t", cause="overflow"}', values: '0+9x20'}
+      - {series: 'millrace_forward_lost_records_total{job="millrace", instance="a", task="t", cause="trimmed"}', values: '7x20'}
+      - {series: 'millrace_forward_loss_near{job="millrace", instance="a", task="t"}', values: '0x20'}
+      - {series: 'millrace_forward_pending_records{job="millrace", instance="b", task="t", entry="e"}', values: '5x20'}
+      - {series: 'millrace_forward_status{job="millrace", instance="b", task="t", status="replicating"}', values: '0x20'}
+      - {series: 'millrace_forward_lost_records_total{job="millrace", instance="b", task="t", cause="trimmed"}', values: '0x9 163x10'}
+      - {series: 'millrace_forward_loss_near{job="millrace", instance="b", task="t"}', values: '1x20'}
+      - {series: 'millrace_bucket_closed{job="millrace", instance="c"}', values: '1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="MillraceForwardStopped", instance="b"}', value: 1}
+          - {labels: '{alertname="MillraceForwardLossNear", instance="b"}', value: 1}
+          - {labels: '{alertname="MillraceForwardLoses", instance="b"}', value: 1}
+          - {labels: '{alertname="MillraceBucketClosed", instance="c"}', value: 1}

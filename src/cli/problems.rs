@@ -113,6 +113,14 @@ fn node_problems(found: &mut Problems, member: &Member, status: &Status) {
             member.id
         ));
     }
+    let tasks = status.bucket.iter().flat_map(|bucket| &bucket.tasks);
+    for task in tasks.filter(|task| task.pending > 0 && task.status != LinkState::Replicating) {
+        found.add(format!(
+            "task {} of node {} is {} with {} records pending: `millrace forward list --node {}` \
+             says why",
+            task.name, member.id, task.status, task.pending, member.address
+        ));
+    }
 }
 
 /// Finds the nodes without access rules in a cluster in which others have them.

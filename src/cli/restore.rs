@@ -57,6 +57,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             nodes - 1
         ))?;
     }
+    for name in config.forward.iter().map(|task| &task.name) {
+        say(format_args!(
+            "a backup does not say what task {name} had sent, so it sends only new records; \
+             `millrace forward backfill {name}` sends the restored ones"
+        ))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

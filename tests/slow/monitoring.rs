@@ -114,7 +114,11 @@ fn metrics_in(text: &str) -> impl Iterator<Item = &str> {
 /// Each expression of the board gives data, and each metric of an alert exists.
 #[test]
 fn the_board_shows_data_and_alerts_name_real_metrics() {
-    let set = led_by_node_1(3).started();
+    let task = "bucket = { name = 'edge', listen = 'off' }
+        forward = [{ name = 'copy', url = 'http://127.0.0.1:9', bucket = 'b', mode = 'paused' }]";
+    let set = led_by_node_1(3).with(task).started();
+    let keyed = crate::support::feed(set.command("append --key a"), "pending\n");
+    assert!(keyed.status.success(), "{keyed:?}");
     let nodes: Vec<String> = set.ids().map(|node| set.admin(node)).collect();
     let prometheus = Prometheus::start(&nodes);
     let board = std::fs::read_to_string(Path::new(FILES).join("grafana.json")).unwrap();
