@@ -15,7 +15,7 @@ use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HE
 use millrace::types::{BlockNo, Epoch};
 use millrace::wal::op::FileName;
 use millrace::wire::batch::ClientHalf;
-use millrace::wire::{checkpoint, sealed, crc_with_zeroed, segment, summary};
+use millrace::wire::{checkpoint, crc_with_zeroed, sealed, segment, summary};
 use std::collections::BTreeMap;
 
 /// Longest file that a change makes.
