@@ -11,6 +11,7 @@
 
 pub mod change;
 
+mod addresses;
 mod choice;
 mod feeds;
 mod mirror;
@@ -18,6 +19,7 @@ mod output;
 mod sources;
 mod standing;
 
+pub use addresses::Neighbour;
 pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Status};
 
 use crate::faults::{Fault, active};
@@ -25,7 +27,7 @@ use crate::limits::{STAR_PATIENCE_MS, STAR_START_MS, SWITCH_EPOCH_MAX, SWITCH_LA
 use crate::link::{LinkView, Refused};
 use crate::replica::admit::Place;
 use crate::replica::{self, LogView, Replica, Role, Verdict};
-use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, OriginId, Time};
+use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, OriginId, ShardId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{Body, Fetch, ReplicaHistory, Replicate, Report, Watch};
 use crate::wire::code::Code;
@@ -61,6 +63,8 @@ pub struct Star {
     asks_until: Time,
     /// When another cluster was last heard.
     contact_at: Time,
+    /// Whether the addresses of `star.join` are among the watched ones.
+    asks_join: bool,
     /// When the mirror was last replicating, or the primary last changed.
     settled_at: Time,
     /// Nodes of this cluster that reported being mirrors while this log was one too.
@@ -87,6 +91,7 @@ impl Star {
             ordered: None,
             asks_until: Time(0),
             contact_at: Time(0),
+            asks_join: false,
             settled_at: Time(0),
             fellow_mirrors: BTreeSet::new(),
             state: Default::default(),
@@ -215,6 +220,19 @@ impl Star {
         if peer.cluster.0 > 0 && (peer.cluster, peer.node) != (report.cluster, report.node) {
             return Err(Code::WrongCluster);
         }
+        if peer.cluster.0 == 0 && self.standing.known().is_some() {
+            // This address of `star.join` is no source of blocks, and renews no lease. It may be
+            // outdated and now belong to a drill, so it counts only if a node has moved there.
+            let address = &self.config.join[peer.node.0 as usize - 1];
+            let has_moved = |it: &&Topology| {
+                let mut nodes = others(Some(it), self.config.cluster).flat_map(|it| &it.nodes);
+                nodes.any(|node| node.address == *address)
+            };
+            if let Some(topology) = report.topology.as_ref().filter(has_moved) {
+                self.learn(topology, replica, log);
+            }
+            return Ok(());
+        }
         self.sources.on_report(connection, report);
         if self.is_intake(connection) {
             self.mirror.on_growth(self.now, report.bytes);
@@ -307,6 +325,10 @@ impl Star {
         let now = self.now;
         self.mirror.advance(now, replica, log, &mut self.out);
         self.learn_locally(replica, log);
+        if self.asks_join != self.needs_join() && !self.sources.is_empty() {
+            self.watch(log);
+        }
+        let correction = self.follow_addresses(replica, log);
         let (version, epoch) = self
             .standing
             .known()
@@ -329,11 +351,41 @@ impl Star {
             self.advance_mirror(replica, log);
         }
         self.update_state(replica, log);
-        let (report, standing) = (self.report(replica, log), &self.standing);
+        let (mut report, standing) = (self.report(replica, log), &self.standing);
+        report.topology = correction;
         self.feeds
             .report(now, &report, standing.known(), &self.set, &mut self.out);
         let share = |cluster| standing.share(cluster, report.committed_end, report.sound);
         self.feeds.send(now, share, &self.set, log, &mut self.out);
+    }
+
+    /// Orders the topology change for nodes that have moved, if this log takes orders now. Returns
+    /// the correction for this node's reports; see `addresses.rs`.
+    fn follow_addresses(&mut self, replica: &Replica, log: &dyn LogView) -> Option<Topology> {
+        let known = self.standing.known();
+        let known = known.filter(|_| self.set.log.shard == ShardId(0))?;
+        let here = self.config.cluster;
+        let correction = addresses::corrected(known, here, &self.node.neighbours);
+        if replica.role() == Role::Leader && !self.is_busy(log) {
+            let reports = self.sources.seen().map(|it| it.report);
+            let reports = reports.filter(|it| it.cluster != here && it.reign == known.reign);
+            let is_due = reports.clone().any(|it| it.topology.is_some());
+            let reported = is_due.then(|| addresses::reported(known, reports));
+            if let Some(mut next) = correction.clone().or(reported.flatten()) {
+                next.version = next.version.next();
+                self.ordered = Some(next);
+            }
+        }
+        correction
+    }
+
+    /// Whether a topology change or the node's start is under way.
+    fn is_busy(&self, log: &dyn LogView) -> bool {
+        let version = self.standing.version();
+        self.ordered.is_some()
+            || logged(log) != version
+            || self.node.held != version
+            || self.now < self.asks_until
     }
 
     /// Learns from the log's own blocks, and from the other logs of this node.
@@ -420,8 +472,12 @@ impl Star {
                 add(cluster.id, node.id, Some(node.address.clone()));
             }
         }
-        if self.standing.known().is_none() {
-            for (index, address) in (1..).zip(&self.config.join) {
+        let asks_join = self.needs_join();
+        for (index, address) in (1..).zip(&self.config.join) {
+            let mut listed = others(topology, self.config.cluster).flat_map(|it| &it.nodes);
+            let is_new =
+                self.standing.known().is_none() || !listed.any(|it| it.address == *address);
+            if asks_join && is_new {
                 add(OriginId(0), NodeId(index), Some(address.clone()));
             }
         }
@@ -429,6 +485,15 @@ impl Star {
             add(self.config.cluster, *node, None);
         }
         self.sources.set(peers, &mut self.out);
+        self.asks_join = asks_join;
+    }
+
+    /// Whether to ask the addresses of `star.join` for the topology: this log has none, or no node
+    /// of another cluster answers. All of them may have moved while this node was away.
+    fn needs_join(&self) -> bool {
+        let mut seen = self.sources.seen();
+        let is_cut_off = !seen.any(|it| it.peer.cluster != self.config.cluster);
+        self.standing.known().is_none() || is_cut_off && self.others().next().is_some()
     }
 
     fn others(&self) -> impl Iterator<Item = &Cluster> {
@@ -629,9 +694,7 @@ impl Star {
         if !leads {
             return Err(Refusal::NotLeader);
         }
-        let is_changing =
-            self.ordered.is_some() || logged(log) != version || self.node.held != version;
-        if is_changing || self.now < self.asks_until {
+        if self.is_busy(log) {
             return Err(Refusal::Busy);
         }
         if let Order::Switch(to) = order {
@@ -761,7 +824,13 @@ impl Star {
 
     fn mirror_view(&self, now: Time, replica: &Replica, log: &dyn LogView) -> MirrorView {
         let (state, since) = self.state;
+        // A leader with a topology is sound, unless a forced promotion has started its reign.
+        let primary = self.standing.known().map(|it| it.primary);
+        let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
+            Some(it.cluster) == primary && it.leads.0 > 0 && !it.sound && it.reign.0 == 0
+        });
         let cause = match (state, self.sources.refusal()) {
+            (MirrorState::NoSource, _) if has_forgotten => Refusal::LostStar.to_string(),
             (MirrorState::NoSource, Some(refusal)) => refusal,
             _ if self.standing.known().is_none() => Refusal::NoStar.to_string(),
             _ => state.cause(),

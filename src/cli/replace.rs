@@ -2,7 +2,8 @@
 //!
 //! Run it on the new machine, with the replaced node's configuration. It sends the new disk id and
 //! the node's address to every peer. Each peer stores them and refuses the old disk from then on.
-//! The command then waits until the new node has caught up. It is safe to repeat.
+//! The command then waits until the new node has caught up, and until its star, if any, lists the
+//! new address. It is safe to repeat.
 
 use super::nodes::status;
 use super::{ConfigArguments, Failure, say};
@@ -10,7 +11,7 @@ use clap::Args;
 use millrace::config::Config;
 use millrace::runtime::{replace, secret};
 use millrace::security::{Security, member};
-use millrace::status_json::Status;
+use millrace::status_json::{Log, Role, Status};
 use millrace::types::NodeId;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -21,6 +22,8 @@ use std::time::{Duration, Instant};
 const ORDER: Duration = Duration::from_secs(10);
 /// How long the new node may take to answer.
 const ANSWER: Duration = Duration::from_secs(10);
+/// How long a star may take to list the new address. Its primary may have to elect a leader first.
+const LISTED: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Arguments of `replace`.
@@ -45,6 +48,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             arguments.node
         );
         return Err(Failure::Input(text));
+    }
+    if config.cluster.nodes.len() == 1 {
+        let text = "replace: a cluster of one node has no other node to copy from; fix: restore a \
+                    backup; in a star, start a secondary empty and give its new address to \
+                    `millrace star apply`, or promote a secondary if this was the primary";
+        return Err(Failure::Failed(text.to_owned()));
     }
     let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
     super::credentials::set(member::credentials(&security));
@@ -97,26 +106,81 @@ fn announce_disk(config: &Config, security: &Security) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The high watermark of each log in a node's status.
-fn committed(status: &Status) -> BTreeMap<(u32, u16), u64> {
-    let logs = status.shards.iter();
-    logs.map(|log| (log.id(), log.high_watermark)).collect()
+/// The highest high watermark of each log among the other nodes that answer.
+fn committed_by_peers(config: &Config) -> BTreeMap<(u32, u16), u64> {
+    let mut ends: BTreeMap<(u32, u16), u64> = BTreeMap::new();
+    let nodes = config.cluster.nodes.iter();
+    for other in nodes.filter(|other| other.id != config.node.id) {
+        let logs = status(&other.address).into_iter().flat_map(|it| it.shards);
+        for log in logs.filter(|it| !matches!(it.role, Role::Recovering | Role::Failed)) {
+            let most = ends.entry(log.id()).or_default();
+            *most = log.high_watermark.max(*most);
+        }
+    }
+    ends
+}
+
+/// Why the new node's log cannot be shown to be complete. `end` is its peers' high watermark. A
+/// high watermark may be stale, so a follower also needs its leader's confirmation.
+fn incomplete(log: Option<&Log>, end: Option<&u64>) -> Option<String> {
+    let Some((log, end)) = log.zip(end) else {
+        return Some("the nodes have not reported its end".to_owned());
+    };
+    let cause = log.following.as_ref().map_or("", |it| &it.cause);
+    match log.role {
+        _ if log.high_watermark < *end => Some(format!("{} of {end} blocks", log.high_watermark)),
+        Role::Leader | Role::Mirror => None,
+        Role::Follower => (!cause.is_empty()).then(|| cause.to_owned()),
+        _ => Some(format!("its role is {}", log.role)),
+    }
+}
+
+/// The address under which the star lists the node, and whether the star follows its changes. It
+/// does so if it lists some node of this cluster under that node's own address.
+fn listed(status: &Status) -> Option<(&str, bool)> {
+    let mut clusters = status.star.iter().flat_map(|it| &it.clusters);
+    let cluster = clusters.find(|it| it.id == status.cluster && !it.removed)?;
+    let is_listed = |address: &String| cluster.nodes.iter().any(|it| it.address == *address);
+    let own = cluster.nodes.iter().find(|it| it.id == status.node)?;
+    let follows = status.members.iter().any(|it| is_listed(&it.address));
+    Some((&own.address, follows))
+}
+
+/// Waits until the star lists the node at its new address `own`. Warns if it does not.
+fn wait_for_star(node: NodeId, own: &str, mut last: Status) -> std::io::Result<()> {
+    let until = Instant::now() + LISTED;
+    while let Some((address, follows)) = listed(&last) {
+        if address == own {
+            return say(format_args!("the star lists node {node} at {own}"));
+        }
+        if !follows || Instant::now() >= until {
+            let fix = if follows {
+                "it changes that once the primary has a leader and reaches this cluster"
+            } else {
+                "if other clusters no longer reach the node there, correct the file of `millrace \
+                 star show --toml`, and give it to `millrace star apply`"
+            };
+            return say(format_args!(
+                "warning: the star lists node {node} at {address}; {fix}"
+            ));
+        }
+        std::thread::sleep(LOOK);
+        last = status(own).unwrap_or(last);
+    }
+    Ok(())
 }
 
 /// Waits until the new node reaches the high watermarks that its peers had when the wait began.
 fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failure> {
     let node = config.node.id;
     let own = config.cluster.address(node).unwrap_or_default();
-    let mut wanted: BTreeMap<(u32, u16), u64> = BTreeMap::new();
-    for other in config.cluster.nodes.iter().filter(|other| other.id != node) {
-        for (log, end) in status(&other.address).iter().flat_map(committed) {
-            let most = wanted.entry(log).or_default();
-            *most = end.max(*most);
-        }
-    }
+    let (mut wanted, mut why) = (BTreeMap::new(), "it does not answer".to_owned());
     let began = Instant::now();
     let mut answered = false;
     while began.elapsed() < limit {
+        if wanted.len() < config.cluster.logs().count() {
+            wanted = committed_by_peers(config);
+        }
         let answer = status(own).ok();
         answered |= answer.is_some();
         if !answered && began.elapsed() >= ANSWER {
@@ -125,17 +189,24 @@ fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failur
             ))?;
             return Ok(ExitCode::SUCCESS);
         }
-        let has = answer.as_ref().map(committed).unwrap_or_default();
-        let behind = wanted.iter().filter(|(log, end)| has.get(log) < Some(end));
-        if answer.is_some() && behind.count() == 0 {
-            say(format_args!("node {node} has all records"))?;
-            return Ok(ExitCode::SUCCESS);
+        if let Some(answer) = answer {
+            let lacks = config.cluster.logs().find_map(|log| {
+                let id = (log.origin.0, log.shard.0);
+                let held = answer.shards.iter().find(|it| it.id() == id);
+                Some(format!("log {log}: {}", incomplete(held, wanted.get(&id))?))
+            });
+            let Some(lacks) = lacks else {
+                wait_for_star(node, own, answer)?;
+                say(format_args!("node {node} has all records"))?;
+                return Ok(ExitCode::SUCCESS);
+            };
+            why = lacks;
         }
         std::thread::sleep(LOOK);
     }
     let text = format!(
-        "node {node} does not have all records after {} s; it keeps catching up; see `millrace \
-         status --node {own}`",
+        "node {node} does not have all records after {} s ({why}); fix: see `millrace status \
+         --node {own}`, then repeat the command",
         limit.as_secs()
     );
     Err(Failure::Failed(text))

@@ -29,7 +29,7 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Add and remove secondaries, so that the star matches a file.
+    /// Add and remove secondaries, and change addresses, so that the star matches a file.
     Apply(apply::Arguments),
     /// Show the topology, and the state of every log in every cluster.
     Show(show::Arguments),

@@ -3,7 +3,8 @@
 //! A candidate asks where each member's log ends (*positions*, the pre-vote) and picks an epoch
 //! above all that it has seen. It then collects *promises* (votes), copies the blocks it lacks, and
 //! appends the epoch's first block; see [`Phase`]. A replica's *history* is its votes and acked
-//! blocks. In a set, its vote counts only if that history is *whole*, that is, none of it is lost.
+//! blocks. In a set, its vote counts only if that history is *whole*, that is, none of it is lost
+//! (`may_vote` has the exceptions).
 //! A log is new (*founding*) only if every member answered and none holds a block.
 //!
 //! `promises.rs` has the voter's side. `leader.rs` has the leader's work in an open epoch.
@@ -455,9 +456,11 @@ impl Opening {
 }
 
 /// Whether the member's vote counts. In a mesh it counts even after a lost history: the log has
-/// only one candidate, so the member cannot have forgotten a vote for another.
+/// only one candidate, so the member cannot have forgotten a vote for another. The same holds in a
+/// set of two if the candidate is whole: the candidate was part of every earlier majority.
 fn may_vote(member: &Member, state: &State) -> bool {
-    member.is_whole() || state.config().mesh
+    let config = state.config();
+    member.is_whole() || config.mesh || config.members.len() == 2 && state.is_whole()
 }
 
 /// Whether this many votes of other members open an epoch.
@@ -490,28 +493,39 @@ fn explain_wait(
     voters: usize,
     state: &State,
 ) -> (Message, String) {
+    // Another cluster may hold the records that this one lost. `--new-member` would discard them.
+    let is_in_star = state.membership().is_some_and(|it| it.slot.is_some());
+    if state.is_alone_and_lost() && is_in_star {
+        let text = "cannot open an epoch: the disk or the checkpoint is lost, so records may be \
+            missing; fix: run `millrace star promote --force` on a secondary, which still has \
+            them; after `star rejoin`, only wait for the primary; if no other cluster is left, \
+            start this node once with --new-member to accept the records on disk";
+        return (Message::CheckpointLost, text.to_owned());
+    }
     if state.is_alone_and_lost() {
         let text = "cannot open an epoch: the checkpoint is lost, so records may be missing; \
             fix: restore the log's directory from a copy, or start this node once with \
             --new-member to accept the records on disk as the complete log";
-        let slot = state.membership().and_then(|it| it.slot);
-        let hint = slot.map_or(
-            "",
-            |_| "; after `star rejoin`, do neither: wait for the primary",
-        );
-        return (Message::CheckpointLost, format!("{text}{hint}"));
+        return (Message::CheckpointLost, text.to_owned());
     }
     let blank = |at: &Position| at.history == ReplicaHistory::Blank;
     let detail = if state.config().mesh {
         "all must answer, because any of them may hold earlier records of this node; if it never \
          wrote any, start this node with --new-member"
+    } else if answered < members.len() {
+        "fix: start the other nodes, or repair the network to them"
+    } else if is_in_star && !members.iter().any(Member::is_whole) {
+        "most nodes of this primary have lost their data; fix: stop them all, and run `millrace \
+         star promote --force` on a secondary"
     } else if !state.is_whole() {
-        "this node has no complete history, so its own vote does not count"
+        "this node has no complete history, so its own vote does not count; fix: if no other node \
+         leads soon, follow \"Recover after a majority lost data\" in the manual"
     } else if members.iter().all(|m| m.position().is_some_and(blank)) {
         // This happens after a backup was restored to one node.
         "fix: if the other nodes are new, restart one of them with --new-member"
     } else {
-        "a majority is needed"
+        "a majority is needed; fix: if no other node leads soon, follow \"Recover after a majority \
+         lost data\" in the manual"
     };
     let text = format!(
         "cannot open an epoch yet: {answered} of {} other members answered and {voters} can vote \

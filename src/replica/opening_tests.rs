@@ -226,6 +226,30 @@ fn a_set_of_two_replaces_its_follower() {
     net.assert_converged();
 }
 
+/// The leader holds every committed block, so it needs no vote with a history.
+#[test]
+fn a_set_of_two_opens_an_epoch_with_one_whole_member() {
+    for (emptied, is_other_lost) in [(1, false), (2, false), (1, true), (2, true)] {
+        let mut net = Net::founded(2);
+        net.append(1, &[1, 1]);
+        net.run();
+        net.kill(1);
+        net.kill(2);
+        blank(&mut net, emptied);
+        if is_other_lost {
+            lost(&mut net, 3 - emptied);
+        }
+        net.restart(1);
+        net.restart(2);
+        net.advance(5_000_000);
+        assert_eq!(net.node(1).replica.role() == Role::Leader, !is_other_lost);
+        if !is_other_lost {
+            assert_eq!(net.node(emptied).promise.history, ReplicaHistory::Whole);
+            net.assert_converged();
+        }
+    }
+}
+
 /// A leader that lost its history waits for a majority of the other members and copies their
 /// blocks. Only then does its history count as complete.
 #[test]

@@ -13,13 +13,13 @@ use super::trust::HandshakeError;
 use crate::limits;
 use crate::shard::Event;
 use crate::star::change::{Order, Plan};
-use crate::star::{NodeView, Peer};
+use crate::star::{Neighbour, NodeView, Peer};
 use crate::status::Slot;
 use crate::types::{LogId, ShardId};
 use crate::wire::body::{Channel, Hello};
 use crate::wire::capability::Capability;
 use crate::wire::code::Code;
-use crate::wire::topology::Version;
+use crate::wire::topology::{Node, Version};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -106,7 +106,10 @@ pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
     let config = &core.node.config;
     let published: Vec<_> = core.node.published.iter().map(Slot::read).collect();
     let logs = published.iter().flat_map(|logs| logs.iter());
-    let view = NodeView::of(logs.clone().map(|log| &log.star));
+    let mut view = NodeView::of(logs.clone().map(|log| &log.star));
+    if view.newest.is_some() {
+        view.neighbours = neighbours(core);
+    }
     if view == *last_sent || logs.count() < config.cluster.logs().count() {
         return;
     }
@@ -121,6 +124,20 @@ pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
         core.deliver(log, Event::NodeView(view.clone()));
     }
     *last_sent = view;
+}
+
+fn neighbours(core: &Core) -> Vec<Neighbour> {
+    let standing = core.node.members.standing();
+    let neighbour = |id| {
+        let address = core.node.address(id).unwrap_or_default();
+        let entry = standing.membership.of(id);
+        Neighbour {
+            is_announced: entry.is_some_and(|it| it.address == address),
+            node: Node { id, address },
+        }
+    };
+    let ids = core.node.config.cluster.members();
+    ids.into_iter().map(neighbour).collect()
 }
 
 /// Carries out the waiting orders, on the core that owns shard 0.

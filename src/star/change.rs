@@ -4,7 +4,7 @@
 //! it again to carry the order out.
 
 use crate::limits::{MAX_CLUSTERS, MAX_NODES, TOPOLOGY_BYTES};
-use crate::types::OriginId;
+use crate::types::{NodeId, OriginId};
 use crate::wire::topology::{Cluster, Node, Topology};
 use core::fmt;
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Adds and removes secondaries, so that the star matches the plan.
+    /// Adds and removes secondaries, and changes addresses, so that the star matches the plan.
     Apply(Plan),
     /// Hands the primary role to this secondary.
     Switch(OriginId),
@@ -62,6 +62,7 @@ pub enum Refusal {
     TooLarge,
     Unchanged,
     NoStar,
+    LostStar,
     Mesh,
     NotPrimary(OriginId),
     NotLeader,
@@ -93,10 +94,11 @@ impl Refusal {
             Relay(id) => format!("cluster {id} is both a secondary and a source"),
             Unconnected(id) => format!("no edge leads to cluster {id}"),
             OtherCentre(id) => format!("the current primary is cluster {id}, not the one named"),
-            ChangedCluster(id) => format!("the nodes or `from` of cluster {id} have changed"),
+            ChangedCluster(id) => format!("the node ids or `from` of cluster {id} have changed"),
             TooLarge => format!("the star exceeds {MAX_CLUSTERS} clusters or {TOPOLOGY_BYTES} B"),
             Unchanged => "the star is already as requested".into(),
             NoStar => "this cluster is not part of a star".into(),
+            LostStar => "the primary has lost its disks and started new logs".into(),
             Mesh => "a mesh cannot be part of a star".into(),
             NotPrimary(id) => format!("the primary is cluster {id}, not this cluster"),
             NotLeader => "this node does not lead shard 0".into(),
@@ -118,10 +120,15 @@ impl Refusal {
             SelfEdge(_) | DoubledEdge(..) | NoCentre | TwoCentres(..) | Relay(_)
             | Unconnected(_) => "give each secondary exactly one edge, from the primary",
             OtherCentre(_) => "name it as `primary`; only `millrace star switch` changes it",
-            ChangedCluster(_) => "restore its entry, or remove the cluster and add it again",
+            ChangedCluster(_) => "start from the file that `millrace star show --toml` prints",
             TooLarge => "use shorter host names, or reuse the id of a removed cluster",
             Unchanged => "none is needed",
             NoStar => "run `millrace star apply` on the primary",
+            LostStar => {
+                "keep the secondaries' data; stop the primary, run `millrace star promote --force` \
+                 on a secondary, then start the old primary with star.origin, star.join and new \
+                 data directories"
+            }
             Mesh => "use a cluster with cluster.kind = \"set\"",
             NotPrimary(_) => "send the order to the primary",
             NotLeader => "send the order to the leader of shard 0",
@@ -203,7 +210,9 @@ fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
             Some(old) if old.removed => {
                 (old.removed, old.from_now, old.nodes) = (false, from_now, nodes);
             }
-            Some(old) if old.from_now == from_now && old.nodes == nodes => {}
+            Some(old) if old.from_now == from_now && ids(&old.nodes).eq(ids(&nodes)) => {
+                old.nodes = nodes;
+            }
             Some(_) => return Err(Refusal::ChangedCluster(id)),
             None => topology.clusters.push(Cluster {
                 id,
@@ -222,6 +231,10 @@ fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
         return Err(Refusal::TooLarge);
     }
     Ok(())
+}
+
+fn ids(nodes: &[Node]) -> impl Iterator<Item = NodeId> {
+    nodes.iter().map(|node| node.id)
 }
 
 impl Plan {
@@ -289,7 +302,7 @@ impl Plan {
     }
 }
 
-fn is_address(text: &str) -> bool {
+pub(super) fn is_address(text: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]%".contains(&byte);
     let (host, port) = text.rsplit_once(':').unwrap_or_default();
     !host.is_empty() && text.bytes().all(allowed) && port.parse::<u16>().is_ok_and(|port| port > 0)

@@ -2,7 +2,6 @@
 
 use super::Refusal::*;
 use super::*;
-use crate::types::NodeId;
 use crate::wire::topology::Version;
 
 const A: OriginId = OriginId(1);
@@ -81,13 +80,25 @@ fn invalid_and_changed_clusters_are_refused() {
     assert_eq!(refusal(&|it| it.shards = 4), UnequalShards(B));
     assert_eq!(refusal(&|it| it.from_now = true), ChangedCluster(B));
     let moved = |address: &str| refusal(&|it| it.nodes[0].address = address.to_owned());
-    assert_eq!(moved("other:1"), ChangedCluster(B));
+    assert_eq!(refusal(&|it| it.nodes[0].id.0 = 2), ChangedCluster(B));
     assert_eq!(moved(&"x".repeat(70_000)), TooLarge);
     for address in ["site-1:7200", "host", ":1", "a b:1", "host:0", "<b>:1"] {
         assert_eq!(moved(address), BadAddress(address.to_owned()));
     }
     let reversed = Order::Apply(star(&[B, A]));
     assert_eq!(next(Some(&current), A, &reversed), Err(OtherCentre(A)));
+}
+
+#[test]
+fn a_plan_changes_the_addresses_of_primary_and_secondaries() {
+    let (current, mut plan) = (applied(None, &[A, B]).expect("a star"), star(&[A, B]));
+    let mut wanted = current.clone();
+    for (planned, cluster) in plan.clusters.iter_mut().zip(&mut wanted.clusters) {
+        planned.nodes[0].address = format!("new-{}:1", planned.id);
+        cluster.nodes = planned.nodes.clone();
+    }
+    wanted.version = Version(2);
+    assert_eq!(next(Some(&current), A, &Order::Apply(plan)), Ok(wanted));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The settings, inputs, outputs and status of a log's part in a star, as plain data.
 
+use super::Neighbour;
 use crate::link::LinkView;
 use crate::replica;
 use crate::types::{BlockNo, ConnectionId, NodeId, Offset, OriginId};
@@ -15,8 +16,8 @@ use std::collections::VecDeque;
 pub struct Config {
     /// This node's cluster.
     pub cluster: OriginId,
-    /// Addresses to ask for the first topology. If the list is not empty, a log that has no
-    /// topology yet starts as a mirror.
+    /// Addresses to ask for the first topology, and for a newer one while no other cluster answers.
+    /// If the list is not empty, a log that has no topology yet starts as a mirror.
     pub join: Vec<String>,
     /// A primary refuses appends after this long without contact to another cluster; 0: never.
     pub lease_us: u64,
@@ -47,15 +48,18 @@ pub struct NodeView {
     pub newest: Option<Topology>,
     /// The highest topology version that is committed in every log of the node.
     pub held: Version,
+    /// The nodes of this cluster, as the node's member list has them.
+    pub neighbours: Vec<Neighbour>,
 }
 
 impl NodeView {
-    /// Combines the statuses of all logs of a node.
+    /// Combines the statuses of all logs of a node. They do not tell the `neighbours`.
     pub fn of<'a>(logs: impl Iterator<Item = &'a Status> + Clone) -> NodeView {
         let known = logs.clone().filter_map(|log| log.topology.as_ref());
         NodeView {
             newest: known.max_by_key(|topology| topology.version).cloned(),
             held: logs.map(|log| log.held).min().unwrap_or_default(),
+            neighbours: Vec::new(),
         }
     }
 }

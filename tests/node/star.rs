@@ -4,3 +4,4 @@ mod changes;
 mod disks;
 mod orders;
 mod peers;
+mod recovery;

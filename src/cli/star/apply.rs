@@ -1,9 +1,9 @@
-//! `millrace star apply`: adds and removes secondaries, so that the star matches a file.
+//! `millrace star apply`: adds and removes secondaries, and changes addresses, to match a file.
 //!
 //! The primary trusts any topology that it finds at a listed address, so a wrong address could let
 //! an unrelated cluster take over. The command therefore checks the identity and topology of each
-//! added cluster before it gives the addresses to the primary. Only the primary and the added
-//! clusters have to answer.
+//! added cluster and each moved node before it gives the addresses to the primary. Only these and
+//! the primary have to answer.
 
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use super::{end_preview, file, order};
@@ -13,7 +13,7 @@ use millrace::star::change::{self, Order, Plan, Planned, Refusal};
 use millrace::status_json::{Role, Settings};
 use millrace::types::OriginId;
 use millrace::wire::code::Code;
-use millrace::wire::topology::{Topology, Version};
+use millrace::wire::topology::{Node, Topology, Version};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -51,7 +51,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let clusters = plan.clusters.iter();
     let added: Vec<&Planned> = clusters.filter(|it| !is_listed(&current, it.id)).collect();
     for cluster in &added {
-        check_added(cluster, &plan, watch.first(), version)?;
+        check_added(cluster, &plan, &watch)?;
+    }
+    for cluster in &plan.clusters {
+        for (_, node) in moved(&current, cluster.id, &cluster.nodes) {
+            check_moved(node, cluster, &watch)?;
+        }
     }
     if !added.is_empty() {
         watch.wait(GRACE, Watch::is_complete);
@@ -86,6 +91,45 @@ fn is_listed(topology: &Topology, id: OriginId) -> bool {
     topology.cluster(id).is_some_and(|it| !it.removed)
 }
 
+/// Those of a listed cluster's `nodes` that are listed at another address, each after its entry.
+fn moved<'a>(
+    current: &'a Topology,
+    id: OriginId,
+    nodes: &'a [Node],
+) -> impl Iterator<Item = (&'a Node, &'a Node)> {
+    let listed = current.cluster(id).filter(|it| !it.removed);
+    let listed = listed.into_iter().flat_map(|it| &it.nodes);
+    let pairs = listed.filter_map(|old| Some((old, nodes.iter().find(|it| it.id == old.id)?)));
+    pairs.filter(|(old, new)| old != new)
+}
+
+/// Checks the node at a new address. An outdated file would otherwise bring back a dead address.
+fn check_moved(node: &Node, cluster: &Planned, star: &Watch) -> Result<(), Failure> {
+    let (id, Node { address, .. }) = (cluster.id, node);
+    let mut watch = Watch::only(std::slice::from_ref(address));
+    watch.wait(PATIENCE, |it| {
+        it.is_complete() && it.all().all(Seen::is_recovered)
+    });
+    let seen = watch.at(address).map_err(|why| {
+        Failure::Failed(format!(
+            "the file moves node {} of cluster {id} to an address that does not answer: {why}; \
+             fix: start that node, or start from the file that `millrace star show --toml` prints",
+            node.id
+        ))
+    })?;
+    check_identity(seen, cluster)?;
+    let print = |it: &Seen| it.setting(|it| it.star_fingerprint);
+    if seen.version() > star.version() || print(seen) != print(star.first()) {
+        return Err(Failure::Failed(format!(
+            "the node at {address} belongs to another star, or to a copy of cluster {id} that was \
+             promoted: it has topology {}, and this star has {}; fix: correct the address",
+            seen.version(),
+            star.version()
+        )));
+    }
+    Ok(())
+}
+
 /// Starts polling the star through the plan's primary, and waits until every shard has a leader.
 fn find_primary(plan: &Plan) -> Result<Watch, Failure> {
     let id = plan.centre()?;
@@ -105,12 +149,7 @@ fn find_primary(plan: &Plan) -> Result<Watch, Failure> {
 
 /// Checks a cluster that the plan adds. A majority of its nodes must answer: if the cluster was
 /// ever promoted, at least one node of every majority knows that.
-fn check_added(
-    cluster: &Planned,
-    plan: &Plan,
-    primary: &Seen,
-    version: Version,
-) -> Result<(), Failure> {
+fn check_added(cluster: &Planned, plan: &Plan, star: &Watch) -> Result<(), Failure> {
     let (id, addresses) = (cluster.id, addresses(cluster));
     let mut watch = Watch::only(&addresses);
     let has_majority = |it: &Watch| 2 * it.all().count() > addresses.len();
@@ -120,8 +159,8 @@ fn check_added(
     for node in watch.all() {
         check_identity(node, cluster)?;
         check_connections(node, plan)?;
-        if id != primary.cluster
-            && let Some(why) = misfit(node, primary, version)
+        if id != star.primary()
+            && let Some(why) = outlived(node, star).or_else(|| misfit(node, star))
         {
             return Err(Failure::Failed(format!("cluster {id} {why}")));
         }
@@ -190,16 +229,56 @@ fn secret_refusal(node: &Seen) -> Option<&str> {
         .then_some(cause)
 }
 
-/// Why a node cannot mirror the primary, whose topology has this version.
-fn misfit(node: &Seen, primary: &Seen, version: Version) -> Option<String> {
+/// Finds a secondary that knows more of the primary's past than the primary does. The secondary may
+/// then hold the only copy of the records.
+fn outlived(node: &Seen, star: &Watch) -> Option<String> {
+    let (known, version, primary) = (node.topology.as_ref()?, star.version(), star.primary());
+    let origin = |it: &Seen| it.setting(|it| it.origin);
+    let is_same_branch = version == Version(0) || known.version.branch() == version.branch();
+    if origin(node) != origin(star.first()) || !is_same_branch {
+        return None;
+    }
+    let (mut here, mut there, mut is_longer) = (0, 0, false);
+    for shard in star.shards() {
+        let end = star.leader(shard).map_or(0, |it| it.committed(shard));
+        is_longer |= node.committed(shard) > end;
+        (here, there) = (here + node.committed(shard), there + end);
+    }
+    let why = if known.primary == primary {
+        Refusal::LostStar.to_string()
+    } else {
+        let real = known.primary;
+        format!(
+            "the star's primary is cluster {real}; fix: keep the data of cluster {}; start cluster \
+             {primary} with star.origin, star.join and new data directories, and name cluster \
+             {real} as `primary`",
+            node.cluster
+        )
+    };
+    (is_longer || known.version > version).then(|| {
+        format!(
+            "has topology {} and {here} records, and cluster {primary} has topology {version} and \
+             {there} records: {why}",
+            known.version
+        )
+    })
+}
+
+/// Why a node cannot mirror the star's primary.
+fn misfit(node: &Seen, star: &Watch) -> Option<String> {
+    let (primary, version, own) = (star.first(), star.version(), node.version());
     let differs = |of: fn(Settings) -> u32| {
         let (here, there) = (node.setting(of), primary.setting(of));
         (here != there).then_some((here, there))
     };
-    let (own, anew) = (
-        node.version(),
-        "start its nodes with empty data directories",
-    );
+    let logs = node.status.shards.iter();
+    let anew = match logs.map(|it| it.durable_offset).sum::<u64>() {
+        0 => "start its nodes with empty data directories".to_owned(),
+        records => format!(
+            "give its nodes new data directories; keep the old ones, because the primary may lack \
+             their {records} records"
+        ),
+    };
     let why = if let Some((here, there)) = differs(|it| it.shards.into()) {
         format!(
             "and the primary differ in shard count: it has {here} shards, and the primary has \
@@ -262,6 +341,10 @@ fn describe(current: &Topology, next: &Topology) -> std::io::Result<()> {
             (false, true) => continue,
         };
         say(format_args!("  cluster {} {change}", cluster.id))?;
+        for (old, new) in moved(current, cluster.id, &cluster.nodes) {
+            let (id, from, to) = (old.id, &old.address, &new.address);
+            say(format_args!("    node {id} moves from {from} to {to}"))?;
+        }
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Reads the star file of `millrace star apply`.
+//! Reads and writes the star file of `millrace star apply`.
 //!
 //! The file is TOML. `primary = N` is short for an edge from N to every other cluster. Unknown keys
 //! are refused, because a misspelled `[[clusters]]` would remove a cluster.
@@ -6,7 +6,7 @@
 use crate::cli::Failure;
 use millrace::star::change::{Plan, Planned};
 use millrace::types::{NodeId, OriginId};
-use millrace::wire::topology::Node;
+use millrace::wire::topology::{Node, Topology};
 use serde::Deserialize;
 use std::fs::File;
 use std::io::Read;
@@ -61,6 +61,21 @@ pub(super) fn read(path: &Path) -> Result<Plan, Failure> {
         .map_err(|error| format!("{error}; fix: name a readable file"))
         .and_then(|_| parse(&bytes))
         .map_err(|why| Failure::Input(format!("{}: {why}", path.display())))
+}
+
+/// The file that describes a star as it is. It omits the removed clusters.
+pub(super) fn write(topology: &Topology) -> String {
+    let mut text = format!("primary = {}", topology.primary);
+    for cluster in topology.clusters.iter().filter(|it| !it.removed) {
+        let (id, from) = (cluster.id, if cluster.from_now { "now" } else { "start" });
+        text += &format!("\n\n[[clusters]]\nid = {id}\nfrom = \"{from}\"\nnodes = [\n");
+        for Node { id, address } in &cluster.nodes {
+            let address = toml::Value::from(address.as_str());
+            text += &format!("  {{ id = {id}, address = {address} }},\n");
+        }
+        text += "]";
+    }
+    text
 }
 
 fn parse(bytes: &[u8]) -> Result<Plan, String> {

@@ -1,6 +1,7 @@
 //! Tests the star file with generated stars, damaged files and common mistakes.
 
 use super::*;
+use millrace::star::change::{Order, Refusal, next};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -61,6 +62,13 @@ proptest! {
         style in any::<[bool; 3]>(),
     ) {
         prop_assert_eq!(parse(&written(&plan, primary, style)), Ok(plan));
+    }
+
+    #[test]
+    fn a_written_star_file_asks_for_no_change((plan, primary) in plans()) {
+        let topology = next(None, primary, &Order::Apply(plan)).unwrap();
+        let again = Order::Apply(parse(write(&topology).as_bytes()).unwrap());
+        prop_assert_eq!(next(Some(&topology), primary, &again), Err(Refusal::Unchanged));
     }
 
     #[test]

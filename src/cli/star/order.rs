@@ -4,12 +4,12 @@
 //! harmless, so [`commit`] retries. A forced promotion is sent only once, because every repetition
 //! would create a new topology version.
 
-use super::watch::{GRACE, LOOK, Seen, Watch};
+use super::watch::{GRACE, LOOK, PATIENCE, Seen, Watch};
 use crate::cli::http::{admin_port_of, post};
 use crate::cli::{Failure, say};
 use millrace::limits::STAR_START_MS;
 use millrace::star::change::{self, Order, Plan, Planned, Refusal};
-use millrace::status_json::Role;
+use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::OriginId;
 use millrace::wire::topology::Version;
 use serde_json::{Value, json};
@@ -92,7 +92,29 @@ pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Resu
     }
 }
 
-/// Waits until every shard takes appends in `cluster`, under version `from` or a later one.
+/// The cluster that has taken the primary role from `cluster` after version `from`.
+fn successor(watch: &Watch, cluster: OriginId, from: Version) -> Option<OriginId> {
+    let newest = watch.topology().ok().filter(|it| it.version > from)?;
+    let is_listed = newest.cluster(cluster).is_some_and(|it| !it.removed);
+    (is_listed && newest.primary != cluster).then_some(newest.primary)
+}
+
+/// A node that answers, and could still accept a promotion of its own cluster because it has not
+/// heard from the leaders of `cluster`.
+fn rival(watch: &Watch, cluster: OriginId, from: Version) -> Option<&Seen> {
+    let newest = watch.topology().ok().filter(|it| it.primary == cluster)?;
+    let is_listed = |it: &Seen| newest.cluster(it.cluster).is_some_and(|it| !it.removed);
+    let has_heard = |it: &Seen| {
+        let mirror = it.shard(0).and_then(Log::mirror);
+        let has_source = mirror.is_some_and(|it| it.state != MirrorState::NoSource);
+        it.version() >= from && (has_source || it.held(0) >= from)
+    };
+    let mut others = watch.all().filter(|it| it.cluster != cluster);
+    others.find(|it| is_listed(it) && !has_heard(it))
+}
+
+/// Waits until every shard takes appends in `cluster`, under version `from` or a later one. Fails
+/// if another cluster has become the primary meanwhile.
 pub(super) fn await_appends(
     watch: &mut Watch,
     cluster: OriginId,
@@ -107,7 +129,37 @@ pub(super) fn await_appends(
             })
         })
     };
-    watch.wait(COMPLETION, |it| closed(it).is_none());
+    let has_lost = |it: &Watch| successor(it, cluster, from).is_some();
+    // A node may have promoted `cluster` from a newer topology than the command saw, so a loss
+    // counts only if it lasts.
+    for _ in 0..2 {
+        watch.wait(COMPLETION, |it| has_lost(it) || closed(it).is_none());
+        if from.is_forced() {
+            watch.wait(PATIENCE, |it| {
+                has_lost(it) || rival(it, cluster, from).is_none()
+            });
+        }
+        if !has_lost(watch) || !watch.wait(GRACE, |it| !has_lost(it)) {
+            break;
+        }
+    }
+    if let Some(winner) = successor(watch, cluster, from) {
+        return Err(Failure::Failed(format!(
+            "cluster {winner} is the primary, not cluster {cluster}: another operator's change \
+             made topology {}, which overrides {from}; fix: use cluster {winner}, and run \
+             `millrace star rejoin` on the nodes that `millrace star show` lists as diverged",
+            watch.version()
+        )));
+    }
+    if let Some(Seen {
+        node, cluster: id, ..
+    }) = rival(watch, cluster, from).filter(|_| from.is_forced())
+    {
+        say(format_args!(
+            "warning: node {node} of cluster {id} does not follow cluster {cluster} yet; if that \
+             cluster was promoted too, both may take appends; see `millrace star show`"
+        ))?;
+    }
     if let Some(shard) = closed(watch) {
         return Err(Failure::Failed(format!(
             "topology {from} makes cluster {cluster} the primary, but shard {shard} takes no \

@@ -52,7 +52,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let leaves = is_removed(&watch, here);
     if !leaves && has_leader(&watch) {
-        return Err(Refusal::PrimaryAnswers(current.primary).into());
+        return Err(primary_answers(&watch));
     }
     let node = receiver(&watch, here)?;
     let next = change::next(node.topology.as_ref(), here, &Order::Force)?;
@@ -97,6 +97,26 @@ fn has_leader(watch: &Watch) -> bool {
     watch.shards().any(|shard| watch.leader(shard).is_some())
 }
 
+/// The refusal while the primary leads some shard. A switch helps only if it leads all of them.
+fn primary_answers(watch: &Watch) -> Failure {
+    let primary = watch.primary();
+    let mut leaders = watch.shards().filter_map(|shard| watch.leader(shard));
+    if watch.has_lost_star() {
+        return Refusal::LostStar.into();
+    }
+    let answering = watch.nodes(primary).count();
+    let why = match watch.shards().find(|it| watch.leader(*it).is_none()) {
+        Some(shard) => format!("has no leader for shard {shard}"),
+        None if answering < watch.majority(primary) => "has lost its majority".to_owned(),
+        None => return Refusal::PrimaryAnswers(primary).into(),
+    };
+    let address = leaders.next().map_or("", |it| &it.address);
+    Failure::Failed(format!(
+        "the primary, cluster {primary}, {why}, but still leads at {address}; fix: repair it as \
+         `millrace status --node {address}` says, or stop all its nodes and repeat this command"
+    ))
+}
+
 /// Whether the node is connected to the primary's leader of shard 0. It reports a lag only then.
 fn hears_leader(node: &Seen) -> bool {
     let mirror = node.shard(0).and_then(Log::mirror);
@@ -139,8 +159,9 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
     }
     if node.version().branch() < watch.version().branch() && !is_removed(watch, here) {
         return Err(Failure::Failed(format!(
-            "cluster {here} has missed a promotion: its topology is {}, and another cluster has \
-             {}; fix: restore the line between them, or stop the other cluster",
+            "cluster {here} has missed a promotion: cluster {} is the primary; their topologies \
+             are {} and {}; fix: restore the line between them, or stop the other cluster",
+            watch.primary(),
             node.version(),
             watch.version()
         )));

@@ -120,11 +120,11 @@ fn find_primary(addresses: &[String], config: &Config, known: &Topology) -> Resu
     watch.wait(GRACE, Watch::is_complete);
     let (named, topology) = (watch.first(), watch.topology()?);
     let (version, primary) = (topology.version, topology.primary);
-    // Two stars may use the same ids, but not the same addresses.
+    // Two stars may use the same ids, but not the same addresses. Some nodes may have moved.
     let is_related = |it: &Cluster| {
         known
             .cluster(it.id)
-            .is_some_and(|old| old.nodes == it.nodes)
+            .is_some_and(|old| old.nodes.iter().any(|node| it.nodes.contains(node)))
     };
     let is_same_star = named.setting(|it| it.star_fingerprint) == config.star_fingerprint()
         && (known.clusters.is_empty() || topology.clusters.iter().any(is_related));

@@ -22,6 +22,9 @@ pub(super) struct Arguments {
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
+    /// Print the topology as a file for `millrace star apply`.
+    #[arg(long, conflicts_with = "json")]
+    toml: bool,
 }
 
 /// What the command shows. The names of the fields, here and below, are the keys of `--json`.
@@ -56,6 +59,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut watch = Watch::star(&arguments.nodes.addresses)?;
     watch.find_topology()?;
     watch.wait(2 * GRACE, Watch::is_complete);
+    if arguments.toml {
+        let text = super::file::write(watch.topology()?);
+        return Ok(say(format_args!("{text}"))?);
+    }
     let newest = watch.all().max_by_key(|it| it.version());
     let star = newest.unwrap_or(watch.first()).status.star.as_ref();
     let star = star.ok_or(Refusal::NoStar)?;

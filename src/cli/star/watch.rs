@@ -179,6 +179,10 @@ impl Watch {
             ));
         }
         let home = first.cluster;
+        // The topology has a replaced node's old address until the primary has committed the new.
+        let members = seen.status.members.iter();
+        let replaced = members.filter(|it| it.replaced > Some(0) && it.node != seen.node.0);
+        replaced.for_each(|it| self.ask(&it.address));
         if let Some(topology) = &seen.topology
             && topology.version > self.version()
         {
@@ -273,11 +277,20 @@ impl Watch {
         unled(self).map_or(Ok(()), |shard| Err(self.no_leader(shard)))
     }
 
+    /// Whether the primary leads logs without a topology, and no node of it knows the star.
+    pub(super) fn has_lost_star(&self) -> bool {
+        let is_new = |it: &Seen| it.is_recovered() && it.topology.is_none();
+        self.newest.is_some() && self.leader(0).is_some() && self.nodes(self.primary()).all(is_new)
+    }
+
     pub(super) fn no_leader(&self, shard: u16) -> Failure {
+        if self.has_lost_star() {
+            return Refusal::LostStar.into();
+        }
         Failure::Failed(format!(
             "shard {shard} has no leader with the current topology in the primary, cluster {}; \
              fix: run `millrace status` there, and start a majority of its nodes; if it is lost, \
-             see `millrace star promote --help`",
+             stop all its nodes, and run `millrace star promote --force` on a secondary",
             self.primary()
         ))
     }
