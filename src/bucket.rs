@@ -86,8 +86,8 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     for task in &config.forward {
         target::Target::new(task).map_err(|error| {
             let key = format!("forward {:?}", task.name);
-            let rule = "its files must be readable";
-            ConfigError::new(key, error, rule, "create the file, or correct its path")
+            let rule = "its files must be readable, and its proxy usable";
+            ConfigError::new(key, error.why, rule, error.fix)
         })?;
     }
     Ok(())
@@ -127,8 +127,10 @@ pub struct Running {
 }
 
 impl Running {
-    /// Saves and closes the index, so that the next start need not check it or repeat work.
+    /// Lets the tasks finish their writes. Then saves and closes the index, so that the next start
+    /// need not check it or repeat work.
     pub fn close(self) {
+        send::finish_writes(&self.base.run);
         self.base.run.is_stopping.store(true, Ordering::Release);
         // An index that is closed already may not answer.
         let _ = self.closed.recv_timeout(CLOSE);

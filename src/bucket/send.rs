@@ -8,7 +8,7 @@ use super::files::RingError;
 use super::follow::News;
 use super::index::Row;
 use super::records::{At, Labels, Records};
-use super::store::{Store, Task, Trouble, lock};
+use super::store::{Run, Store, Task, Trouble, lock};
 use super::target::{Heard, Target, Unready, fix_of_proxy};
 use crate::faults::{self, Fault};
 use crate::forward::http::{Answer, Attempt, Batch, Head, query, read_lengths};
@@ -17,12 +17,13 @@ use crate::forward::sender::{
     Action, Kind, Lost, Next, Reference, Reply, Report, Request, Sender, Settings,
 };
 use crate::forward::verdict::Loss;
+use crate::limits::FORWARD_STOP_S;
 use crate::link::LinkStatus;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, RwLockReadGuard, TryLockError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,8 @@ struct Sending<'a> {
     logged: Option<Instant>,
     /// The cause in the last line about the link.
     logged_cause: String,
+    /// Makes a clean stop wait for the write under way.
+    writing: Option<RwLockReadGuard<'a, ()>>,
     since: Instant,
 }
 
@@ -82,6 +85,7 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
         unlogged: 0,
         logged: None,
         logged_cause: String::new(),
+        writing: None,
         since: Instant::now(),
     };
     loop {
@@ -89,6 +93,24 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
             return Err(Trouble::Closed);
         }
         sending.step()?;
+    }
+}
+
+/// Lets no task begin a write, and waits for the writes under way. A cut write can leave unfinished
+/// records at a ReductStore.
+pub(super) fn finish_writes(run: &Run) {
+    run.is_draining.store(true, Ordering::SeqCst);
+    let until = Instant::now() + Duration::from_secs(FORWARD_STOP_S);
+    while matches!(run.writes.try_write(), Err(TryLockError::WouldBlock)) {
+        if Instant::now() > until {
+            tracing::warn!(
+                id = "ForwardCut",
+                "a target has not answered a write within {FORWARD_STOP_S} s of the stop; nothing \
+                 is lost: the next start asks the target which records have arrived"
+            );
+            return;
+        }
+        thread::sleep(LOOK / 10);
     }
 }
 
@@ -151,6 +173,7 @@ impl Sending<'_> {
                 for action in actions {
                     self.act(action)?;
                 }
+                self.writing = None;
                 self.tell();
                 Ok(())
             }
@@ -497,6 +520,11 @@ impl Sending<'_> {
             };
             lost.push(Lost { time, cause, why });
             taken += 1;
+        }
+        let run = &self.store.base.run;
+        self.writing = run.writes.read().ok();
+        if run.is_draining.load(Ordering::SeqCst) {
+            return Err(Trouble::Closed);
         }
         let bytes = batch.bytes();
         let reply = match &self.target {

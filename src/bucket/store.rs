@@ -154,6 +154,10 @@ pub(super) struct Run {
     pub(super) indexed: Mutex<BTreeSet<u16>>,
     /// When and why records were last left out that a task might have sent.
     pub(super) lost: Mutex<Option<(Instant, String)>>,
+    /// Tasks must begin no further write.
+    pub(super) is_draining: AtomicBool,
+    /// A task holds a read lock from sending a write until it has acted on the answer.
+    pub(super) writes: RwLock<()>,
     pub(super) is_stopping: AtomicBool,
 }
 

@@ -54,12 +54,6 @@ pub(super) struct Unready {
     pub(super) fix: &'static str,
 }
 
-impl std::fmt::Display for Unready {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.why)
-    }
-}
-
 impl From<String> for Unready {
     /// From the error of a file.
     fn from(why: String) -> Unready {
