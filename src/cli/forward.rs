@@ -176,6 +176,13 @@ fn losses(task: &status_json::Task) -> Result<(), Failure> {
              target; set prefix if several devices write the same entries"
         ))?;
     }
+    let changed = task.counts.get("encoded_labels");
+    if let Some(changed) = changed.filter(|changed| **changed > 0) {
+        say(format_args!(
+            "{name}: {changed} labels arrived changed, because the target cannot hold them; see \
+             docs/forward.md"
+        ))?;
+    }
     if let Some(older) = task.counts.get("older").filter(|older| **older > 0) {
         say(format_args!(
             "{name}: the logs hold {older} records from before the task began here; only `millrace \

@@ -70,6 +70,11 @@ const COUNTERS: &[(&str, &str, &str)] = &[
         "Records stored under ENTRY/resent after a broken connection",
     ),
     (
+        "forward_encoded_labels",
+        "encoded_labels",
+        "Labels that arrived changed, because the target cannot hold them",
+    ),
+    (
         "forward_conflicts",
         "conflicts",
         "Records that the target had before the first attempt; set prefix if it grows",
