@@ -13,14 +13,6 @@ use std::sync::{Mutex, PoisonError};
 /// Seconds that the script may take for everything.
 const LIMIT_S: &str = "400";
 
-/// Failure messages that only mean that the run was slow, as it can be on a busy machine.
-const SLOW: [&str; 4] = [
-    "appends were acked, below",
-    "appends/s were acked",
-    "was without an ack for",
-    "changes of leader happened",
-];
-
 /// One at a time: two sets of nodes on a small machine slow one another.
 static ONE: Mutex<()> = Mutex::new(());
 
@@ -29,10 +21,7 @@ static ONE: Mutex<()> = Mutex::new(());
 fn chaos(flags: &[&str]) -> String {
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (said, all, code) = run(flags);
-    let mut failed = all.lines().filter(|line| line.starts_with("FAILED"));
-    let slow = code == Some(1)
-        && all.contains("\nFAILED")
-        && failed.all(|line| SLOW.iter().any(|words| line.contains(words)));
+    let slow = code == Some(1) && said.contains("\nTOO SLOW ");
     let (said, all, code) = match slow {
         true => {
             println!("tried once more: {all}");

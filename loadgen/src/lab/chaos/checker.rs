@@ -74,6 +74,11 @@ impl Verdict {
         self.counts.is_empty()
     }
 
+    /// How many of all kinds.
+    pub fn wrong(&self) -> u64 {
+        self.counts.values().sum()
+    }
+
     /// How many of this kind.
     pub fn count(&self, kind: Kind) -> u64 {
         self.counts.get(&kind).copied().unwrap_or(0)

@@ -64,32 +64,65 @@ impl Acks {
     }
 }
 
+/// What does not hold, in sentences.
+#[derive(Debug, Default)]
+struct Findings {
+    /// Records and answers that contradict each other. The checker lists them.
+    wrong: u64,
+    /// Targets of time or rate that were missed, as can happen on a busy machine.
+    slow: Vec<String>,
+    /// Other failures, of a node or of the run itself.
+    failed: Vec<String>,
+}
+
+impl Findings {
+    /// The last line's first word, and its counts.
+    fn summary(&self) -> (&'static str, String) {
+        let (wrong, slow, failed) = (self.wrong, self.slow.len(), self.failed.len());
+        let word = match (wrong, slow, failed) {
+            (0, 0, 0) => "ok",
+            (0, _, 0) => "TOO SLOW",
+            _ => "NOT OK",
+        };
+        (word, format!("{wrong} wrong, {slow} slow, {failed} failed"))
+    }
+}
+
 /// What does not hold, in sentences; empty if everything does.
 pub(super) fn failures(seen: &Seen) -> Vec<String> {
-    let mut failures = seen.failures.clone();
+    let findings = findings(seen);
+    let wrong = "the logs contradict the answers to clients, see above";
+    let wrong = (findings.wrong > 0).then(|| wrong.to_owned());
+    let others = findings.failed.into_iter().chain(findings.slow);
+    wrong.into_iter().chain(others).collect()
+}
+
+fn findings(seen: &Seen) -> Findings {
+    let (mut failed, mut slow) = (seen.failures.clone(), Vec::new());
     let acks = Acks::of(&seen.history, seen.shards, seen.lasted_us);
-    if !seen.verdict.holds() {
-        failures.push("the logs contradict the answers to clients, see above".to_owned());
-    }
     for (what, is_found) in seen.red {
         if !is_found {
-            failures.push(format!("the checker failed to detect {what}"));
+            failed.push(format!("the checker failed to detect {what}"));
         }
     }
     let [made, acked, ..] = seen.history.counts();
     if acked * 100 < made * ACKED_PERCENT {
-        failures.push(format!(
+        slow.push(format!(
             "{acked} of {made} appends were acked, below {ACKED_PERCENT} percent"
         ));
     }
     match seen.leader_changes {
-        Some(asked) => changes(seen, &acks, asked, &mut failures),
+        Some(asked) => changes(seen, &acks, asked, &mut slow),
         None => {
-            kinds(seen, &mut failures);
-            kills(seen, &acks, &mut failures);
+            kinds(seen, &mut failed);
+            kills(seen, &acks, &mut slow);
         }
     }
-    failures
+    Findings {
+        wrong: seen.verdict.wrong(),
+        slow,
+        failed,
+    }
 }
 
 /// Kinds of faults that came about too seldom, or that did nothing.
@@ -164,17 +197,18 @@ pub(super) fn show(seen: &Seen) -> Result<(), Failure> {
         let _ = writeln!(out, "checker     {what}: {found}");
     }
     let _ = write!(out, "{}", seen.verdict);
-    let failures = failures(seen);
-    for failure in &failures {
-        let _ = writeln!(out, "FAILED      {failure}");
+    let findings = findings(seen);
+    for (word, lines) in [("FAILED", &findings.failed), ("SLOW", &findings.slow)] {
+        for line in lines {
+            let _ = writeln!(out, "{word:<11} {line}");
+        }
     }
-    let word = if failures.is_empty() { "ok" } else { "NOT OK" };
+    let (word, counts) = findings.summary();
     let _ = writeln!(
         out,
-        "{word:<11} {} acks, {} faults, {} wrong; seed {}",
+        "{word:<11} {} acks, {} faults, {counts}; seed {}",
         grouped(seen.history.counts()[1]),
         seen.events.len(),
-        failures.len(),
         seen.seed
     );
     io::stdout()
@@ -244,6 +278,18 @@ mod tests {
     use super::super::history::{Append, Producer};
     use super::*;
     use millrace::types::Level;
+
+    #[test]
+    fn the_summary_tells_slow_from_wrong() {
+        let mut findings = Findings::default();
+        assert_eq!(findings.summary().0, "ok");
+        findings.slow.push("3289 ms without an ack".to_owned());
+        let counts = "0 wrong, 1 slow, 0 failed".to_owned();
+        assert_eq!(findings.summary(), ("TOO SLOW", counts));
+        findings.wrong = 2;
+        let counts = "2 wrong, 1 slow, 0 failed".to_owned();
+        assert_eq!(findings.summary(), ("NOT OK", counts));
+    }
 
     #[test]
     fn a_gap_counts_from_what_was_done_on() {
