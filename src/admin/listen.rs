@@ -32,7 +32,8 @@ pub(crate) struct Limits {
     pub(crate) connections: usize,
     /// A connection is closed after this time.
     pub(crate) timeout: Duration,
-    /// Whether every read and write restarts the timeout.
+    /// Whether every read and write restarts the timeout. A write that had to wait for a slow line
+    /// always does.
     pub(crate) traffic_renews: bool,
 }
 
@@ -128,6 +129,7 @@ impl Listener {
             last,
             timer: Box::pin(sleep(self.limits.timeout)),
             evicted,
+            write_waits: false,
         }
     }
 
@@ -156,14 +158,14 @@ struct Bounded {
     last: Renewed,
     timer: Pin<Box<Sleep>>,
     evicted: oneshot::Receiver<()>,
+    /// The last write found the socket full.
+    write_waits: bool,
 }
 
 impl Bounded {
     fn renew(&mut self) {
-        if self.limits.traffic_renews {
-            let now = self.since.elapsed().as_millis() as u64;
-            self.last.store(now, Ordering::Relaxed);
-        }
+        let now = self.since.elapsed().as_millis() as u64;
+        self.last.store(now, Ordering::Relaxed);
     }
 
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
@@ -190,7 +192,7 @@ impl AsyncRead for Bounded {
     ) -> Poll<io::Result<()>> {
         self.check(context)?;
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if read.is_ready() {
+        if read.is_ready() && self.limits.traffic_renews {
             self.renew();
         }
         read
@@ -205,7 +207,8 @@ impl AsyncWrite for Bounded {
     ) -> Poll<io::Result<usize>> {
         self.check(context)?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        if written.is_ready() {
+        let has_waited = std::mem::replace(&mut self.write_waits, written.is_pending());
+        if written.is_ready() && (has_waited || self.limits.traffic_renews) {
             self.renew();
         }
         written
