@@ -218,6 +218,12 @@ impl Link {
         }
     }
 
+    /// A part of a frame arrived on the data connection. The awaited answer is in it or behind it.
+    pub fn receiving(&mut self, now: Time) {
+        (self.flow.heard_at, self.flow.data_heard_at) = (now, now);
+        self.flow.waiting_since = self.flow.waiting_since.map(|_| now);
+    }
+
     /// When the last frame arrived on any connection.
     pub fn heard_at(&self) -> Time {
         self.flow.heard_at
@@ -381,7 +387,8 @@ impl Link {
         self.flow.queued.left(bytes);
     }
 
-    /// The receiver acknowledged the blocks below `end`.
+    /// The receiver acknowledged the blocks below `end`. It repeats its ack while a frame arrives
+    /// slowly, which restarts the timeout.
     pub fn acked(&mut self, now: Time, end: BlockNo) {
         let flow = &mut self.flow;
         let answered = |frame: &Frame| frame.round == flow.round && frame.end <= end;

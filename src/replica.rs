@@ -230,9 +230,25 @@ impl Replica {
     /// A connection is gone.
     pub fn peer_down(&mut self, now: Time, connection: ConnectionId) {
         self.state.set_time(now);
+        let peer = self.follower.peer_of(connection);
         self.repairs.connection_down(connection);
         self.follower.connection_down(connection);
         self.leader.connection_down(connection, &self.state);
+        if let Some(peer) = peer
+            && !self.follower.is_connected_to(peer)
+        {
+            self.leader.check_leader(peer, &mut self.state);
+        }
+    }
+
+    /// A part of a frame arrived. That is a sign of life, and the sender must learn of it.
+    pub fn receiving(&mut self, now: Time, connection: ConnectionId, log: &dyn LogView) {
+        self.look(now);
+        let state = &mut self.state;
+        self.repairs.receiving(connection, state);
+        self.leader.receiving(connection, state);
+        self.follower.receiving(connection, state, log);
+        self.leader.check_other_leader(state);
     }
 
     /// Closes a connection with an error code.
@@ -248,6 +264,7 @@ impl Replica {
             && member.link().connection().is_none()
         {
             member.data_down(why.map_or(Cause::Lost, Cause::Refused), &self.state);
+            self.state.unreachable(peer);
         }
     }
 
@@ -262,10 +279,11 @@ impl Replica {
         let state = &mut self.state;
         let peer = self.follower.peer_of(connection);
         let dialed = self.leader.link_on(connection).is_some();
-        if let (Body::Where(request), Some(peer)) = (body, peer)
-            && !self.leader.on_rival(peer, request, state)
-        {
-            return self.end_connection(now, connection, Code::StaleEpoch);
+        if let (Body::Where(request), Some(peer)) = (body, peer) {
+            self.leader.defer_to(peer, request, state, log);
+            if !self.leader.on_rival(peer, request, state) {
+                return self.end_connection(now, connection, Code::StaleEpoch);
+            }
         }
         if let Body::Nack(nack) = body
             && nack.code == Code::BlocksDamaged.number()
@@ -715,6 +733,8 @@ mod mesh_tests;
 mod opening_tests;
 #[cfg(test)]
 mod repair_tests;
+#[cfg(test)]
+mod slow_line_tests;
 #[cfg(test)]
 mod soak_tests;
 #[cfg(test)]

@@ -318,6 +318,7 @@ impl ReplicatedLog {
                 body,
                 payload,
             } => self.on_frame(now, connection, &body, payload, buffers),
+            Event::Receiving { connection } => cx.receiving(now, connection),
             Event::Sent { connection, bytes } => {
                 self.reads.on_sent(connection, bytes);
                 cx.replica.payload_left(connection, bytes);
@@ -475,6 +476,7 @@ impl ReplicatedLog {
                 self.truncate(from, reason.to_owned());
             }
             Output::Committed { end } => self.note_committed(end),
+            Output::CommitNears => self.appends.commit_nears(cx, now),
             Output::Dial { peer } => cx.actions.push_back(Action::Dial { peer }),
             Output::Close { connection, code } => {
                 cx.actions.push_back(Action::Close { connection, code });
@@ -858,6 +860,11 @@ impl Context {
                 replica::Role::Failed => Role::Failed,
             },
         }
+    }
+
+    fn receiving(&mut self, now: Time, connection: ConnectionId) {
+        self.replica.receiving(now, connection, &View(&self.log));
+        self.star.receiving(connection);
     }
 
     fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {

@@ -275,6 +275,14 @@ impl Star {
         })
     }
 
+    /// See [`Replica::receiving`].
+    pub fn receiving(&mut self, connection: ConnectionId) {
+        self.sources.receiving(self.now, connection);
+        if self.is_intake(connection) {
+            self.mirror.receiving();
+        }
+    }
+
     /// See [`Replica::run_sent`].
     pub fn run_sent(&mut self, connection: ConnectionId, run: (&[BlockHeader], usize)) {
         self.feeds.run_sent(self.now, connection, run);
@@ -839,7 +847,9 @@ impl Star {
             .end_offset_of(replica.high_watermark())
             .unwrap_or_default();
         let leader = self.leader_report(replica, log);
-        let lag = leader.map(|it| it.committed_offset.0.saturating_sub(reached.0));
+        // The report that would show the lag may wait behind a block on a slow line.
+        let least = u64::from(self.sources.is_receiving());
+        let lag = leader.map(|it| it.committed_offset.0.saturating_sub(reached.0).max(least));
         MirrorView {
             state,
             cause,

@@ -60,6 +60,10 @@ pub trait Session {
     /// Takes in an event.
     fn handle(&mut self, now: Time, event: Event);
 
+    /// More bytes of a frame have arrived, but not all. Call it at intervals of at most 100 ms
+    /// while that goes on, or the session takes a slow line for a dead one.
+    fn receiving(&mut self, _now: Time, _connection: ConnectionId) {}
+
     /// The next thing to do.
     fn poll_action(&mut self) -> Option<Action>;
 

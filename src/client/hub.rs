@@ -6,6 +6,9 @@
 //! the other nodes. If they report a new leader, it closes the silent connection at once. If the
 //! port of a shard's core is unreachable, requests use any other connection to that node.
 //!
+//! A slow line is not silent: a part of a frame counts as an answer, and each side sends `Progress`
+//! frames while the other side's frame arrives slowly.
+//!
 //! The hub never retries a request; `lane.rs` and `reading.rs` do. All its connections go to one
 //! cluster. `scouts.rs` decides when it moves to another.
 
@@ -14,8 +17,9 @@ use super::outbox::Outbox;
 use super::pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
 use super::routes::{Refusal, Routes};
 use super::scouts::{Moves, Scouts};
+use crate::limits::CLIENT_PROGRESS_MS;
 use crate::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
-use crate::wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Star};
+use crate::wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::{Code, Retry};
 use bytes::Bytes;
@@ -36,6 +40,9 @@ const DETOUR_US: u64 = 30_000_000;
 /// A busy session requests the star's topology this often. It must learn of new clusters while its
 /// current cluster still answers.
 const TOPOLOGY_US: u64 = 1_000_000;
+/// The slowest line may take seconds for five appends of this size. The hub asks for reports of
+/// progress before it sends one, because a later request would wait behind it.
+const LARGE_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -63,6 +70,10 @@ struct Link {
     /// Correlation id of the topology request (`Star`) in flight. A release without stars refuses
     /// that request. The id then stays set, so the request is not repeated on this connection.
     star_request: Option<u64>,
+    /// The node was sent a `Progress` frame, so it sends them too.
+    has_progress: bool,
+    /// When to send the next `Progress` for the frame that is arriving.
+    report_at: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -185,10 +196,26 @@ impl Hub {
                 self.scouts.addresses(primary).join(", ")
             );
         } else if let Some(leader) = self.routes.leader(shard) {
-            return self.connection(now, leader, shard);
+            return self.leader_connection(now, leader, shard);
         }
         self.refresh(now);
         None
+    }
+
+    /// The connection to a node that is believed to lead. While its address fails, the other nodes
+    /// are asked for its successor.
+    pub(super) fn leader_connection(
+        &mut self,
+        now: Time,
+        leader: NodeId,
+        shard: ShardId,
+    ) -> Option<ConnectionId> {
+        let connection = self.connection(now, leader, shard);
+        let has_failed = |base: &str| self.failed.contains_key(base);
+        if connection.is_none() && self.routes.base_of(leader).is_some_and(has_failed) {
+            self.refresh(now);
+        }
+        connection
     }
 
     /// The connection to a node for a shard. Starts connecting if there is none.
@@ -339,6 +366,36 @@ impl Hub {
         }
     }
 
+    /// Lets the node report appends that move slowly. An older node refuses, which does no harm.
+    fn ask_for_progress(&mut self, connection: ConnectionId) {
+        if let Some(link) = self.links.get_mut(&connection)
+            && !std::mem::replace(&mut link.has_progress, true)
+        {
+            self.out.ask(connection, Progress {});
+        }
+    }
+
+    /// A part of a frame arrived.
+    pub(super) fn receiving(&mut self, now: Time, connection: ConnectionId) {
+        let is_ready = |link: &&mut Link| link.state == State::Ready;
+        let Some(link) = self.links.get_mut(&connection).filter(is_ready) else {
+            return;
+        };
+        (link.heard, link.deadline) = (now, None);
+        self.scouts.heard_home();
+        let next = now.plus_us(CLIENT_PROGRESS_MS * 1000);
+        if *link.report_at.get_or_insert(next) <= now {
+            link.report_at = Some(next);
+            self.out.ask(connection, Progress {});
+        }
+    }
+
+    /// Whether this request is in flight on this connection.
+    pub(super) fn awaits(&self, correlation: u64, connection: ConnectionId) -> bool {
+        let asked = self.asked.get(&correlation);
+        asked.is_some_and(|asked| asked.connection == connection)
+    }
+
     /// Sends a request about a log. Returns its correlation id.
     pub(super) fn ask(
         &mut self,
@@ -350,6 +407,9 @@ impl Hub {
     ) -> u64 {
         if now >= self.topology_at {
             self.ask_topology(now, connection);
+        }
+        if payload.len() >= LARGE_BYTES {
+            self.ask_for_progress(connection);
         }
         let correlation = self.send(now, connection, body, log, payload);
         let node = self.links[&connection].node;
@@ -405,7 +465,10 @@ impl Hub {
         if let Some(node) = link.node {
             self.routes.forget_ports(node);
         }
+        // The last refresh may have gone to this address, so do not wait for its answer.
+        let pending = self.refresh_at.take();
         self.refresh(now);
+        self.refresh_at = self.refresh_at.into_iter().chain(pending).min();
         let gone = |(_, asked): &(&u64, &Asked)| asked.connection == connection;
         let gone = self.asked.iter().filter(gone);
         let all: Vec<(u64, bool)> = gone.map(|(n, asked)| (*n, asked.shard.is_some())).collect();
@@ -437,7 +500,7 @@ impl Hub {
         let Some(link) = self.links.get_mut(&connection) else {
             return self.scout_frame(now, connection, body, &payload);
         };
-        link.heard = now;
+        (link.heard, link.report_at) = (now, None);
         if link.state == State::Ready {
             link.deadline = None;
             self.scouts.heard_home();
@@ -661,6 +724,7 @@ impl Hub {
             })
             .collect();
         for connection in probed {
+            self.ask_for_progress(connection);
             self.ask_metadata(now, connection);
             self.refresh(now);
         }
@@ -712,6 +776,8 @@ impl Link {
             heard: now,
             owed: 0,
             star_request: None,
+            has_progress: false,
+            report_at: None,
         }
     }
 

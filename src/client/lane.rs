@@ -14,6 +14,7 @@ use super::codec::Packer;
 use super::event::Failure;
 use super::pauses::pause_us;
 use super::routes::Refusal;
+use crate::limits::SLOW_ATTEMPTS;
 use crate::types::{ConnectionId, Offset, ShardId, Time};
 use crate::wire::batch;
 use crate::wire::code::{Code, Retry};
@@ -56,6 +57,8 @@ struct Batch<T> {
     deadline: Time,
     generation: u64,
     stage: Stage,
+    /// How often the batch was sent.
+    attempts: u32,
     /// Whether an attempt had an unknown outcome, so that the batch may be in the log.
     may_be_in: bool,
     /// Error code and details of the last refusal.
@@ -78,6 +81,8 @@ pub(super) struct Lane<T> {
     renewing: bool,
     retry_at: Time,
     tries: u32,
+    /// No batch times out before this time, because bytes ahead of it were moving.
+    postponed_to: Time,
 }
 
 impl<T> Lane<T> {
@@ -94,6 +99,7 @@ impl<T> Lane<T> {
             renewing: false,
             retry_at: Time(0),
             tries: 0,
+            postponed_to: Time(0),
         }
     }
 
@@ -125,6 +131,7 @@ impl<T> Lane<T> {
             deadline: open.since.plus_us(timeout_us),
             generation: open.generation,
             stage: Stage::Queued,
+            attempts: 0,
             may_be_in: false,
             refusal: (None, [0; 2]),
         });
@@ -157,7 +164,21 @@ impl<T> Lane<T> {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.batches.iter().map(|batch| batch.deadline).min()
+        let earliest = self.batches.iter().map(|batch| batch.deadline).min();
+        earliest.map(|deadline| deadline.max(self.postponed_to))
+    }
+
+    /// Whether a batch is in flight on this connection, in one of its first attempts.
+    pub(super) fn moves_on(&self, connection: ConnectionId) -> bool {
+        let is_there =
+            |batch: &Batch<T>| matches!(batch.stage, Stage::Sent(on, _) if on == connection);
+        let oldest = self.batches.front();
+        oldest.is_some_and(|it| it.attempts <= SLOW_ATTEMPTS) && self.batches.iter().any(is_there)
+    }
+
+    /// Keeps all batches from timing out before `until`.
+    pub(super) fn postpone(&mut self, until: Time) {
+        self.postponed_to = until;
     }
 
     /// When the backoff ends. `None` if the lane has nothing to send or must wait for responses.
@@ -210,7 +231,8 @@ impl<T> Lane<T> {
             .iter()
             .filter(|batch| batch.stage == Stage::Queued);
         let next = queued.next().expect("next said so");
-        (next.bytes.clone(), next.deadline.since_us(now))
+        let deadline = next.deadline.max(self.postponed_to);
+        (next.bytes.clone(), deadline.since_us(now))
     }
 
     /// Marks the batch that `next` chose as in flight.
@@ -221,6 +243,7 @@ impl<T> Lane<T> {
             .filter(|batch| batch.stage == Stage::Queued);
         let next = queued.next().expect("next said so");
         next.stage = Stage::Sent(connection, correlation);
+        next.attempts = next.attempts.saturating_add(1);
     }
 
     /// Renumbers all queued batches in a new epoch. A batch that may be in the log under its old
@@ -332,7 +355,9 @@ impl<T> Lane<T> {
     /// Fails the batches that have timed out.
     pub(super) fn expire(&mut self, now: Time, problem: &str) -> Vec<Done<T>> {
         let mut done = Vec::new();
-        while let Some(first) = self.batches.front().filter(|batch| batch.deadline <= now) {
+        while self.postponed_to <= now
+            && let Some(first) = self.batches.front().filter(|batch| batch.deadline <= now)
+        {
             let failure = if first.may_be_in || first.stage != Stage::Queued {
                 Failure::Unknown
             } else {

@@ -12,7 +12,7 @@ use super::hub::{Answer, Hub, News};
 use super::lane::{Done, Lane};
 use super::scouts::Moves;
 use crate::limits::{CONNECTION_APPEND_BYTES, MAX_BATCH_BYTES, MAX_BLOCK_RECORDS};
-use crate::types::{Level, ShardId, Time};
+use crate::types::{ConnectionId, Level, ShardId, Time};
 use crate::wire::body::{Append, Body, MetadataOk};
 use crate::wire::code::Code;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,7 +29,7 @@ pub struct ProducerOptions {
     /// How long a batch that is not full waits for more records, microseconds.
     pub linger_us: u64,
     /// Timeout of a batch from its first record, microseconds. After it, the batch has failed or
-    /// its outcome is unknown.
+    /// its outcome is unknown. It restarts while the node reports that a slow line moves.
     pub timeout_us: u64,
     /// Maximum records per batch. The cluster's limit also applies, and is the default.
     pub max_batch_records: u32,
@@ -343,6 +343,22 @@ impl<T> Producing<T> {
         self.done.extend(done);
     }
 
+    /// The node reports that appends on this connection move. That restarts the timeout of their
+    /// lanes, and of the lanes that only wait for them to make room.
+    fn postpone(&mut self, now: Time, connection: ConnectionId) {
+        if !self.lanes.iter().any(|lane| lane.moves_on(connection)) {
+            return;
+        }
+        let (batches, bytes) = self.under_way();
+        let is_full = batches >= self.options.max_in_flight_batches
+            || bytes + self.most_bytes().bytes >= self.options.max_in_flight_bytes;
+        for lane in &mut self.lanes {
+            if lane.moves_on(connection) || is_full && lane.under_way().0 == 0 {
+                lane.postpone(now.plus_us(self.options.timeout_us));
+            }
+        }
+    }
+
     /// Fails the batches that have timed out, then seals and sends the batches that are due.
     fn pump(&mut self, now: Time) {
         for lane in &mut self.lanes {
@@ -456,6 +472,14 @@ impl<T> Producing<T> {
 
 impl<T> Session for Producing<T> {
     fn handle(&mut self, now: Time, event: Event) {
+        if let Event::Frame {
+            connection,
+            body: Body::Progress(_),
+            ..
+        } = event
+        {
+            self.postpone(now, connection);
+        }
         let news = match event {
             Event::Connected(connection) => {
                 self.hub.connected(now, connection);
@@ -508,3 +532,7 @@ impl<T> Session for Producing<T> {
 #[cfg(test)]
 #[path = "producing_tests.rs"]
 mod tests;
+
+#[cfg(test)]
+#[path = "slow_line_tests.rs"]
+mod slow_line_tests;

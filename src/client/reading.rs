@@ -16,8 +16,8 @@ use super::pauses::pause_us;
 use super::records::RecordBatch;
 use super::routes::Refusal;
 use super::scouts::Moves;
-use crate::limits::MAX_BLOCK_BYTES;
-use crate::types::{Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
+use crate::limits::{MAX_BLOCK_BYTES, SLOW_ATTEMPTS};
+use crate::types::{ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
 use crate::wire::batch::{self, BatchPrefix};
 use crate::wire::body::{Body, Find, MetadataOk, Read, ReadOk};
 use crate::wire::code::{Code, Retry};
@@ -74,7 +74,7 @@ pub struct ReaderOptions {
     /// With `follow`, how long one request waits at the end of the log (long poll), milliseconds.
     pub wait_ms: u32,
     /// How long to wait for a successful response, microseconds. The long-poll wait at the end of
-    /// the log is added, so an idle log causes no timeout.
+    /// the log is added, so an idle log causes no timeout. It restarts while a response arrives.
     pub timeout_us: u64,
 }
 
@@ -152,6 +152,8 @@ pub struct Reading {
     /// The last answer had records, so the next one is fetched ahead.
     flowing: bool,
     tries: u32,
+    /// Requests lost with their connection since the last outcome or successful response.
+    losses: u32,
     retry_at: Time,
     refusal: (Option<Code>, [u64; 2]),
     wake_at: Option<Time>,
@@ -182,6 +184,7 @@ impl Reading {
             stuck: None,
             flowing: false,
             tries: 0,
+            losses: 0,
             retry_at: Time(0),
             refusal: (None, [0; 2]),
             wake_at: None,
@@ -246,7 +249,7 @@ impl Reading {
             }
             None => self.outcome.take()?,
         };
-        self.wanted = None;
+        (self.wanted, self.losses) = (None, 0);
         // A request in flight is older than the next call, so it cannot tell that call the end.
         if let Some(question) = &mut self.question {
             question.for_want = false;
@@ -281,7 +284,11 @@ impl Reading {
             self.hub.refresh(now);
             return;
         };
-        let Some(connection) = self.hub.connection(now, node, shard) else {
+        let connection = match self.options.at {
+            At::Leader => self.hub.leader_connection(now, node, shard),
+            At::Node(_) | At::Seed => self.hub.connection(now, node, shard),
+        };
+        let Some(connection) = connection else {
             return;
         };
         let is_find = self.position.is_none() && self.not_before.is_some();
@@ -350,7 +357,7 @@ impl Reading {
 
     /// Resets the backoff and the deadline after a successful response.
     fn answered(&mut self, now: Time) {
-        (self.tries, self.refusal) = (0, (None, [0; 2]));
+        (self.tries, self.losses, self.refusal) = (0, 0, (None, [0; 2]));
         if self.wanted.is_some() {
             self.wanted = Some(self.deadline(now));
         }
@@ -573,6 +580,16 @@ impl Session for Reading {
             .is_some_and(|asked| lost.contains(&asked.number))
         {
             self.question = None;
+            self.losses = self.losses.saturating_add(1);
+        }
+        self.pump(now);
+    }
+
+    fn receiving(&mut self, now: Time, connection: ConnectionId) {
+        self.hub.receiving(now, connection);
+        let is_asked_there = |asked: Question| self.hub.awaits(asked.number, connection);
+        if self.question.is_some_and(is_asked_there) && self.losses < SLOW_ATTEMPTS {
+            self.wanted = self.wanted.map(|_| self.deadline(now));
         }
         self.pump(now);
     }

@@ -178,6 +178,8 @@ pub(super) struct World {
     pub(super) cores: u16,
     /// Requests about a shard that came to another core than its own.
     pub(super) handoffs: usize,
+    /// `Progress` frames that nodes got.
+    pub(super) progress_frames: usize,
     /// Connections opened, by address.
     pub(super) dialed: BTreeMap<String, usize>,
     /// Addresses with these prefixes refuse connections.
@@ -251,6 +253,7 @@ impl World {
             epoch: 1,
             cores: 1,
             handoffs: 0,
+            progress_frames: 0,
             dialed: BTreeMap::new(),
             refuses: Vec::new(),
             drops: Vec::new(),
@@ -469,6 +472,10 @@ impl World {
         let Some((correlation, log, body, payload)) = link.to_node.pop_front() else {
             return;
         };
+        if let Body::Progress(_) = body {
+            self.progress_frames += 1;
+            return;
+        }
         if !matches!(body, Body::Metadata(_) | Body::Star(_))
             && link.core != log.shard.0 % self.cores
         {

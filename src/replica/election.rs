@@ -4,6 +4,11 @@
 //! Timeouts come from a seed, so they are deterministic. This file only decides when a node starts
 //! an election. Safety depends on the votes alone (`promises.rs`).
 //!
+//! A killed leader is replaced sooner. A follower that has lost all its connections with the leader
+//! dials it. If that fails, the leader is *gone*, and the followers start elections in turn, a
+//! twentieth of a timeout apart. One follower's mistake deposes nobody: a majority must have lost
+//! the leader before any vote is requested.
+//!
 //! This file also counts how often the preferred leader lost leadership. Each further loss doubles
 //! the time for which it must stay caught up before it leads again. Otherwise a node that keeps
 //! crashing would cause one outage after another.
@@ -19,6 +24,11 @@ const STEADY_WAITS: u64 = 60;
 /// Most losses that are counted.
 const LOSSES_MAX: u64 = 16;
 
+/// Turns to start an election that fit into the shortest timeout.
+const TURNS: u64 = 20;
+/// Requests for a member's position in that time, while the member still hears a gone leader.
+const HURRIED_REFRESHES: u64 = 100;
+
 /// A sign of life from a leader, or from the candidate that has this node's vote.
 #[derive(Clone, Copy, Debug)]
 pub struct Heard {
@@ -27,12 +37,30 @@ pub struct Heard {
     pub at: Time,
 }
 
+/// A leader that has lost its connections and takes no new one.
+#[derive(Clone, Copy, Debug)]
+struct Gone {
+    node: NodeId,
+    at: Time,
+    /// This node has let another candidate go first. It does so only once, because that candidate
+    /// may be unable to win.
+    has_deferred: bool,
+}
+
+/// Orders the candidates that succeed `gone`: by id, starting after it.
+pub fn turn(node: NodeId, gone: NodeId) -> (bool, NodeId) {
+    (node <= gone, node)
+}
+
 #[derive(Debug, Default)]
 pub struct Election {
     random: u64,
     shortest_us: u64,
     due: Time,
     heard: Option<Heard>,
+    /// The leader that this node dials, to find out whether it is gone.
+    suspect: Option<NodeId>,
+    gone: Option<Gone>,
     preferred_leads_since: Option<Time>,
     preferred_losses: u64,
 }
@@ -86,6 +114,56 @@ impl Election {
         self.due = now.plus_us(self.draw() / 4);
     }
 
+    /// Restarts the timer after this node's candidacy or leadership has ended.
+    pub fn retry(&mut self, now: Time) {
+        match self.gone(now) {
+            Some(_) => self.wait_shortly(now),
+            None => self.wait(now),
+        }
+    }
+
+    /// How long a candidate waits before it requests the members' positions again.
+    pub fn refresh_us(&mut self, now: Time) -> u64 {
+        match self.gone(now) {
+            Some(_) => (self.shortest_us / HURRIED_REFRESHES).max(1),
+            None => self.draw() / 4,
+        }
+    }
+
+    /// This node has no connection with its leader any more, and dials it.
+    pub fn suspect(&mut self, leader: NodeId) {
+        self.suspect = Some(leader);
+    }
+
+    /// A dial to `node` failed. If that is the suspected leader, this node awaits its turn.
+    pub fn unreachable(&mut self, now: Time, node: NodeId, config: &Config) {
+        if self.suspect.take_if(|leader| *leader == node).is_none() {
+            return;
+        }
+        self.forget(node);
+        self.gone = Some(Gone {
+            node,
+            at: now,
+            has_deferred: false,
+        });
+        let own = turn(config.node, node);
+        let earlier = config.members.iter().filter(|it| turn(**it, node) < own);
+        let wait_us = earlier.count() as u64 * self.shortest_us / TURNS;
+        self.due = self.due.min(now.plus_us(wait_us));
+    }
+
+    /// The leader that was found gone within the shortest timeout, unless one was heard since.
+    pub fn gone(&self, now: Time) -> Option<NodeId> {
+        let is_recent = |gone: &Gone| now.since_us(gone.at) < self.shortest_us;
+        self.gone.filter(is_recent).map(|gone| gone.node)
+    }
+
+    /// True once for each gone leader.
+    pub fn may_defer(&mut self) -> bool {
+        let defer = |gone: &mut Gone| !core::mem::replace(&mut gone.has_deferred, true);
+        self.gone.as_mut().is_some_and(defer)
+    }
+
     pub fn hear(&mut self, heard: Heard, config: &Config) {
         if heard.node == config.leader {
             self.preferred_leads_since.get_or_insert(heard.at);
@@ -94,7 +172,7 @@ impl Election {
             let losses = self.preferred_losses.saturating_sub(cancelled) + 1;
             self.preferred_losses = losses.min(LOSSES_MAX);
         }
-        self.heard = Some(heard);
+        (self.heard, self.suspect, self.gone) = (Some(heard), None, None);
         self.wait(heard.at);
     }
 

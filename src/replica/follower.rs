@@ -223,11 +223,25 @@ impl Follower {
         log.durable_end().min(self.verified_end)
     }
 
+    /// A part of a frame arrived. The leader cannot see that, so the follower repeats its last ack.
+    pub fn receiving(&mut self, connection: ConnectionId, state: &mut State, log: &dyn LogView) {
+        if let Some(peer) = self.heard_from(connection, state)
+            && self.follows(connection)
+            && self.epoch == state.promise().epoch
+        {
+            self.hear_leader(peer, self.epoch, state);
+            self.send_ack(self.acked.min(self.ack_end(log)), state, log);
+        }
+    }
+
     fn ack(&mut self, state: &mut State, log: &dyn LogView) {
+        self.send_ack(self.ack_end(log), state, log);
+    }
+
+    fn send_ack(&mut self, durable_end: BlockNo, state: &mut State, log: &dyn LogView) {
         if let Some(connection) = self.following
             && !state.has_failed()
         {
-            let durable_end = self.ack_end(log);
             self.acked = self.acked.max(durable_end);
             let ack = ReplicateOk {
                 epoch: self.epoch,
@@ -581,6 +595,10 @@ impl Follower {
     pub fn peer_of(&self, connection: ConnectionId) -> Option<NodeId> {
         let mut all = self.data.iter().chain(&self.control);
         all.find_map(|(peer, known)| (*known == connection).then_some(*peer))
+    }
+
+    pub fn is_connected_to(&self, peer: NodeId) -> bool {
+        self.data.contains_key(&peer) || self.control.contains_key(&peer)
     }
 
     /// Notes a sign of life on a connection, and returns its peer.

@@ -8,6 +8,7 @@
 //! once if any member has voted in a higher epoch. `opening.rs` has the election steps.
 
 use super::admit::{self, Hints, Run};
+use super::election::turn;
 use super::handover::{Handover, can_replace_leader};
 use super::member::{Member, Stage};
 use super::opening::{Opening, Phase};
@@ -202,9 +203,29 @@ impl Leader {
         for (_, tick) in below_ack.skip(slot(link.matched())) {
             link.record_lag(state.now().0.saturating_sub(tick.0));
         }
-        link.acked(state.now(), acked);
+        let is_slow = member.on_ack(state.now(), acked);
         member.on_history(ack.history, state);
         self.commit(state, log);
+        if is_slow && self.members[index].link().matched() == state.high_watermark() {
+            self.report_slow_commit(state);
+        }
+    }
+
+    /// Says so if the next block to commit is on its way to enough members.
+    fn report_slow_commit(&self, state: &mut State) {
+        let voters = self.members.iter().filter(|m| m.counts(self.epoch()));
+        let getting = voters.filter(|m| m.is_getting(state.high_watermark(), state));
+        if 1 + getting.count() >= state.config().majority() {
+            state.push(Output::CommitNears);
+        }
+    }
+
+    /// A part of a frame arrived on a member's data connection.
+    pub fn receiving(&mut self, connection: ConnectionId, state: &State) {
+        let mut members = self.members.iter_mut();
+        if let Some(member) = members.find(|m| m.link().connection() == Some(connection)) {
+            member.receiving(state.now());
+        }
     }
 
     /// Raises the high watermark to what is durable here and on a majority.
@@ -356,8 +377,23 @@ impl Leader {
         };
         member.data_up(connection, state);
         if is_idle {
-            // This node stepped down while it was dialing.
+            // This node stepped down while it was dialing, or only checked that its leader lives.
             member.reset(state);
+        }
+    }
+
+    /// The last connection with `peer` has ended. If `peer` leads, dials it to see if it is gone.
+    pub fn check_leader(&mut self, peer: NodeId, state: &mut State) {
+        let is_leader = state.heard_leader().is_some_and(|heard| heard.node == peer);
+        if is_leader
+            && self.election_at(state).is_some()
+            && let Some(member) = self.member_mut(peer)
+        {
+            state.election_mut().suspect(peer);
+            member.reset(state);
+            if member.link_mut().dial(state.now()) {
+                state.push(Output::Dial { peer });
+            }
         }
     }
 
@@ -455,7 +491,11 @@ impl Leader {
             state.promise().history == ReplicaHistory::Blank && log.log_end() == BlockNo(0);
         let able = (state.is_whole() || is_new) && !self.disk_hangs && !self.stopping;
         if able && state.heard_leader().is_none() {
-            let text = format!("no leader heard in the last {timeout_ms} ms: starting an election");
+            let why = match state.election().gone(now) {
+                Some(leader) => format!("leader {leader} is disconnected and refuses connections"),
+                None => format!("no leader heard in the last {timeout_ms} ms"),
+            };
+            let text = format!("{why}: starting an election");
             state.notice(Message::ElectionBegins, text);
             self.start_election(false, state);
         }
@@ -489,7 +529,7 @@ impl Leader {
         self.handover = Handover::default();
         self.recent.clear();
         state.election_mut().forget(node);
-        state.election_mut().wait(now);
+        state.election_mut().retry(now);
         self.await_turn(state);
     }
 
@@ -547,14 +587,40 @@ impl Leader {
             }
             Phase::Voting => {
                 self.members[index].on_vote_refused(epoch);
-                let possible = self.members.iter().filter(|m| !m.has_refused(epoch));
-                if 1 + possible.count() < config.majority() {
+                let gone = state.election().gone(state.now());
+                let may_vote = |m: &&Member| !m.has_refused(epoch) && Some(m.id()) != gone;
+                if 1 + self.members.iter().filter(may_vote).count() < config.majority() {
                     self.step_down("a majority refused its vote", state);
                 }
             }
             // Reconnect and ask again with `won` set. The member then follows this node, even if it
             // voted for another.
             _ => self.members[index].fail(code, state),
+        }
+    }
+
+    /// Another candidate asks for this node's position. After a leader's death all followers know
+    /// of it at once, so this node lets a better candidate go first, lest they split the vote.
+    pub fn defer_to(
+        &mut self,
+        peer: NodeId,
+        request: &Where,
+        state: &mut State,
+        log: &dyn LogView,
+    ) {
+        let Some(gone) = state.election().gone(state.now()) else {
+            return;
+        };
+        let theirs = (request.last_epoch, request.log_end);
+        let own = (log.last_epoch(), log.log_end());
+        let goes_first = turn(peer, gone) < turn(state.config().node, gone);
+        let is_better = match self.phase() {
+            Phase::Idle => theirs >= own,
+            Phase::Gathering => theirs > own || theirs == own && goes_first,
+            _ => false,
+        };
+        if request.epoch.0 == 0 && is_better && state.election_mut().may_defer() {
+            self.step_down("a better candidate goes first", state);
         }
     }
 

@@ -55,6 +55,10 @@ pub struct Member {
     refused: Epoch,
     /// Send time of the last heartbeat whose answer confirmed this leader's epoch.
     confirmed_at: Time,
+    /// When the member last acknowledged blocks, or sent a part of them.
+    moved_at: Time,
+    /// The last repeated ack, and its time. The member was receiving that block then.
+    repeated: Option<(BlockNo, Time)>,
     stopped_repeats: u8,
 }
 
@@ -93,6 +97,37 @@ impl Member {
 
     pub fn confirmed_at(&self) -> Time {
         self.confirmed_at
+    }
+
+    /// The start of the lease that this member grants. Blocks that move count like heartbeats,
+    /// because heartbeats wait behind them on a slow line.
+    pub fn lease_from(&self) -> Time {
+        self.confirmed_at.max(self.moved_at)
+    }
+
+    /// A part of a frame arrived on the data connection.
+    pub fn receiving(&mut self, now: Time) {
+        self.link.receiving(now);
+        self.moved_at = now;
+    }
+
+    /// The member acknowledged the blocks below `end`. Returns whether it has now reported more
+    /// than once that it is receiving the same block.
+    pub fn on_ack(&mut self, now: Time, end: BlockNo) -> bool {
+        let (matched, before) = (self.link.matched(), self.repeated.take());
+        self.link.acked(now, end);
+        self.moved_at = now;
+        if end <= matched && self.link.has_in_flight() {
+            self.repeated = Some((matched, now));
+        }
+        self.repeated.is_some() && before.is_some_and(|(block, _)| block == matched)
+    }
+
+    /// Whether the member has acknowledged `block`, or is receiving it.
+    pub fn is_getting(&self, block: BlockNo, state: &State) -> bool {
+        let is_recent = |at| state.now().since_us(at) < state.config().rpc_timeout_us;
+        let is_receiving = |(next, at)| next == block && is_recent(at);
+        self.link.matched() > block || self.repeated.is_some_and(is_receiving)
     }
 
     pub fn is_whole(&self) -> bool {

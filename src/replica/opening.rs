@@ -112,7 +112,8 @@ impl Opening {
 
     /// Schedules the next request for positions. They go stale only if another node can lead.
     fn schedule_refresh(&mut self, state: &mut State) {
-        let at = state.now().plus_us(state.election_mut().draw() / 4);
+        let now = state.now();
+        let at = now.plus_us(state.election_mut().refresh_us(now));
         self.refresh_at = state.config().electing.then_some(at);
     }
 
@@ -134,7 +135,7 @@ impl Opening {
     /// When this node must step down or end its candidacy; never if it is the only candidate.
     ///
     /// A candidate must win within one election timeout. A leader's *lease* expires one election
-    /// timeout after the last heartbeat that a majority answered.
+    /// timeout after a majority last answered a heartbeat or acknowledged blocks.
     pub fn expires_at(&self, members: &[Member], state: &State) -> Option<Time> {
         let config = state.config();
         let since = match self.phase {
@@ -144,7 +145,7 @@ impl Opening {
             Phase::Voting => self.since,
             _ => {
                 let voters = members.iter().filter(|member| member.counts(self.epoch));
-                let confirmed = voters.map(Member::confirmed_at);
+                let confirmed = voters.map(Member::lease_from);
                 self.since
                     .max(config.reached_by_majority(state.now(), confirmed))
             }
@@ -227,7 +228,12 @@ impl Opening {
     fn refresh_positions(&mut self, members: &mut [Member], state: &mut State) {
         if self.refresh_at.is_some_and(|at| at <= state.now()) {
             self.schedule_refresh(state);
-            for member in members.iter_mut().filter(|m| m.stage() == Stage::Known) {
+            // After a leader's death the requests are frequent, so they go only to members that
+            // have not noticed it yet. The others' answers must last until a majority is complete.
+            let is_hurried = state.election().gone(state.now()).is_some();
+            let is_stale = |at: &Position| !is_hurried || at.hears_leader != 0;
+            let known = members.iter_mut().filter(|m| m.stage() == Stage::Known);
+            for member in known.filter(|m| m.position().is_some_and(is_stale)) {
                 member.rewind(Stage::Connected);
             }
         }

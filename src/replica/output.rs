@@ -64,6 +64,8 @@ pub enum Output {
         /// One past the last committed block.
         end: BlockNo,
     },
+    /// The block at the high watermark is on its way to a majority, over a slow line.
+    CommitNears,
     /// Open a data connection to `peer`; answered by `peer_up` or `dial_failed`.
     Dial {
         /// The peer.

@@ -113,6 +113,19 @@ impl<T> Pending<T> {
         }
     }
 
+    /// No append that waits for a quorum times out before `until`. Returns their connections.
+    pub fn postpone_quorum(&mut self, until: Time) -> BTreeSet<ConnectionId> {
+        let mut connections = BTreeSet::new();
+        for (_, id) in &self.committed {
+            let waiting = self.waiting.get_mut(id).expect("an id in a set waits");
+            self.deadlines.remove(&(waiting.deadline, *id));
+            waiting.deadline = waiting.deadline.max(until);
+            self.deadlines.insert((waiting.deadline, *id));
+            connections.insert(waiting.connection);
+        }
+        connections
+    }
+
     /// Answers `Unknown` to every append whose deadline has passed.
     pub fn on_time(&mut self, now: Time) {
         while let Some((_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now).copied() {

@@ -163,6 +163,15 @@ impl Repairs {
         }
     }
 
+    /// A part of a frame arrived. The answer to a fetch on this connection is in it or behind it.
+    pub fn receiving(&mut self, connection: ConnectionId, state: &State) {
+        if let Some(request) = &mut self.request
+            && request.connection == connection
+        {
+            request.until = state.now().plus_us(state.config().rpc_timeout_us);
+        }
+    }
+
     pub fn connection_down(&mut self, connection: ConnectionId) {
         self.request.take_if(|it| it.connection == connection);
     }

@@ -118,6 +118,11 @@ impl State {
         self.election.hear(Heard { node, epoch, at }, &self.config);
     }
 
+    /// A dial to `node` failed.
+    pub fn unreachable(&mut self, node: NodeId) {
+        self.election.unreachable(self.now, node, &self.config);
+    }
+
     /// Another node that was recently heard as leader.
     pub fn heard_leader(&self) -> Option<Heard> {
         self.election.heard_except(self.now, self.config.node)

@@ -31,6 +31,7 @@ pub struct Node {
     pub fenced: Vec<Epoch>,
     pub suspects: Vec<BlockNo>,
     pub runs: Vec<SendRun>,
+    pub commit_nears: u32,
     pub alive: bool,
     /// A batch of the next run that is written turns out to be damaged.
     pub damage_next: bool,
@@ -57,6 +58,7 @@ impl Node {
             fenced: Vec::new(),
             suspects: Vec::new(),
             runs: Vec::new(),
+            commit_nears: 0,
             alive: true,
             damage_next: false,
             full: false,
@@ -443,6 +445,7 @@ impl Net {
                 }
             }
             Output::Committed { end } => assert!(end <= it.replica.high_watermark()),
+            Output::CommitNears => it.commit_nears += 1,
             Output::Dial { peer } => self.dial(id, peer),
             Output::Close { connection, code } => {
                 self.closed.push((id, code));

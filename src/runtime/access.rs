@@ -79,7 +79,7 @@ pub(super) fn need_of(body: &Body, log: LogId) -> Option<Need> {
         Body::Append(_) => Some(Need::Append(Some(log.shard.0))),
         Body::Read(_) | Body::Find(_) | Body::Blocks(_) => Some(Need::Read(Some(log.shard.0))),
         Body::Status(_) => Some(Need::Status),
-        Body::Token(_) | Body::Error(_) => None,
+        Body::Token(_) | Body::Progress(_) | Body::Error(_) => None,
         _ => Some(Need::Any),
     }
 }

@@ -118,6 +118,7 @@ async fn handle(
         Some(Ok(Body::Token(body))) => {
             return Ok(access::take_token(core, connection, &body.token));
         }
+        Some(Ok(Body::Progress(_))) => connection.note_progress(),
         Some(Ok(Body::Error(_))) => {}
         Some(Ok(other)) => {
             tracing::debug!(frame = other.name(), peer = %connection.address, "wrong direction");
@@ -270,14 +271,12 @@ async fn append(
         return Ok(false);
     };
     // Set a deadline: a client that stalls mid-batch holds a buffer that other clients may need.
-    connection.deadline.set(Some(core.payload_deadline()));
+    connection.traffic.begin_payload(core.clock.now());
     if let Err(error) = reader.read_to(buffer, 0..payload).await {
         core.pool.borrow_mut().release(buffer);
         return Err(error);
     }
-    if !connection.is_ending() {
-        connection.deadline.set(None);
-    }
+    connection.traffic.end_payload();
     if !track_request(core, connection, log, correlation, payload) {
         core.pool.borrow_mut().release(buffer);
         return Ok(false);

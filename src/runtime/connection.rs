@@ -7,6 +7,7 @@
 
 use super::driver::Core;
 use super::meeting::Agreed;
+use super::traffic::Traffic;
 use crate::buffers::Buffers;
 use crate::limits;
 use crate::reactor::buffers::Pool;
@@ -65,9 +66,12 @@ pub(super) struct Connection {
     /// Who the client or the mirror is.
     pub(super) pass: RefCell<Pass>,
     pub(super) kind: Cell<Kind>,
-    /// Deadline for the awaited input: the first frame, the reply to our first frame, the rest of a
-    /// payload, or the remote close.
+    /// Deadline for the awaited input: the first frame, the reply to our first frame, or the remote
+    /// close.
     pub(super) deadline: Cell<Option<Time>>,
+    pub(super) traffic: Traffic,
+    /// The client has sent a `Progress` frame, so it can read them too.
+    pub(super) knows_progress: Cell<bool>,
     /// The connection was accepted but has sent no frame yet, or is from a peer that has not
     /// authenticated yet. It is evicted first at the connection limit.
     pub(super) is_unidentified: Cell<bool>,
@@ -138,6 +142,8 @@ impl Connection {
             pass: RefCell::default(),
             kind: Cell::new(Kind::New),
             deadline: Cell::new(Some(deadline)),
+            traffic: Traffic::default(),
+            knows_progress: Cell::new(false),
             is_unidentified: Cell::new(false),
             agreed: Cell::new(None),
             queue: RefCell::default(),
@@ -293,6 +299,18 @@ impl Connection {
         self.progress.notify();
     }
 
+    /// The client sent a `Progress` frame.
+    pub(super) fn note_progress(&self) {
+        self.knows_progress.set(true);
+        self.traffic.note_report();
+    }
+
+    /// Whether to tell the client that its appends move. A client that does not read must not make
+    /// its queue grow.
+    pub(super) fn wants_progress(&self) -> bool {
+        self.knows_progress.get() && !self.has_queue()
+    }
+
     /// The bare socket, below TLS.
     pub(super) fn socket(&self) -> &Socket {
         &self.socket
@@ -318,8 +336,15 @@ impl Connection {
         context: &Context<'_>,
         to: &mut [u8],
     ) -> Poll<io::Result<usize>> {
+        let receive = |to: &mut [u8]| {
+            let received = self.socket.poll_read(context, to);
+            if let Poll::Ready(Ok(bytes)) = received {
+                self.traffic.note_received(bytes);
+            }
+            received
+        };
         let Some((tls, _)) = self.tls.get() else {
-            return self.socket.poll_read(context, to);
+            return receive(to);
         };
         tls.borrow_mut().poll_read(to, |to| {
             // A stranger can send any number of records that hold no frame, such as key updates.
@@ -327,7 +352,7 @@ impl Connection {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let received = self.socket.poll_read(context, to);
+            let received = receive(to);
             self.has_received.set(received.is_ready());
             received
         })

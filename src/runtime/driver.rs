@@ -401,7 +401,7 @@ impl Core {
         if home != self.index {
             return handoff::answer(self, home, log, (request, body, part));
         }
-        if let Some(connection) = self.answered(request) {
+        if let Some(connection) = self.answered(request, &body) {
             let payload = part.map_or(0, |part| part.len);
             let head = body.encode(request.correlation, self.logs[log], payload);
             let parts = part.into_iter().collect();
@@ -410,9 +410,13 @@ impl Core {
         }
     }
 
-    /// Marks a request as answered. Returns its connection if that still exists.
-    pub(super) fn answered(&self, request: Request) -> Option<Rc<Connection>> {
+    /// Marks a request as answered, unless `body` only reports progress. Returns the connection on
+    /// which to send `body`.
+    pub(super) fn answered(&self, request: Request, body: &Body) -> Option<Rc<Connection>> {
         let connection = self.connection(request.connection)?;
+        if let Body::Progress(_) = body {
+            return connection.wants_progress().then_some(connection);
+        }
         let waiting = connection
             .unanswered
             .borrow_mut()
@@ -610,11 +614,6 @@ impl Core {
                 message.meaning()
             );
         }
-    }
-
-    /// The deadline for receiving a payload whose buffer was just taken.
-    pub(super) fn payload_deadline(&self) -> Time {
-        self.clock.now().plus_us(limits::PAYLOAD_MS * 1000)
     }
 
     /// When a connection that begins to close now must be closed.

@@ -486,7 +486,7 @@ async fn take_answers(core: Rc<Core>, from: usize) {
             body,
             payload,
         } = answer;
-        if let Some(connection) = core.answered(request) {
+        if let Some(connection) = core.answered(request, &body) {
             let head = body.encode(request.correlation, log, payload.len());
             connection.send_bytes(head, payload, Recipient::Owner(from, log));
         }

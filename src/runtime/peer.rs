@@ -456,12 +456,10 @@ async fn read_run(
     let Some(buffer) = reader.run_buffer(room).await else {
         return Ok(None);
     };
-    connection.deadline.set(Some(core.payload_deadline()));
+    connection.traffic.begin_payload(core.clock.now());
     match reader.read_run(buffer, count, payload, room).await {
         Ok(()) => {
-            if !connection.is_ending() {
-                connection.deadline.set(None);
-            }
+            connection.traffic.end_payload();
             Ok(Some((buffer, room)))
         }
         Err(error) => {

@@ -66,6 +66,9 @@ impl Reader {
 
     /// The next frame's header and body. The payload of the one before must have been read.
     pub(super) async fn frame(&mut self) -> Result<Incoming, ReadError> {
+        if self.filled.is_empty() {
+            self.connection.traffic.note_between_frames();
+        }
         let head = *self.peek().await?;
         let header = frame::read_header(&head).map_err(ReadError::Frame)?;
         let whole = FRAME_HEADER + header.body_len;

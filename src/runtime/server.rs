@@ -14,8 +14,9 @@ use crate::limits;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
 use crate::reactor::timer::sleep;
+use crate::shard::Event;
 use crate::types::{LogId, Time};
-use crate::wire::body::{Body, Channel};
+use crate::wire::body::{Body, Channel, Progress};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use futures_lite::future::{or, yield_now};
@@ -137,10 +138,13 @@ fn note_full(core: &Core) {
     tracing::warn!(id, core, most, refused, "{}; fix: {fix}", message.meaning());
 }
 
+fn user_timeout(core: &Core) -> Duration {
+    USER_TIMEOUT.max(Duration::from_millis(core.node.config.link.rpc_timeout_ms))
+}
+
 /// Sets the socket options common to all connections.
 pub(super) fn tune(core: &Core, socket: &Socket) {
-    let rpc_timeout = Duration::from_millis(core.node.config.link.rpc_timeout_ms);
-    let user_timeout = USER_TIMEOUT.max(rpc_timeout);
+    let user_timeout = user_timeout(core);
     let socket = SockRef::from(socket);
     let keepalive = TcpKeepalive::new()
         .with_time(user_timeout)
@@ -248,6 +252,7 @@ pub(super) async fn watch(core: Rc<Core>) {
     let mut view = Default::default();
     let mut rules = None;
     let mut trim_at = core.clock.now();
+    let mut look_at = trim_at;
     loop {
         next_round(&core).await;
         let now = core.clock.now();
@@ -260,6 +265,12 @@ pub(super) async fn watch(core: Rc<Core>) {
             connections.values().filter(late).cloned().collect()
         };
         overdue.iter().for_each(|connection| connection.kill());
+        if now >= look_at {
+            let connections = core.connections.borrow();
+            let open = connections.values().filter(|one| !one.is_ending());
+            open.for_each(|connection| follow_traffic(&core, connection, now));
+            look_at = now.plus_us(limits::PROGRESS_MS * 1000);
+        }
         if now >= trim_at {
             core.pool.borrow_mut().trim();
             trim_at = now.plus_us(limits::FREE_BUFFER_MS * 1000);
@@ -269,6 +280,37 @@ pub(super) async fn watch(core: Rc<Core>) {
         core.publish();
         star::share_view(&core, &mut view);
         star::take_orders(&core);
+    }
+}
+
+/// Reports a frame that arrives slowly to the logs or to the client, and ends a stalled payload.
+fn follow_traffic(core: &Core, connection: &Connection, now: Time) {
+    // A log closes the connection of a peer that makes no progress, so here any byte will do.
+    let is_of_log = matches!(
+        connection.kind.get(),
+        Kind::Peer { channel, .. } if channel != Channel::Control
+    );
+    let timeout = user_timeout(core);
+    let stale_us = timeout.as_micros() as u64;
+    let seen = connection.traffic.look(now, stale_us, is_of_log);
+    if seen.is_overdue {
+        return connection.kill();
+    }
+    if let Some(reports) = seen.reports {
+        // The kernel also applies the timeout to a closed window. A proxy in front of a slow line
+        // keeps its window closed for longer than that while it drains its buffer.
+        let timeout = (!reports).then_some(timeout);
+        if let Err(error) = SockRef::from(connection.socket()).set_tcp_user_timeout(timeout) {
+            tracing::debug!(%error, "an option of a connection could not be set");
+        }
+    }
+    if seen.is_receiving && is_of_log {
+        for log in connection.attached_logs.borrow().iter() {
+            let connection = connection.id;
+            core.deliver(*log, Event::Receiving { connection });
+        }
+    } else if seen.is_receiving && connection.wants_progress() {
+        connection.send_body(Progress {}, 0, LogId::default());
     }
 }
 

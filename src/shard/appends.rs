@@ -13,7 +13,7 @@ use crate::replica::Pending;
 use crate::types::{BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time};
 use crate::wal::{AppendRefusal, Sequence};
 use crate::wire::batch::{self, BatchError, ClientHalf};
-use crate::wire::body::AppendOk;
+use crate::wire::body::{AppendOk, Progress};
 use crate::wire::code::Code;
 use std::collections::VecDeque;
 
@@ -220,6 +220,20 @@ impl Appends {
     /// Blocks below `end` have reached the level `quorum`.
     pub fn committed(&mut self, end: BlockNo) {
         self.pending.committed(end);
+    }
+
+    /// The next block to commit is slowly reaching a majority. Keeps the appends that wait for a
+    /// quorum from timing out, here and at their clients.
+    pub fn commit_nears(&mut self, cx: &mut Context, now: Time) {
+        let until = now.plus_us(cx.config.link.rpc_timeout_us);
+        for connection in self.pending.postpone_quorum(until) {
+            let correlation = 0;
+            let request = Request {
+                connection,
+                correlation,
+            };
+            cx.reply(request, Progress {}.into(), None);
+        }
     }
 
     /// Answers the appends that reached their level, timed out or were abandoned.

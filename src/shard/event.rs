@@ -147,6 +147,11 @@ pub enum Event {
         /// The payload's buffer and length. Blocks are zero-padded to multiples of 4096 bytes.
         payload: Option<(BufferId, usize)>,
     },
+    /// More bytes of a peer's frame have arrived, but not all. The shell sends this at intervals.
+    Receiving {
+        /// On which connection.
+        connection: ConnectionId,
+    },
     /// The payload of an [`Action::Send`] or [`Action::Reply`] was sent, or dropped on disconnect.
     Sent {
         /// On which connection.
@@ -214,7 +219,7 @@ pub enum Action {
         parts: Vec<Part>,
     },
     /// Answer a client. If the reply has a payload part, the shell holds its buffer until it is
-    /// sent, then reports [`Event::Sent`].
+    /// sent, then reports [`Event::Sent`]. A `Progress` body leaves the request unanswered.
     Reply {
         /// The request.
         request: Request,

@@ -42,7 +42,7 @@ struct Feed {
     was_empty: bool,
     /// The blocks in flight, with their append times.
     ticks: VecDeque<(BlockNo, Tick)>,
-    /// When the feed began, or the mirror last acknowledged a new block.
+    /// When the feed began, or the mirror last acknowledged a new block or a part of one.
     progress_at: Time,
 }
 
@@ -255,7 +255,7 @@ impl Feed {
             }
             Body::ReplicateOk(ack) => {
                 link.raise(ack.limits);
-                if ack.durable_end > link.matched() {
+                if ack.durable_end > link.matched() || link.has_in_flight() {
                     self.progress_at = now;
                 }
                 link.acked(now, ack.durable_end);

@@ -215,6 +215,13 @@ impl Mirror {
         Ok(verdict)
     }
 
+    /// A part of a run arrived. The source cannot see that, so the mirror repeats its last ack.
+    pub fn receiving(&mut self) {
+        if let Some(intake) = &mut self.intake {
+            intake.acked = None;
+        }
+    }
+
     /// The source has written `bytes` so far. The catch-up rate must exceed its write rate.
     pub fn on_growth(&mut self, now: Time, bytes: u64) {
         let epoch = Epoch(0);

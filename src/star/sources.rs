@@ -26,6 +26,8 @@ struct Source {
     retry_at: Time,
     backoff: Backoff,
     heard_at: Time,
+    /// A frame is arriving slowly, and newer reports wait behind it.
+    is_receiving: bool,
     report: Option<Report>,
     refused: Option<Refused>,
 }
@@ -137,8 +139,21 @@ impl Sources {
     /// A frame arrived.
     pub fn heard(&mut self, now: Time, connection: ConnectionId) {
         if let Some(source) = self.on(connection) {
-            source.heard_at = now;
+            (source.heard_at, source.is_receiving) = (now, false);
         }
+    }
+
+    /// A part of a frame arrived.
+    pub fn receiving(&mut self, now: Time, connection: ConnectionId) {
+        if let Some(source) = self.on(connection) {
+            (source.heard_at, source.is_receiving) = (now, true);
+        }
+    }
+
+    /// Whether some node's frame has begun to arrive, and is not complete.
+    pub fn is_receiving(&self) -> bool {
+        let is_receiving = |source: &Source| source.connection.is_some() && source.is_receiving;
+        self.all.values().any(is_receiving)
     }
 
     pub fn on_report(&mut self, connection: ConnectionId, report: &Report) {

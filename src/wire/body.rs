@@ -38,6 +38,7 @@
 //! | 0x22 | ProofOk | node -> dialing node | | |
 //! | 0x23 | Trusted | dialing node -> node | | |
 //! | 0x24 | Disks | node <-> node, before any frame about a log | Disks, Error | |
+//! | 0x25 | Progress | client <-> node | | |
 //! | 0x30 | TakeOver | leader -> replica | | |
 //! | 0x31 | Stopped | leader -> replica, control connection | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
@@ -562,6 +563,9 @@ frames! {
         /// The members of the cluster.
         members: Vec<Member>,
     }
+    /// A transfer is slow but moves, so its sender should keep waiting. A node sends this only to a
+    /// client that has sent one.
+    Progress 0x25 {}
     /// Tells the receiver to open the next epoch immediately. The leader has paused appends, and
     /// the receiver has all its blocks.
     TakeOver 0x30 {

@@ -109,6 +109,7 @@ fn later_peer_bodies() -> Vec<Body> {
             }],
         }
         .into(),
+        Progress {}.into(),
         TakeOver { epoch: E1 }.into(),
         Stopped {
             epoch: E1,

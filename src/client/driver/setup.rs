@@ -123,7 +123,7 @@ impl ProducerConfig {
     }
 
     /// How long a record may wait for its ack. After that it is reported as failed, or its outcome
-    /// as unknown. Default: 30 s.
+    /// as unknown. The time restarts while the node reports that a slow line moves. Default: 30 s.
     pub fn timeout(mut self, timeout: Duration) -> ProducerConfig {
         self.options.timeout_us = us(timeout);
         self
@@ -294,7 +294,8 @@ impl ReaderConfig {
     }
 
     /// How long to wait for a successful response. With `follow`, "no new records" counts as a
-    /// success, so an idle log causes no timeout. Default: 30 s.
+    /// success, so an idle log causes no timeout. The time restarts while a response arrives.
+    /// Default: 30 s.
     pub fn timeout(mut self, timeout: Duration) -> ReaderConfig {
         self.options.timeout_us = us(timeout);
         self

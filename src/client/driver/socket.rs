@@ -39,18 +39,26 @@ impl Socket {
         self.tls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Receives some bytes. 0 means that the stream has ended.
-    pub(super) async fn read(&self, to: &mut [u8]) -> io::Result<usize> {
+    /// Receives some bytes. 0 means that the stream has ended. `None` means that only a part of a
+    /// TLS record arrived, which takes seconds on a slow line.
+    pub(super) async fn read(&self, to: &mut [u8]) -> io::Result<Option<usize>> {
         poll_fn(|context| {
+            let mut has_received = false;
             let mut receive = |to: &mut [u8]| {
-                attempt(
+                let received = attempt(
                     || self.tcp.poll_read_ready(context),
                     || self.tcp.try_read(to),
-                )
+                );
+                has_received |= received.is_ready();
+                received
             };
-            match &mut *self.tls() {
+            let read = match &mut *self.tls() {
                 Some(tls) => tls.poll_read(to, receive),
                 None => receive(to),
+            };
+            match read {
+                Poll::Pending if has_received => Poll::Ready(Ok(None)),
+                read => read.map_ok(Some),
             }
         })
         .await

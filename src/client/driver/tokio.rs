@@ -27,6 +27,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
+/// Shortest time between two calls of `Session::receiving`.
+const RECEIVING_EVERY: Duration = Duration::from_millis(50);
+
 type Token = oneshot::Sender<Result<Ack, Failure>>;
 type Outgoing = (Vec<u8>, Bytes);
 
@@ -284,17 +287,35 @@ impl<S: Machine> Engine<S> {
 
     async fn listen(self: Arc<Self>, connection: ConnectionId, socket: Arc<Socket>) {
         let (mut frames, mut bytes) = (Frames::default(), vec![0; READ_BYTES]);
+        let mut told_at = Instant::now();
         let why = loop {
             match socket.read(&mut bytes).await {
-                Ok(0) => break "the other side closed it".to_owned(),
-                Ok(count) => frames.feed(&bytes[..count]),
+                Ok(Some(0)) => break "the other side closed it".to_owned(),
+                Ok(count) => frames.feed(&bytes[..count.unwrap_or(0)]),
                 Err(error) => break error.to_string(),
             }
-            if let Err(what) = frames.deliver(connection, |event| self.event(event)) {
+            let mut has_frame = false;
+            let tell = |event| {
+                has_frame = true;
+                self.event(event);
+            };
+            if let Err(what) = frames.deliver(connection, tell) {
                 break what.to_owned();
+            }
+            if !has_frame && told_at.elapsed() >= RECEIVING_EVERY {
+                told_at = Instant::now();
+                self.receiving(connection);
             }
         };
         self.end(connection, &why);
+    }
+
+    fn receiving(self: &Arc<Self>, connection: ConnectionId) {
+        let mut core = self.lock();
+        if !core.closed {
+            core.session.receiving(self.clock.now(), connection);
+            self.act(&mut core);
+        }
     }
 
     fn end(self: &Arc<Self>, connection: ConnectionId, why: &str) {
@@ -311,8 +332,8 @@ impl<S> Core<S> {
     }
 }
 
-/// The future outcome of one record. It resolves within the producer's timeout. Dropping it does
-/// not cancel the append.
+/// The future outcome of one record. It resolves within the producer's timeout, unless a slow line
+/// is still moving. Dropping it does not cancel the append.
 pub struct Pending(oneshot::Receiver<Result<Ack, Failure>>);
 
 impl fmt::Debug for Pending {

@@ -11,6 +11,7 @@ mod changes;
 mod clocks;
 mod damage;
 mod election;
+mod failover;
 mod foreign;
 #[cfg(feature = "node")]
 mod links;

@@ -77,6 +77,11 @@ impl World {
                 body,
                 parts,
             } => self.send(node, connection, &body, &parts),
+            // The simulated clients do not ask for reports of progress.
+            Action::Reply {
+                body: Body::Progress(_),
+                ..
+            } => Ok(()),
             Action::Reply {
                 request,
                 body,

@@ -173,7 +173,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         Body::Status(_) => Owed::Answer("StatusOk"),
         Body::Blocks(_) => Owed::Answer("BlocksOk"),
         Body::Star(_) => Owed::Answer("StarOk"),
-        Body::Token(_) | Body::Error(_) => Owed::Nothing,
+        Body::Token(_) | Body::Progress(_) | Body::Error(_) => Owed::Nothing,
         Body::Hello(_)
         | Body::HelloOk(_)
         | Body::Where(_)

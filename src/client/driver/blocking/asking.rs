@@ -7,20 +7,32 @@ use crate::client::driver::error::Error;
 use crate::client::driver::frames::{Frames, READ_BYTES};
 use crate::client::driver::setup::CONNECT_TIMEOUT;
 use crate::client::driver::{Credentials, in_time};
-use crate::transport::Stream;
+use crate::limits::CLIENT_PROGRESS_MS;
+use crate::transport::{Stream, TOKEN_CORRELATION};
 use crate::types::{BlockNo, LogId};
-use crate::wire::body::{Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Star, Status};
+use crate::wire::body::{
+    Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Progress, Star, Status,
+};
 use crate::wire::code::Code;
 use crate::wire::topology::Topology;
 use bytes::Bytes;
 use std::io::{self, Read as _, Write as _};
+use std::time::{Duration, Instant};
+
+const PROGRESS_EVERY: Duration = Duration::from_millis(CLIENT_PROGRESS_MS);
 
 /// A connection to one node, for single requests.
 #[derive(Debug)]
 pub struct Client {
-    stream: Stream,
-    address: String,
+    line: Line,
     cluster: MetadataOk,
+}
+
+#[derive(Debug)]
+struct Line {
+    stream: Stream,
+    frames: Frames,
+    address: String,
     asked: u64,
 }
 
@@ -33,19 +45,16 @@ impl Client {
     /// Connects to a node that needs TLS or a token.
     pub fn connect_with(address: &str, credentials: &Credentials) -> Result<Client, Error> {
         let fail = |error| Error::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
-        let mut stream = credentials.open(address, CONNECT_TIMEOUT).map_err(fail)?;
-        let question = Body::from(Metadata { protocol: PROTOCOL });
-        let (body, _) = ask(&mut stream, address, 1, LogId::default(), &question)?;
-        let Body::MetadataOk(cluster) = body else {
-            let what = "no answer to Metadata";
-            return Err(Error::Protocol(address.to_owned(), what));
-        };
-        Ok(Client {
-            stream,
+        let mut line = Line {
+            stream: credentials.open(address, CONNECT_TIMEOUT).map_err(fail)?,
+            frames: Frames::default(),
             address: address.to_owned(),
-            cluster,
-            asked: 1,
-        })
+            asked: 0,
+        };
+        match line.ask(LogId::default(), Metadata { protocol: PROTOCOL })? {
+            (Body::MetadataOk(cluster), _) => Ok(Client { line, cluster }),
+            _ => Err(line.unexpected("no answer to Metadata")),
+        }
     }
 
     /// The cluster's metadata, as the node reported it.
@@ -55,31 +64,21 @@ impl Client {
 
     /// The status of the node, as JSON.
     pub fn status(&mut self) -> Result<String, Error> {
-        self.asked += 1;
-        let question = Body::from(Status {});
-        let bad = |what| Error::Protocol(self.address.clone(), what);
-        match ask(
-            &mut self.stream,
-            &self.address,
-            self.asked,
-            LogId::default(),
-            &question,
-        )? {
+        match self.line.ask(LogId::default(), Status {})? {
             (Body::StatusOk(_), payload) => {
-                String::from_utf8(payload.into()).map_err(|_| bad("status is no text"))
+                let text = String::from_utf8(payload.into());
+                text.map_err(|_| self.line.unexpected("status is no text"))
             }
-            _ => Err(bad("no answer to Status")),
+            _ => Err(self.line.unexpected("no answer to Status")),
         }
     }
 
     /// The newest star topology that the node knows. `None` if its cluster is in no star, or if its
     /// release does not support stars.
     pub fn topology(&mut self) -> Result<Option<Topology>, Error> {
-        self.asked += 1;
-        let (log, question) = (LogId::default(), Body::from(Star {}));
-        match ask(&mut self.stream, &self.address, self.asked, log, &question) {
+        match self.line.ask(LogId::default(), Star {}) {
             Ok((Body::StarOk(ok), _)) => Ok(ok.topology),
-            Ok(_) => Err(Error::Protocol(self.address.clone(), "no answer to Star")),
+            Ok(_) => Err(self.line.unexpected("no answer to Star")),
             Err(Error::Failed(Failure::Refused {
                 code: Some(Code::Unsupported),
                 ..
@@ -97,41 +96,49 @@ impl Client {
         first: BlockNo,
         max_bytes: u32,
     ) -> Result<(BlocksOk, Bytes), Error> {
-        self.asked += 1;
-        let question = Body::from(Blocks { first, max_bytes });
-        match ask(&mut self.stream, &self.address, self.asked, log, &question)? {
+        match self.line.ask(log, Blocks { first, max_bytes })? {
             (Body::BlocksOk(ok), payload) => Ok((ok, payload)),
-            _ => Err(Error::Protocol(self.address.clone(), "no answer to Blocks")),
+            _ => Err(self.line.unexpected("no answer to Blocks")),
         }
     }
 }
 
-/// Asks and waits for the answer; a refusal is an error.
-fn ask(
-    stream: &mut Stream,
-    address: &str,
-    number: u64,
-    log: LogId,
-    question: &Body,
-) -> Result<(Body, Bytes), Error> {
-    let fail = |error| Error::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
-    let head = question.encode(number, log, 0);
-    stream.write_all(&head).map_err(fail)?;
-    let (mut frames, mut bytes) = (Frames::default(), vec![0; READ_BYTES]);
-    loop {
-        let bad = |what| Error::Protocol(address.to_owned(), what);
-        if let Some((_, body, payload)) = frames.next().map_err(bad)? {
-            return match body {
-                Body::Error(error) => Err(Error::Failed(Failure::Refused {
-                    code: Code::from_number(error.code),
-                    details: [error.detail, error.detail_two],
-                })),
-                body => Ok((body, payload)),
-            };
+impl Line {
+    /// Asks and waits for the answer; a refusal is an error. Only silence times out.
+    fn ask(&mut self, log: LogId, question: impl Into<Body>) -> Result<(Body, Bytes), Error> {
+        let fail = |error| Error::Io(self.address.clone(), in_time(error, CONNECT_TIMEOUT));
+        self.asked += 1;
+        let head = question.into().encode(self.asked, log, 0);
+        self.stream.write_all(&head).map_err(fail)?;
+        let (mut bytes, mut reported_at) = (vec![0; READ_BYTES], None);
+        loop {
+            let bad = |what| Error::Protocol(self.address.clone(), what);
+            match self.frames.next().map_err(bad)? {
+                Some((_, Body::Progress(_), _)) => continue,
+                Some((_, Body::Error(error), _)) => {
+                    return Err(Error::Failed(Failure::Refused {
+                        code: Code::from_number(error.code),
+                        details: [error.detail, error.detail_two],
+                    }));
+                }
+                Some((_, body, payload)) => return Ok((body, payload)),
+                None => {}
+            }
+            if reported_at.is_some_and(|at: Instant| at.elapsed() >= PROGRESS_EVERY) {
+                // With this correlation, `Frames` drops the refusal of an older node.
+                let report = Body::from(Progress {}).encode(TOKEN_CORRELATION, log, 0);
+                self.stream.write_all(&report).map_err(fail)?;
+                reported_at = None;
+            }
+            match self.stream.read(&mut bytes).map_err(fail)? {
+                0 => return Err(fail(io::ErrorKind::UnexpectedEof.into())),
+                count => self.frames.feed(&bytes[..count]),
+            }
+            reported_at.get_or_insert_with(Instant::now);
         }
-        match stream.read(&mut bytes).map_err(fail)? {
-            0 => return Err(fail(io::ErrorKind::UnexpectedEof.into())),
-            count => frames.feed(&bytes[..count]),
-        }
+    }
+
+    fn unexpected(&self, what: &'static str) -> Error {
+        Error::Protocol(self.address.clone(), what)
     }
 }
