@@ -9,6 +9,7 @@ mod apply;
 pub(super) mod diverged;
 mod file;
 mod order;
+pub(super) mod problems;
 mod promote;
 mod rejoin;
 mod show;
@@ -31,7 +32,7 @@ pub(super) struct Arguments {
 enum Action {
     /// Add and remove secondaries, and change addresses, so that the star matches a file.
     Apply(apply::Arguments),
-    /// Show the topology, and the state of every log in every cluster.
+    /// Show the topology and every log of every cluster. Exits with 1 if any has a problem.
     Show(show::Arguments),
     /// Make a secondary the primary without losing a record.
     Switch(switch::Arguments),
@@ -44,7 +45,7 @@ enum Action {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::Apply(arguments) => apply::run(arguments),
-        Action::Show(arguments) => show::run(arguments),
+        Action::Show(arguments) => return show::run(arguments),
         Action::Switch(arguments) => switch::run(arguments),
         Action::Promote(arguments) => promote::run(arguments),
         Action::Rejoin(arguments) => rejoin::run(arguments),

@@ -2,11 +2,13 @@
 //!
 //! It asks every member and prints a row for each shard, a column for each node, and each problem
 //! with its fix. It exits with 1 if there is a problem. `--detail` and `--json` print the given
-//! nodes' status without checking it for problems.
+//! nodes' status without checking it for problems. Problems in other clusters of a star are only
+//! warnings: a script that restarts this cluster must not wait for them.
 
 use super::cluster::Cluster;
 use super::nodes::{Nodes, status, status_text};
 use super::problems::{problems, warnings};
+use super::star::problems::of_other_clusters;
 use super::{Failure, details, say};
 use clap::Args;
 use millrace::types::whole;
@@ -81,7 +83,11 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
 fn show(cluster: &Cluster) -> Result<bool, Failure> {
     cluster.print()?;
     say(format_args!(""))?;
-    let (problems, warnings) = (problems(cluster), warnings(cluster));
+    let (problems, mut warnings) = (problems(cluster), warnings(cluster));
+    let mut in_star = cluster.answering().filter(|(_, it)| it.star.is_some());
+    if let Some((member, _)) = in_star.next() {
+        warnings.extend(of_other_clusters(std::slice::from_ref(&member.address)));
+    }
     for warning in &warnings {
         say(format_args!("warning: {warning}"))?;
     }

@@ -186,7 +186,7 @@ fn compare(watch: &Watch, here: OriginId) -> Result<(), Failure> {
         };
         let mut line = vec![shard.to_string()];
         for &id in &clusters {
-            line.push(end(id).map_or("no answer".to_owned(), |end| end.to_string()));
+            line.push(end(id).map_or("unknown".to_owned(), |end| end.to_string()));
             let lead = end(id).unwrap_or(0).saturating_sub(end(here).unwrap_or(0));
             if watch.nodes(id).any(has_diverged) {
                 warnings.push(format!(

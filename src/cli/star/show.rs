@@ -1,8 +1,10 @@
 //! `millrace star show`: the topology, and the state of every log in every cluster.
 //!
-//! Problems do not affect the exit code, which says only whether a node of a star answered.
+//! It exits with 1 if any cluster has a problem (`problems.rs`). With `--json` or `--toml`, the
+//! exit code says only whether a node of a star answered.
 
-use super::watch::{GRACE, Watch};
+use super::problems;
+use super::watch::Watch;
 use crate::cli::nodes::Nodes;
 use crate::cli::table::{age, aligned, cell};
 use crate::cli::{Failure, say};
@@ -14,6 +16,7 @@ use millrace::wire::topology::Node;
 use serde::Serialize;
 use serde_json::json;
 use std::io;
+use std::process::ExitCode;
 
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
@@ -34,6 +37,7 @@ struct Overview<'a> {
     primary: u32,
     clusters: &'a [StarCluster],
     nodes: Vec<NodeRow<'a>>,
+    problems: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -55,40 +59,45 @@ struct LogRow<'a> {
     star: Option<&'a LogStar>,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let mut watch = Watch::star(&arguments.nodes.addresses)?;
-    watch.find_topology()?;
-    watch.wait(2 * GRACE, Watch::is_complete);
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    let watch = problems::look(&arguments.nodes.addresses)?;
     if arguments.toml {
         let text = super::file::write(watch.topology()?);
-        return Ok(say(format_args!("{text}"))?);
+        say(format_args!("{text}"))?;
+        return Ok(ExitCode::SUCCESS);
     }
     let newest = watch.all().max_by_key(|it| it.version());
     let star = newest.unwrap_or(watch.first()).status.star.as_ref();
     let star = star.ok_or(Refusal::NoStar)?;
     let mut nodes = Vec::new();
-    for cluster in &watch.topology()?.clusters {
-        if !cluster.removed || cluster.id == watch.first().cluster {
-            nodes.extend(cluster.nodes.iter().map(|it| node(&watch, cluster.id, it)));
-        }
+    for cluster in problems::clusters(&watch) {
+        nodes.extend(cluster.nodes.iter().map(|it| node(&watch, cluster.id, it)));
     }
     let star = Overview {
         version: &star.version,
         primary: star.primary,
         clusters: &star.clusters,
         nodes,
+        problems: problems::of(&watch, |_| true),
     };
     if arguments.json {
-        return Ok(say(format_args!("{}", json!(star)))?);
+        say(format_args!("{}", json!(star)))?;
+        return Ok(ExitCode::SUCCESS);
     }
     print_clusters(&star)?;
-    Ok(print_logs(&star)?)
+    print_logs(&star)?;
+    say(format_args!(""))?;
+    if star.problems.is_empty() {
+        say(format_args!("all is well"))?;
+    }
+    for problem in &star.problems {
+        say(format_args!("! {problem}"))?;
+    }
+    Ok(ExitCode::from(u8::from(!star.problems.is_empty())))
 }
 
 fn node<'a>(watch: &'a Watch, cluster: OriginId, node: &'a Node) -> NodeRow<'a> {
     let seen = watch.nodes(cluster).find(|it| it.node == node.id);
-    let stranger = format!("{}: another node answers there", node.address);
-    let error = watch.at(&node.address).err().unwrap_or(stranger);
     let row = |log: &'a Log| LogRow {
         shard: log.shard,
         role: &log.role,
@@ -99,7 +108,7 @@ fn node<'a>(watch: &'a Watch, cluster: OriginId, node: &'a Node) -> NodeRow<'a> 
         cluster: cluster.0,
         node: node.id.0,
         address: &node.address,
-        error: seen.is_none().then_some(error),
+        error: seen.is_none().then(|| watch.absence(&node.address)),
         shards: seen
             .iter()
             .flat_map(|it| &it.status.shards)
@@ -138,14 +147,7 @@ fn print_clusters(star: &Overview<'_>) -> io::Result<()> {
 fn print_logs(star: &Overview<'_>) -> io::Result<()> {
     let titles = "cluster,node,shard,topology,state,since,records,lag records,feed lag";
     let mut lines = vec![titles.split(',').map(str::to_owned).collect()];
-    let mut problems = Vec::new();
     for node in &star.nodes {
-        let name = format!("node {} of cluster {}", node.node, node.cluster);
-        problems.extend(
-            node.error
-                .as_ref()
-                .map(|why| format!("{name} does not answer: {why}")),
-        );
         for log in &node.shards {
             let (shard, mirror) = (log.shard, log.star.and_then(|it| it.mirror.as_ref()));
             let state = match log.role {
@@ -163,20 +165,9 @@ fn print_logs(star: &Overview<'_>) -> io::Result<()> {
                 cell(mirror.map(|it| it.lag_records)),
                 cell(feed_lag(star, node, shard)),
             ]);
-            let cannot_vote = log.star.is_some_and(|it| !it.can_vote);
-            let causes = [
-                mirror.map(|it| it.cause.as_str()),
-                log.star.map(|it| it.refuses.as_str()),
-                cannot_vote.then_some("it cannot vote yet"),
-            ];
-            let cause = causes.into_iter().flatten().find(|it| !it.is_empty());
-            problems.extend(cause.map(|cause| format!("{name}, shard {shard}: {cause}")));
         }
     }
-    aligned(&lines)?;
-    problems
-        .iter()
-        .try_for_each(|problem| say(format_args!("! {problem}")))
+    aligned(&lines)
 }
 
 /// A mirror's lag, as measured by the node that sends it blocks.

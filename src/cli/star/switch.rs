@@ -82,10 +82,7 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     let causes = listed.flat_map(|it| &it.nodes).filter_map(|node| {
         let why = match watch.nodes(to).find(|it| it.node == node.id) {
             Some(seen) => obstacle(seen, &ends)?,
-            None => watch.at(&node.address).err().unwrap_or_else(|| {
-                let address = &node.address;
-                format!("another node answers at {address}; fix: correct the star's addresses")
-            }),
+            None => watch.absence(&node.address),
         };
         Some(format!("\n  node {}: {why}", node.id))
     });

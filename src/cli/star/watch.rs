@@ -174,7 +174,8 @@ impl Watch {
         let first = self.first.get_or_insert_with(|| seen.clone());
         if seen.setting(|it| it.star_fingerprint) != first.setting(|it| it.star_fingerprint) {
             return Err(format!(
-                "{}: a node of another star answers there",
+                "{}: a node of another star answers there; fix: correct the address, or compare \
+                 star.origin and cluster.shards",
                 seen.address
             ));
         }
@@ -236,8 +237,17 @@ impl Watch {
     pub(super) fn at(&self, address: &str) -> Result<&Seen, String> {
         match self.answers.get(address) {
             Some(answer) => answer.as_ref().map_err(String::clone),
-            None => Err(format!("{address}: no answer in time")),
+            None => Err(format!(
+                "{address}: no answer in time; fix: check that the node runs and can be reached"
+            )),
         }
+    }
+
+    /// Why the node that the topology lists at an address is not among [`Watch::nodes`].
+    pub(super) fn absence(&self, address: &str) -> String {
+        self.at(address).err().unwrap_or_else(|| {
+            format!("{address}: another node answers there; fix: correct the star's addresses")
+        })
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Seen> {
