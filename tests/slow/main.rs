@@ -22,6 +22,7 @@ mod monitoring;
 mod mount;
 mod names;
 mod ordinary_user;
+mod package;
 mod pki;
 mod procedures;
 mod repair;

@@ -296,3 +296,132 @@ fn token_new_keeps_the_rest_of_the_file() {
         "{list}"
     );
 }
+
+#[test]
+fn a_revoked_token_stops_working_and_the_others_go_on() {
+    let site = Site::new();
+    site.write("access.toml", "# Who may read.\n");
+    let tokens = ["one", "two", "three"].map(|file| {
+        site.token("reader", "--read");
+        site.write(file, site.read("reader.token"));
+        millrace::security::rules::hash(site.read(file).trim().as_bytes())
+    });
+    let [plan] = Plan::cluster(1, "[access]\nfile = \"access.toml\"\n");
+    let _node = site.start(&plan);
+    let works = || {
+        let read = |file| format!("read --node {} --token-file {file}", plan.address);
+        ["one", "two", "three"].map(|file| site.run(&read(file)).code == 0)
+    };
+    let revoke = |words: &str| site.run(&format!("token revoke --file access.toml {words}"));
+    let before = site.read("access.toml");
+    revoke("raeder").refused(2, &["nothing was revoked"]);
+    revoke("reader --hash 00000000").refused(2, &["no such token"]);
+    assert_eq!(revoke("reader --hash sha256:").code, 2);
+    assert_eq!(site.read("access.toml"), before);
+    let by_hash = format!("--hash {}", &tokens[1][..15]);
+    for (flags, left) in [
+        ("--from one", [false, true, true]),
+        (&by_hash, [false, false, true]),
+        // The last token of the only name: the node must still take the file.
+        ("", [false; 3]),
+    ] {
+        revoke(&format!("reader {flags}")).ok();
+        wait_until("the node has the change", || works() == left);
+    }
+    assert!(site.read("access.toml").contains("# Who may read."));
+    site.write("access.toml", "# Nobody.");
+    site.run("token list --file access.toml")
+        .refused(2, &["no names"]);
+    site.run("token revoke reader --file missing.toml")
+        .refused(2, &["missing.toml"]);
+}
+
+#[test]
+fn a_change_of_the_access_file_is_durable() {
+    crate::need_strace();
+    let site = Site::new();
+    for action in ["new a --read", "revoke a"] {
+        let mut traced = Command::new("strace");
+        traced.current_dir(site.path());
+        traced.args(["-y", "-o", "trace", "-e", "trace=fsync,/^rename"]);
+        traced.args([env!("CARGO_BIN_EXE_millrace"), "token"]);
+        traced
+            .args(action.split(' '))
+            .args(["--file", "access.toml"]);
+        crate::support::succeeds(traced);
+        let trace = site.read("trace");
+        let folder = format!("{}>)", site.path().file_name().unwrap().display());
+        let calls: Vec<&str> = trace.lines().collect();
+        assert!(
+            calls[0].contains(".new>)") && calls[1].starts_with("rename"),
+            "{trace}"
+        );
+        assert!(
+            calls[2].starts_with("fsync") && calls[2].contains(&folder),
+            "{trace}"
+        );
+    }
+}
+
+#[test]
+fn status_names_the_node_with_other_rules_and_a_shard_that_does_not_exist() {
+    let site = Site::new();
+    let rules = "[anonymous]\nstatus = true\nread = [1]\n";
+    let mut plans = Plan::cluster::<3>(1, "");
+    let _nodes = plans.each_mut().map(|plan| {
+        let file = format!("access-{}.toml", plan.id);
+        site.write(&file, format!("# The copy of node {}.\n{rules}", plan.id));
+        plan.more = format!("[access]\nfile = {file:?}\n");
+        site.start(plan)
+    });
+    let status = |flags| site.run(&format!("status --node {} {flags}", plans[0].address));
+    assert!(status("--wait 60").ok().contains("all is well"));
+    site.edit("access-2.toml", "[1]", "[7]");
+    let warning = "warning: node 2: in access.file, [anonymous] lists a shard";
+    wait_until("the warning", || status("").out.contains(warning));
+    let shown = status("");
+    assert!(
+        shown.code == 1 && shown.out.contains("rules of node 2 differ"),
+        "{shown:?}"
+    );
+    assert_eq!(shown.out.matches("differ").count(), 1, "{shown:?}");
+    wait_until("the log line", || {
+        site.said(&plans[1]).contains("shards from 0 to 1")
+    });
+}
+
+#[test]
+fn check_fails_for_a_file_that_the_user_of_the_node_may_not_change() {
+    use std::os::unix::process::CommandExt;
+    crate::need_root();
+    let site = Site::new();
+    let [plan] = Plan::cluster(1, "");
+    let node = site.start(&plan);
+    site.feed(&format!("append --node {}", plan.address), "a")
+        .ok();
+    assert!(node.stop().success());
+    // Root without its capabilities is bound by the modes of its own files.
+    let check = || {
+        let mut command = site.command("check --config 1-1.toml");
+        // SAFETY: the call drops CAP_DAC_OVERRIDE for the program that is executed next.
+        let drop_override = || match unsafe { libc::prctl(libc::PR_CAPBSET_DROP, 1, 0, 0, 0) } {
+            0 => Ok(()),
+            _ => Err(std::io::Error::last_os_error()),
+        };
+        // SAFETY: the closure makes one system call and touches no memory of the parent.
+        unsafe { command.pre_exec(drop_override) };
+        text(&finish(command).stdout)
+    };
+    assert!(check().contains("logs             ok"), "{}", check());
+    for name in ["lock", "spare", "1-0", "1-0/checkpoint"] {
+        let path = site.file("data-1-1").join(name);
+        let before = fs::metadata(&path).unwrap().permissions();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o500)).unwrap();
+        assert!(
+            check().contains(&format!("{name} (Permission denied")),
+            "{}",
+            check()
+        );
+        fs::set_permissions(&path, before).unwrap();
+    }
+}

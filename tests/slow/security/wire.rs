@@ -136,7 +136,7 @@ fn key() -> &'static str {
         .unwrap()
 }
 
-fn make_star(site: &Site, flags: &str, [one, two]: [&str; 2], mirror: &str) {
+pub fn make_star(site: &Site, flags: &str, [one, two]: [&str; 2], mirror: &str) {
     let star = format!(
         "primary = 1\n[[clusters]]\nid = 1\n\
          nodes = [{{ id = 1, address = {one:?} }}, {{ id = 2, address = {two:?} }}]\n\
@@ -413,4 +413,40 @@ fn tls_is_switched_on_and_renewed_under_load() {
     let said = text(&output.stderr);
     assert!(output.status.success(), "{said}");
     assert!(said.contains("require: node 3 restarted") && said.contains("no link down"));
+}
+
+#[test]
+fn link_local_addresses_with_a_zone_work_with_tls() {
+    crate::need_root();
+    // The namespace belongs to this thread and its children, and ends with them.
+    let inside = || {
+        // SAFETY: the call takes an integer, and affects only this thread.
+        assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0);
+        for words in ["link set lo up", "address add fe80::1/64 dev lo nodad"] {
+            let mut ip = std::process::Command::new("ip");
+            ip.args(words.split(' '));
+            crate::support::succeeds(ip);
+        }
+        let site = Site::new();
+        pki::issue(site.path(), "node", "ca", "IP:fe80::1");
+        let tls = format!("[tls]\nmode = \"require\"\nnode_ca_file = \"ca.pem\"\n{CERTIFIED}");
+        let mut plans = Plan::cluster::<2>(1, &tls);
+        let zoned = |address: &str| address.replace("127.0.0.1", "[fe80::1%lo]");
+        let nodes = plans.each_mut().map(|plan| {
+            // The standard library, which waits for the port, knows zones only by number.
+            let numbered = plan.address.replace("127.0.0.1", "[fe80::1%1]");
+            (plan.address, plan.admin) = (zoned(&plan.address), zoned(&plan.admin));
+            plan.members = plan.members.iter().map(|it| zoned(it)).collect();
+            let serve = site.command(&format!("serve --config {}", site.configure(plan)));
+            Node::spawn(serve, &numbered)
+        });
+        let flags = format!("--ca-file ca.pem --node {}", plans[0].address);
+        site.run(&format!("status --wait 60 {flags}")).ok();
+        site.feed(&format!("append --level quorum {flags}"), "a")
+            .ok();
+        assert_eq!(site.run(&format!("read {flags}")).ok(), "a\n");
+        site.run(&format!("link pause 2 {flags}")).ok();
+        drop(nodes);
+    };
+    thread::scope(|scope| drop(scope.spawn(inside)));
 }
