@@ -8,6 +8,7 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | `records` | entry, time, shard, offset | 0 record, 1 update |
+//! | `sizes` | entry | records, and the bytes of their values; see [`Size`] |
 //! | `logs` | shard | next offset to read |
 //! | `epochs` | shard | epoch of the last record read |
 //! | `rings` | task, entry | totals and counters, each a u64, big-endian |
@@ -28,6 +29,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 const RECORDS: TableDefinition<(&str, u64, u16, u64), u8> = TableDefinition::new("records");
+const SIZES: TableDefinition<&str, (u64, u64)> = TableDefinition::new("sizes");
 const LOGS: TableDefinition<u16, u64> = TableDefinition::new("logs");
 const EPOCHS: TableDefinition<u16, u32> = TableDefinition::new("epochs");
 const RINGS: TableDefinition<(&str, &str), &[u8]> = TableDefinition::new("rings");
@@ -80,10 +82,28 @@ pub(super) struct Gap {
     pub(super) end: u64,
 }
 
+/// The records of an entry that have rows, and the bytes of their values. A deleted row counts as
+/// a record of the average size. Records that an older version indexed are missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Size {
+    pub(super) records: u64,
+    pub(super) bytes: u64,
+}
+
+impl Size {
+    /// The bytes of so many records of the average size.
+    pub(super) fn bytes_of(self, records: u64) -> u64 {
+        let bytes = u128::from(self.bytes) * u128::from(records);
+        bytes.checked_div(self.records.into()).unwrap_or(0) as u64
+    }
+}
+
 /// What one commit changes.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     pub(super) rows: Vec<(Arc<str>, Row)>,
+    /// What `rows` add to each entry.
+    pub(super) sizes: BTreeMap<Arc<str>, Size>,
     /// Rows to delete, because retention trimmed their records.
     pub(super) trimmed: Vec<(Arc<str>, Row)>,
     pub(super) logs: BTreeMap<u16, u64>,
@@ -177,6 +197,11 @@ impl Index {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let records = transaction.open_table(RECORDS).map_err(boxed)?;
         Ok(Look { records })
+    }
+
+    pub(super) fn size(&self, entry: &str) -> Result<Size> {
+        let transaction = self.database.begin_read().map_err(boxed)?;
+        size(&transaction.open_table(SIZES).map_err(boxed)?, entry)
     }
 
     /// The copy of `tasks.json`.
@@ -276,7 +301,34 @@ impl Index {
     }
 }
 
+fn size(table: &impl ReadableTable<&'static str, (u64, u64)>, entry: &str) -> Result<Size> {
+    let found = table.get(entry).map_err(boxed)?;
+    let (records, bytes) = found.map_or((0, 0), |found| found.value());
+    Ok(Size { records, bytes })
+}
+
+fn write_sizes(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> {
+    let mut sizes = transaction.open_table(SIZES).map_err(boxed)?;
+    for (entry, more) in &changes.sizes {
+        let old = size(&sizes, entry)?;
+        let new = (old.records + more.records, old.bytes + more.bytes);
+        sizes.insert(&**entry, new).map_err(boxed)?;
+    }
+    for rows in changes.trimmed.chunk_by(|one, next| one.0 == next.0) {
+        let entry = &*rows[0].0;
+        let gone = rows.iter().filter(|it| it.1.operation == Operation::Write);
+        let old = size(&sizes, entry)?;
+        match old.records.saturating_sub(gone.count() as u64) {
+            0 => sizes.remove(entry),
+            left => sizes.insert(entry, (left, old.bytes_of(left))),
+        }
+        .map_err(boxed)?;
+    }
+    Ok(())
+}
+
 fn write(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> {
+    write_sizes(transaction, changes)?;
     let mut records = transaction.open_table(RECORDS).map_err(boxed)?;
     for (entry, row) in &changes.rows {
         let key = (&**entry, row.time, row.place.shard, row.place.offset);

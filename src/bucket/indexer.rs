@@ -339,6 +339,9 @@ impl Indexer<'_> {
         };
         self.fresh.insert((entry.clone(), time));
         self.offer(&entry, row, &records::labels_of(record), &[])?;
+        let size = self.changes.sizes.entry(entry.clone()).or_default();
+        size.records += 1;
+        size.bytes += record.value.len() as u64;
         self.changes.rows.push((entry, row));
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Describes the bucket, its entries and its settings.
 //!
-//! The index keeps no totals, so each answer counts records, up to a limit. Beyond the limit
-//! `record_count` is a lower bound. The bucket's size is the size of its log files; an entry's
-//! `size` and `block_count` are always 0.
+//! The index's totals include records that retention has just removed, so each answer counts the
+//! records, up to a limit. Beyond the limit it uses the totals. An entry's `size` is the bytes of
+//! its values, and the bucket's size is the size of its log files. `block_count` is always 0.
 
 use super::answer::{Refusal, as_json};
 use super::source::Source;
@@ -90,11 +90,18 @@ fn count(source: &Source, store: &Store) -> Result<Census, Refusal> {
     let most = COUNTED / names.len().max(1);
     let (mut entries, mut oldest, mut latest) = (Vec::new(), u64::MAX, 0);
     for name in names {
-        let (rows, ends) = store.index(|index| {
+        let (rows, ends, size) = store.index(|index| {
             let look = index.look()?;
-            Ok((look.rows(&name, 0, u64::MAX, most)?, look.ends(&name)?))
+            let rows = look.rows(&name, 0, u64::MAX, most)?;
+            Ok((rows, look.ends(&name)?, index.size(&name)?))
         })?;
-        let kept: Vec<&Row> = rows.iter().filter(|row| source.is_kept(row)).collect();
+        let mut kept: Vec<&Row> = rows.iter().filter(|row| source.is_kept(row)).collect();
+        let mut records = kept.len() as u64;
+        if rows.len() == most {
+            records = records.max(size.records);
+            // The entry has further rows, even if all the counted ones are trimmed.
+            kept.extend(rows.last());
+        }
         let (Some(first), Some((_, last))) = (kept.first(), ends) else {
             continue;
         };
@@ -102,8 +109,8 @@ fn count(source: &Source, store: &Store) -> Result<Census, Refusal> {
         latest = latest.max(last.time);
         entries.push(json!({
             "name": *name,
-            "size": 0,
-            "record_count": kept.len(),
+            "size": size.bytes_of(records),
+            "record_count": records,
             "block_count": 0,
             "oldest_record": first.time,
             "latest_record": last.time,

@@ -1,4 +1,4 @@
-//! Requests that are too large, and requests that a clean stop meets.
+//! Sizes of requests, pages and entries, and requests that a clean stop meets.
 
 use super::Case;
 use crate::support::{PATIENCE, wait_until};
@@ -86,4 +86,17 @@ fn a_clean_stop_lets_requests_finish() {
     let answer = head(&mut upload);
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     assert!(case.node.stop().success());
+}
+
+#[test]
+fn an_entry_has_the_size_of_its_values() {
+    let case = case();
+    assert_eq!(case.write("cam?ts=1", &[], &[b'v'; 1000]).status, 200);
+    assert_eq!(case.write("cam?ts=1", &[], b"refused").status, 409);
+    let label = [("x-reduct-label-a", "1")];
+    let updated = case.ask("PATCH", "/b/central/cam?ts=1", &label, b"");
+    assert_eq!(updated.status, 200);
+    let entry = &case.ask("GET", "/b/central", &[], b"").json()["entries"][0];
+    assert_eq!(entry["record_count"], 2);
+    assert_eq!(entry["size"], 1001);
 }
