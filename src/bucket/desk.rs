@@ -124,10 +124,12 @@ fn report(bucket: &Bucket, paces: &mut [Pace], waits: &mut Waits, passed_s: f64)
         .enumerate()
         .map(|(place, pace)| task_report(bucket, store, place, &logs, pace, passed_s));
     let lost = lock(&base.run.lost).clone();
+    // The lock must be free again before `unready` takes it.
+    let problem = lock(&bucket.problem).clone();
     BucketReport {
         name: base.name.clone(),
         listen: base.listen.clone(),
-        problem: lock(&bucket.problem).clone(),
+        problem,
         unready: unready(bucket),
         stuck: store.and_then(|store| stuck(store, &logs, waits)),
         rebuilds: store.is_some_and(|store| store.rebuilds.load(Ordering::Relaxed)),
