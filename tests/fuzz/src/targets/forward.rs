@@ -6,7 +6,9 @@ use millrace::forward::http::{
     Answer, Attempt, BYTES_MOST, Batch, CONTENT_TYPE, Head, RECORDS_MOST, TIME_END, read_batch,
     read_lengths,
 };
+use millrace::forward::multi::Request;
 use millrace::forward::ring::{Damaged, Operation, Reference, Ring};
+use millrace::forward::select::{Counts, Selection};
 use std::collections::BTreeMap;
 
 /// Maximum size of a generated queue file. The input is padded with zeros.
@@ -30,6 +32,11 @@ fn headers(text: &str) {
     let _ = Answer::read(409, pairs(), Some(1));
     if let Ok(head) = Head::from_single(1, pairs()) {
         assert!(head.labels.keys().all(|name| !name.is_empty()));
+    }
+    if let Ok(request) = Request::read(&pairs().collect::<Vec<_>>()) {
+        for (entry, head) in &request.records {
+            assert!(*entry < request.entries.len() && head.time < TIME_END);
+        }
     }
     let Ok(heads) = read_batch(pairs()) else {
         return;
@@ -83,6 +90,12 @@ fn filter(text: &str) {
             entries.matches(pattern);
         }
         Err(error) => assert!(!error.to_string().is_empty()),
+    }
+    if let Ok(selection) = Selection::parse(&format!(r#"{{"when":{when}}}"#)) {
+        let mut counts = Counts::default();
+        for time in [0, 1, u64::MAX] {
+            selection.choose(&mut counts, time, &[("a", "1")]);
+        }
     }
     match When::parse(when) {
         Ok(when) => {
