@@ -266,7 +266,7 @@ impl ReplicatedLog {
             failed: self.failed.clone(),
             damage: Repair::status(&self.cx, now, self.can_scrub()),
             catch_up_bytes_per_s: replica.catch_up_bytes_per_s(),
-            catches_up: replica.catches_up(),
+            catches_up: replica.catches_up() || self.cx.star.catches_up(),
             counters: Counters {
                 bytes_written: log.bytes_written(),
                 ..self.cx.counters

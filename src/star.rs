@@ -565,7 +565,7 @@ impl Star {
         }
         if core::mem::replace(&mut self.state.0, state).name() != state.name() {
             self.state.1 = self.now;
-            let text = format!("mirror is {}: {}", state.name(), state.cause());
+            let text = format!("mirror is {}: {}", state.name(), self.cause(replica, log));
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
                 MirrorState::NoSource | MirrorState::Stalled => Message::MirrorWaits,
@@ -830,6 +830,19 @@ impl Star {
         Some(self.choice(replica, log).leader()?.report)
     }
 
+    /// What the mirror's state means, and its fix.
+    fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
+        match (self.state.0, self.choice(replica, log).stall()) {
+            (MirrorState::Stalled, Some(stall)) => stall.to_owned(),
+            (state, _) => state.cause(),
+        }
+    }
+
+    /// Whether this mirror is catching up at a limited rate.
+    pub fn catches_up(&self) -> bool {
+        self.mirror.is_paced()
+    }
+
     fn mirror_view(&self, now: Time, replica: &Replica, log: &dyn LogView) -> MirrorView {
         let (state, since) = self.state;
         // A leader with a topology is sound, unless a forced promotion has started its reign.
@@ -841,7 +854,7 @@ impl Star {
             (MirrorState::NoSource, _) if has_forgotten => Refusal::LostStar.to_string(),
             (MirrorState::NoSource, Some(refusal)) => refusal,
             _ if self.standing.known().is_none() => Refusal::NoStar.to_string(),
-            _ => state.cause(),
+            _ => self.cause(replica, log),
         };
         let reached = log
             .end_offset_of(replica.high_watermark())

@@ -97,6 +97,13 @@ impl Receiver {
         self.raise();
     }
 
+    /// Like [`Receiver::connect`], but grants only one block until the cap is raised or removed.
+    pub fn connect_capped(&mut self) {
+        self.disconnect();
+        (self.connected, self.cap) = (true, Some(1));
+        self.raise();
+    }
+
     /// The connection is gone. Runs that are still held count against the next connection.
     pub fn disconnect(&mut self) {
         self.older = self.held();

@@ -69,11 +69,18 @@ impl Pace {
 
     /// Starts or ends the catch-up, given the number of committed blocks that are missing.
     pub fn update(&mut self, now: Time, missing: u64, credit: &mut Receiver) -> bool {
-        if missing > BEHIND_BLOCKS && self.bytes_per_s > 0 && self.stepped_at.is_none() {
+        if missing > BEHIND_BLOCKS {
+            self.start(now, credit);
+        }
+        missing <= CLOSE_BLOCKS && self.stop(credit)
+    }
+
+    /// Starts a catch-up, unless one is under way or the rate is unlimited.
+    pub fn start(&mut self, now: Time, credit: &mut Receiver) {
+        if self.bytes_per_s > 0 && self.stepped_at.is_none() {
             self.stepped_at = Some(now);
             credit.cap();
         }
-        missing <= CLOSE_BLOCKS && self.stop(credit)
     }
 
     /// Ends the catch-up.

@@ -104,7 +104,7 @@ impl Refusal {
             NotLeader => "this node does not lead shard 0".into(),
             Busy => "Busy: another change or the node's start is under way".into(),
             PrimaryAnswers(id) => format!("the primary, cluster {id}, is still working"),
-            Behind(id) => format!("cluster {id} is not connected, or is too far behind"),
+            Behind(id) => format!("no node of cluster {id} keeps up with the leader of shard 0"),
             NoEpochs => "the logs have no epoch numbers left for another switch".into(),
         }
     }

@@ -97,7 +97,7 @@ impl<'a> Choice<'a> {
             .is_some_and(|end| end <= committed)
         {
             MirrorState::Removed
-        } else if log.is_full() || log.damaged_from().is_some() || self.replica.is_disk_hung() {
+        } else if self.stall().is_some() {
             MirrorState::Stalled
         } else if self.is_fed() {
             MirrorState::Replicating
@@ -107,6 +107,19 @@ impl<'a> Choice<'a> {
             MirrorState::Gap(log.end_offset_of(committed).unwrap_or_default(), to)
         } else {
             MirrorState::NoSource
+        }
+    }
+
+    /// Why this node's disk takes no blocks, with the fix.
+    pub fn stall(&self) -> Option<&'static str> {
+        if self.log.is_full() {
+            Some("this node's disk is full; fix: free space, or set log.retention")
+        } else if self.log.damaged_from().is_some() {
+            Some("blocks on this node's disk are damaged; fix: if it lasts, see `millrace scrub`")
+        } else if self.replica.is_disk_hung() {
+            Some("this node's disk hangs; fix: see the kernel's log (dmesg), or replace the disk")
+        } else {
+            None
         }
     }
 

@@ -64,6 +64,10 @@ impl Mirror {
         self.intake.as_ref().is_some_and(|it| it.was_level)
     }
 
+    pub fn is_paced(&self) -> bool {
+        self.pace.due().is_some()
+    }
+
     pub fn verified_end(&self) -> BlockNo {
         self.verified_end
     }
@@ -91,7 +95,11 @@ impl Mirror {
         log: &dyn LogView,
         out: &mut Outputs,
     ) {
-        self.credit.connect();
+        // A whole window at once would fill the line between the clusters, whatever the pace.
+        match self.pace.bytes_per_s() {
+            0 => self.credit.connect(),
+            _ => self.credit.connect_capped(),
+        }
         let limits = self.credit.limit();
         self.intake = Some(Intake {
             peer,
@@ -163,6 +171,9 @@ impl Mirror {
     ) -> Result<Verdict, Code> {
         let intake = self.intake.as_mut().ok_or(Code::WrongDirection)?;
         let (run, connection) = (Run::replicated(body), intake.connection);
+        if !intake.was_level {
+            self.pace.start(now, &mut self.credit);
+        }
         let allowed = self.credit.arrive(run.weight(), run.count);
         let writes = allowed && place == Place::Next && run.count > 0;
         if writes {

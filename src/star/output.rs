@@ -157,7 +157,9 @@ impl MirrorState {
     pub fn cause(self) -> String {
         match self {
             MirrorState::Replicating => String::new(),
-            MirrorState::NoSource => "no leader of the primary is reachable".to_owned(),
+            MirrorState::NoSource => "no leader of the primary is reachable; fix: if it lasts, \
+                 check the primary with `millrace status`, and the line to it"
+                .to_owned(),
             MirrorState::Stalled => "this node's disk is full or damaged, or hangs".to_owned(),
             MirrorState::Gap(from, to) => format!(
                 "records {from} up to {to} are trimmed on every reachable node; fix: stop this \
@@ -167,7 +169,11 @@ impl MirrorState {
                 "this log differs from the primary's at block {at}; fix: stop this node and run \
                  `millrace star rejoin`"
             ),
-            MirrorState::Removed => "this cluster was removed from the star".to_owned(),
+            MirrorState::Removed => {
+                "this cluster was removed from the star; fix: add it again with \
+                 `millrace star apply`, or make it writable with `millrace star promote --force`"
+                    .to_owned()
+            }
         }
     }
 }

@@ -176,7 +176,11 @@ impl Sources {
 
     /// Why a node refuses the connection, for operators.
     pub fn refusal(&self) -> Option<String> {
-        let mut all = self.all.iter();
-        all.find_map(|(peer, it)| Some(format!("{peer}: {}", Cause::Refused(it.refused?).text())))
+        let all = self.all.iter();
+        let refusals = all.filter_map(|(peer, it)| Some((peer, it.refused?)));
+        // A node that is down must not hide the reason why a running node refuses.
+        let is_down = |code| matches!(code, Code::PortUnreachable | Code::NameUnknown);
+        let (peer, why) = refusals.min_by_key(|(_, why)| is_down(why.0))?;
+        Some(format!("{peer}: {}", Cause::Refused(why).text()))
     }
 }

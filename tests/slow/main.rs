@@ -32,6 +32,7 @@ mod security;
 mod small_files;
 mod space;
 mod star;
+mod star_status;
 mod starts;
 mod versions;
 

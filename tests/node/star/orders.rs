@@ -192,6 +192,7 @@ fn a_secondary_is_healthy_and_a_repeated_switch_changes_nothing() {
         0,
         "already the primary",
     );
+    one.wait_level_with(&two);
     run(
         &one,
         &["star", "show"],
