@@ -26,6 +26,7 @@ mod reading;
 mod records;
 mod routes;
 mod scouts;
+mod stamps;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod text;

@@ -11,6 +11,7 @@ use super::event::{Action, Event, Failure, Session};
 use super::hub::{Answer, Hub, News};
 use super::lane::{Done, Lane};
 use super::scouts::Moves;
+use super::stamps::Stamps;
 use crate::limits::{CONNECTION_APPEND_BYTES, MAX_BATCH_BYTES, MAX_BLOCK_RECORDS};
 use crate::types::{ConnectionId, Level, ShardId, Time};
 use crate::wire::body::{Append, Body, MetadataOk};
@@ -85,8 +86,7 @@ pub struct Producing<T> {
     done: VecDeque<Done<T>>,
     wake_at: Option<Time>,
     held: usize,
-    /// The last default timestamp assigned to a keyed record.
-    last_time: u64,
+    stamps: Stamps,
 }
 
 impl<T> Producing<T> {
@@ -108,7 +108,7 @@ impl<T> Producing<T> {
             done: VecDeque::new(),
             wake_at: None,
             held: 0,
-            last_time: 0,
+            stamps: Stamps::default(),
         }
     }
 
@@ -182,7 +182,7 @@ impl<T> Producing<T> {
         if sealed {
             self.seal(place);
         }
-        let timestamp = self.timestamp(now, record);
+        let timestamp = self.stamps.timestamp(now, record);
         let is_compact = self.hub.is_compact();
         let lane = &mut self.lanes[place];
         let before = lane.open.as_ref().map_or(0, |open| open.builder.len());
@@ -209,15 +209,9 @@ impl<T> Producing<T> {
         Ok(())
     }
 
-    fn timestamp(&mut self, now: Time, record: &NewRecord) -> u64 {
-        match record.timestamp_us {
-            Some(timestamp) => timestamp,
-            None if record.key.is_empty() => now.0,
-            None => {
-                self.last_time = now.0.max(self.last_time + 1);
-                self.last_time
-            }
-        }
+    /// Lets default record times follow the wall clock. Call it before pushing records.
+    pub fn follow_clock(&mut self, now: Time, wall_clock_us: impl FnOnce() -> u64) {
+        self.stamps.follow(now, wall_clock_us);
     }
 
     /// Checks that the records can be one batch of `shard`. Returns their bytes, for `has_room`.
@@ -270,7 +264,7 @@ impl<T> Producing<T> {
         self.seal(place);
         let mut open = Open::new(now, self.generation, What::Records, self.hub.is_compact());
         for record in records {
-            open.push(self.timestamp(now, record), record);
+            open.push(self.stamps.timestamp(now, record), record);
         }
         open.tokens.push(token);
         self.held += open.builder.len();

@@ -314,7 +314,12 @@ impl ReaderConfig {
     }
 }
 
-/// The wall-clock time at start plus the monotonic time since then.
+/// The wall clock, microseconds since the Unix epoch. It may step in both directions.
+pub(super) fn wall_clock_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, us)
+}
+
+/// The clock of timeouts: the wall-clock time at start plus the monotonic time since then.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     start: Instant,
@@ -323,10 +328,9 @@ pub(super) struct Clock {
 
 impl Clock {
     pub(super) fn new() -> Clock {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
         Clock {
             start: Instant::now(),
-            start_us: since.map_or(0, us),
+            start_us: wall_clock_us(),
         }
     }
 

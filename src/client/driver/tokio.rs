@@ -7,7 +7,7 @@
 use super::addresses::{Addresses, seeds};
 use super::error::Error;
 use super::frames::{Frames, READ_BYTES};
-use super::setup::{Clock, check_update, messages};
+use super::setup::{Clock, check_update, messages, wall_clock_us};
 use super::socket::Socket;
 use super::{Ack, Credentials, Message, ProducerConfig, ReaderConfig, ReaderStream};
 use crate::client::{
@@ -430,7 +430,9 @@ impl Producer {
                 return None;
             }
             let token = token.take()?;
-            let taken = push(&mut core.session, engine.clock.now(), token);
+            let now = engine.clock.now();
+            core.session.follow_clock(now, wall_clock_us);
+            let taken = push(&mut core.session, now, token);
             engine.act(core);
             Some(taken)
         });
