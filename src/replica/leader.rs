@@ -59,7 +59,9 @@ impl Leader {
         }
         let (weight, epoch) = (credit::weight(header), self.epoch());
         self.sealed_bytes += weight.bytes;
-        self.recent.push_back((weight, header.last_tick));
+        // Ticks may be ahead of the clock, which would hide the lag.
+        let tick = header.last_tick.min(Tick(state.now().0));
+        self.recent.push_back((weight, tick));
         if self.phase() == Phase::Appending && header.epoch == epoch {
             self.epoch_block = header.block;
             self.opening.opened();

@@ -184,8 +184,9 @@ impl Feeds {
     pub fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
         if let Some(feed) = self.feed_on(connection) {
             feed.link.sent(now, run.0, run.1);
-            feed.ticks
-                .extend(run.0.iter().map(|it| (it.block, it.last_tick)));
+            // Ticks may be ahead of the clock, which would hide the lag.
+            let capped = |it: &BlockHeader| (it.block, it.last_tick.min(Tick(now.0)));
+            feed.ticks.extend(run.0.iter().map(capped));
         }
     }
 
