@@ -34,6 +34,7 @@ mod server;
 mod signals;
 mod star;
 mod status;
+mod summaries;
 mod traffic;
 mod trust;
 mod usage;

@@ -31,6 +31,7 @@ use crate::types::{ConnectionId, Epoch, LogId, NodeId, Time};
 use crate::wire::body::{Body, Channel};
 use crate::wire::code::Code;
 use crate::wire::message::{Message, Severity};
+use crate::wire::summary::Summary;
 use crate::wire::topology::Version;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -208,6 +209,12 @@ impl Core {
     /// Whether an operator has paused a log's link with `peer`; `None` if there is no such link.
     fn is_link_paused(&self, log: usize, peer: NodeId) -> Option<bool> {
         self.shards.borrow()[log].shard.is_link_paused(peer)
+    }
+
+    /// A log's summary, if one is due.
+    pub(super) fn poll_summary(&self, log: usize, is_last: bool) -> Option<Summary> {
+        let shard = &mut self.shards.borrow_mut()[log].shard;
+        shard.poll_summary(self.clock.now(), is_last)
     }
 
     /// The status of each shard of this core.

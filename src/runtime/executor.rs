@@ -10,13 +10,13 @@ use super::driver::Core;
 use super::handoff::{self, Handoffs};
 use super::node::Node;
 use super::preflight::{self, refused_address};
-use super::server;
+use super::{server, summaries};
 use crate::config::{Config, ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::limits;
 use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::{self, SharedRing};
-use crate::reactor::local::Clock;
+use crate::reactor::local::{Clock, Signal};
 use crate::reactor::ring::Ring;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
@@ -26,6 +26,7 @@ use crate::shard::{
     FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
 };
 use crate::types::LogId;
+use futures_lite::future::zip;
 use std::cell::{Cell, RefCell};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
@@ -74,9 +75,14 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
     let address = listen(&core, socket)?;
     tracing::info!(core = core.index, %address, "listening");
     let node = &core.node;
-    bell::listen(|| node.must_stop.load(Ordering::Acquire).then_some(())).await;
-    core.stop();
-    core.stopped.wait().await;
+    let stopped = Signal::default();
+    let stop = async {
+        bell::listen(|| node.must_stop.load(Ordering::Acquire).then_some(())).await;
+        core.stop();
+        core.stopped.wait().await;
+        stopped.notify();
+    };
+    zip(stop, summaries::keep(&core, &stopped)).await;
     // Keep answering requests that other cores pass on, until all cores have stopped.
     node.cores_stopped.fetch_add(1, Ordering::AcqRel);
     while node.cores_stopped.load(Ordering::Acquire) < node.config.cores.count {
@@ -110,7 +116,11 @@ fn build(
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
         disk.add_log(log.log_dir, checkpoint);
         let config = shard_config(&node, log.log);
-        shards.push((log.log, ReplicatedLog::new(config, log.files, clock.now())));
+        let mut shard = ReplicatedLog::new(config, log.files, clock.now());
+        if let Some(summary) = summaries::read(&node.config.node.data_dir, log.log) {
+            shard.set_summary(summary);
+        }
+        shards.push((log.log, shard));
     }
     let budget = limits::core_buffer_bytes(&buffer_needs(&node.config, shards.len()));
     let pool = Pool::new(budget);

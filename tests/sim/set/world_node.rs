@@ -325,6 +325,7 @@ impl World {
         let held = process.buffers.used_bytes();
         let bound = self.options.memory_bound();
         memory_held(node, held, bound, "in the middle of a run")?;
+        self.nodes[node].watch_retention(self.now_us, &status)?;
         match status.role {
             _ if self.nodes[node].is_stranger => return Ok(status),
             Role::Recovering => return Ok(status),
