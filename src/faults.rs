@@ -78,7 +78,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 30] = [
+    pub const ALL: [(Fault, &'static str); 31] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -108,6 +108,7 @@ impl Fault {
         (Fault::FeedUncommitted, "feed_uncommitted"),
         (Fault::FeedWhileStale, "feed_while_stale"),
         (Fault::ForgetOrder, "forget_order"),
+        (Fault::TrimByTick, "trim_by_tick"),
         (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
     ];
 }

@@ -62,6 +62,10 @@ pub const REPAIR_RETRY_MS: u64 = 2_000;
 /// still intact.
 pub const SCRUB_INTERVAL_S: u64 = 86_400;
 
+/// The first scrub begins at most this long after a start. Otherwise a node that restarts daily
+/// would never scrub.
+pub const FIRST_SCRUB_S: u64 = 3_600;
+
 /// Bytes at the end of a segment that stay free until the next file exists (at most an eighth of a
 /// segment). On a full disk they hold sixteen control blocks, such as those that open an epoch.
 pub const CONTROL_ROOM: u64 = 16 * DISK_ALIGNMENT as u64;

@@ -226,3 +226,14 @@ fn ticks_that_are_ahead_hide_no_lag() {
     assert_eq!([1, 2].map(tick), [started.0, started.0 + HOUR]);
     assert!(node.rig.log.last_tick().0 > started.0 + 29 * DAY);
 }
+
+#[test]
+fn a_node_that_restarts_daily_scrubs() {
+    let config = Config {
+        repairs: true,
+        ..config()
+    };
+    let mut rig = Rig::created(config);
+    rig.log.on_time(rig.now.plus_us(2 * HOUR), &mut rig.pool);
+    assert!(rig.log.scrubs()[0].is_some());
+}

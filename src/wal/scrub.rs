@@ -20,7 +20,7 @@ use super::search::Search;
 use super::steps::Step;
 use super::walk::{Seen, Walk};
 use crate::buffers::Buffers;
-use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
+use crate::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER};
 use crate::types::{BlockNo, BufferId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint;
@@ -63,8 +63,9 @@ pub(super) struct Scrub {
 impl Scrub {
     pub(super) fn new(now: Time, config: &Config) -> Scrub {
         let is_periodic = config.repairs && config.scrub_bytes_per_s > 0;
+        let first_us = config.scrub_interval_us.min(FIRST_SCRUB_S * 1_000_000);
         Scrub {
-            next_pass_at: is_periodic.then(|| now.plus_us(config.scrub_interval_us)),
+            next_pass_at: is_periodic.then(|| now.plus_us(first_us)),
             ..Scrub::default()
         }
     }

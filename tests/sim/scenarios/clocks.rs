@@ -21,6 +21,7 @@ fn one_start_with_a_wrong_clock_trims_nothing_early_and_stops_no_trim() {
     let script = |seed: u64, trace| {
         let mut options = small_blocks();
         options.retention.age_us = Some(AGE_US);
+        options.client_every_us = 15_000;
         let mut world = world(seed, options, trace)?;
         world.wait_for_leader()?;
         world.run_for(1_200_000)?;
