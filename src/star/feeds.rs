@@ -124,7 +124,8 @@ impl Feeds {
     }
 
     /// Sends `report` to each node that has asked for it or must learn of a change. Closes the
-    /// connections of silent nodes.
+    /// connections of silent nodes. A node that lacks `topology` gets it in place of the report's
+    /// own, so it never takes a correction (`addresses.rs`) for news.
     pub fn report(
         &mut self,
         now: Time,
@@ -142,7 +143,7 @@ impl Feeds {
             if news.is_some() || watcher.told.as_ref().is_none_or(|old| differ(old, report)) {
                 watcher.knows = news.map_or(watcher.knows, Topology::rank);
                 watcher.told = Some(report.clone());
-                let topology = news.cloned();
+                let topology = news.or(report.topology.as_ref()).cloned();
                 out.send(
                     *connection,
                     Report {
