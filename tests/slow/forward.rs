@@ -7,10 +7,12 @@
 mod clients;
 mod damaged;
 mod edge;
+mod exact;
 mod kit;
 mod kit_checks;
 mod long;
 mod others;
+mod way;
 
 use crate::support::wait_until;
 use edge::{Edge, assert_has, task};
