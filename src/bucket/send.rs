@@ -17,7 +17,7 @@ use crate::forward::sender::{
     Action, Kind, Lost, Next, Reference, Reply, Report, Request, Sender, Settings,
 };
 use crate::forward::verdict::Loss;
-use crate::limits::FORWARD_STOP_S;
+use crate::limits::BUCKET_STOP_S;
 use crate::link::LinkStatus;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -100,12 +100,12 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
 /// records at a ReductStore.
 pub(super) fn finish_writes(run: &Run) {
     run.is_draining.store(true, Ordering::SeqCst);
-    let until = Instant::now() + Duration::from_secs(FORWARD_STOP_S);
+    let until = Instant::now() + Duration::from_secs(BUCKET_STOP_S);
     while matches!(run.writes.try_write(), Err(TryLockError::WouldBlock)) {
         if Instant::now() > until {
             tracing::warn!(
                 id = "ForwardCut",
-                "a target has not answered a write within {FORWARD_STOP_S} s of the stop; nothing \
+                "a target has not answered a write within {BUCKET_STOP_S} s of the stop; nothing \
                  is lost: the next start asks the target which records have arrived"
             );
             return;
