@@ -435,6 +435,10 @@ pub const BUCKET_QUERY_ENTRIES: usize = 200_000;
 /// The whole stop must end within the 30 s after which the service is killed.
 pub const BUCKET_STOP_S: u64 = 10;
 
+/// Seconds that a clean stop waits for the writes that forwarding tasks have under way. A task
+/// sizes its requests to take no longer.
+pub const FORWARD_STOP_S: u64 = 10;
+
 /// Limit on open queries. It stops clients that leak them.
 pub const BUCKET_QUERIES: usize = 1_000;
 
