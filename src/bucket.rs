@@ -124,9 +124,17 @@ pub struct Running {
     base: Arc<Base>,
     /// Gets a message when the index is closed for good.
     closed: Receiver<()>,
+    api: Option<api::Serving>,
 }
 
 impl Running {
+    /// Closes the HTTP API, and lets its requests finish. They need the node's cores.
+    pub fn finish_requests(&self) {
+        if let Some(api) = &self.api {
+            api.finish();
+        }
+    }
+
     /// Lets the tasks finish their writes. Then saves and closes the index, so that the next start
     /// need not check it or repeat work.
     pub fn close(self) {
@@ -176,14 +184,12 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<Option<Running>, 
         store: RwLock::new(None),
         problem: Mutex::new(None),
     });
-    if let Some(api) = api {
-        api.start(bucket.clone())?;
-    }
+    let api = api.map(|api| api.start(bucket.clone())).transpose()?;
     let desk = bucket.clone();
     spawn("desk", move || desk::run(&desk)).map_err(refused)?;
     let (open, closed) = mpsc::channel();
     spawn("open", move || bucket.keep_open(&open)).map_err(refused)?;
-    Ok(Some(Running { base, closed }))
+    Ok(Some(Running { base, closed, api }))
 }
 
 fn refused(error: std::io::Error) -> ConfigError {

@@ -40,10 +40,13 @@ use millrace::bucket;
 use millrace::config::{Config, ConfigError, Overrides, Value, list, load};
 use millrace::datadir::identity;
 use millrace::runtime::{self, ServeOptions, preflight};
+use millrace::status::Board;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::cell::RefCell;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 /// A replicated log for Linux on bare metal.
 #[derive(Debug, Parser)]
@@ -322,12 +325,18 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     })?;
     bucket::check_filters(&config)?;
     let of_bucket = config.clone();
-    let mut running = None;
-    let code = runtime::serve(config, options, signals, |board| {
-        running = bucket::start(&of_bucket, board.clone())?;
+    let running = RefCell::new(None);
+    let start_admin = |board: Arc<dyn Board>| {
+        running.replace(bucket::start(&of_bucket, board.clone())?);
         admin.map_or(Ok(()), |admin| admin.start(board))
-    })?;
-    if let Some(bucket) = running {
+    };
+    let before_stop = || {
+        if let Some(bucket) = &*running.borrow() {
+            bucket.finish_requests();
+        }
+    };
+    let code = runtime::serve(config, options, signals, start_admin, before_stop)?;
+    if let Some(bucket) = running.into_inner() {
         bucket.close();
     }
     Ok(code)

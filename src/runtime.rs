@@ -105,12 +105,13 @@ pub fn abort_on_panic() {
 }
 
 /// Runs a node until a signal stops it. Calls `start_admin` once, when the cores have a status to
-/// report.
+/// report. Calls `before_stop` after the signal, while the cores still work.
 pub fn serve(
     config: Config,
     options: ServeOptions,
     signals: Signals,
     start_admin: impl FnOnce(Arc<dyn Board>) -> Result<(), ConfigError>,
+    before_stop: impl FnOnce(),
 ) -> Result<ExitCode, ConfigError> {
     preflight::io_uring()?;
     preflight::memlock(config.cores.count)?;
@@ -147,7 +148,7 @@ pub fn serve(
     node.security.follow_files().map_err(thread_refused)?;
     let ended = start_executors(&node, &pinned, logs, sockets)?;
     start_admin(node.clone())?;
-    wait(&node, signals, &ended)
+    wait(&node, signals, &ended, before_stop)
 }
 
 fn thread_refused(error: std::io::Error) -> ConfigError {
@@ -308,6 +309,7 @@ fn wait(
     node: &Arc<Node>,
     signals: Signals,
     ended: &Receiver<Ended>,
+    before_stop: impl FnOnce(),
 ) -> Result<ExitCode, ConfigError> {
     let manager = Manager::from_environment();
     let stops = signals.listen().map_err(thread_refused)?;
@@ -331,6 +333,7 @@ fn wait(
     };
     tracing::info!(signal, "stopping");
     manager.notify(notify::STOPPING);
+    before_stop();
     node.must_stop.store(true, Ordering::Release);
     node.bells.iter().for_each(|bell| bell.ring());
     let deadline = Instant::now() + STOP_TIMEOUT;

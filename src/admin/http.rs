@@ -83,7 +83,8 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .fallback(nothing)
         .layer(from_fn_with_state(desk.clone(), with_right))
         .with_state(desk);
-    if let Err(error) = listen::serve(admin.listener, LIMITS, security, pages).await {
+    let never = std::future::pending();
+    if let Err(error) = listen::serve(admin.listener, LIMITS, security, pages, never).await {
         tracing::error!(%error, "the HTTP port is closed; restart the node to open it again");
     }
 }

@@ -37,16 +37,19 @@ pub(crate) struct Limits {
     pub(crate) traffic_renews: bool,
 }
 
-/// Serves requests until the process ends.
+/// Serves requests until `stop` is ready. Then closes the port and the idle connections, and
+/// returns once the requests under way are answered.
 pub(crate) async fn serve(
     port: std::net::TcpListener,
     limits: Limits,
     security: Arc<Security>,
     router: Router,
+    stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let listener = Listener::new(TcpListener::from_std(port)?, limits);
     let router = router.into_make_service_with_connect_info::<Origin>();
-    axum::serve(Port { listener, security }, router).await
+    let server = axum::serve(Port { listener, security }, router);
+    server.with_graceful_shutdown(stop).await
 }
 
 /// The connection that a request came on.

@@ -36,7 +36,7 @@ use super::{Bucket, target};
 use crate::admin::gate;
 use crate::admin::listen::{self, Limits};
 use crate::config::{Config, ConfigError, open_port};
-use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS, FORWARD_WHEN_BYTES};
+use crate::limits::{BUCKET_CONNECTIONS, BUCKET_READERS, BUCKET_STOP_S, FORWARD_WHEN_BYTES};
 use crate::security::Need;
 use crate::status::BUCKET_THREADS;
 use access::Access;
@@ -54,8 +54,10 @@ use query::Queries;
 use request::Changes;
 use source::Source;
 use std::net::TcpListener;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
 use write::Writer;
 
 /// Senders keep a connection for days, so only an idle timeout closes it. That timeout must exceed
@@ -106,9 +108,31 @@ pub(super) fn token(config: &Config) -> Result<Option<String>, ConfigError> {
     })
 }
 
+/// The port while it is served.
+pub(super) struct Serving {
+    stop: Arc<Notify>,
+    /// Gets a message once the last request is answered.
+    done: Receiver<()>,
+}
+
+impl Serving {
+    /// Closes the port, and waits for the requests under way.
+    pub(super) fn finish(&self) {
+        self.stop.notify_one();
+        let most = Duration::from_secs(BUCKET_STOP_S);
+        if self.done.recv_timeout(most) == Err(RecvTimeoutError::Timeout) {
+            tracing::warn!(
+                id = "BucketApiCut",
+                "requests to the bucket's API did not finish within {BUCKET_STOP_S} s of the stop, \
+                 and are cut; their clients must repeat them"
+            );
+        }
+    }
+}
+
 impl Api {
-    /// Starts the thread, which serves until the process ends.
-    pub(super) fn start(self, bucket: Arc<Bucket>) -> Result<(), ConfigError> {
+    /// Starts the thread that serves the port.
+    pub(super) fn start(self, bucket: Arc<Bucket>) -> Result<Serving, ConfigError> {
         let refused = |error: std::io::Error| {
             let rule = "the HTTP API of the bucket needs threads and an event loop";
             let fix = "raise the limits of processes and files (ulimit -u, ulimit -n)";
@@ -137,15 +161,23 @@ impl Api {
             queries: Mutex::new(Queries::new()),
             source,
         });
-        let listener = self.listener;
-        super::spawn("api", move || runtime.block_on(serve(listener, server))).map_err(refused)
+        let (stop, (tell, done)) = (Arc::new(Notify::new()), mpsc::channel());
+        let serving = serve(self.listener, server, stop.clone());
+        let work = move || {
+            runtime.block_on(serving);
+            // The stop may have given up waiting.
+            let _ = tell.send(());
+        };
+        super::spawn("api", work).map_err(refused)?;
+        Ok(Serving { stop, done })
     }
 }
 
-async fn serve(listener: TcpListener, server: Arc<Server>) {
+async fn serve(listener: TcpListener, server: Arc<Server>, stop: Arc<Notify>) {
+    let stop = async move { stop.notified().await };
     let security = server.source.base().board.security().clone();
     let router = Router::new().fallback(answer_to).with_state(server);
-    if let Err(error) = listen::serve(listener, LIMITS, security, router).await {
+    if let Err(error) = listen::serve(listener, LIMITS, security, router, stop).await {
         tracing::error!(id = "BucketApi", %error,
             "the HTTP API of the bucket is closed; restart the node to open it again");
     }

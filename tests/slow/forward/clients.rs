@@ -4,7 +4,7 @@
 //! `clients.js` do what the examples leave out.
 
 use crate::forward::kit::store::TOKEN;
-use crate::support::{Node, Place, finish, ports, succeeds, text, wait_until};
+use crate::support::{Node, PATIENCE, Place, finish, ports, succeeds, text, wait_until};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -66,6 +66,7 @@ impl Served {
 /// Sends the rest of a request, and returns the answer.
 fn end(mut stream: TcpStream, body: &[u8]) -> String {
     stream.write_all(body).expect("sent");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("an answer");
     answer
