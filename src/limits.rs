@@ -431,9 +431,9 @@ pub const BUCKET_PAGE_HEADER_BYTES: usize = 8_000;
 /// Entries of all open queries together. Each takes about 200 bytes.
 pub const BUCKET_QUERY_ENTRIES: usize = 200_000;
 
-/// Seconds that a clean stop waits for requests to the bucket's API: 80 KB on a line of 64 kbit/s.
-/// The whole stop must end within the 30 s after which the service is killed.
-pub const BUCKET_STOP_S: u64 = 10;
+/// Seconds that a clean stop waits for requests to the bucket's API. With the time that the cores,
+/// the tasks and the index may take, this stays below the 45 s after which the service is killed.
+pub const BUCKET_STOP_S: u64 = 15;
 
 /// Seconds that a clean stop waits for the writes that forwarding tasks have under way. A task
 /// sizes its requests to take no longer.
