@@ -135,3 +135,20 @@ fn hung_core_loses_leadership() {
     }
     cluster.stop_all();
 }
+
+#[test]
+fn a_node_whose_core_does_not_stop_exits_with_1() {
+    let place = crate::support::Place::new();
+    let node = crate::support::Node::start(&place.write_config(1, ""), &place.address());
+    let hung = Hung::new(thread_of(node.pid(), 0));
+    let hung = hung.expect("this test needs the right to trace a child");
+    node.signal(libc::SIGTERM);
+    // The process cannot be waited for until its tracer has collected the thread.
+    wait_until("the process ends without its core", || {
+        let (mut status, flags) = (0, libc::__WALL | libc::WNOHANG);
+        // SAFETY: the thread is traced by this one, and the status lives through the call.
+        let found = unsafe { libc::waitpid(hung.thread, &mut status, flags) };
+        found == hung.thread && !libc::WIFSTOPPED(status)
+    });
+    assert_eq!(node.stop().code(), Some(1));
+}

@@ -329,6 +329,9 @@ fn a_revoked_token_stops_working_and_the_others_go_on() {
         wait_until("the node has the change", || works() == left);
     }
     assert!(site.read("access.toml").contains("# Who may read."));
+    let mut unprinted = site.command("token new reader --file access.toml");
+    unprinted.stdout(fs::File::create("/dev/full").unwrap());
+    assert_eq!(unprinted.output().unwrap().status.code(), Some(1));
     site.write("access.toml", "# Nobody.");
     site.run("token list --file access.toml")
         .refused(2, &["no names"]);
