@@ -541,6 +541,9 @@ impl Hub {
             (Some(shard), Body::Error(error)) => {
                 let node = link.node;
                 let refusal = self.routes.heed(node, shard, &error);
+                if refusal.code == Some(Code::NoSource) {
+                    self.scouts.give_up_home();
+                }
                 // A node that is not ready may be a deposed leader, or part of a former primary.
                 let elsewhere = refusal.retry == Retry::Elsewhere && error.detail == 0;
                 let stale = [Code::NotReady, Code::NotPrimary, Code::LeaseExpired];

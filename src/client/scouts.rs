@@ -53,6 +53,8 @@ pub(super) struct Scouts {
     next_round: Time,
     /// When the hub began searching without an answer from the home cluster. Any answer clears it.
     silent_since: Option<Time>,
+    /// The home cluster said that it gets no more records: it has diverged, or left the star.
+    is_spent: bool,
 }
 
 impl Scouts {
@@ -64,6 +66,7 @@ impl Scouts {
             open: BTreeMap::new(),
             next_round: Time(0),
             silent_since: None,
+            is_spent: false,
         }
     }
 
@@ -106,6 +109,11 @@ impl Scouts {
     /// A node of the home cluster has answered.
     pub(super) fn heard_home(&mut self) {
         self.silent_since = None;
+    }
+
+    /// Makes a reader move to the primary as soon as that cluster answers.
+    pub(super) fn give_up_home(&mut self) {
+        self.is_spent = true;
     }
 
     /// Adopts a newer topology. A producer contacts a new primary at once.
@@ -198,14 +206,14 @@ impl Scouts {
         let moves = match self.moves {
             _ if there.cluster == home.cluster || !has_member(known, there.cluster) => false,
             Moves::ToPrimary => is_primary,
-            Moves::WhenGone if is_primary => silent_us >= GONE_US,
+            Moves::WhenGone if is_primary => self.is_spent || silent_us >= GONE_US,
             Moves::WhenGone => silent_us >= GONE_US + SECOND_CHOICE_US,
             Moves::Never => false,
         };
         if !moves {
             return None;
         }
-        self.heard_home();
+        (self.silent_since, self.is_spent) = (None, false);
         Some((self.open.remove(&connection)?.address, there))
     }
 

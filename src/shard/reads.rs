@@ -9,15 +9,17 @@
 use super::answers::Answers;
 use super::event::BlocksWanted;
 use super::loading::Purpose;
+use super::view::View;
 use super::{Context, Event, Part, Refusal, Request, Role};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::{BATCH_HEADER, READ_ROOM_MS, WAITING_READS, WAITING_READS_EACH};
+use crate::star::MirrorState;
 use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, Offset, ReadLevel, Time};
 use crate::wal::{Common, From, Load, Loaded};
 use crate::wire::block::{self, BlockHeader};
 use crate::wire::body::{BlocksOk, ReadOk};
-use crate::wire::code::Code;
+use crate::wire::code::{Code, MIRROR_DIVERGED, MIRROR_GAP, MIRROR_REMOVED};
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
@@ -44,6 +46,8 @@ pub(super) struct Read {
 struct Waiting {
     read: Read,
     deadline: Time,
+    /// The reader waits for new records, instead of asking where the log ends.
+    follows: bool,
     /// The deadline was already extended to wait for room.
     extended: bool,
 }
@@ -102,6 +106,7 @@ impl Reads {
         self.waiting.push(Waiting {
             read,
             deadline: now.plus_us(u64::from(wait_ms) * 1000),
+            follows: wait_ms > 0,
             extended: false,
         });
     }
@@ -345,7 +350,10 @@ impl Reads {
             if waiting.deadline > now {
                 self.waiting.push(waiting);
             } else if read.offset >= end {
-                cx.refuse(read.request, Code::Timeout, [end.0, open_end.0]);
+                match waiting.follows.then(|| why_spent(cx, now)).flatten() {
+                    Some(why) => cx.refuse(read.request, Code::NoSource, [0, why]),
+                    None => cx.refuse(read.request, Code::Timeout, [end.0, open_end.0]),
+                }
             } else if waiting.extended {
                 cx.refuse(read.request, Code::Overloaded, [0; 2]);
             } else {
@@ -359,6 +367,20 @@ impl Reads {
 
     pub fn poll_timeout(&self) -> Option<Time> {
         self.waiting.iter().map(|waiting| waiting.deadline).min()
+    }
+}
+
+/// Why a mirror gets no more records until an operator acts, as a detail of `NoSource`.
+fn why_spent(cx: &Context, now: Time) -> Option<u64> {
+    if !cx.star.is_mirror() {
+        return None;
+    }
+    let status = cx.star.status(now, &cx.replica, &View(&cx.log));
+    match status.mirror?.state {
+        MirrorState::Diverged(_) => Some(MIRROR_DIVERGED),
+        MirrorState::Removed => Some(MIRROR_REMOVED),
+        MirrorState::Gap(..) => Some(MIRROR_GAP),
+        _ => None,
     }
 }
 

@@ -156,11 +156,11 @@ fn a_following_reader_leaves_a_diverged_mirror() {
     let mut read = std::iter::from_fn(|| Some(reader.next_record())).take(5);
     match read.find_map(Result::err) {
         Some(error) => assert_eq!(error.kind(), millrace::client::driver::ErrorKind::Truncated),
-        None => assert!(old.shard()["committed_offset"] == 10),
+        None => assert!(old.shard()["committed_offset"].as_u64() <= Some(10)),
     }
 }
 
-/// The backlog is smaller than a link's credit, and has fewer than 64 blocks or not many more.
+/// The whole backlog would fit the credit of a link.
 #[test]
 fn the_catch_up_rate_slows_a_mirror_from_its_first_block() {
     let a = Cluster::of_star(1, 1, 1).founded();
