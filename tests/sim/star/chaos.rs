@@ -1,7 +1,7 @@
 //! Random faults for a star. Each ends by itself, and several may overlap.
 //!
 //! A disk is lost or damaged only while the other copies in its cluster are complete, because no
-//! set survives more.
+//! set survives more. A blank disk may come with a new address.
 
 use super::world::{SHARDS, World, logs_of};
 use crate::checks::verdict::Checked;
@@ -114,8 +114,14 @@ impl Chaos {
                 Undo::Start(nodes)
             }
             Fault::BlankDisk => {
-                world.crash(nodes.clone(), true);
-                logs_of(nodes.clone()).for_each(|log| world.wipe(log, version.branch()));
+                let moves = all_know_the_addresses(world) && world.rng.below(4) > 0;
+                if moves {
+                    world.count("replace");
+                }
+                if world.nodes_of(world.logs[log].site).len() == 2 {
+                    world.count("blank_disk_in_pair");
+                }
+                world.replace(node, moves, version.branch());
                 Undo::Start(nodes)
             }
             Fault::ClockStep => {
@@ -172,10 +178,22 @@ impl Chaos {
     }
 }
 
+/// Whether every log lists every node at its current address. A cluster that loses track of all
+/// nodes of another one needs its operator, which `replacements.rs` tests.
+fn all_know_the_addresses(world: &World) -> bool {
+    world.logs.iter().all(|log| {
+        let known = log.status.as_ref().and_then(|it| it.star.topology.as_ref());
+        world.sites.iter().enumerate().all(|(index, site)| {
+            let listed = known.and_then(|it| it.cluster(site.cluster));
+            listed.is_some_and(|it| !it.removed && it.nodes == world.entries(index))
+        })
+    })
+}
+
 fn has_spare_copies(world: &World, log: usize, version: Version) -> bool {
     let nodes = world.nodes_of(world.logs[log].site);
     let is_whole = |it: &LogStatus| it.star.can_vote && it.star.held == version;
-    nodes.len() > 2
+    nodes.len() > 1
         && version.0 > 0
         && world.logs[logs_of(nodes)].iter().all(|log| {
             let follows = log.state().is_none_or(|it| it == MirrorState::Replicating);

@@ -27,8 +27,8 @@ fn swarm_of_stars() {
     print!("{seeds} seeds\n{}", sum.table_of(swarm::KINDS));
     if seeds >= SEEDS && number("SEED").is_none() {
         let mut missing = sum.missing_among(swarm::KINDS);
-        // Too rare for so few seeds. It has a scenario, and the long swarm requires it.
-        missing.retain(|kind| *kind != "damaged_mirror");
+        // Too rare for so few seeds. Each has a scenario, and the long swarm requires them.
+        missing.retain(|kind| !["damaged_mirror", "blank_disk_in_pair"].contains(kind));
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }

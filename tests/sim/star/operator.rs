@@ -4,14 +4,14 @@
 //! the log has really diverged or has a gap.
 
 use super::chaos::Chaos;
-use super::world::{Log, SHARDS, World, address, logs_of};
+use super::world::{Log, SHARDS, World, logs_of};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
-use crate::set::node::{LOG, node_id};
+use crate::set::node::LOG;
 use millrace::shard::{Event, LogStatus, Role};
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Plan, Planned};
-use millrace::wire::topology::{Node, Topology, Version};
+use millrace::wire::topology::{Topology, Version};
 
 /// Time between two looks at the star.
 const LOOK_US: u64 = 20_000;
@@ -105,6 +105,15 @@ impl Operator {
         self.logs(site)
             .iter()
             .all(|log| log.status.as_ref().is_some_and(is_complete))
+    }
+
+    /// Whether the newest topology has the current addresses of all its sites.
+    pub fn lists_all_addresses(&self) -> bool {
+        self.members().into_iter().all(|site| {
+            let cluster = self.world.sites[site].cluster;
+            let listed = self.topology().and_then(|it| it.cluster(cluster));
+            listed.is_some_and(|it| it.nodes == self.world.entries(site))
+        })
     }
 
     fn describe(&self) -> String {
@@ -202,16 +211,12 @@ impl Operator {
     /// A star of these sites around the current primary.
     pub fn plan(&self, sites: &[usize]) -> Plan {
         let planned = |site: &usize| {
-            let site = &self.world.sites[*site];
-            let node = |(index, node)| Node {
-                id: node_id(index),
-                address: address(node),
-            };
+            let (nodes, site) = (self.world.entries(*site), &self.world.sites[*site]);
             Planned {
                 id: site.cluster,
                 shards: SHARDS as u16,
                 from_now: site.from_now,
-                nodes: site.nodes.clone().enumerate().map(node).collect(),
+                nodes,
             }
         };
         let clusters: Vec<Planned> = sites.iter().map(planned).collect();
@@ -305,6 +310,7 @@ impl Operator {
         self.world.net.heal(self.world.now_us);
         self.world.start(self.world.nodes())?;
         self.repairs = true;
+        self.wait("the new addresses", Operator::lists_all_addresses)?;
         self.apply(&Vec::from_iter(0..self.sites))?;
         self.await_acks(self.primary())?;
         self.world.produces = false;

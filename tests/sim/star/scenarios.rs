@@ -2,6 +2,8 @@
 //!
 //! `scripts/mutants` runs these against the star's deliberate faults.
 
+mod replacements;
+
 use super::chaos::damage;
 use super::operator::Operator;
 use super::swarm::quiet;

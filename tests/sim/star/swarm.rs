@@ -37,6 +37,8 @@ pub const KINDS: &[&str] = &[
     "full_disk",
     "hung_disk",
     "blank_disk",
+    "blank_disk_in_pair",
+    "replace",
     "damaged_mirror",
     "clock_step",
 ];
@@ -65,7 +67,7 @@ fn draw(seed: u64, trace: Traced) -> Operator {
     options.network.spike_us = *rng.pick(&[20_000, 200_000]);
     options.link.initial_credit_bytes = *rng.pick(&[32 << 10, 256 << 10]);
     options.link.catch_up_bytes_per_s = *rng.pick(&[0, 2 << 20, 128 << 20]);
-    let sizes = (0..*rng.pick(&[2, 3, 3])).map(|_| *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]));
+    let sizes = (0..*rng.pick(&[2, 3, 3])).map(|_| *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 5]));
     let sizes: Vec<usize> = sizes.collect();
     let distance_us = *rng.pick(&[0, 2_000, 20_000]);
     let mut world = World::new(&sizes, &options, distance_us, rng.fork(), trace);

@@ -17,13 +17,13 @@ use crate::set::node::{Arrival, LOG, Node, Process, node_id, node_index};
 use crate::set::options::Options;
 use millrace::buffers::Buffers as _;
 use millrace::shard::{Action, Event, LogStatus, Part, Request, Role};
-use millrace::star::{self, MirrorState, NodeView, Peer};
+use millrace::star::{self, MirrorState, Neighbour, NodeView, Peer};
 use millrace::types::{ConnectionId, Level, OriginId, ShardId, Ticket};
 use millrace::wire::block;
 use millrace::wire::body::{Body, Channel};
 use millrace::wire::capability::Capabilities;
 use millrace::wire::code::Code;
-use millrace::wire::topology::Version;
+use millrace::wire::topology::{self, Version};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
@@ -93,6 +93,12 @@ enum Task {
         run: u64,
         ticket: Ticket,
     },
+    /// A dial to an address that its node has left fails.
+    DeadAddress {
+        log: usize,
+        run: u64,
+        peer: Peer,
+    },
     View(usize),
     Produce(usize),
 }
@@ -108,6 +114,8 @@ pub struct World {
     pub trace: Traced,
     /// Whether the producers send.
     pub produces: bool,
+    /// How often each node was replaced at a new address.
+    pub moves: Vec<u16>,
     producers: Vec<Producer>,
     traced_shard: Option<u64>,
     agenda: BTreeMap<(u64, u64), Task>,
@@ -116,10 +124,6 @@ pub struct World {
 
 pub fn logs_of(nodes: Range<usize>) -> Range<usize> {
     nodes.start * SHARDS..nodes.end * SHARDS
-}
-
-pub fn address(node: usize) -> String {
-    format!("{node}:7200")
 }
 
 // Nodes and time.
@@ -174,6 +178,7 @@ impl World {
             rng,
             net,
             sites,
+            moves: vec![0; logs.len() / SHARDS],
             logs,
             ledger: Ledger::default(),
             report: Report::default(),
@@ -200,6 +205,19 @@ impl World {
 
     pub fn nodes_of(&self, site: usize) -> Range<usize> {
         self.sites[site].nodes.clone()
+    }
+
+    pub fn address(&self, node: usize) -> String {
+        format!("{node}:{}", 7200 + self.moves[node])
+    }
+
+    /// The nodes of a site, at their current addresses.
+    pub fn entries(&self, site: usize) -> Vec<topology::Node> {
+        let entry = |(index, node)| topology::Node {
+            id: node_id(index),
+            address: self.address(node),
+        };
+        self.nodes_of(site).enumerate().map(entry).collect()
     }
 
     /// The replicas of a shard in a site.
@@ -233,14 +251,15 @@ impl World {
                 continue;
             }
             self.note(format_args!("l{log} starts"));
-            let (all, at) = (self.nodes(), &mut self.logs[log]);
+            let (all, at) = (self.nodes(), &self.logs[log]);
             let site = &self.sites[at.site];
             let join = all.filter(|node| at.joins && !site.nodes.contains(node));
             let star = star::Config {
                 cluster: site.cluster,
-                join: join.map(address).collect(),
+                join: join.map(|node| self.address(node)).collect(),
                 lease_us: site.lease_us,
             };
+            let at = &mut self.logs[log];
             at.host.start_with(self.now_us, &site.options, |settings| {
                 settings.wal.log.shard = ShardId((log % SHARDS) as u16);
                 settings.wal.scrub_interval_us = 3_600_000_000;
@@ -272,6 +291,14 @@ impl World {
         let at = &mut self.logs[log];
         at.host.disk.lose_everything();
         (at.host.rot, at.host.image, at.status, at.saved) = Default::default();
+    }
+
+    /// Ends a node, and gives it blank disks. With `moves`, it gets a new address too, which its
+    /// cluster learns as from `millrace replace`.
+    pub fn replace(&mut self, node: usize, moves: bool, branch: u32) {
+        self.crash(node..node + 1, true);
+        logs_of(node..node + 1).for_each(|log| self.wipe(log, branch));
+        self.moves[node] += u16::from(moves);
     }
 
     pub fn pause(&mut self, nodes: Range<usize>, paused: bool) -> Checked {
@@ -328,6 +355,10 @@ impl World {
             } else if task_at == Some(due) {
                 match self.agenda.pop_first().expect("just seen").1 {
                     Task::Disk { log, run, ticket } => self.complete(log, run, ticket)?,
+                    Task::DeadAddress { log, run, peer } if self.runs(log, run) => {
+                        self.deliver(log, Event::StarDialFailed { peer, why: None })?;
+                    }
+                    Task::DeadAddress { .. } => {}
                     Task::View(node) => self.share_view(node)?,
                     Task::Produce(client) => self.produce(client)?,
                 }
@@ -358,7 +389,14 @@ impl World {
             return Ok(());
         }
         let all = self.logs[logs.clone()].iter();
-        let view = NodeView::of(all.map(|log| log.live().map_or(&unknown, |it| &it.star)));
+        let mut view = NodeView::of(all.map(|log| log.live().map_or(&unknown, |it| &it.star)));
+        let site = self.logs[logs.start].site;
+        let moves = &self.moves[self.nodes_of(site)];
+        let neighbour = |(node, moves): (_, &u16)| Neighbour {
+            node,
+            is_announced: *moves > 0,
+        };
+        view.neighbours = Vec::from_iter(self.entries(site).into_iter().zip(moves).map(neighbour));
         for log in logs {
             if self.logs[log].view != view {
                 self.logs[log].view = view.clone();
@@ -466,9 +504,15 @@ impl World {
                 self.net.dial(self.now_us, log, to, Channel::Data);
             }
             Action::DialStar { peer, address } => {
-                let named = address.and_then(|it| it.split_once(':')?.0.parse().ok());
-                let to = named.unwrap_or(site.nodes.start + node_index(peer.node)) * SHARDS + shard;
-                at.dials.entry(to).or_default().push_back(peer);
+                let named = address.as_ref().and_then(|it| it.split_once(':'));
+                let named = named.and_then(|it| it.0.parse().ok());
+                let node = named.unwrap_or(site.nodes.start + node_index(peer.node));
+                let (to, run) = (node * SHARDS + shard, at.host.run);
+                if address.is_some_and(|it| it != self.address(node)) {
+                    self.after(1_000, Task::DeadAddress { log, run, peer });
+                    return Ok(());
+                }
+                self.logs[log].dials.entry(to).or_default().push_back(peer);
                 self.net.dial(self.now_us, log, to, Channel::Star);
             }
             Action::Close { connection, .. } => {

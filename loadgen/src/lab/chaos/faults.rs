@@ -15,7 +15,7 @@ use super::fleet::Fleet;
 use super::net::{Net, Way};
 use crate::Failure;
 use crate::lab::child::Child;
-use crate::lab::star::{Star, disaster::Tail};
+use crate::lab::star::{self, Star, disaster::Tail};
 use crate::lab::{Paths, rest};
 use crate::proxy::{Proxy, Trouble};
 use crate::random::Random;
@@ -30,6 +30,8 @@ const CAUGHT_UP_RECORDS: u64 = 4_000;
 const CHANGE: Duration = Duration::from_secs(6);
 /// How long a planned change of leader may take.
 const PROMOTION: Duration = Duration::from_secs(30);
+/// How long a star without faults may take until every mirror replicates.
+const SETTLED: Duration = Duration::from_secs(60);
 /// By how much a clock is off, milliseconds.
 const CLOCKS_MS: [i64; 8] = [
     -86_400_000,
@@ -69,11 +71,17 @@ pub enum Kind {
     LineCut,
     /// `millrace star switch`.
     Switch,
+    /// A node is killed, and starts with an empty data directory.
+    BlankDisk,
+    /// The same at a new address, with `millrace replace`.
+    Replace,
+    /// All nodes of the secondary lose their disks, and one is restored from a backup.
+    Restore,
 }
 
 impl Kind {
     /// The kinds for a star.
-    pub const STAR: [Kind; 8] = [
+    pub const STAR: [Kind; 11] = [
         Kind::Kill,
         Kind::LeaderKill,
         Kind::Pause,
@@ -82,6 +90,9 @@ impl Kind {
         Kind::FullDisk,
         Kind::LineCut,
         Kind::Switch,
+        Kind::BlankDisk,
+        Kind::Replace,
+        Kind::Restore,
     ];
 
     /// The kinds for one cluster.
@@ -113,18 +124,21 @@ impl Kind {
             Kind::Promotion => "planned change",
             Kind::LineCut => "cut of the line",
             Kind::Switch => "planned switch",
+            Kind::BlankDisk => "blank disk",
+            Kind::Replace => "replaced node",
+            Kind::Restore => "restored backup",
         }
     }
 
     /// The shortest and the longest that it lasts, milliseconds.
     fn lasts_ms(self) -> [u64; 2] {
         match self {
-            Kind::Kill | Kind::LeaderKill => [1_000, 4_000],
+            Kind::Kill | Kind::LeaderKill | Kind::BlankDisk => [1_000, 4_000],
             Kind::Pause => [500, 6_000],
             Kind::Partition | Kind::OneWay | Kind::LineCut => [1_000, 7_000],
             Kind::SlowLink | Kind::Corruption => [2_000, 6_000],
             Kind::FullDisk => [4_000, 8_000],
-            Kind::Clock | Kind::Promotion | Kind::Switch => [0, 1],
+            Kind::Clock | Kind::Promotion | Kind::Switch | Kind::Replace | Kind::Restore => [0, 1],
         }
     }
 
@@ -139,7 +153,7 @@ impl Kind {
     fn impairs(self) -> bool {
         !matches!(
             self,
-            Kind::SlowLink | Kind::Promotion | Kind::LineCut | Kind::Switch
+            Kind::SlowLink | Kind::Promotion | Kind::LineCut | Kind::Switch | Kind::Restore
         )
     }
 }
@@ -335,10 +349,11 @@ impl<'a> Faults<'a> {
             let taken = self.active.iter().any(|one| match kind {
                 Kind::LineCut => one.kind == kind,
                 Kind::Switch => matches!(one.kind, Kind::LineCut | Kind::Switch),
+                Kind::Restore => true,
                 _ => kind.is_of_network() && one.kind.is_of_network(),
             });
             // A leader dies with all others in their places: what comes then is its own doing.
-            let alone = kind != Kind::LeaderKill || self.behind.is_empty();
+            let alone = !matches!(kind, Kind::LeaderKill | Kind::Restore) || self.behind.is_empty();
             if !taken && alone && self.begin(kind)? {
                 self.deck.remove(index);
                 return Ok(true);
@@ -422,6 +437,7 @@ impl<'a> Faults<'a> {
             }
             Kind::Partition | Kind::OneWay => self.cut(kind, node, other)?,
             Kind::LineCut | Kind::Switch => self.disturb_star(kind, node)?,
+            Kind::BlankDisk | Kind::Replace | Kind::Restore => self.lose_disks(kind, node)?,
             Kind::SlowLink => {
                 let ms = self.between([20, 150]);
                 let trouble = Trouble {
@@ -485,6 +501,22 @@ impl<'a> Faults<'a> {
             format!("to cluster {to}"),
             Undo::Await(self.star().start_switch(to)?),
         ))
+    }
+
+    fn lose_disks(&mut self, kind: Kind, node: u16) -> Result<(String, Undo), Failure> {
+        let name = format!("node {node}");
+        if kind == Kind::BlankDisk {
+            self.fleet.erase(node)?;
+            return Ok((name, Undo::Start(node)));
+        }
+        if kind == Kind::Replace {
+            return Ok((name, Undo::Await(self.fleet.replace(node)?)));
+        }
+        let (primary, _) = self.star().catch_up(SETTLED)?;
+        let secondary = 3 - primary;
+        self.fleet.restore(primary, secondary)?;
+        self.behind.extend(star::nodes_of(secondary));
+        Ok((format!("cluster {secondary}"), Undo::Started))
     }
 
     fn cut(&mut self, kind: Kind, node: u16, other: u16) -> Result<(String, Undo), Failure> {
@@ -568,6 +600,9 @@ impl<'a> Faults<'a> {
                 Ok(())
             }
             Undo::Started => Ok(()),
+            Undo::Await(child) if self.events[event].kind == Kind::Replace => {
+                star::output(child).map(drop)
+            }
             Undo::Await(child) => {
                 let ended = child.wait()?;
                 if ended.code != 0 {
@@ -605,10 +640,15 @@ impl<'a> Faults<'a> {
                     late.extend([*node, peer]);
                 }
             }
+            if status.0.shards.is_empty() {
+                late.push(*node);
+            }
             for log in &status.0.shards {
                 let lag = log.mirror().and_then(|mirror| mirror.lag_records);
                 let lags = log.role == Role::Mirror && lag.is_none_or(|it| it > CAUGHT_UP_RECORDS);
-                if lags || log.role == Role::Recovering {
+                // A node that lost its disk has no topology at first, and then no vote.
+                let votes = self.star.is_none() || log.star.as_ref().is_some_and(|it| it.can_vote);
+                if lags || !votes || log.role == Role::Recovering {
                     late.push(*node);
                 }
             }

@@ -15,8 +15,9 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::net::{ADMIN, Net};
+use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
+use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
 use crate::lab::{Paths, go_on, space};
 use crate::nodes::NodeStatus;
@@ -28,6 +29,8 @@ const DISK_BYTES: u64 = 8 << 30;
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// How long a node may take to end when it is asked to.
 const STOP: Duration = Duration::from_secs(30);
+/// How long `replace`, `backup` or `restore` may take.
+const COMMAND: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(50);
 const BALLAST: &str = "ballast";
 
@@ -38,7 +41,11 @@ pub struct Fleet {
     /// The program that knows of clocks that are wrong, if there is one.
     faulty: Option<PathBuf>,
     nodes: Vec<Option<Child>>,
+    /// The base port of each node.
+    ports: Vec<u16>,
     is_star: bool,
+    /// Whether the star exists, so that its founder may have a `[star]` section.
+    is_founded: bool,
     mounted: Vec<PathBuf>,
 }
 
@@ -56,14 +63,15 @@ impl Fleet {
             net: net.clone(),
             faulty: faulty.map(Path::to_owned),
             nodes: (0..nodes).map(|_| None).collect(),
+            ports: vec![PORT; nodes.into()],
             is_star,
+            is_founded: false,
             mounted: Vec::new(),
         };
         for node in fleet.ids() {
             fleet.mount(node)?;
-            let text = fleet.config(node);
-            fs::write(fleet.file(node, "toml"), text).map_err(Failure::failed)?;
         }
+        fleet.write_configs()?;
         Ok(fleet)
     }
 
@@ -82,7 +90,7 @@ impl Fleet {
     }
 
     /// Joins the two running clusters into a star.
-    pub fn found_star(&self) -> Result<Star, Failure> {
+    pub fn found_star(&mut self) -> Result<Star, Failure> {
         let mut text = "primary = 1\n".to_owned();
         for cluster in [1, 2] {
             let _ = writeln!(text, "[[clusters]]\nid = {cluster}");
@@ -101,7 +109,55 @@ impl Fleet {
             flip_every: 0,
         };
         let line = Proxy::start(&routes, trouble).map_err(Failure::failed)?;
-        Star::found(&self.paths, &self.paths.work, self.addresses(), line)
+        let star = Star::found(&self.paths, &self.paths.work, self.addresses(), line)?;
+        self.is_founded = true;
+        self.write_configs()?;
+        Ok(star)
+    }
+
+    /// Kills a node, and removes its data directory.
+    pub fn erase(&mut self, node: u16) -> Result<(), Failure> {
+        self.kill(node)?;
+        fs::remove_dir_all(self.disk(node).join("data")).map_err(Failure::failed)
+    }
+
+    /// Replaces a node at a new port, as `docs/replace.md` says. Returns the running command.
+    pub fn replace(&mut self, node: u16) -> Result<child::Child, Failure> {
+        self.erase(node)?;
+        let port = &mut self.ports[usize::from(node) - 1];
+        *port = PORT + 1 + (*port - PORT) % (ADMIN - PORT - 1);
+        self.net.forward(node, *port)?;
+        self.write_configs()?;
+        self.start(node, None)?;
+        let id = node + 1 - self.cluster_of(node).start();
+        self.start_command(node, &["replace", &id.to_string(), "--config"])
+    }
+
+    /// Backs up the primary, and rebuilds the whole secondary from that backup.
+    pub fn restore(&mut self, primary: u16, secondary: u16) -> Result<(), Failure> {
+        let seeds: Vec<_> = star::nodes_of(primary).map(Net::address).collect();
+        let (work, nodes) = (self.paths.work.clone(), star::nodes_of(secondary));
+        let mut backup = Command::new(self.paths.bin.join("millrace"));
+        backup.args(["backup", "--to", "backup", "--node", &seeds.join(",")]);
+        let backup = child::Child::start(backup.current_dir(&work), &work, "backup", COMMAND);
+        star::output(backup?)?;
+        nodes.clone().try_for_each(|node| self.erase(node))?;
+        let words = ["restore", "--from", "backup", "--config"];
+        star::output(self.start_command(*nodes.start(), &words)?)?;
+        nodes.into_iter().try_for_each(|it| self.start(it, None))
+    }
+
+    /// Starts `millrace` on a node's machine. The path of its configuration follows the `words`.
+    fn start_command(&self, node: u16, words: &[&str]) -> Result<child::Child, Failure> {
+        let (work, name) = (&self.paths.work, format!("{}-{node}", words[0]));
+        let mut command = self.net.command(node, &self.paths.bin.join("millrace"));
+        command.args(words).arg(self.file(node, "toml"));
+        child::Child::start(command.current_dir(work), work, &name, COMMAND)
+    }
+
+    fn write_configs(&self) -> Result<(), Failure> {
+        let write = |node| fs::write(self.file(node, "toml"), self.config(node));
+        self.ids().try_for_each(write).map_err(Failure::failed)
     }
 
     /// Whether clocks can be wrong.
@@ -160,14 +216,16 @@ impl Fleet {
             (node - 1) % cpus,
         );
         for (id, other) in (1..).zip(self.cluster_of(node)) {
-            let address = Net::address(other);
+            let port = self.ports[usize::from(other) - 1];
+            let address = format!("{}:{port}", Net::host(other));
             let _ = write!(
                 text,
                 "[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n"
             );
         }
-        if cluster == 2 {
-            let join = star::nodes_of(1).map(|other| Net::long_line(other).listen.to_string());
+        if cluster == 2 || self.is_founded {
+            let join =
+                star::nodes_of(3 - cluster).map(|other| Net::long_line(other).listen.to_string());
             let _ = writeln!(
                 text,
                 "[star]\norigin = 1\njoin = {:?}",

@@ -288,7 +288,7 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                 Ok(None) => thread::sleep(PAUSE),
                 Err(error) => {
                     let next = reads.records.last().map_or(0, |(offset, _)| offset + 1);
-                    refused(&mut reads, &error);
+                    refused(&mut reads, &error, setting.is_star && node.is_some());
                     // Goes on all the same: what comes then is held against the log too.
                     reader.seek(Start::Offset(Offset(next)));
                     thread::sleep(PAUSE);
@@ -299,12 +299,14 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
     reads
 }
 
-/// A committed record that is truncated or past the log end contradicts an earlier read.
-fn refused(reads: &mut Reads, error: &ClientError) {
-    let cut = matches!(
-        error,
-        ClientError::Failed(Refusal::Truncated { .. } | Refusal::OutOfRange { .. })
-    );
+/// A committed record that is truncated or past the log end contradicts an earlier read. The
+/// exception is the end of a node that `may_lose_disk`, and then copies the log again.
+fn refused(reads: &mut Reads, error: &ClientError, may_lose_disk: bool) {
+    let cut = match error {
+        ClientError::Failed(Refusal::Truncated { .. }) => true,
+        ClientError::Failed(Refusal::OutOfRange { .. }) => !may_lose_disk,
+        _ => false,
+    };
     if cut {
         reads.refusals.push(error.to_string());
     }

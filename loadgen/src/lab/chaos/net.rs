@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use crate::Failure;
 use crate::proxy::{Proxy, Route, Trouble};
 
-/// Base port of every node.
+/// Base port of every node, until it is replaced.
 pub const PORT: u16 = 7000;
 /// Port of every node's HTTP server.
 pub const ADMIN: u16 = 8000;
@@ -51,6 +51,17 @@ impl Net {
     /// Where clients and other nodes reach a node.
     pub fn address(node: u16) -> String {
         format!("{}:{PORT}", Net::host(node))
+    }
+
+    /// Leads the clients' connections for [`PORT`] to `port`, as a load balancer would. The line
+    /// between the clusters of a star starts at the clients' host too. Other nodes are not led.
+    pub fn forward(&self, node: u16, port: u16) -> Result<(), Failure> {
+        let host = Net::host(node);
+        let chain = format!(
+            "chain entrance {{\ntype nat hook prerouting priority -100\nip saddr {CLIENTS} tcp \
+             dport {PORT} dnat to {host}:{port}\n}}\n"
+        );
+        self.table(node, "entrance", &chain)
     }
 
     /// How the other cluster of a star reaches a node: through a proxy on the clients' host. So a
@@ -96,10 +107,14 @@ impl Net {
     }
 
     fn rules(&self, node: u16, chains: &str) -> Result<(), Failure> {
+        self.table(node, "chaos", chains)
+    }
+
+    fn table(&self, node: u16, name: &str, chains: &str) -> Result<(), Failure> {
         // Nothing of before stays, whether there was anything or not; all of it at one moment.
-        let mut text = "table ip chaos {\n}\ndelete table ip chaos\n".to_owned();
+        let mut text = format!("table ip {name} {{\n}}\ndelete table ip {name}\n");
         if !chains.is_empty() {
-            let _ = write!(text, "table ip chaos {{\n{chains}}}\n");
+            let _ = write!(text, "table ip {name} {{\n{chains}}}\n");
         }
         let mut command = self.command(node, "nft".as_ref());
         command.args(["-f", "-"]).stdin(Stdio::piped());

@@ -195,7 +195,8 @@ impl Star {
     }
 }
 
-fn output(child: Child) -> Result<String, Failure> {
+/// Waits for a command that must succeed, and returns its output.
+pub fn output(child: Child) -> Result<String, Failure> {
     let ended = child.wait()?;
     require(ended.code == 0, || ended.tail(5))?;
     Ok(ended.stdout)
