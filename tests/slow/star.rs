@@ -3,6 +3,8 @@
 //! The ignored tests are the full forms, with long counts or time limits: run them on an idle
 //! machine.
 
+mod replacements;
+
 use crate::need_strace;
 use crate::support::star::{mirror, record, star, value};
 use crate::support::{Cluster, copies, finish, succeeds, text, wait_until};
