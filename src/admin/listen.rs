@@ -98,7 +98,7 @@ struct Listener {
     inner: TcpListener,
     limits: Limits,
     since: Instant,
-    /// Oldest first. Dropping a sender closes its connection.
+    /// Oldest first. A message closes the connection.
     open: Vec<(Renewed, oneshot::Sender<()>)>,
 }
 
@@ -119,7 +119,8 @@ impl Listener {
             let all = self.open.iter().enumerate();
             let nearest = all.min_by_key(|(_, (last, _))| last.load(Ordering::Relaxed));
             if let Some(place) = nearest.map(|(place, _)| place) {
-                self.open.remove(place);
+                // The connection may have just ended.
+                let _ = self.open.remove(place).1.send(());
             }
         }
         let (end, evicted) = oneshot::channel();
@@ -132,6 +133,7 @@ impl Listener {
             last,
             timer: Box::pin(sleep(self.limits.timeout)),
             evicted,
+            is_evicted: false,
             write_waits: false,
         }
     }
@@ -161,6 +163,7 @@ struct Bounded {
     last: Renewed,
     timer: Pin<Box<Sleep>>,
     evicted: oneshot::Receiver<()>,
+    is_evicted: bool,
     /// The last write found the socket full.
     write_waits: bool,
 }
@@ -172,8 +175,11 @@ impl Bounded {
     }
 
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        let mut is_over =
-            self.evicted.is_terminated() || Pin::new(&mut self.evicted).poll(context).is_ready();
+        if !self.evicted.is_terminated() {
+            // An error means that the port was closed. The connection may finish its request.
+            self.is_evicted = Pin::new(&mut self.evicted).poll(context) == Poll::Ready(Ok(()));
+        }
+        let mut is_over = self.is_evicted;
         while !is_over && self.timer.as_mut().poll(context).is_ready() {
             let last = Duration::from_millis(self.last.load(Ordering::Relaxed));
             let until = self.since + last + self.limits.timeout;

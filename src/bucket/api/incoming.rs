@@ -24,7 +24,7 @@ pub(super) struct Incoming {
     stream: BodyDataStream,
     /// Bytes received but not consumed yet.
     rest: Bytes,
-    /// The client sends the body only after the server starts to read it.
+    /// No bytes are on their way: the client waits for the server to read, or has gone silent.
     waits: bool,
 }
 
@@ -95,8 +95,9 @@ impl Incoming {
         }
         // Not status 400: a replicating ReductStore would not retry.
         let late = |_| Refusal::new(503, "Timeout while receiving data");
-        let piece = timeout(SILENCE, self.stream.next()).await.map_err(late)?;
-        piece.transpose().map_err(broken)
+        let piece = timeout(SILENCE, self.stream.next()).await;
+        self.waits = piece.is_err();
+        piece.map_err(late)?.transpose().map_err(broken)
     }
 
     /// Discards the rest of the body while the response goes out. Otherwise a client that is still

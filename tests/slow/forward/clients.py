@@ -27,7 +27,7 @@ CONDITIONS: list[dict[str, Any]] = [
     {"&gone": {"$eq": 1}},
 ]
 
-PATTERNS = [["cam"], ["cam*"], ["*"], ["cam/*"], ["**", "!cam-2"], ["cam-2", "none"], ["none"]]
+PATTERNS = [["cam"], ["cam*"], ["*"], ["cam/*"], ["*", "!cam-2"], ["cam-2", "none"], ["none"]]
 
 
 async def found(bucket: Bucket, entries: list[str], **options: Any) -> object:
