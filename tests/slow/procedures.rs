@@ -279,9 +279,7 @@ fn two_nodes_trim_alike_and_one_that_was_away_follows() {
 #[test]
 fn scrub_now_fails_for_a_log_that_it_did_not_read() {
     let single = Cluster::start(1);
-    let output = finish(single.command("scrub --now"));
-    assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stdout).contains("not scrubbed"), "{output:?}");
+    fails(single.command("scrub --now"), &["no other node holds"]);
     let mut set = Cluster::start(3);
     succeeds(set.command("scrub --now"));
     set.stop(3);
