@@ -16,6 +16,7 @@ mod hub;
 #[cfg(feature = "node")]
 pub mod json;
 mod lane;
+mod last_batch;
 pub mod merge;
 mod outbox;
 #[cfg(feature = "client")]

@@ -14,6 +14,7 @@ mod config;
 mod copying;
 mod election;
 mod follower;
+mod fresh_epoch;
 mod handover;
 mod leader;
 mod member;
@@ -30,6 +31,7 @@ pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Refused, SendRun};
 pub use config::{Config, Membership};
 pub use follower::PAUSED_THERE;
+pub use fresh_epoch::fresh_epoch;
 pub use leader::empty_run;
 pub use member::link_view;
 pub use output::{Following, Output, Promise, Role, SaveToken, ServeFetch, Verdict, with_run};
@@ -93,7 +95,7 @@ impl Replica {
             let text = format!("adopted the blocks below {end} as the complete log (--new-member)");
             state.notice(Message::LogAdopted, text);
             state.save(Promise {
-                epoch: promise.epoch.max(log.last_epoch()),
+                epoch: promise.epoch.max(fresh_epoch(log.last_epoch(), now)),
                 history: ReplicaHistory::Whole,
                 ..promise
             });

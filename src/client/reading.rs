@@ -2,7 +2,8 @@
 //!
 //! It reads at a given node or at the leader, and prefetches one answer. Each request carries the
 //! epoch and offset of the last batch read. A node that no longer has that batch answers
-//! `Truncated`, and the reader stops until the application seeks.
+//! `Truncated`, and the reader stops until the application seeks. `last_batch.rs` adds a check for
+//! logs that use an epoch again.
 //!
 //! The reader reports the end of the log only if a request sent after the application's call found
 //! no records; an earlier prefetch does not count. So the reader sees every record that was
@@ -12,12 +13,13 @@
 use super::codec::{self, CodecError};
 use super::event::{Action, Event, Failure, Session};
 use super::hub::{Answer, Hub, News};
+use super::last_batch::{Held, LastBatch};
 use super::pauses::pause_us;
 use super::records::RecordBatch;
 use super::routes::Refusal;
 use super::scouts::Moves;
 use crate::limits::{MAX_BLOCK_BYTES, SLOW_ATTEMPTS};
-use crate::types::{ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
+use crate::types::{ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick, Time};
 use crate::wire::batch::{self, BatchPrefix};
 use crate::wire::body::{Body, Find, MetadataOk, Read, ReadOk};
 use crate::wire::code::{Code, Retry};
@@ -122,6 +124,9 @@ struct Question {
     for_want: bool,
     /// Whether the request looks up the offset of a time instead of reading records.
     is_find: bool,
+    /// Whether the request fetches the last batch again, to compare it.
+    is_check: bool,
+    connection: ConnectionId,
 }
 
 /// See the module.
@@ -134,6 +139,7 @@ pub struct Reading {
     position: Option<Offset>,
     /// Epoch of the batch that ends at the position; 0 if none was read.
     last_epoch: Epoch,
+    last_batch: Option<LastBatch>,
     /// Records are skipped until one has at least this time.
     not_before: Option<u64>,
     /// The reader started with `Start::First` and has read nothing yet. If its position has been
@@ -174,6 +180,7 @@ impl Reading {
             node: None,
             position: None,
             last_epoch: Epoch(0),
+            last_batch: None,
             not_before: None,
             at_first: false,
             question: None,
@@ -210,7 +217,7 @@ impl Reading {
             Start::Time(time) => (None, Some(time)),
         };
         self.at_first = start == Start::First;
-        self.last_epoch = Epoch(0);
+        (self.last_epoch, self.last_batch) = (Epoch(0), None);
         self.question = None;
         self.ready.clear();
         self.outcome = None;
@@ -292,7 +299,18 @@ impl Reading {
             return;
         };
         let is_find = self.position.is_none() && self.not_before.is_some();
+        let is_check = self
+            .last_batch
+            .is_some_and(|it| it.held_at(connection).is_none());
         let body: Body = match (self.position, self.not_before) {
+            (Some(end), _) if is_check => Read {
+                offset: Offset(end.0 - 1),
+                max_bytes: 1,
+                wait_ms: 0,
+                level: self.level(),
+                last_epoch: Epoch(0),
+            }
+            .into(),
             (None, Some(timestamp)) => Find { timestamp }.into(),
             (offset, _) => Read {
                 offset: offset.unwrap_or_default(),
@@ -310,6 +328,8 @@ impl Reading {
             number,
             for_want: self.wanted.is_some(),
             is_find,
+            is_check,
+            connection,
         });
     }
 
@@ -324,6 +344,20 @@ impl Reading {
             return;
         };
         self.question = None;
+        if asked.is_check {
+            return self.checked(asked.connection, &answer);
+        }
+        let is_end = matches!(&answer, Answer::Refused(it) if it.code == Some(Code::Timeout));
+        let has_records = matches!(answer, Answer::Ok(..));
+        match self.last_batch.as_mut().map(LastBatch::take) {
+            // The node has not noticed, so it cannot tell where the logs part.
+            Some(Held::Other(Offset(last_common))) if has_records || is_end => {
+                return self.stick(Failure::Truncated { last_common });
+            }
+            // The node has caught up since the check, which is now repeated.
+            Some(Held::Unknown) if has_records => return,
+            _ => {}
+        }
         match answer {
             Answer::Ok(Body::FindOk(ok), _) if asked.is_find => {
                 self.position = Some(ok.offset);
@@ -334,7 +368,7 @@ impl Reading {
                     return self.ended(now, asked);
                 }
                 self.answered(now);
-                if let Err(failure) = self.take_in(&ok, &payload) {
+                if let Err(failure) = self.take_in(&ok, &payload, asked.connection) {
                     self.fail(failure);
                 }
             }
@@ -353,6 +387,23 @@ impl Reading {
             }
             Answer::Refused(refusal) => self.refused(now, &refusal),
         }
+    }
+
+    /// Handles the answer to a read of the last record.
+    fn checked(&mut self, connection: ConnectionId, answer: &Answer) {
+        let (Some(last), Some(end)) = (&mut self.last_batch, self.position) else {
+            return;
+        };
+        let is_unreadable = |refusal: &Refusal| match refusal.code {
+            Some(Code::OutOfRange) => end.0 <= refusal.details[0],
+            code => code == Some(Code::BlocksDamaged),
+        };
+        let held = match answer {
+            Answer::Ok(Body::ReadOk(ok), payload) => last.compare(ok, payload),
+            Answer::Refused(refusal) if is_unreadable(refusal) => Held::Same,
+            _ => Held::Unknown,
+        };
+        last.note(connection, held);
     }
 
     /// Resets the backoff and the deadline after a successful response.
@@ -427,11 +478,16 @@ impl Reading {
     }
 
     /// Checks and decodes whole batches.
-    fn take_in(&mut self, ok: &ReadOk, payload: &Bytes) -> Result<(), Failure> {
+    fn take_in(
+        &mut self,
+        ok: &ReadOk,
+        payload: &Bytes,
+        connection: ConnectionId,
+    ) -> Result<(), Failure> {
         let offset = self.position.unwrap_or_default();
         // Only a fully valid response changes the reader's position and `not_before`.
         let mut not_before = self.not_before;
-        let (batches, end) = self.decode(offset, payload, &mut not_before)?;
+        let (batches, end, tick) = self.decode(offset, payload, &mut not_before)?;
         if end <= offset || end != ok.next {
             let (offset, what) = (offset.0, "the batches are not the ones asked for");
             return Err(Failure::Damaged { offset, what });
@@ -441,18 +497,20 @@ impl Reading {
         self.position = Some(end);
         self.at_first = false;
         self.last_epoch = ok.last_epoch;
+        self.last_batch = Some(LastBatch::new(tick, connection));
         self.flowing = true;
         Ok(())
     }
 
+    /// Returns the batches, their end, and the tick of the last batch with records.
     fn decode(
         &self,
         from: Offset,
         payload: &Bytes,
         not_before: &mut Option<u64>,
-    ) -> Result<(Vec<RecordBatch>, Offset), Failure> {
+    ) -> Result<(Vec<RecordBatch>, Offset, Tick), Failure> {
         let mut batches = Vec::new();
-        let (mut rest, mut end) = (payload.clone(), None);
+        let (mut rest, mut end, mut tick) = (payload.clone(), None, Tick(0));
         while !rest.is_empty() {
             let offset = end.unwrap_or(from).0;
             let damaged = |what| Failure::Damaged { offset, what };
@@ -468,10 +526,11 @@ impl Reading {
             }
             end = Some(prefix.end_offset());
             if prefix.record_count > 0 && prefix.end_offset() > from {
+                tick = prefix.tick;
                 batches.extend(self.decode_batch((from, not_before), &prefix, &whole)?);
             }
         }
-        Ok((batches, end.unwrap_or(from)))
+        Ok((batches, end.unwrap_or(from), tick))
     }
 
     /// Decodes a batch, skipping records before the start offset or time. `None` if none remain.

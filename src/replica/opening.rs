@@ -12,7 +12,7 @@
 use super::admit::Run;
 use super::copying::{Copying, Progress};
 use super::member::{Member, Stage};
-use super::{LogView, Output, Promise, State, Verdict};
+use super::{LogView, Output, Promise, State, Verdict, fresh_epoch};
 use crate::limits::MAX_NODES;
 use crate::link::Backoff;
 use crate::types::{BlockNo, Epoch, Time};
@@ -288,6 +288,7 @@ impl Opening {
         let highest = positions
             .flat_map(|position| [position.promised, position.last_epoch])
             .chain([state.promise().epoch, log.last_epoch()])
+            .chain(after_lost_votes(members, state, log))
             .fold(self.highest, Epoch::max);
         let (history, step) = if state.is_whole() || self.founding {
             (ReplicaHistory::Whole, 1)
@@ -467,6 +468,22 @@ impl Opening {
 fn may_vote(member: &Member, state: &State) -> bool {
     let config = state.config();
     member.is_whole() || config.mesh || config.members.len() == 2 && state.is_whole()
+}
+
+/// The epochs to skip if a voter was declared complete with `--new-member`, although the log has
+/// blocks. That voter may have been the only witness of later epochs.
+fn after_lost_votes(members: &[Member], state: &State, log: &dyn LogView) -> Option<Epoch> {
+    let positions = members.iter().filter_map(Member::position);
+    let own = (
+        state.promise().history,
+        state.promise().epoch,
+        log.last_epoch(),
+    );
+    let all = positions.map(|at| (at.history, at.promised, at.last_epoch));
+    let mut all = all.chain([own]);
+    let last = all.clone().map(|(.., last)| last).max()?;
+    let is_adopted = all.any(|it| it == (ReplicaHistory::Whole, Epoch(0), Epoch(0)));
+    (is_adopted && last > Epoch(0)).then(|| fresh_epoch(last, state.now()))
 }
 
 /// Whether this many votes of other members open an epoch.

@@ -4,13 +4,11 @@
 //! a restored log that takes appends never continues with the next epoch or topology version.
 //! `offline/restore.rs` copies the files; the simulator restores through this module too.
 
-mod fresh_epoch;
-
+use crate::replica::fresh_epoch;
 use crate::star::change::{self, Order, Plan, Planned};
 use crate::types::{LogId, NodeId, Time};
 use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 use crate::wire::topology::{Topology, Version};
-use fresh_epoch::fresh_epoch;
 
 /// A log whose blocks were copied from a backup.
 #[derive(Clone, Debug)]

@@ -169,3 +169,22 @@ fn a_reader_learns_of_a_recovery_after_a_majority_lost_data() {
     set.append(100..180);
     assert_truncated(reader, 100);
 }
+
+/// Nothing tells this node that its epoch was used before.
+#[test]
+fn a_reader_learns_that_the_log_was_emptied_but_not_of_a_restart() {
+    let mut single = Cluster::new(1).started();
+    single.append(0..50);
+    let mut reader = reader_at(&single, 50);
+    single.stop_all();
+    single.erase(1);
+    single.start_all();
+    single.append(0..80);
+    assert_truncated(reader, 0);
+
+    reader = reader_at(&single, 80);
+    single.stop_all();
+    single.start_all();
+    single.append(80..81);
+    assert_eq!(reader.next_record().unwrap().unwrap().offset.0, 80);
+}

@@ -115,8 +115,8 @@ impl Backup {
             (restored.topology, restored.is_mirror) = (alone.cloned().or(own), alone.is_none());
             let mut bytes = vec![0; CHECKPOINT_COPY];
             checkpoint::write(&mut bytes, &restored.checkpoint(host.time(world.now_us)));
-            let both = file(&bytes.repeat(2));
-            host.disk.put_file(FileName::Checkpoint, both);
+            host.disk
+                .overwrite(FileName::Checkpoint, 0, &bytes.repeat(2));
         }
     }
 
