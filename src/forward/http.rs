@@ -604,7 +604,7 @@ impl Batch {
         let shared = head(Carrier::Batch)?;
         if shared.encoded() > 0 && self.has_single && !self.decodes && shared.fits_single() {
             let alone = head(Carrier::Single)?;
-            if alone.encoded() < shared.encoded() {
+            if alone.marks != shared.marks {
                 let is_added = self.is_empty() && self.push(alone, bytes_most);
                 self.is_alone |= is_added;
                 return Ok(is_added);

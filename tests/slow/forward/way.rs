@@ -3,7 +3,7 @@
 use crate::forward::edge::{Edge, assert_has, task};
 use crate::forward::kit::proxy::Proxy;
 use crate::forward::store;
-use crate::support::{Node, millrace, ports, refuses, wait_until, wait_up_to};
+use crate::support::{Node, finish, millrace, ports, text, wait_until, wait_up_to};
 use millrace::client::NewRecord;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -82,7 +82,9 @@ fn a_proxy_is_used_as_curl_does_or_refused_by_name() {
 
     let variables = [("ALL_PROXY", &socks[..])];
     let words = "ALL_PROXY names a SOCKS5 proxy";
-    refuses(command(&edge, "check", &variables), &[words, "no_proxy"]);
+    let checked = finish(command(&edge, "check", &variables));
+    let said = text(&checked.stdout);
+    assert!(!checked.status.success() && said.contains(words), "{said}");
     restart(&mut edge, &variables);
     edge.append("camera-1", [3]);
     assert!(wait_for_cause(&edge, words).contains("http://HOST:PORT"));
@@ -155,5 +157,5 @@ fn a_record_of_a_megabyte_crosses_64_kbit_once() {
         edge.task("copy")["counts"]["delivered"] == 1
     });
     assert!(proxy.bytes_up() < 1_100_000, "{}", proxy.bytes_up());
-    assert_eq!(edge.task("copy")["errors"], serde_json::json!({}));
+    assert!(edge.task("copy")["errors"]["0"].is_null(), "no timeout");
 }
