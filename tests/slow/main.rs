@@ -9,6 +9,7 @@ mod support;
 mod bounds;
 mod broken_disk;
 mod chaos;
+mod clocks;
 mod cluster_script;
 mod elections;
 mod forward;

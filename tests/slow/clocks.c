@@ -1,0 +1,21 @@
+/* Preloaded into one process, this shifts its wall clock by the seconds in the file that
+ * CLOCK_SHIFT_FILE names. The file is read at every call, so a test can step the clock. */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (result == 0 && clock == CLOCK_REALTIME) {
+        char text[32] = {0};
+        int file = open(getenv("CLOCK_SHIFT_FILE"), O_RDONLY | O_CLOEXEC);
+        if (read(file, text, sizeof text - 1) > 0) {
+            time->tv_sec += atol(text);
+        }
+        close(file);
+    }
+    return result;
+}
