@@ -420,9 +420,9 @@ pub const BUCKET_ROOM_BYTES: usize = 4 * MAX_BUFFER_BYTES;
 /// each shard that it has read.
 pub const BUCKET_READERS: usize = 4;
 
-/// Bytes of values in one page of a query, unless a single record is larger. A slow client holds
-/// this much of `BUCKET_ROOM_BYTES` until it has the page.
-pub const BUCKET_PAGE_BYTES: usize = 1 << 20;
+/// Bytes of values in one page of a query, unless a single record is larger: as in ReductStore.
+/// Programs rely on it, because reduct-py can read a value late only within its page.
+pub const BUCKET_PAGE_BYTES: usize = 8_000_000;
 
 /// Bytes of the records' headers in one answer, unless a single record has more. Node.js takes
 /// 16 KiB for all headers, and Python's aiohttp 8,190 bytes for one.

@@ -31,16 +31,22 @@ pub(super) struct Queries {
 struct Open {
     scan: Arc<Mutex<Scan>>,
     kept: Duration,
-    /// When the client has its last answer at the latest.
-    idle_from: Instant,
+    used: Instant,
+    /// How long a slow line may need for the last page.
+    delivery: Duration,
     /// The client has been given the last record.
     is_finished: bool,
     entries: usize,
 }
 
 impl Open {
+    fn unused(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.used)
+    }
+
+    /// How long the client has had its last answer at least.
     fn idle(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.idle_from)
+        self.unused(now).saturating_sub(self.delivery)
     }
 }
 
@@ -65,10 +71,9 @@ impl Queries {
         self.open.retain(|_, open| open.idle(now) < open.kept);
         while !self.has_room(scan.entries()) {
             // Finished queries make room first, then the longest unused ones, whatever their ttl.
-            let spare = self
-                .open
-                .iter()
-                .filter(|(_, open)| open.is_finished || open.idle(now).as_secs() >= BUCKET_QUERY_S);
+            let spare = self.open.iter().filter(|(_, open)| {
+                open.is_finished || open.unused(now).as_secs() >= BUCKET_QUERY_S
+            });
             let spare = spare.max_by_key(|(_, open)| (open.is_finished, open.idle(now)));
             let Some(id) = spare.map(|(id, _)| *id) else {
                 let text = format!(
@@ -85,7 +90,8 @@ impl Queries {
             kept: scan.wanted().kept,
             entries: scan.entries(),
             scan: Arc::new(Mutex::new(scan)),
-            idle_from: now,
+            used: now,
+            delivery: Duration::ZERO,
             is_finished: false,
         };
         self.open.insert(self.next, open);
@@ -106,14 +112,14 @@ impl Queries {
             );
             return Err(Refusal::new(404, text));
         };
-        open.idle_from = now;
+        (open.used, open.delivery) = (now, Duration::ZERO);
         Ok(open.scan.clone())
     }
 
     fn note(&mut self, id: u64, served: &Served, now: Instant) {
         if let Some(open) = self.open.get_mut(&id) {
             let delivery = Duration::from_secs((served.bytes / SLOWEST_BYTES_PER_S) as u64);
-            open.idle_from = now + delivery;
+            (open.used, open.delivery) = (now, delivery);
             (open.is_finished, open.entries) = (served.is_finished, served.entries);
         }
     }

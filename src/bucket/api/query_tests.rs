@@ -43,7 +43,12 @@ fn the_number_of_queries_is_bounded() {
     queries.note(ids[7], &served(5, true), start);
     assert!(queries.open(scan(u64::MAX), start).is_ok());
     assert_eq!(queries.get(ids[7], start).expect_err("gone").status, 404);
-    // Queries that a client leaked with a long ttl do not lock other clients out.
+    for id in &ids {
+        queries.note(*id, &served(8_000_000, false), start);
+    }
+    let last = queries.next;
+    queries.note(last, &served(8_000_000, false), start);
+    // Queries that a client leaked with a long ttl or a large page do not lock others out.
     let later = start + Duration::from_secs(BUCKET_QUERY_S);
     assert!(queries.get(ids[8], later).is_ok());
     assert!(queries.open(scan(0), later).is_ok());
