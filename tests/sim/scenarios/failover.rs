@@ -19,7 +19,7 @@ pub fn killed_process(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, electing(seed, members), trace)?;
     world.wait_for_leader()?;
     for round in 0..6 {
-        world.run_for(300_000)?;
+        world.clients_active = true;
         let leader = world.leader();
         let epoch = world.observe(leader)?.epoch;
         let late = (leader + 1 + round % 2) % members;
@@ -34,8 +34,8 @@ pub fn killed_process(seed: u64, trace: Traced) -> Result<Report, Verdict> {
         })?;
         world.net.distance_us[leader][late] = 0;
         world.start_node(leader)?;
-        // The new leader's pause between dials is at most a second.
-        world.run_for(1_000_000)?;
+        world.clients_active = false;
+        world.run_for(700_000)?;
     }
     world.give_back_and_rest()
 }
@@ -52,7 +52,9 @@ impl World {
 /// dial it either, and so takes it for dead. The leader keeps its epoch.
 pub fn broken_connections(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     use Channel::{Control, Data};
-    let mut world = world(seed, electing(seed, 3), trace)?;
+    let mut options = electing(seed, 3);
+    options.client_every_us = 50_000;
+    let mut world = world(seed, options, trace)?;
     world.wait_for_leader()?;
     world.run_for(300_000)?;
     let epoch = world.observe(LEADER)?.epoch;
