@@ -195,7 +195,7 @@ fn print_verdict(verdict: &Value, took: Duration) {
 }
 
 /// A number from the environment, for other runs than the gate's.
-fn setting(name: &str, default: u64) -> u64 {
+pub fn setting(name: &str, default: u64) -> u64 {
     let Ok(text) = std::env::var(name) else {
         return default;
     };
