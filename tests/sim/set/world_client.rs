@@ -222,6 +222,18 @@ impl World {
         self.send_request(client, correlation, request);
     }
 
+    /// The leader has reported progress on a connection, so its appends may wait longer.
+    pub fn postpone_answers(&mut self, connection: ConnectionId) {
+        let until_us = self.now_us + self.options.link.rpc_timeout_us + GRACE_US;
+        for client in &mut self.clients {
+            if client.session.is_some_and(|it| it.connection == connection) {
+                for (_, overdue_us) in client.waiting.values_mut() {
+                    *overdue_us = until_us.max(*overdue_us);
+                }
+            }
+        }
+    }
+
     /// Checks that no answer is overdue, allowing for time that the node was paused.
     fn none_overdue(&self, client: usize) -> Checked {
         let at = &self.clients[client];

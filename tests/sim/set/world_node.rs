@@ -77,11 +77,14 @@ impl World {
                 body,
                 parts,
             } => self.send(node, connection, &body, &parts),
-            // The simulated clients do not ask for reports of progress.
             Action::Reply {
+                request,
                 body: Body::Progress(_),
                 ..
-            } => Ok(()),
+            } => {
+                self.postpone_answers(request.connection);
+                Ok(())
+            }
             Action::Reply {
                 request,
                 body,
