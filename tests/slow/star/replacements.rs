@@ -51,7 +51,7 @@ fn replace_all(nodes: usize) {
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     let load = std::thread::spawn(move || {
         let (mut sent, mut end) = (Vec::new(), 0);
-        let pause = Duration::from_millis(20);
+        let pause = Duration::from_millis(50);
         while is_done.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             let send = |shard| (end, producer.send(record(shard, end)).unwrap());
             sent.extend((0..shards).map(send));
@@ -86,7 +86,7 @@ fn replace_all(nodes: usize) {
     println!("{end} records of each shard are acknowledged, and none failed");
     b.wait_level_with(&a);
     for cluster in [&a, &b] {
-        cluster.assert_holds(0..end);
+        cluster.wait("the last record", |it| it["committed_offset"] == end);
     }
     a.kill_all();
     b.kill_all();

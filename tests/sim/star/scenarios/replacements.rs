@@ -3,6 +3,7 @@
 use super::{A, B, C, found, sites};
 use crate::checks::verdict::Checked;
 use crate::runs::{runs, runs_exactly, scaled};
+use crate::set::options::Fault;
 use crate::star::operator::Operator;
 use crate::star::world::{SHARDS, logs_of};
 
@@ -122,4 +123,24 @@ fn pairs_heal_after_a_crash_during_their_first_start() {
         it.finish()
     };
     runs_exactly(script, "first_start", scaled(4, 60));
+}
+
+/// The swarm draws a blank disk about once in a run. Here they come as fast as the copies allow.
+#[test]
+fn nodes_are_replaced_during_switches_and_kills() {
+    let script = |seed, trace| {
+        let sizes = [[2, 2], [3, 2], [2, 3], [3, 3]][seed as usize % 4];
+        let mut it = found(sites(&sizes, seed, trace))?;
+        let blank = (Fault::BlankDisk, "blank_disk");
+        it.chaos.faults = vec![blank, blank, blank, (Fault::Kill, "kill")];
+        it.world.sites[A].options.fault_every_us = 200_000;
+        for (from, to) in [(A, B), (B, A)] {
+            it.pass(500_000)?;
+            it.begin_switch(to)?;
+            it.chaos.aim(&[to, from, to]);
+            it.await_acks(to)?;
+        }
+        it.finish()
+    };
+    runs(script, "replaced_in_switches", 8);
 }
