@@ -114,14 +114,7 @@ impl Chaos {
                 Undo::Start(nodes)
             }
             Fault::BlankDisk => {
-                let moves = all_know_the_addresses(world) && world.rng.below(4) > 0;
-                if moves {
-                    world.count("replace");
-                }
-                if world.nodes_of(world.logs[log].site).len() == 2 {
-                    world.count("blank_disk_in_pair");
-                }
-                world.replace(node, moves, version.branch());
+                empty(world, log, version);
                 Undo::Start(nodes)
             }
             Fault::ClockStep => {
@@ -176,6 +169,18 @@ impl Chaos {
         self.undo.push((until_us, undo));
         Ok(())
     }
+}
+
+/// Gives the node of `log` blank disks, and often a new address.
+fn empty(world: &mut World, log: usize, version: Version) {
+    let moves = all_know_the_addresses(world) && world.rng.below(4) > 0;
+    if moves {
+        world.count("replace");
+    }
+    if world.nodes_of(world.logs[log].site).len() == 2 {
+        world.count("blank_disk_in_pair");
+    }
+    world.replace(log / SHARDS, moves, version.branch());
 }
 
 /// Whether every log lists every node at its current address. A cluster that loses track of all

@@ -45,7 +45,9 @@ impl Line {
     }
 
     pub fn throttle(&self, bits_per_s: u64) {
-        self.wire.bytes_per_s.store(bits_per_s / 8, Ordering::Relaxed);
+        self.wire
+            .bytes_per_s
+            .store(bits_per_s / 8, Ordering::Relaxed);
         self.wire.carried.store(0, Ordering::Relaxed);
     }
 
