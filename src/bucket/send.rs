@@ -11,7 +11,7 @@ use super::records::{At, Labels, Records};
 use super::store::{Run, Store, Task, Trouble, lock};
 use super::target::{Heard, Target, Unready, fix_of_proxy};
 use crate::faults::{self, Fault};
-use crate::forward::http::{Answer, Attempt, Batch, Head, query, read_lengths};
+use crate::forward::http::{Answer, Attempt, Batch, Head, has_single_address, query, read_lengths};
 use crate::forward::ring::Operation;
 use crate::forward::sender::{
     Action, Kind, Lost, Next, Reference, Reply, Report, Request, Sender, Settings,
@@ -437,22 +437,35 @@ impl Sending<'_> {
         })
     }
 
-    /// Fetches a value from the target. Returns None if the target cannot read it: `GET` returns
-    /// 204, 404 or 500, or two attempts fail. An attempt fails if the body has the wrong length, or
-    /// if the target responds to `HEAD` but not to `GET`.
-    ///
-    /// It uses a query, because some entries have no address for single records, and the answer
-    /// there has a header for each label.
+    /// Fetches a value from the target; none if the target cannot read it.
     fn fetch(&self, request: &Request, time: u64, length: u64) -> Result<Option<Vec<u8>>, Reply> {
         let Ok(target) = &self.target else {
             return Err(Reply::Unsent);
         };
+        let entry = self.entry(request);
+        if has_single_address(&entry)
+            && let Ok(value) = self.get(target, length, || Ok(format!("/{entry}?ts={time}")))
+        {
+            return Ok(value);
+        }
+        // That answer has a header for each label, and may have too many. A page has only one.
+        self.get(target, length, || self.query(target, request, [time, time]))
+    }
+
+    /// Gets a value; each request goes to a new `path`. Returns None if the target cannot read the
+    /// value: `GET` returns 204, 404 or 500, or two attempts fail. An attempt fails if the body has
+    /// the wrong length, or if the target responds to `HEAD` but not to `GET`.
+    fn get(
+        &self,
+        target: &Target,
+        length: u64,
+        path: impl Fn() -> Result<String, Reply>,
+    ) -> Result<Option<Vec<u8>>, Reply> {
+        let time = self.time_out(length);
+        let ask = |method, path: String| target.ask(method, &path, &[], Vec::new(), time);
         for _ in 0..2 {
-            let pages = self.query(target, request, [time, time])?;
-            let Ok(heard) = target.ask("GET", &pages, &[], Vec::new(), self.time_out(length))
-            else {
-                let pages = self.query(target, request, [time, time])?;
-                self.page(target, &pages).map_err(Reply::Nothing)?;
+            let Ok(heard) = ask("GET", path()?) else {
+                ask("HEAD", path()?).map_err(Reply::Nothing)?;
                 continue;
             };
             match heard.status {

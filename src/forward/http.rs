@@ -541,6 +541,12 @@ pub fn query(first: u64, last: u64) -> String {
     format!(r#"{{"query_type":"QUERY","start":{first},"stop":{stop}}}"#)
 }
 
+/// Whether an entry has an address for single records. A target takes the end of some names for a
+/// route, and would run a value as a query.
+pub fn has_single_address(entry: &str) -> bool {
+    !(entry.ends_with("/q") || entry.ends_with("/batch") || entry == "rename")
+}
+
 /// What a request does with its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
@@ -581,10 +587,8 @@ impl Batch {
 
     /// A request to this entry of a target. `decodes`: the target's last answer had [`ENCODED`].
     pub fn to(entry: &str, attempt: Attempt, decodes: bool) -> Batch {
-        // A target takes the end of these names for a route, and would run a value as a query.
-        let is_route = entry.ends_with("/q") || entry.ends_with("/batch") || entry == "rename";
         Batch {
-            has_single: !is_route,
+            has_single: has_single_address(entry),
             decodes,
             ..Batch::new(attempt)
         }

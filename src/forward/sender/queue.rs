@@ -362,8 +362,8 @@ impl Queue {
         }
     }
 
-    /// Notes that a request with only this record failed. The record may be larger than the target's
-    /// quota or than the network allows. Both can change, so it is never dropped.
+    /// Notes that a request with only this record failed. The record may be too large for the
+    /// target's quota or the network. Both can change, so it is never dropped.
     fn stalled(&mut self, now: u64, time: u64) {
         let record = self.records.entry(time).or_default();
         record.stalls += 1;
