@@ -48,7 +48,8 @@ pub enum Start {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
     /// The shard's current leader, or any node in a secondary cluster, which has no leaders. Only
-    /// this choice lets a reader move to another cluster of the star when its cluster is down.
+    /// this choice lets a reader move to another cluster of the star when its cluster is down, or
+    /// gets no more records.
     Leader,
     /// This node, whether it leads or follows.
     Node(NodeId),
@@ -448,6 +449,11 @@ impl Reading {
             (Some(Code::OutOfRange), _) => {
                 let (start, end) = (one, two);
                 self.stick(Failure::OutOfRange { offset, start, end });
+            }
+            // The mirror gets no more records, and this reader may not leave it.
+            (code @ Some(Code::NoSource), _) if self.options.at != At::Leader => {
+                let details = refusal.details;
+                self.fail(Failure::Refused { code, details });
             }
             (_, Retry::Elsewhere) if self.tries == 0 => self.tries = 1,
             (code, Retry::Final) => self.fail(Failure::Refused {
