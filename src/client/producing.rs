@@ -30,7 +30,7 @@ pub struct ProducerOptions {
     /// How long a batch that is not full waits for more records, microseconds.
     pub linger_us: u64,
     /// Timeout of a batch from its first record, microseconds. After it, the batch has failed or
-    /// its outcome is unknown. It restarts while the node reports that a slow line moves.
+    /// its outcome is unknown. Each ack of its shard and each report of progress restarts it.
     pub timeout_us: u64,
     /// Maximum records per batch. The cluster's limit also applies, and is the default.
     pub max_batch_records: u32,
@@ -326,7 +326,11 @@ impl<T> Producing<T> {
         };
         let lane = &mut self.lanes[usize::from(shard.0)];
         let done = match answer {
-            Answer::Ok(Body::AppendOk(ok), _) => lane.acked(number, ok.base_offset),
+            Answer::Ok(Body::AppendOk(ok), _) => {
+                // The queue behind this batch moves.
+                lane.postpone(now.plus_us(self.options.timeout_us));
+                lane.acked(number, ok.base_offset)
+            }
             // The response does not match the request, so the outcome is unknown.
             Answer::Ok(..) => {
                 lane.lost(number);

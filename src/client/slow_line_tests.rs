@@ -145,3 +145,26 @@ fn a_line_that_always_breaks_within_an_append_ends_in_an_error() {
     // Three attempts of 20 s, and the timeout.
     assert_eq!(failed_in, Some(90));
 }
+
+#[test]
+fn a_queue_whose_batches_are_acked_does_not_time_out() {
+    let mut world = World::new(1, 1);
+    let options = ProducerOptions {
+        max_batch_records: 1,
+        ..ProducerOptions::new(77)
+    };
+    let mut session = Producing::new(seeds(), options);
+    settle(&mut world, &mut session);
+    let began = world.now;
+    for _ in 0..200 {
+        session.push(began, &NewRecord::new("small"), ()).unwrap();
+    }
+    world.act(&mut session);
+    while world.step(&mut session) {
+        world.now = world.now.plus_us(SECOND_US / 5);
+        world.act(&mut session);
+    }
+    assert!(world.now.since_us(began) > 60 * SECOND_US);
+    let outcomes = std::iter::from_fn(|| session.poll_done());
+    assert_eq!(outcomes.filter(|done| done.outcome.is_ok()).count(), 200);
+}

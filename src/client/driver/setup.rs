@@ -123,7 +123,7 @@ impl ProducerConfig {
     }
 
     /// How long a record may wait for its ack. After that it is reported as failed, or its outcome
-    /// as unknown. The time restarts while the node reports that a slow line moves. Default: 30 s.
+    /// as unknown. The time restarts while its shard acks or a slow line moves. Default: 30 s.
     pub fn timeout(mut self, timeout: Duration) -> ProducerConfig {
         self.options.timeout_us = us(timeout);
         self
