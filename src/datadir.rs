@@ -13,4 +13,5 @@ pub(crate) mod hard_links;
 pub mod identity;
 pub(crate) mod members;
 pub(crate) mod spares;
+pub(crate) mod summaries;
 pub(crate) mod unreadable;

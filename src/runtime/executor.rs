@@ -13,6 +13,7 @@ use super::preflight::{self, refused_address};
 use super::{server, summaries};
 use crate::config::{Config, ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
+use crate::datadir::summaries::read as read_summary;
 use crate::limits;
 use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::{self, SharedRing};
@@ -117,7 +118,7 @@ fn build(
         disk.add_log(log.log_dir, checkpoint);
         let config = shard_config(&node, log.log);
         let mut shard = ReplicatedLog::new(config, log.files, clock.now());
-        if let Some(summary) = summaries::read(&node.config.node.data_dir, log.log) {
+        if let Some(summary) = read_summary(&node.config.node.data_dir, log.log) {
             shard.set_summary(summary);
         }
         shards.push((log.log, shard));

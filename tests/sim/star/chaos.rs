@@ -117,15 +117,7 @@ impl Chaos {
                 empty(world, log, version);
                 Undo::Start(nodes)
             }
-            Fault::ClockStep => {
-                let random = world.rng.below(3);
-                logs_of(nodes.clone()).for_each(|log| world.logs[log].host.wall_clock.step(random));
-                if world.rng.flip() {
-                    return Ok(());
-                }
-                world.crash(nodes.clone(), false);
-                Undo::Start(nodes)
-            }
+            Fault::ClockStep => return self.step_clock(world, node, until_us),
             Fault::Pause => {
                 world.pause(nodes, true)?;
                 Undo::Resume(node)
@@ -167,6 +159,17 @@ impl Chaos {
             other => unreachable!("{other:?} is not among FAULTS"),
         };
         self.undo.push((until_us, undo));
+        Ok(())
+    }
+
+    /// Sets a node's wall clock while the node runs, or while it is down.
+    fn step_clock(&mut self, world: &mut World, node: usize, until_us: u64) -> Checked {
+        let (nodes, random) = (node..node + 1, world.rng.below(3));
+        logs_of(nodes.clone()).for_each(|log| world.logs[log].host.wall_clock.step(random));
+        if !world.rng.flip() {
+            world.crash(nodes.clone(), false);
+            self.undo.push((until_us, Undo::Start(nodes)));
+        }
         Ok(())
     }
 }
