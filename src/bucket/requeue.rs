@@ -124,7 +124,11 @@ impl Requeue<'_> {
             .entries
             .matches(&gap.entry)
         {
-            self.visit(gap, |row| trimmed += u64::from(row.place.offset < end))?;
+            let counted = self.trimmed.counted(task, &gap.entry);
+            self.visit(gap, |row| {
+                let is_counted = counted.is_some_and(|it| it.contains(&row.place.offset));
+                trimmed += u64::from(row.place.offset < end && !is_counted);
+            })?;
         }
         let moves = Some((gap.first.offset, end));
         self.trimmed.note(self.store, task, trimmed);

@@ -60,7 +60,7 @@ impl Sweep {
                 let found = store.index(|it| locate(&it.look()?, &entry, first.reference, 0))?;
                 let offset = match found {
                     Place::Kept(offset) => Some(offset),
-                    Place::Trimmed | Place::Unknown => None,
+                    Place::Trimmed(_) | Place::Unknown => None,
                 };
                 lock(rings).set_first(&entry, first, offset);
             }

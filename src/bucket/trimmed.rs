@@ -9,7 +9,7 @@ use super::index::{Look, Result as IndexResult};
 use super::store::{Store, Trouble, lock};
 use crate::forward::ring::Reference;
 use crate::forward::verdict::Loss;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,16 +19,20 @@ const STEP: usize = 1_024;
 const LOG_EVERY: Duration = Duration::from_secs(10);
 const WHY: &str = "retention removed records before they were sent";
 
-/// The losses of each task that the node's log does not have yet.
+/// What is remembered of the losses that were counted.
 #[derive(Default)]
 pub(super) struct Trimmed {
+    /// The losses of each task that the node's log does not have yet.
     unlogged: BTreeMap<usize, u64>,
     logged: Option<Instant>,
+    /// Their offsets, by task and entry, while the ring's gap may grow to cover them.
+    counted: BTreeMap<(usize, Arc<str>), BTreeSet<u64>>,
 }
 
 impl Trimmed {
     /// Looks at every ring that may refer to a trimmed record.
     pub(super) fn count(&mut self, store: &Store) -> Result<(), Trouble> {
+        self.forget(store);
         let mut logs = None;
         for (task, rings) in store.rings.iter().enumerate() {
             let entries = lock(rings).waiting();
@@ -49,6 +53,24 @@ impl Trimmed {
         }
         self.log(store);
         Ok(())
+    }
+
+    /// The offsets that [`Trimmed::count`] has counted, and that a gap must not count again.
+    pub(super) fn counted(&self, task: usize, entry: &Arc<str>) -> Option<&BTreeSet<u64>> {
+        self.counted.get(&(task, entry.clone()))
+    }
+
+    /// Forgets the offsets that no gap can cover any more.
+    fn forget(&mut self, store: &Store) {
+        self.counted.retain(|(task, entry), offsets| {
+            let name = &store.base.tasks[*task].config.name;
+            let gaps = lock(&store.gaps);
+            let gap = gaps
+                .iter()
+                .find(|it| *it.task == **name && it.entry == *entry);
+            *offsets = offsets.split_off(&gap.map_or(u64::MAX, |gap| gap.first.offset));
+            !offsets.is_empty()
+        });
     }
 
     /// Notes for operators that a task has lost records.
@@ -94,7 +116,7 @@ impl Trimmed {
                 let places = pending.iter().map(|pending| place(pending.reference));
                 places.collect::<IndexResult<Vec<_>>>()
             })?;
-            let mut trimmed = Vec::new();
+            let (mut trimmed, mut offsets) = (Vec::new(), Vec::new());
             for (pending, place) in pending.iter().zip(&places) {
                 next = pending.sequence + 1;
                 match *place {
@@ -107,10 +129,20 @@ impl Trimmed {
                     // A rebuilt index has no rows of trimmed records. Elsewhere a missing row means
                     // damage, which the sender reports.
                     Place::Unknown if last_kept.is_some() => {}
-                    Place::Trimmed | Place::Unknown => trimmed.push(pending.sequence),
+                    Place::Unknown => trimmed.push(pending.sequence),
+                    Place::Trimmed(offset) => {
+                        trimmed.push(pending.sequence);
+                        offsets.push((pending.sequence, offset));
+                    }
                 }
             }
-            let count = lock(rings).give_up(entry, &trimmed)?;
+            let mut locked = lock(rings);
+            // A reference that has overflowed meanwhile is left to the gap.
+            offsets.retain(|(sequence, _)| *sequence >= locked.read(entry));
+            let count = locked.give_up(entry, &trimmed)?;
+            drop(locked);
+            let counted = self.counted.entry((task, entry.clone())).or_default();
+            counted.extend(offsets.iter().map(|(_, offset)| offset));
             self.note(store, task, count);
             let ends_kept = matches!(places.last(), Some(Place::Kept(_)));
             if pending.len() < STEP || ends_kept && next > mixed_to {
@@ -126,7 +158,8 @@ impl Trimmed {
 pub(super) enum Place {
     /// At this offset. If the log has several updates of the record, the first counts.
     Kept(u64),
-    Trimmed,
+    /// It was at this offset.
+    Trimmed(u64),
     /// The index has no such row.
     Unknown,
 }
@@ -141,9 +174,10 @@ pub(super) fn locate(
     let mut rows = look.rows(entry, reference.time_us, reference.time_us, usize::MAX)?;
     rows.retain(|row| row.operation == reference.operation);
     let mut offsets = rows.iter().map(|row| row.place.offset);
-    Ok(match offsets.find(|offset| *offset >= start) {
-        Some(offset) => Place::Kept(offset),
-        None if rows.is_empty() => Place::Unknown,
-        None => Place::Trimmed,
+    let kept = offsets.find(|offset| *offset >= start);
+    Ok(match (kept, rows.last()) {
+        (Some(offset), _) => Place::Kept(offset),
+        (None, Some(last)) => Place::Trimmed(last.place.offset),
+        (None, None) => Place::Unknown,
     })
 }
