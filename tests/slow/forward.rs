@@ -12,6 +12,9 @@ mod kit;
 mod kit_checks;
 mod long;
 mod others;
+mod pairs;
+mod site;
+mod state;
 mod way;
 
 use crate::support::wait_until;
