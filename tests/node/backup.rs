@@ -347,6 +347,8 @@ fn an_older_node_is_named() {
     let said = prints(&["backup", "--node", &older, "--to", path(&backup)], 1);
     assert!(said.contains("an older version of millrace"), "{said}");
     assert!(said.contains("no node returned the whole log"), "{said}");
+    let said = prints(&["backup", "--verify", path(&backup)], 1);
+    assert!(said.contains("interrupted or failed"), "{said}");
 }
 
 /// Runs `restore` into a new directory. A refusal must leave nothing there.

@@ -315,6 +315,21 @@ fn output_that_takes_no_more_fails() {
     }
 }
 
+#[test]
+fn texts_that_cannot_be_written_are_failures() {
+    let place = Place::new();
+    let config = place.write_config(1, "").display().to_string();
+    for words in [
+        &["config", "--config", &config][..],
+        &["completion", "bash"],
+    ] {
+        let output = millrace().args(words).stdout(full()).output().unwrap();
+        ends(&output, 1, &["No space left"]);
+    }
+    let output = millrace().args(["man", &config]).output().unwrap();
+    ends(&output, 1, &[&config]);
+}
+
 /// Only an operator can free space in such a log, so an append fails at once, with the numbers.
 #[test]
 fn a_log_that_is_full_says_so_at_once() {

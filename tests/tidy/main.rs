@@ -4,9 +4,11 @@
 //!
 //! Each test here applies a rule of `rules.rs` to the whole tree and lists every problem at once,
 //! with its place and its fix. The negative tests are in `red.rs`. `manual.rs` checks the manual,
-//! `requirements.rs` the register, `citations.rs` the comments, and `scripts.rs` the scripts' help.
+//! `requirements.rs` the register, `claims.rs` the lists of claims and procedures, `citations.rs`
+//! the comments, and `scripts.rs` the scripts' help.
 
 mod citations;
+mod claims;
 mod lex;
 mod manual;
 mod paths;

@@ -28,11 +28,11 @@ pub(crate) const LISTS: [(&str, u32); 9] = [
 ];
 
 /// What the register says of one id: the tests that prove it, as `path::name`.
-type Register = BTreeMap<String, Vec<String>>;
+pub(crate) type Register = BTreeMap<String, Vec<String>>;
 
 /// A function with the attribute `#[test]`.
 #[derive(Debug)]
-struct Test {
+pub(crate) struct Test {
     /// Its file and name, as the register writes it.
     name: String,
     is_ignored: bool,
@@ -58,7 +58,7 @@ fn only_slow_tests_are_ignored() {
     assert!(ignored.is_empty(), "move these to tests/slow: {ignored:#?}");
 }
 
-fn all_tests() -> Vec<Test> {
+pub(crate) fn all_tests() -> Vec<Test> {
     let files = rust_files().into_iter();
     files
         .flat_map(|path| tests_of(&path, &read(&path)))
@@ -193,7 +193,7 @@ fn check_decision(decided: &str) -> Option<String> {
 }
 
 /// The tests that a table lists, if they are listed well.
-fn proofs_of(id: &str, fields: &toml::Table, problems: &mut Vec<String>) -> Vec<String> {
+pub(crate) fn proofs_of(id: &str, fields: &toml::Table, problems: &mut Vec<String>) -> Vec<String> {
     let Some(proved) = fields.get("proved") else {
         return Vec::new();
     };
@@ -221,7 +221,7 @@ fn proofs_of(id: &str, fields: &toml::Table, problems: &mut Vec<String>) -> Vec<
 }
 
 /// Each test that the register names exists and runs.
-fn check_proofs(register: &Register, tests: &[Test]) -> Vec<String> {
+pub(crate) fn check_proofs(register: &Register, tests: &[Test]) -> Vec<String> {
     let mut problems = Vec::new();
     for (id, proofs) in register {
         for proof in proofs {
