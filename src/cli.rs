@@ -318,7 +318,7 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     let admin = admin::bind(&config).map_err(|error| {
         // The port may be taken because this node is already running. If so, report the locked data
         // directory instead, which points to the real cause.
-        match identity::is_in_use(&config.node.data_dir) {
+        match config.node.data_dir.join("lock").exists() {
             true => identity::lock(&config.node.data_dir).map_or_else(|busy| busy, |_| error),
             false => error,
         }

@@ -21,7 +21,7 @@ use crate::wire::sealed::{self, Contents};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -60,10 +60,21 @@ fn set() -> String {
     Kind::Set.name().to_owned()
 }
 
-/// Whether a process uses the directory. Changes nothing.
+/// Whether a process uses the directory, and goes on doing so for as long as a start would wait.
+/// Changes nothing.
 pub fn is_in_use(directory: &Path) -> bool {
-    let file = File::open(directory.join("lock"));
-    file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    File::open(directory.join("lock")).is_ok_and(|file| !await_lock(&file))
+}
+
+fn await_lock(file: &File) -> bool {
+    let until = Instant::now() + LOCK_TIMEOUT;
+    while flock(file, FlockOperation::NonBlockingLockExclusive).is_err() {
+        if Instant::now() >= until {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    true
 }
 
 /// Locks the directory for this process. The lock lasts while the returned file is open.
@@ -84,15 +95,8 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
             return fail(value, "its lock must be writable", "correct its owner");
         }
     };
-    let until = Instant::now() + LOCK_TIMEOUT;
-    loop {
-        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
-            return Ok(file);
-        }
-        if Instant::now() >= until {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(5));
+    if await_lock(&file) {
+        return Ok(file);
     }
     let value = directory.display().to_string();
     let rule = "one process at a time may use a data directory; another process holds the lock \
