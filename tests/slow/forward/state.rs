@@ -106,7 +106,9 @@ fn no_clock_and_no_rebuild_moves_the_start_of_a_task() {
         site.append("a", [33]);
         site.assert_arrive("a", 31..=33);
         assert_eq!(site.arrived("old"), [0; 0]);
-        assert_eq!(site.task()["counts"]["older"], 33);
+        wait_until("the older records are counted", || {
+            site.task()["counts"]["older"] == 33
+        });
     }
 }
 

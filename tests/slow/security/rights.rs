@@ -399,9 +399,8 @@ fn a_backup_shows_the_shard_that_it_was_refused() {
     run("append --shard 1 --token-file admin.token").ok();
     let billing = "--ca-file ca.pem --cert-file billing.pem --key-file billing.key";
     run(&format!("backup --to copy {billing}")).refused(1, &["name: billing", "`read`"]);
-    let verified = site.run("backup --verify copy").ok();
-    let ends: Vec<_> = verified.lines().map(|it| it.rsplit(", ").next()).collect();
-    assert_eq!(ends, [Some("nothing was copied"), Some("sound")]);
+    let verified = site.run("backup --verify copy");
+    verified.refused(1, &["log 1-0: it is missing or empty", "is incomplete"]);
 }
 
 #[test]
