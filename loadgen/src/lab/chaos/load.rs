@@ -289,8 +289,14 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                 Err(error) => {
                     let next = reads.records.last().map_or(0, |(offset, _)| offset + 1);
                     refused(&mut reads, &error, setting.is_star && node.is_some());
-                    // Goes on all the same: what comes then is held against the log too.
-                    reader.seek(Start::Offset(Offset(next)));
+                    // Goes on all the same: what comes then is held against the log too. A seek
+                    // after a mere timeout would make the reader forget its last batch.
+                    if let ClientError::Failed(
+                        Refusal::Truncated { .. } | Refusal::OutOfRange { .. },
+                    ) = error
+                    {
+                        reader.seek(Start::Offset(Offset(next)));
+                    }
                     thread::sleep(PAUSE);
                 }
             }
