@@ -13,6 +13,7 @@ mod kit_checks;
 mod long;
 mod others;
 mod pairs;
+mod released;
 mod site;
 mod state;
 mod way;
