@@ -214,9 +214,17 @@ impl Backup {
 
     /// Records that `logs` hold all that was committed at the time `began`. They must be saved.
     pub fn complete(&mut self, began: String, logs: &[Held]) -> io::Result<()> {
-        self.manifest.complete(began, logs);
+        let sized = |held: &Held| Ok((held.clone(), self.bytes(held.log)?));
+        let logs = logs.iter().map(sized).collect::<io::Result<Vec<_>>>()?;
+        self.manifest.complete(began, &logs);
         let path = self.directory.join(MANIFEST);
         atomic_file::write(&path, self.manifest.text().as_bytes())
+    }
+
+    /// The total size of a log's segment files.
+    fn bytes(&self, log: LogId) -> io::Result<u64> {
+        let segments = segments(&self.directory.join(log.to_string()), log)?;
+        Ok(segments.iter().map(|one| one.len).sum())
     }
 
     /// Reads every block of a log, and of its parts before gaps. Checks its CRCs, and that it
@@ -241,6 +249,7 @@ impl Backup {
     }
 
     /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
+    /// Checks all files if they are smaller than after the last complete run.
     pub fn copy(&self, log: LogId) -> io::Result<Result<Copy, Damage>> {
         let directory = self.directory.join(log.to_string());
         if is_unused(&directory, log)? {
@@ -253,7 +262,8 @@ impl Backup {
                 &LogStart::default(),
             )?;
         }
-        let scan = match self.scan(log, false)? {
+        let recorded = self.manifest.copied(log).map_or(0, |it| it.bytes);
+        let scan = match self.scan(log, self.bytes(log)? < recorded)? {
             Ok(scan) => scan,
             Err(damage) => return Ok(Err(damage)),
         };
@@ -304,7 +314,16 @@ impl Backup {
         let start = newest.unwrap_or(known.log_start);
         let stop = walk(&segments, start, log, Headers::Required, |_| true)?;
         if stop.end.block < known.high_watermark {
-            return Ok(Err(stop.damage(directory, &segments)));
+            let mut damage = stop.damage(directory, &segments);
+            // A file of a backup ends with its last block.
+            if segments
+                .get(stop.at)
+                .is_some_and(|it| it.len == stop.position)
+            {
+                (damage.file, damage.position) = (directory.join(file_name(damage.block)), 0);
+                damage.rule = "the file is missing, or the file before it is too short".to_owned();
+            }
+            return Ok(Err(damage));
         }
         let held = Held {
             log,

@@ -430,3 +430,45 @@ fn a_backup_of_format_1_is_checked_restored_and_continued() {
     prints(&run, 0);
     assert!(prints(&verify, 0).contains("the last complete run"));
 }
+
+#[test]
+fn a_run_notices_a_missing_file_of_the_backup() {
+    let old = Cluster::of_star(7, 1, 1).started();
+    old.append(0..3000);
+    let backup = old.file("backup");
+    let run = ["backup", "--node", &old.address(1), "--to", path(&backup)];
+    prints(&run, 0);
+    let second = old.segments(1, "7-0").into_keys().nth(1).unwrap();
+    fs::remove_file(backup.join("7-0").join(&second)).unwrap();
+    let said = prints(&run, 1);
+    assert!(said.contains(&second), "{said}");
+    assert!(said.contains("the file is missing"), "{said}");
+}
+
+/// The cluster goes back to an older backup. Only shard 0 differs from the newer one.
+#[test]
+fn a_restored_cluster_adds_nothing_to_the_backup_of_its_lost_history() {
+    let mut single = Cluster::new(1).shards(2).started();
+    let (older, newer, node) = (
+        single.file("older"),
+        single.file("newer"),
+        single.address(1),
+    );
+    single.append(0..10);
+    prints(&["backup", "--node", &node, "--to", path(&older)], 0);
+    for line in lines(0..5) {
+        append(&node, &[line]);
+    }
+    let run = ["backup", "--node", &node, "--to", path(&newer)];
+    prints(&run, 0);
+    single.stop_all();
+    single.erase(1);
+    restore(&single, &older, &[], 0);
+    single.start_all();
+    for shard in 0..2 {
+        assert_appended(&support::append(&node, shard, "new\n", &[]));
+    }
+    let before = copies::files(&newer);
+    assert!(prints(&run, 1).contains("differs from the backup"));
+    copies::assert_unchanged(&newer, &before);
+}

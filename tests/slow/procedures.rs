@@ -99,6 +99,17 @@ fn a_backup_of_a_secondary_is_complete_only_if_the_primary_says_so() {
     succeeds(backup(&b));
 }
 
+/// The founder has no `[star]`, so it starts new logs. They are shorter than the mirror's.
+#[test]
+fn a_primary_that_lost_its_disks_confirms_no_backup_of_a_secondary() {
+    let [mut a, b] = filled_star(1, 1);
+    a.kill_all();
+    a.erase(1);
+    a.start_all();
+    a.append(0..1);
+    fails(backup(&b), &["fewer than the backup"]);
+}
+
 #[test]
 fn a_backup_of_a_mesh_needs_every_origin() {
     let mesh = Cluster::new(3).shards(1).with("cluster.kind = \"mesh\"");

@@ -3,13 +3,15 @@
 //! Any node with newer committed blocks extends the copy. Only a leader knows where the log ends,
 //! and only once it has committed a block of its own epoch.
 
+use bytes::Bytes;
 use millrace::client;
 use millrace::client::driver::ClientError;
 use millrace::client::driver::blocking::Client;
 use millrace::limits::MAX_BLOCK_BYTES;
 use millrace::offline::backup::{Copy, Held, Refused};
-use millrace::types::{BlockNo, Epoch};
-use millrace::wire::body::BlocksOk;
+use millrace::types::{BlockNo, Epoch, LogId};
+use millrace::wire::block;
+use millrace::wire::body::{BlocksOk, MetadataOk};
 use millrace::wire::checkpoint::LogStart;
 use millrace::wire::code::{Code, Retry};
 use std::io;
@@ -23,12 +25,12 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct OneLog {
     copy: Copy,
     from: BlockNo,
-    /// The highest high watermark that any node has reported.
-    committed_end: BlockNo,
+    /// The high watermark of a leader that has fewer blocks than the copy.
+    short_leader: Option<BlockNo>,
     /// The block that the backup must reach. Each node's first answer gives a high watermark, and
     /// this is the highest of them.
     target: Option<BlockNo>,
-    /// The highest epoch whose leader has reported its high watermark.
+    /// The highest epoch whose leader has the whole copy, and has reported its high watermark.
     led: Option<Epoch>,
     /// The lowest log start among the nodes that have trimmed the next block.
     resumes_at: Option<LogStart>,
@@ -68,7 +70,7 @@ impl OneLog {
         OneLog {
             from: copy.held().end.block,
             copy,
-            committed_end: BlockNo(0),
+            short_leader: None,
             target: None,
             led: None,
             resumes_at: None,
@@ -92,10 +94,11 @@ impl OneLog {
         match self.led {
             _ if self.differs => Outcome::Differs,
             _ if self.target.is_none_or(|target| end.block < target) => Outcome::Short,
-            Some(_) if self.committed_end < end.block => Outcome::Ahead(self.committed_end),
             Some(epoch) if epoch <= end.prev_epoch && self.has_new_gap => Outcome::NewGap,
             Some(epoch) if epoch <= end.prev_epoch => Outcome::Complete,
-            _ => Outcome::Unconfirmed,
+            _ => self
+                .short_leader
+                .map_or(Outcome::Unconfirmed, Outcome::Ahead),
         }
     }
 
@@ -104,48 +107,68 @@ impl OneLog {
         self.led = Some(self.held().end.prev_epoch);
     }
 
+    /// Checks that the node's log is the one that was copied so far. Returns whether the node has
+    /// committed all of the copy. Changes no file.
+    pub(super) fn compare(
+        &mut self,
+        client: &mut Client,
+        patience: &mut Duration,
+    ) -> Result<bool, Stopped> {
+        let Held { log, end, .. } = *self.held();
+        let Some(last) = end.block.previous().filter(|_| !self.copy.is_empty()) else {
+            return Ok(true);
+        };
+        let (ok, mut run) = fetch(client, log, last, 1, patience)?;
+        let has_all = ok.committed_end >= end.block;
+        if let Some(newest) = ok.committed_end.previous().filter(|_| !has_all) {
+            run = fetch(client, log, newest, 1, patience)?.1;
+        }
+        let differs = match block::read_header(&run) {
+            Ok(header) if header.block == last => header.header_crc != end.prev_crc,
+            // Epochs never fall within a log, and a restore raises them.
+            Ok(header) => header.epoch > end.prev_epoch,
+            Err(_) => ok.log_start == end.block && log_start(&ok) != end,
+        };
+        if differs {
+            return Err(self.refused(Refused::Parted(last)));
+        }
+        Ok(has_all)
+    }
+
     /// Copies up to the high watermark in the node's first answer. The target is fixed because a
-    /// live log keeps growing. Fetches the backup's last block again to check that the node has the
-    /// same log. `leads` is the node's epoch if it is the leader.
+    /// live log keeps growing. `has_all` is the result of [`OneLog::compare`].
     pub(super) fn take(
         &mut self,
         client: &mut Client,
-        leads: Option<Epoch>,
+        has_all: bool,
         pace: &mut Pace,
         patience: &mut Duration,
     ) -> Result<(), Stopped> {
-        let Held { log, end, .. } = *self.held();
-        let mut first = BlockNo(end.block.0 - u64::from(!self.copy.is_empty()));
+        let log = self.held().log;
+        let leads = leads(client.cluster(), log);
         // After a gap the target stays: retention may be faster than this copy, without end.
         let mut target = self.target.filter(|_| self.has_new_gap);
         loop {
-            let (ok, run) = loop {
-                match client.blocks(log, first, MAX_BLOCK_BYTES as u32) {
-                    Ok(answer) => break answer,
-                    Err(error) if is_later(&error) && !patience.is_zero() => {
-                        thread::sleep(PAUSE);
-                        *patience = patience.saturating_sub(PAUSE);
-                    }
-                    Err(error) => return Err(Stopped::Node(explain(&error))),
-                }
-            };
+            let first = self.held().end.block;
+            let (ok, run) = fetch(client, log, first, MAX_BLOCK_BYTES as u32, patience)?;
             if target.is_none() {
-                (self.target, self.led) =
-                    (self.target.max(Some(ok.committed_end)), self.led.max(leads));
+                self.target = self.target.max(Some(ok.committed_end));
+                if has_all {
+                    self.led = self.led.max(leads);
+                } else if leads.is_some() && ok.committed_end < first {
+                    self.short_leader = Some(ok.committed_end);
+                }
             }
             let target = *target.get_or_insert(ok.committed_end);
-            self.committed_end = self.committed_end.max(ok.committed_end);
             if run.is_empty() && first < ok.log_start {
-                if !self.may_continue_at(log_start(&ok))? {
-                    return Ok(());
+                if self.may_continue_at(log_start(&ok))? {
+                    continue;
                 }
-                first = ok.log_start;
-                continue;
+                return Ok(());
             }
             self.add(&run)?;
             pace.wait(run.len());
-            first = self.held().end.block;
-            if run.is_empty() || first >= target {
+            if run.is_empty() || self.held().end.block >= target {
                 return Ok(());
             }
         }
@@ -154,16 +177,10 @@ impl OneLog {
     /// Handles a node whose log starts after the requested block. If that would leave a gap, the
     /// other nodes are asked first: they may have trimmed less.
     fn may_continue_at(&mut self, start: LogStart) -> Result<bool, Stopped> {
-        if start == self.held().end {
-            return Ok(true);
-        }
         if self.copy.is_empty() {
             let begun = self.begin_at(start);
             begun.map_err(|error| Stopped::Backup(error.to_string()))?;
             return Ok(true);
-        }
-        if start.block == self.held().end.block {
-            return Err(self.refused(Refused::Parted(start.block)));
         }
         if self.resumes_at.is_none_or(|it| start.block < it.block) {
             self.resumes_at = Some(start);
@@ -208,6 +225,33 @@ impl OneLog {
             }
         }
     }
+}
+
+/// Requests blocks, and retries temporary errors while `patience` lasts.
+fn fetch(
+    client: &mut Client,
+    log: LogId,
+    first: BlockNo,
+    max_bytes: u32,
+    patience: &mut Duration,
+) -> Result<(BlocksOk, Bytes), Stopped> {
+    loop {
+        match client.blocks(log, first, max_bytes) {
+            Err(error) if is_later(&error) && !patience.is_zero() => {
+                thread::sleep(PAUSE);
+                *patience = patience.saturating_sub(PAUSE);
+            }
+            answer => return answer.map_err(|error| Stopped::Node(explain(&error))),
+        }
+    }
+}
+
+/// The open epoch in which the answering node leads this log.
+fn leads(cluster: &MetadataOk, log: LogId) -> Option<Epoch> {
+    let shard = usize::from(log.shard.0);
+    let is_leader = log.origin == cluster.origin && *cluster.leaders.get(shard)? == cluster.node;
+    let epoch = *cluster.epochs.get(shard)?;
+    (is_leader && epoch > Epoch(0)).then_some(epoch)
 }
 
 fn log_start(ok: &BlocksOk) -> LogStart {

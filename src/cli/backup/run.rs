@@ -10,7 +10,7 @@ use crate::cli::Failure;
 use crate::cli::credentials::credentials;
 use millrace::client::driver::blocking::Client;
 use millrace::offline::backup::Backup;
-use millrace::types::{Epoch, LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
+use millrace::types::{LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::body::MetadataOk;
 use millrace::wire::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +59,10 @@ impl<'a> Run<'a> {
         let mut until = None;
         loop {
             self.ask_all()?;
+            if self.differs() {
+                let text = "the cluster's logs do not continue this backup; fix: see above";
+                return Err(Failure::Failed(text.to_owned()));
+            }
             self.confirm_removed()?;
             let mut skipped = false;
             for one in self.logs.values_mut() {
@@ -184,22 +188,39 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Copies from a node the blocks that the backup lacks.
+    /// Copies from a node the blocks that the backup lacks. All logs are compared first: once one
+    /// differs, no log may get a block, or the backup would mix two histories.
     fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
-        let (mut patience, mut warnings) = (PATIENCE, Vec::new());
-        for (log, one) in &mut self.logs {
-            let leads = leads(client.cluster(), *log);
-            match one.take(client, leads, &mut self.pace, &mut patience) {
-                Ok(()) => {}
+        let mut patience = PATIENCE;
+        let logs = self.logs.values_mut();
+        let mut results: Vec<_> = logs.map(|one| one.compare(client, &mut patience)).collect();
+        if !self.differs() {
+            for (one, result) in self.logs.values_mut().zip(&mut results) {
+                if let Ok(has_all) = *result
+                    && let Err(why) = one.take(client, has_all, &mut self.pace, &mut patience)
+                {
+                    *result = Err(why);
+                }
+            }
+        }
+        let logs: Vec<LogId> = self.logs.keys().copied().collect();
+        for (log, result) in logs.into_iter().zip(results) {
+            match result {
+                Ok(_) => {}
+                Err(Stopped::Node(text)) => self.warn(format!("{address}: log {log}: {text}")),
                 Err(Stopped::Backup(text)) => {
                     let text = format!("{}: {text}", self.directory.display());
                     return Err(Failure::Failed(text));
                 }
-                Err(Stopped::Node(text)) => warnings.push(format!("{address}: log {log}: {text}")),
             }
         }
-        warnings.into_iter().for_each(|text| self.warn(text));
         Ok(())
+    }
+
+    fn differs(&self) -> bool {
+        self.logs
+            .values()
+            .any(|one| one.outcome() == Outcome::Differs)
     }
 
     fn end(mut self, began: String) -> Result<ExitCode, Failure> {
@@ -241,14 +262,6 @@ fn is_removed(topology: &Topology, cluster: OriginId) -> bool {
 
 fn waits_for_leader(one: &OneLog) -> bool {
     matches!(one.outcome(), Outcome::Unconfirmed | Outcome::Ahead(_))
-}
-
-/// The open epoch in which the answering node leads this log.
-fn leads(cluster: &MetadataOk, log: LogId) -> Option<Epoch> {
-    let shard = usize::from(log.shard.0);
-    let is_leader = log.origin == cluster.origin && *cluster.leaders.get(shard)? == cluster.node;
-    let epoch = *cluster.epochs.get(shard)?;
-    (is_leader && epoch > Epoch(0)).then_some(epoch)
 }
 
 /// The line for an outcome that no earlier line explains.

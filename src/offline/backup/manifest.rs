@@ -39,6 +39,8 @@ pub(super) struct Copied {
     start_offset: u64,
     end_offset: u64,
     end_block: u64,
+    /// Total size of its segment files.
+    pub(super) bytes: u64,
 }
 
 /// What a backup knows of its runs.
@@ -83,8 +85,10 @@ impl Manifest {
         toml::to_string(self).expect("it holds only numbers and text")
     }
 
-    pub(super) fn complete(&mut self, began: String, logs: &[Held]) {
-        let copied = |held: &Held| Copied {
+    /// Records a run that left these logs, each with the size of its segment files.
+    pub(super) fn complete(&mut self, began: String, logs: &[(Held, u64)]) {
+        let copied = |(held, bytes): &(Held, u64)| Copied {
+            bytes: *bytes,
             origin: held.log.origin.0,
             shard: held.log.shard.0,
             start_offset: held.start.offset.0,

@@ -7,8 +7,10 @@ use proptest::prelude::*;
 const FORMAT_1: &str = "format = 1\ncluster = 7\nshards = 2\n";
 const FORMAT_2: &str = "format = 2\ncluster = 7\nshards = 2\n\n\
     [complete]\nbegan = \"2026-01-02T03:04:05Z\"\n\n\
-    [[complete.logs]]\norigin = 7\nshard = 0\nstart_offset = 0\nend_offset = 90\nend_block = 9\n\n\
-    [[complete.logs]]\norigin = 7\nshard = 1\nstart_offset = 0\nend_offset = 40\nend_block = 4\n";
+    [[complete.logs]]\norigin = 7\nshard = 0\nstart_offset = 0\nend_offset = 90\nend_block = 9\n\
+    bytes = 40960\n\n\
+    [[complete.logs]]\norigin = 7\nshard = 1\nstart_offset = 0\nend_offset = 40\nend_block = 4\n\
+    bytes = 20480\n";
 
 fn held(shard: u16, blocks: u64) -> Held {
     let (origin, shard) = (OriginId(7), ShardId(shard));
@@ -32,7 +34,7 @@ fn a_complete_run_upgrades_format_1() {
     assert_eq!(manifest.shortfall(&held(0, 1)), None);
     assert!(manifest.shortfall(&held(1, 0)).is_some());
     let began = "2026-01-02T03:04:05Z".to_owned();
-    manifest.complete(began, &[held(0, 9), held(1, 4)]);
+    manifest.complete(began, &[(held(0, 9), 40960), (held(1, 4), 20480)]);
     assert_eq!(manifest.text(), FORMAT_2);
     assert_eq!(Manifest::parse(FORMAT_2), Ok(manifest));
 }
