@@ -130,7 +130,7 @@ async fn readyz(State(desk): State<Desk>) -> Response {
 }
 
 async fn healthz(State(desk): State<Desk>) -> Response {
-    verdict(&health::reasons(&desk.board.snapshot(), Instant::now()))
+    verdict(&desk.board.snapshot().status.reasons)
 }
 
 fn verdict(reasons: &[String]) -> Response {

@@ -174,7 +174,7 @@ impl Base {
             let (why, fix) = match reason {
                 LeftOut::Key => (
                     "a key is not a valid entry name",
-                    "use letters, digits, _ and -, and / between parts",
+                    "use up to 255 letters, digits, _ and -, and / between parts",
                 ),
                 LeftOut::Taken => (
                     "an entry has two records with one time; the first one counts",

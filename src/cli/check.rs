@@ -116,7 +116,7 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         checks.push(("CPUs", plain(preflight::cpus(config).map(|_| ()))));
         checks.push((
             "identity",
-            plain(identity::check(config, false).map(|_| ())),
+            identity::check(config, false).map(|_| but(&identity::warnings(config))),
         ));
         checks.push(("secret", plain(secret::read(config).map(|_| ()))));
         if config.tls.is_on() || config.tls.cert_file.is_some() || config.access_file.is_some() {

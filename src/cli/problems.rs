@@ -69,6 +69,15 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<String> {
 pub(super) fn warnings(cluster: &Cluster) -> Vec<String> {
     let mut found = Problems::default();
     for (member, status) in cluster.answering() {
+        // An edge is often offline. That is a problem only when a loss is near.
+        let tasks = status.bucket.iter().flat_map(|bucket| &bucket.tasks);
+        for task in tasks.filter(|task| task.pending > 0 && task.status != LinkState::Replicating) {
+            found.add(format!(
+                "task {} of node {} is {} with {} records pending: `millrace forward list --node \
+                 {}` says why",
+                task.name, member.id, task.status, task.pending, member.address
+            ));
+        }
         for warning in status.security.iter().flat_map(|it| &it.warnings) {
             found.add_log(member.id.to_string(), warning.clone());
         }
@@ -111,14 +120,6 @@ fn node_problems(found: &mut Problems, member: &Member, status: &Status) {
         found.add(format!(
             "the disk of node {} is nearly full: free space, or bound the logs with log.retention",
             member.id
-        ));
-    }
-    let tasks = status.bucket.iter().flat_map(|bucket| &bucket.tasks);
-    for task in tasks.filter(|task| task.pending > 0 && task.status != LinkState::Replicating) {
-        found.add(format!(
-            "task {} of node {} is {} with {} records pending: `millrace forward list --node {}` \
-             says why",
-            task.name, member.id, task.status, task.pending, member.address
         ));
     }
 }

@@ -155,6 +155,29 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
     Ok(capabilities)
 }
 
+/// The damage that the next start would repair, one line for each file.
+pub fn warnings(config: &Config) -> Vec<String> {
+    let stored = fs::read(config.node.data_dir.join("node.toml"));
+    let is_damaged = |bytes: Vec<u8>| matches!(sealed::read(&bytes, OLD_START), Contents::Damaged);
+    let mut found = Vec::new();
+    if stored.is_ok_and(is_damaged) {
+        found.push("node.toml is damaged, and a start writes it again".to_owned());
+    }
+    if config.cluster.nodes.len() > 1 && standing(config).is_ok_and(|it| it.is_lost()) {
+        found.push(lost_list(config));
+    }
+    found
+}
+
+/// What a damaged `members.toml` means for the node.
+pub(crate) fn lost_list(config: &Config) -> String {
+    let peers = config.cluster.nodes.len().div_ceil(2);
+    format!(
+        "members.toml is damaged or missing: this node takes no part until {peers} other nodes \
+         have sent their member lists; fix: none if they run, else start them"
+    )
+}
+
 /// The identity in the bytes of `node.toml`.
 fn parse(config: &Config, path: &Path, bytes: &[u8]) -> Result<Identity, ConfigError> {
     let why = match sealed::read(bytes, OLD_START) {

@@ -115,11 +115,7 @@ impl Members {
         let others = nodes.filter(|node| *node != config.node.id);
         let standing = identity::standing(config).expect("it was read at the start");
         if standing.is_lost() {
-            let peers = config.cluster.nodes.len().div_ceil(2);
-            tracing::warn!(
-                "members.toml is damaged or missing: this node takes no part until {peers} other \
-                 nodes have sent their member lists; fix: none if they run, else start them"
-            );
+            tracing::warn!("{}", identity::lost_list(config));
         }
         Members {
             others: others.map(|node| (node, Member::default())).collect(),

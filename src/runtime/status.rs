@@ -37,6 +37,10 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
     };
     snapshot.status.bucket = (*snapshot.bucket).as_ref().map(|bucket| bucket.status());
     snapshot.status.reasons = health::reasons(&snapshot, Instant::now());
+    if node.members.standing().is_lost() {
+        let reason = crate::datadir::identity::lost_list(&node.config);
+        snapshot.status.reasons.push(reason);
+    }
     snapshot
 }
 

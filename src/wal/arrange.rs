@@ -24,7 +24,8 @@ pub const DAMAGE_FIX: &str = "restore the file from a copy; or, while every othe
 
 /// The fix for damage in a log that no other node holds.
 pub const ALONE_FIX: &str = "restore the file from a copy; or stop the node and see what \
-    `millrace salvage --config FILE --log ORIGIN-SHARD` can keep; no other node has this log";
+    `millrace salvage --config FILE --log ORIGIN-SHARD` can keep; no other node has this log, \
+    unless this cluster is in a star: then promote a secondary if this is the primary";
 
 /// A file of the log's directory.
 #[derive(Clone, Copy, Debug)]

@@ -237,7 +237,8 @@ codes! {
         "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
          without that CA, set cluster.secret_file";
     WrongToken 72 Final "the access file does not have this token",
-        "send the whole token, in HTTP after `Bearer`; copy the access file to every node";
+        "send the whole token, in HTTP after `Bearer`; copy the access file to every node; if the \
+         token was revoked, ask for a new one";
     WrongCertificate 73 Final "the client certificate is not valid, or not in the access file",
         "have tls.client_ca_file sign a current one with CA:FALSE, and list its DNS name in the \
          access file";

@@ -3,7 +3,9 @@
 //! The rules are in `src/wire/sealed.rs` and `src/wire/disks.rs`, with their tests. These tests
 //! change the files of real nodes.
 
-use crate::support::{Cluster, append, assert_appended, lines, refuses, wait_until};
+use crate::support::{
+    Cluster, append, assert_appended, finish, http, lines, refuses, succeeds, text, wait_until,
+};
 use std::fs;
 use std::path::PathBuf;
 
@@ -154,6 +156,16 @@ fn a_wholly_lost_file_heals_or_names_its_fix() {
     let sound = all_texts(&cluster);
     let [identity, members] = TEXTS.map(|name| cluster.data(3).join(name));
     fs::write(&members, [0; 512]).unwrap();
+    let damaged = "members.toml is damaged or missing";
+    assert!(succeeds(cluster.command_on(3, "check")).contains(damaged));
+    cluster.stop(2);
+    cluster.start_node(3);
+    wait_until("`status` names the file", || {
+        text(&finish(cluster.command("status")).stdout).contains(damaged)
+    });
+    assert!(http::get(&cluster, 3, "/healthz").1.contains(damaged));
+    cluster.stop(3);
+    cluster.start_node(2);
     heals(&mut cluster, &sound);
     fs::remove_file(&members).unwrap();
     heals(&mut cluster, &sound);

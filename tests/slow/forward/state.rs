@@ -44,7 +44,7 @@ fn a_loss_is_announced_and_then_counted_while_the_target_is_down() {
     append(&site, 1..=1);
     wait_until("`status` names the target", || {
         let (code, said) = site.run("status");
-        code == 1 && said.contains("task copy of node 1 is disconnected")
+        code == 0 && said.contains("warning: task copy of node 1 is disconnected")
     });
     assert_eq!(site.page("/healthz").0, 200);
     assert_eq!(site.run("forward list").0, 0);
