@@ -36,6 +36,8 @@ pub struct Chaos {
     pub active: bool,
     /// Requested hand-overs that have started: epoch and target node.
     pub promoted: Vec<(u32, usize)>,
+    /// The last of them has succeeded or is cancelled by this time.
+    pub handover_until_us: u64,
     /// The original disks of machines that currently run with a disk of another set.
     pub own_disks: BTreeMap<usize, Kept>,
 }
@@ -103,6 +105,7 @@ impl Chaos {
             rng,
             active: false,
             promoted: Vec::new(),
+            handover_until_us: 0,
             own_disks: BTreeMap::new(),
         }
     }
@@ -460,6 +463,7 @@ impl World {
         if awake && self.nodes[leader].process.as_ref().is_some_and(able) {
             let epoch = self.checker.epoch_of(leader);
             self.chaos.promoted.push((epoch, node));
+            self.chaos.handover_until_us = self.now_us + self.options.link.election_timeout_us;
             self.deliver(leader, Event::Promote { to })?;
         }
         Ok(())

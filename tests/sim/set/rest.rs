@@ -28,6 +28,9 @@ impl World {
     /// The liveness phase and the final checks.
     pub fn come_to_rest(&mut self) -> Checked {
         self.heal()?;
+        self.wait_for("the last hand-over", |world| {
+            Ok(world.now_us >= world.chaos.handover_until_us)
+        })?;
         self.wait_for("the clients to finish", |world| {
             let done = |client: &Client| {
                 let producer = client.producer.as_ref();
