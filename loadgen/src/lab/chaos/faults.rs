@@ -339,6 +339,10 @@ impl<'a> Faults<'a> {
             };
             let has_clocks = self.fleet.has_clocks();
             self.deck.retain(|kind| has_clocks || *kind != Kind::Clock);
+            // A restore copies the whole log several times. More of them would take most of a run.
+            if self.events.iter().any(|event| event.kind == Kind::Restore) {
+                self.deck.retain(|kind| *kind != Kind::Restore);
+            }
             for last in (1..self.deck.len()).rev() {
                 let other = self.random.below(last as u64 + 1) as usize;
                 self.deck.swap(last, other);

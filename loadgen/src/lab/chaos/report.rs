@@ -134,8 +134,12 @@ fn kinds(seen: &Seen, failures: &mut Vec<String>) {
     let drawn = |kind: &Kind| seen.has_clocks || *kind != Kind::Clock;
     for kind in seen.kinds.iter().copied().filter(drawn) {
         let times = done(kind).count();
-        if times < seen.least_of_a_kind {
-            let (name, least) = (kind.name(), seen.least_of_a_kind);
+        let least = match kind {
+            Kind::Restore => seen.least_of_a_kind.min(1),
+            _ => seen.least_of_a_kind,
+        };
+        if times < least {
+            let name = kind.name();
             failures.push(format!("{name} happened {times} times, not {least}"));
         }
     }
