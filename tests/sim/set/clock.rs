@@ -42,7 +42,7 @@ impl Ages {
 
     /// Checks the node's status after an event.
     pub fn check(&mut self, now_us: u64, status: &LogStatus) -> Checked {
-        let decides = matches!(status.role, Role::Leader | Role::Mirror);
+        let decides = matches!(status.role, Role::Opening | Role::Leader | Role::Mirror);
         let ends = [status.log_start, status.high_watermark, status.log_end];
         self.check_ends(now_us, decides, ends.map(|it| it.0))
     }

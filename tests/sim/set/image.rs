@@ -25,6 +25,9 @@ pub struct Image {
     end: u64,
     /// The log start in the checkpoint. Leftover blocks below it are ignored.
     floor: u64,
+    /// A whole disk is being read. A log that ended at damage leaves old blocks behind its end, and
+    /// these must not take the place of chained blocks with their numbers.
+    is_scanning: bool,
 }
 
 #[derive(Debug)]
@@ -50,12 +53,14 @@ impl Image {
     pub fn scan(disk: &Disk, rot: &Rot) -> Image {
         let mut image = Image::default();
         image.read_start(disk);
+        image.is_scanning = true;
         let bases: Vec<BlockNo> = disk.segments().map(|(base, _)| base).collect();
         for base in bases {
             if let Some(pages) = rot.sound(disk, FileName::Segment(base)) {
                 image.take_in(base.0, &pages, 0, pages.len());
             }
         }
+        image.is_scanning = false;
         image
     }
 
@@ -157,6 +162,9 @@ impl Image {
     }
 
     fn put(&mut self, base: u64, position: u64, facts: &Rc<BlockFacts>) {
+        if self.is_scanning && self.chained(facts.block).is_some() {
+            return;
+        }
         let place = (base, position);
         self.places.insert(place, facts.block);
         let facts = Rc::clone(facts);
