@@ -31,7 +31,7 @@ pub fn fresh_epoch(last: Epoch, now: Time) -> Epoch {
     if fresh <= SWITCH_EPOCH_MAX {
         return Epoch(fresh);
     }
-    // About 80 restores in a row have used up the ranges.
+    // Earlier restores and switches have used up the ranges.
     Epoch(last.0 + FIRST + step % USABLE)
 }
 
