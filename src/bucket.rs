@@ -145,7 +145,7 @@ impl Running {
     }
 }
 
-/// Starts the bucket of a node, if it has one. Returns at once.
+/// Starts the bucket of a node, if it has one. Call it before the node takes appends.
 pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<Option<Running>, ConfigError> {
     let Some(named) = &config.bucket else {
         return Ok(None);
@@ -179,6 +179,10 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<Option<Running>, 
         segment_bytes: config.log.segment_bytes,
         run: Default::default(),
     });
+    if let Err(trouble) = store::note_new_tasks(&base) {
+        // Opening the index meets the same trouble, and reports it.
+        tracing::debug!(%trouble, "new tasks are not noted yet");
+    }
     let bucket = Arc::new(Bucket {
         base: base.clone(),
         store: RwLock::new(None),

@@ -111,6 +111,13 @@ impl Marks {
         }
     }
 
+    /// Reads the file without a warning. `None` if it is damaged, or missing from a bucket that
+    /// is not new.
+    pub(super) fn read_if_sound(folder: &Path, is_new: bool) -> Option<Marks> {
+        let is_sound = fs::read(folder.join(FILE)).is_ok_and(|bytes| decode(&bytes).is_ok());
+        (is_new || is_sound).then(|| Marks::read(folder, None))
+    }
+
     /// Whether a task without marks is certainly new.
     pub(super) fn is_known(&self) -> bool {
         self.is_known

@@ -506,6 +506,23 @@ impl Store {
     }
 }
 
+/// Durably notes when new tasks were first configured. Opening the index may take long, and a kill
+/// meanwhile would make them look new again, so that they would skip the records of this run.
+pub(super) fn note_new_tasks(base: &Base) -> Result<(), Trouble> {
+    let is_new = !base.folder.exists();
+    // Otherwise only the index knows which tasks are new.
+    let Some(mut marks) = Marks::read_if_sound(&base.folder, is_new) else {
+        return Ok(());
+    };
+    let created = crate::datadir::files::create_directory(&base.folder);
+    created.map_err(|error| Trouble::Io(base.folder.clone(), error))?;
+    for task in &base.tasks {
+        let since_us = task.wants_new().then_some(base.started_us);
+        marks.configure(&task.config.name, since_us);
+    }
+    marks.save().map(drop)
+}
+
 /// The marks of the configured tasks.
 fn read_marks(base: &Base, index: &Index) -> Result<Marks, Trouble> {
     let mut marks = Marks::read(&base.folder, index.marks()?.as_deref());

@@ -238,12 +238,17 @@ fn kills_of_either_side_lose_nothing() {
             store.restart();
         }
     }
+    // After a kill a ReductStore may leave records that it has out of its listings.
+    let places = ["camera-1", "camera-1/resent"];
+    let mut missing: Vec<u64> = (1..=end).collect();
     wait_until("all arrive", || {
         std::thread::sleep(Duration::from_millis(500));
-        let stored = ["camera-1", "camera-1/resent"].map(|entry| store.records("central", entry));
-        edge.task("copy")["pending"] == 0 && stored.iter().map(Vec::len).sum::<usize>() >= 1200
+        missing.retain(|time| !places.iter().any(|it| store.has("central", it, *time)));
+        edge.task("copy")["pending"] == 0 && missing.is_empty()
     });
-    assert_has(&store, "camera-1", 1..=end);
+    // Those that it lists are whole, and there once.
+    let listed = places.iter().flat_map(|it| store.records("central", it));
+    assert_has(&store, "camera-1", listed.map(|stored| stored.time));
 }
 
 /// Users of Vector reported that a damaged buffer kept the process from starting.

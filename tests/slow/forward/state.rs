@@ -77,6 +77,27 @@ fn a_loss_is_announced_and_then_counted_while_the_target_is_down() {
 }
 
 #[test]
+fn a_kill_before_the_index_opens_does_not_move_the_start_of_a_task() {
+    let mut site = Site::new(1);
+    site.edge.start_all();
+    site.append("a", 1..=3);
+    wait_until("the index is whole", || site.path("index.redb").exists());
+    site.edge.stop(1);
+    // While a folder has the name of the index, the index cannot open.
+    let (index, aside) = (site.path("index.redb"), site.edge.file("index.aside"));
+    fs::rename(&index, &aside).unwrap();
+    fs::create_dir(&index).unwrap();
+    site.set_task("");
+    site.edge.start_all();
+    site.append("a", 4..=6);
+    site.edge.kill(1);
+    fs::remove_dir(&index).unwrap();
+    fs::rename(&aside, &index).unwrap();
+    site.edge.start_all();
+    site.assert_arrive("a", 4..=6);
+}
+
+#[test]
 fn no_clock_and_no_rebuild_moves_the_start_of_a_task() {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let (now_s, month_s) = (now_s.as_secs(), 30 * 86_400);
