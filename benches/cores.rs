@@ -141,6 +141,7 @@ impl Bench {
                 level: Level::Quorum,
                 timeout_ms: 60_000,
                 buffer,
+                start: 0,
                 len: batch.len(),
             };
             self.shard.handle(now, event, pool);

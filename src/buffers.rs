@@ -14,7 +14,7 @@
 //! * after its release the core never names the buffer again;
 //! * a buffer taken for a read is filled by the shell; its bytes are valid once the read completed.
 
-use crate::types::BufferId;
+use crate::types::{BufferId, ConnectionId};
 use core::ops::Range;
 
 /// Access to the shell's buffers.
@@ -23,6 +23,20 @@ pub trait Buffers {
     /// are arbitrary. Returns `None` if the pool is exhausted. The core then waits until a buffer
     /// is released, and no data is lost.
     fn take(&mut self, len: usize) -> Option<BufferId>;
+
+    /// Like [`Buffers::take`], for recovery and the scrub. They may have to wait for other logs.
+    fn take_for_background(&mut self, len: usize) -> Option<BufferId> {
+        self.take(len)
+    }
+
+    /// The buffer of an append has become a block, and no longer counts among the appends.
+    fn keep(&mut self, _id: BufferId) {}
+
+    /// Whether another buffer may be queued for a connection's socket. If not, the shell sends a
+    /// timer event once there is room.
+    fn may_queue(&mut self, _connection: ConnectionId) -> bool {
+        true
+    }
 
     /// The whole buffer.
     fn bytes(&self, id: BufferId) -> &[u8];

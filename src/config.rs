@@ -77,6 +77,10 @@ pub struct Node {
     pub admin_control: bool,
     /// How its log lines look.
     pub log: LogFormat,
+    /// Bytes of all its buffers and caches; `None` lets the machine's memory decide.
+    pub memory_bytes: Option<usize>,
+    /// Connections that append or read, on each core.
+    pub max_clients: usize,
 }
 
 /// `node.log`: how the lines that a node prints look.
@@ -204,6 +208,31 @@ pub struct Link {
     pub rpc_timeout_ms: u64,
     /// Time between two attempts to connect, milliseconds.
     pub retry_backoff_ms: u64,
+    /// Whether large sends avoid the kernel's copy.
+    pub zero_copy: ZeroCopy,
+}
+
+/// Whether large sends to other nodes avoid the kernel's copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ZeroCopy {
+    /// On each connection, until the kernel reports that it copied anyway.
+    Auto,
+    /// Even if the kernel copies anyway.
+    On,
+    /// Never.
+    Off,
+}
+
+impl Log {
+    /// The least memory with which a core can serve such logs.
+    pub fn least_core_memory(&self) -> usize {
+        use crate::limits::{BLOCK_HEADER, CORE_MEMORY_BLOCKS, CORE_MEMORY_LEAST};
+        let block = self
+            .max_block_bytes
+            .max(self.max_batch_bytes + BLOCK_HEADER);
+        CORE_MEMORY_LEAST.max(CORE_MEMORY_BLOCKS * block.next_power_of_two())
+    }
 }
 
 /// Where a value came from: one of the layers.

@@ -67,6 +67,16 @@ pub enum Fault {
     ForgetOrder,
     /// Measure the age of a segment by the log's ticks, which any leader's clock can advance.
     TrimByTick,
+    /// Reuse a segment as it is, although one of its records looks like a block.
+    ReuseLookalikes,
+    /// Seal a reused segment without zeroing its end.
+    KeepLeftovers,
+    /// Let the search for blocks jump over the bytes that a leftover header claims.
+    TrustLeftovers,
+    /// Reuse the buffers of a zero-copy send before the kernel's notification.
+    ReuseBeforeNotification,
+    /// Do not tell resting logs that their pulses have ceased.
+    IgnoreSilence,
     /// After a restore, open the epoch that follows the backup's last one.
     RestoreReusesEpoch,
     /// Use 5 percent more CPU time for the same work.
@@ -78,7 +88,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 31] = [
+    pub const ALL: [(Fault, &'static str); 36] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -109,6 +119,11 @@ impl Fault {
         (Fault::FeedWhileStale, "feed_while_stale"),
         (Fault::ForgetOrder, "forget_order"),
         (Fault::TrimByTick, "trim_by_tick"),
+        (Fault::ReuseLookalikes, "reuse_lookalikes"),
+        (Fault::KeepLeftovers, "keep_leftovers"),
+        (Fault::TrustLeftovers, "trust_leftovers"),
+        (Fault::ReuseBeforeNotification, "reuse_before_notification"),
+        (Fault::IgnoreSilence, "ignore_silence"),
         (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
     ];
 }

@@ -1,8 +1,7 @@
 //! Every bound of the engine, each with the reason for its size.
 //!
 //! A format constant changes only with that format's version. A default can be overridden in the
-//! configuration. Memory budgets are written as sums, with a reason for each term. Read
-//! `buffers.rs` next.
+//! configuration. `runtime/memory.rs` divides a node's memory. Read `buffers.rs` next.
 
 /// Unit of direct I/O: every position, length and buffer address is a multiple of it. A constant of
 /// the format; 4096 is a multiple of every logical sector size in use.
@@ -104,6 +103,28 @@ pub const PEER_QUEUE_BYTES: usize = LINK_QUEUE_BYTES + 2 * MAX_BUFFER_BYTES;
 /// Bytes of recent blocks that a log caches for its links. Each buffer counts at its full size.
 pub const RECENT_BYTES: usize = 8 << 20;
 
+/// The same while the log has readers, and also the bytes that it keeps of blocks loaded for them.
+/// At full load a reader may pause for a fifth of a second before it needs the disk.
+pub const READER_CACHE_BYTES: usize = 64 << 20;
+
+/// A log that has not used its disk for this long gives its cached blocks back.
+pub const CACHE_IDLE_MS: u64 = 3_000;
+
+/// Default for each core's part of `node.memory_bytes`, unless the machine has little memory.
+pub const CORE_MEMORY_BYTES: usize = 512 << 20;
+
+/// Least memory of a core: two buffers of the largest size.
+pub const CORE_MEMORY_LEAST: usize = 2 * MAX_BUFFER_BYTES;
+
+/// Least memory of a core in its largest blocks: one for each use that has a share of it.
+pub const CORE_MEMORY_BLOCKS: usize = 8;
+
+/// Bytes of one core's buffers for recovery and the scrub: sixteen reads keep a device busy.
+pub const CORE_BACKGROUND_BYTES: usize = 16 << 20;
+
+/// Fewest blocks that a log keeps metadata for when many logs share a core.
+pub const HELD_BLOCKS_LEAST: usize = 512;
+
 /// How many of its newest blocks a log keeps metadata for in memory (epoch, CRC, position). A
 /// duplicate of an older block is recognized by its position alone. 65,536 x 48 bytes = 3 MiB.
 pub const HELD_BLOCKS: usize = 65_536;
@@ -123,14 +144,21 @@ pub const PRODUCERS: usize = 1024;
 /// Bytes of unanswered appends on one connection. At this limit the node stops reading from it.
 pub const CONNECTION_APPEND_BYTES: usize = 16 << 20;
 
-/// Bytes of buffers for the read answers of one log, from the disk read until they are sent: two
-/// maximal answers, or 32 blocks of the default size. Further reads wait.
+/// Default for a log's `answer_bytes`: two maximal answers, or 32 blocks of the default size.
+/// Further reads wait. A node uses a quarter of a core's memory instead.
 pub const READ_ANSWER_BYTES: usize = 2 * MAX_BUFFER_BYTES;
 
 /// One connection's share of `READ_ANSWER_BYTES`: two blocks of the default size. A client that
 /// stops reading thus leaves room for others until it is disconnected (10 s). One answer of any
 /// size always fits.
 pub const READ_ANSWER_SHARE: usize = READ_ANSWER_BYTES / 16;
+
+/// A reader counts as slow if its last answer waited this long for the socket. Slow readers get
+/// only half of the memory for answers.
+pub const SLOW_ANSWER_MS: u64 = 250;
+
+/// The node reads ahead for a reader that asks for at least this many bytes at a time.
+pub const READ_AHEAD_FROM_BYTES: usize = 128 << 10;
 
 /// How long a read may wait for a buffer before it is answered `Overloaded`.
 pub const READ_ROOM_MS: u64 = 5_000;
@@ -160,8 +188,15 @@ pub const EPOCHS_HELD: usize = 1024;
 /// Time between two heartbeats that the leader of a log sends on the control connection.
 pub const HEARTBEAT_MS: u64 = 100;
 
+/// A core with more logs than this sends pulses, so that its idle logs can rest.
+pub const CROWDED_LOGS: usize = 32;
+
+/// Time between the first elections of a crowded core's new logs. Each creates several files, and
+/// if all began at once, their votes would wait for the disk until they time out.
+pub const FIRST_ELECTIONS_APART_US: u64 = 4_000;
+
 /// Heartbeats between two checks that an idle follower's log matches the leader's. That is 5 s, so
-/// divergence is reported within seconds.
+/// divergence is reported within seconds. It is also the length of a rest, which all nodes assume.
 pub const HEARTBEATS_TO_COMPARE: u32 = 50;
 
 /// Time without any frame from a peer after which its link counts as disconnected
@@ -223,14 +258,23 @@ pub const CONNECTION_ANSWER_BYTES: usize = MAX_BUFFER_BYTES;
 /// answer, so each connection adds at most one more answer.
 pub const CORE_ANSWER_BYTES: usize = 4 * CONNECTION_ANSWER_BYTES;
 
-/// Connections of one core. Each costs its read buffer and two tasks. Further clients get
-/// `TooManyConnections`; other nodes are still accepted.
+/// Default for `node.max_clients`, which applies to each core. A client costs its read buffer and
+/// two tasks.
+pub const CORE_CLIENTS: usize = 16_384;
+
+/// A node warns if its limit of open files leaves a core fewer clients than this.
 pub const CORE_CONNECTIONS: usize = 1024;
 
-/// Connections that a core accepts beyond `CORE_CONNECTIONS`, for other nodes and for connections
-/// that have not identified themselves yet. Above it, each new connection evicts the longest-silent
-/// unidentified one.
+/// Connections that a core accepts beyond its clients: those of operators, and those that have not
+/// identified themselves yet. Above it, each new connection evicts the oldest of these.
 pub const CORE_CONNECTIONS_MORE: usize = 256;
+
+/// At the limit of clients, one that has been idle for this long makes room for another.
+pub const IDLE_CLIENT_MS: u64 = 1_000;
+
+/// Sends from this size on may be zero-copy. Below about 10 KB, the kernel's documentation expects
+/// pinning and the notification to cost more than the copy.
+pub const ZERO_COPY_FROM_BYTES: usize = 32 << 10;
 
 /// Evicted connections of one core that may still be closing. Beyond that, connections are closed
 /// without an error frame.
@@ -250,10 +294,6 @@ pub const HANDOFF_ENTRIES: usize = 16 * CLIENT_IN_FLIGHT;
 /// receiving overlap. An empty lane accepts one payload of any size, so a lane holds at most the
 /// larger of this and `MAX_BUFFER_BYTES`.
 pub const HANDOFF_BYTES: usize = 4 * MAX_BLOCK_BYTES;
-
-/// Lanes between two cores: requests and answers, in both directions. Answers have separate lanes,
-/// so a request that is waiting for a log never blocks them.
-pub const HANDOFF_LANES: usize = 4;
 
 /// Longest bucket name, in bytes. It becomes a directory name, which file systems limit to 255.
 pub const BUCKET_NAME_BYTES: usize = 255;
@@ -335,43 +375,11 @@ pub const SLOW_ATTEMPTS: u32 = 3;
 
 /// How long an unused buffer is kept before it returns to the system, so a burst does not hold
 /// memory for ever.
-pub const FREE_BUFFER_MS: u64 = 10_000;
+pub const FREE_BUFFER_MS: u64 = 5_000;
 
-/// The inputs from which a core's buffer budget is computed.
-#[derive(Clone, Copy, Debug)]
-pub struct BufferNeeds {
-    /// Logs of the core.
-    pub logs: usize,
-    /// Nodes of the cluster.
-    pub nodes: usize,
-    /// Bytes of the largest block.
-    pub block_bytes: usize,
-    /// Blocks of one log in flight to the disk.
-    pub write_depth: usize,
-    /// Bytes of credit that a follower grants per link.
-    pub credit_bytes: usize,
-}
-
-/// Upper bound on one core's buffer bytes; buffers are allocated on demand. Buffer sizes are
-/// rounded up to powers of two, so data may occupy up to twice its size.
-pub fn core_buffer_bytes(needs: &BufferNeeds) -> usize {
-    let block = needs.block_bytes.next_power_of_two();
-    let terms = [
-        // The open block, a sealed block that waits to be written, and the blocks being written.
-        block * (needs.write_depth + 2),
-        // Recent blocks, kept for links.
-        2 * RECENT_BYTES,
-        // Per link: its queue, one extra buffer, and one block re-read from the log.
-        (LINK_QUEUE_BYTES + 2 * block) * needs.nodes,
-        // Blocks received and not yet durable.
-        2 * needs.credit_bytes,
-        // Recovery's scan, and its search for blocks beyond the end of the log.
-        2 * WRITE_WINDOW as usize,
-        // Answers to readers, and searches: a search holds one buffer while it reads.
-        2 * READ_ANSWER_BYTES,
-    ];
-    needs.logs * terms.iter().sum::<usize>() + CORE_APPEND_BYTES
-}
+/// How long a stopping log may zero leftovers. A handover may take `LEAVE_MS` before that, and the
+/// whole stop 10 s.
+pub const STOP_ZERO_MS: u64 = 4_000;
 
 /// Zeroed segment files that a node keeps ahead of need for each of its logs, besides the one in
 /// use and the next one.

@@ -13,10 +13,12 @@ pub mod credit;
 mod backoff;
 mod lag;
 mod pacing;
+mod pulses;
 mod status;
 
 pub use backoff::Backoff;
 pub use pacing::Pace;
+pub use pulses::{LastPulse, Pulses};
 pub use status::{Cause, LinkStatus, LinkView, Refused};
 
 use crate::limits::LINK_QUEUE_BYTES;
@@ -216,6 +218,12 @@ impl Link {
         if self.connection == Some(connection) {
             self.flow.data_heard_at = now;
         }
+    }
+
+    /// The peer's core sent a pulse while the log rested.
+    pub fn heard_pulse(&mut self, at: Time) {
+        self.flow.heard_at = self.flow.heard_at.max(at);
+        self.flow.data_heard_at = self.flow.data_heard_at.max(at);
     }
 
     /// A part of a frame arrived on the data connection. The awaited answer is in it or behind it.

@@ -28,7 +28,7 @@ mod state;
 mod view;
 
 pub use crate::link::credit::Account;
-pub use crate::link::{LinkView, Refused, SendRun};
+pub use crate::link::{LinkView, Pulses, Refused, SendRun};
 pub use config::{Config, Membership};
 pub use follower::PAUSED_THERE;
 pub use fresh_epoch::fresh_epoch;
@@ -152,6 +152,14 @@ impl Replica {
         self.leader.latched(&mut self.state);
     }
 
+    /// Shows the core's pulses. Call it before each event.
+    pub fn note_pulses(&mut self, now: Time, pulses: &Pulses) {
+        self.state.set_time(now);
+        self.leader.note_pulses(pulses, &mut self.state);
+        self.follower.note_pulses(pulses, &mut self.state);
+        self.leader.check_other_leader(&mut self.state);
+    }
+
     /// Advances the time. Call it before trusting [`Replica::role`]: a leader's lease may have
     /// expired while the process was stalled.
     pub fn look(&mut self, now: Time) {
@@ -187,7 +195,7 @@ impl Replica {
     /// When to call [`Replica::on_time`].
     pub fn poll_timeout(&self) -> Option<Time> {
         let times = [
-            self.leader.due(&self.state),
+            self.leader.due(self.follower.rests(), &self.state),
             self.follower.due(&self.state),
             self.repairs.due(),
         ];

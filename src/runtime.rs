@@ -21,6 +21,7 @@ mod handshake;
 mod kernel;
 mod meeting;
 mod members;
+mod memory;
 mod node;
 mod notify;
 mod peer;
@@ -29,6 +30,7 @@ mod reader;
 mod refusals;
 pub mod replace;
 mod resources;
+mod seats;
 pub mod secret;
 mod server;
 mod signals;
@@ -49,9 +51,10 @@ use crate::datadir::files::{self, LogDirectory};
 use crate::datadir::filesystem;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
-use crate::reactor::blocking::Blocking;
+use crate::reactor::blocking::{Blocking, threads_for};
 use crate::security::Security;
 use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
+use crate::types::LogId;
 use crate::wire::capability::Capabilities;
 use executor::Prepared;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
@@ -63,9 +66,9 @@ pub use signals::Signals;
 use socket2::Socket;
 use std::fs::File;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Memory that glommio registers with each of its three io_uring rings. It is small so that several
@@ -104,8 +107,9 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// Runs a node until a signal stops it. Calls `start_admin` once, when the cores have a status to
-/// report. Calls `before_stop` after the signal, while the cores still work.
+/// Runs a node until a signal stops it. Calls `start_admin` once, with the data directory locked
+/// and before the cores take any append. Calls `before_stop` after the signal, while the cores
+/// still work.
 pub fn serve(
     config: Config,
     options: ServeOptions,
@@ -144,10 +148,11 @@ pub fn serve(
         .spawn(move || spares.keep_full())
         .map_err(thread_refused)?;
     tracing::info!(node = %node.config.node.id, cluster = %node.config.cluster.id,
-        version = env!("CARGO_PKG_VERSION"), cpus = ?pinned, "starting");
+        version = env!("CARGO_PKG_VERSION"), cpus = ?pinned,
+        memory_bytes = node.core_bytes * pinned.len(), "starting");
     node.security.follow_files().map_err(thread_refused)?;
-    let ended = start_executors(&node, &pinned, logs, sockets)?;
     start_admin(node.clone())?;
+    let ended = start_executors(&node, &pinned, logs, sockets)?;
     wait(&node, signals, &ended, before_stop)
 }
 
@@ -198,24 +203,25 @@ fn prepare_node(
         let fix = preflight::ring_fix(&error);
         ConfigError::new("eventfd", error, "each core needs one", fix)
     })?;
-    let threads = |start: fn(usize, &Arc<Bell>) -> std::io::Result<Blocking>| {
+    let threads = |start: &dyn Fn(usize, &Arc<Bell>) -> std::io::Result<Blocking>| {
         let all = bells
             .iter()
             .enumerate()
             .map(|(core, bell)| start(core, bell));
         all.collect::<Result<Vec<_>, _>>().map_err(thread_refused)
     };
+    let per_core = threads_for(logs.div_ceil(cores));
     let handshakes = config
         .tls
         .is_on()
-        .then(|| threads(Blocking::for_handshakes));
+        .then(|| threads(&Blocking::for_handshakes));
     Ok(Arc::new(Node {
         fingerprint: config.fingerprint(),
         security,
         members: Members::new(&config, finalized),
         lock,
         spares: Arc::new(spares),
-        blocking: threads(Blocking::for_files)?,
+        blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
         handshakes: handshakes.transpose()?.unwrap_or_default(),
         bells,
         must_stop: AtomicBool::new(false),
@@ -227,6 +233,8 @@ fn prepare_node(
         started: Instant::now(),
         counters: Counters::default(),
         handoffs: (0..cores).map(|_| AtomicU64::new(0)).collect(),
+        new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
+        core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
         cores_stopped: AtomicUsize::new(0),
         boot_id: kernel::boot_id(config.log.dsync),
         new_member: options.new_member,
@@ -241,7 +249,7 @@ fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
     let config = &node.config;
     let cores = config.cores.count;
     let mut all: Vec<Vec<Prepared>> = (0..cores).map(|_| Vec::new()).collect();
-    for log in config.cluster.logs() {
+    let prepare = |log: &LogId| {
         let log_dir = LogDirectory {
             directory: config.node.data_dir.join(log.to_string()),
             dsync: config.log.dsync,
@@ -250,11 +258,31 @@ fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
             let rule = "the log's directory must be readable and writable";
             files::refused_file(&log_dir.directory, &error, rule)
         })?;
-        all[usize::from(log.shard.0) % cores].push(Prepared {
-            log,
+        Ok(Prepared {
+            log: *log,
             log_dir,
             files,
+        })
+    };
+    // Each log needs several syncs, and a file system commits those that wait together in one go.
+    let logs: Vec<LogId> = config.cluster.logs().into_iter().collect();
+    let parts = logs.chunks(logs.len().div_ceil(threads_for(logs.len())).max(1));
+    let prepared: Vec<Result<Prepared, ConfigError>> = std::thread::scope(|scope| {
+        let start = |part| {
+            let work = move || <[LogId]>::iter(part).map(prepare).collect::<Vec<_>>();
+            let thread = std::thread::Builder::new().spawn_scoped(scope, work);
+            (thread, work)
+        };
+        let started: Vec<_> = parts.map(start).collect();
+        let finished = started.into_iter().flat_map(|(thread, work)| match thread {
+            Ok(thread) => thread.join().expect("a panic ends the process"),
+            Err(_) => work(),
         });
+        finished.collect()
+    });
+    for one in prepared {
+        let one = one?;
+        all[usize::from(one.log.shard.0) % cores].push(one);
     }
     Ok(all)
 }
@@ -269,13 +297,11 @@ fn start_executors(
     sockets: Vec<Socket>,
 ) -> Result<Receiver<Ended>, ConfigError> {
     let (sender, ended) = channel();
-    let mut lanes = handoff::connect(pinned.len());
     for (index, (logs, socket)) in logs.into_iter().zip(sockets).enumerate() {
-        let ends = std::mem::take(&mut lanes[index]);
         let (node, sender, cpu) = (node.clone(), sender.clone(), pinned[index]);
         let run = move || {
             let result = make_executor(cpu).and_then(|executor| {
-                let result = executor.run(async { executor::run(index, node, logs, ends, socket) });
+                let result = executor.run(async { executor::run(index, node, logs, socket) });
                 // The process is about to exit, so the executor needs no clean-up.
                 std::mem::forget(executor);
                 result

@@ -15,6 +15,7 @@ pub mod config;
 mod disk;
 pub mod event;
 mod loading;
+mod picking;
 mod reads;
 mod repair;
 pub mod restored;
@@ -25,6 +26,7 @@ mod view;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits;
+pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise, Replica, SaveToken, SendRun, ServeFetch, Verdict};
 use crate::star::{self, Star, change};
 use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
@@ -99,6 +101,7 @@ impl ReplicatedLog {
     pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
         config.wal.repairs = config.wal.members.len() > 1;
         ReplicatedLog {
+            reads: Reads::new(config.wal.answer_bytes),
             cx: Context {
                 log: Log::new(config.wal.clone(), &files, now),
                 replica: Replica::new(config.replica()),
@@ -111,7 +114,6 @@ impl ReplicatedLog {
                 stopping: false,
             },
             appends: Appends::default(),
-            reads: Reads::default(),
             repair: Repair::default(),
             trimming: Trimming::default(),
             disk: DiskWatch::default(),
@@ -133,6 +135,11 @@ impl ReplicatedLog {
     /// See [`Log::poll_summary`].
     pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
         self.cx.log.poll_summary(now, is_last)
+    }
+
+    /// See [`Replica::note_pulses`].
+    pub fn note_pulses(&mut self, now: Time, pulses: &Pulses) {
+        self.cx.replica.note_pulses(now, pulses);
     }
 
     /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
@@ -189,6 +196,11 @@ impl ReplicatedLog {
     /// This node's role for the log.
     pub fn role(&self) -> Role {
         self.cx.role()
+    }
+
+    /// Bytes of buffers that [`Event::MemoryShort`] could free.
+    pub fn spare_bytes(&self) -> usize {
+        self.cx.log.spare_bytes()
     }
 
     /// The known producers of sealed blocks, ascending by id.
@@ -288,6 +300,7 @@ impl ReplicatedLog {
             Event::ClientGone { connection } => {
                 self.appends.forget(cx, connection);
                 self.reads.forget(connection);
+                cx.loads.forget(connection);
             }
             Event::Disk { ticket, result } => cx.log.on_disk(now, ticket, result, buffers),
             Event::PeerUp {
@@ -330,6 +343,8 @@ impl ReplicatedLog {
                 cx.replica.on_time(now, &View(&cx.log));
                 self.appends.on_time(cx, now);
                 self.reads.on_time(cx, now);
+                self.reads.recheck_room();
+                cx.star.retry_loads();
             }
             Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
@@ -532,8 +547,11 @@ impl ReplicatedLog {
 
     // Sending blocks to peers.
 
-    fn load_run(&mut self, now: Time, run: SendRun, buffers: &dyn Buffers) {
+    fn load_run(&mut self, now: Time, run: SendRun, buffers: &mut dyn Buffers) {
         let cx = &mut self.cx;
+        if !buffers.may_queue(run.connection) {
+            return cx.run_sent(now, run.connection, (&[], 0));
+        }
         let (id, from) = (cx.loads.next_id(), wal::From::Block(run.from));
         match cx.log.load(id, from, run.end, run.max_bytes as usize) {
             Load::Now(loaded) => self.send_run(now, &run, &loaded, buffers),
@@ -704,8 +722,12 @@ impl ReplicatedLog {
     ) {
         let (cx, reads) = (&mut self.cx, &mut self.reads);
         let purpose = cx.loads.end(id).expect("every load has a purpose");
+        let is_for_readers = matches!(purpose, Purpose::Read(_) | Purpose::Ahead(_));
+        reads.recheck_room();
         match (purpose, &mut result) {
-            (Purpose::Read(read), Ok(loaded)) => reads.answer(cx, &read, loaded, buffers),
+            (Purpose::Read(read), Ok(loaded)) => reads.on_loaded(cx, now, (read, loaded), buffers),
+            // If this load met damage, so will the reader that gets there.
+            (Purpose::Ahead(_), _) => {}
             (Purpose::Read(read), Err(ReadError::NotHeld)) => reads.on_removed(cx, &read),
             (Purpose::Blocks(wanted), Ok(loaded)) => {
                 reads.answer_blocks(cx, wanted.request, Some(loaded), buffers);
@@ -720,8 +742,10 @@ impl ReplicatedLog {
             (Purpose::Find(_), _) => panic!("a search is answered by Found"),
             (purpose, Err(error)) => self.on_load_error(now, purpose, *error),
         }
-        if let Ok(loaded) = result {
-            self.cx.release(loaded.buffer);
+        match result {
+            Ok(loaded) if is_for_readers => self.cx.log.shelve(loaded, buffers),
+            Ok(loaded) => self.cx.release(loaded.buffer),
+            Err(_) => {}
         }
     }
 
@@ -738,6 +762,7 @@ impl ReplicatedLog {
             Purpose::Read(read) => cx.refuse(read.request, code, [0; 2]),
             Purpose::Blocks(wanted) => cx.refuse(wanted.request, code, [0; 2]),
             Purpose::Find(request) => cx.refuse(request, code, [0; 2]),
+            Purpose::Ahead(_) => {}
             Purpose::Run(run) if repairable => {
                 cx.replica.run_damaged(now, run.connection);
                 cx.star.run_sent(run.connection, (&[], 0));

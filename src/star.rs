@@ -288,6 +288,11 @@ impl Star {
         self.feeds.run_sent(self.now, connection, run);
     }
 
+    /// Lets the feeds ask again for blocks that found no room.
+    pub fn retry_loads(&mut self) {
+        self.feeds.retry_loads();
+    }
+
     /// See [`Replica::payload_left`].
     pub fn payload_left(&mut self, connection: ConnectionId, bytes: usize) {
         self.feeds.payload_left(connection, bytes);

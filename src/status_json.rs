@@ -155,6 +155,18 @@ pub struct Counters {
     pub segments_provided_ready: u64,
     /// Segment files that had to be made when a log needed one.
     pub segments_provided_cold: u64,
+    /// Trimmed segment files that a log got as they were.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub segments_provided_reused: Option<u64>,
+    /// Zero-copy sends that the kernel made without a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zero_copy_sends_uncopied: Option<u64>,
+    /// Zero-copy sends that the kernel copied after all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zero_copy_sends_copied: Option<u64>,
+    /// Zero-copy sends that the kernel refused, and that were repeated as plain ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zero_copy_sends_refused: Option<u64>,
     /// Counters that a later version has added.
     #[serde(flatten)]
     pub other: BTreeMap<String, Value>,

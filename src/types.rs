@@ -6,6 +6,7 @@
 
 mod buckets;
 mod lent;
+pub(crate) mod schedule;
 mod whole;
 
 pub use buckets::Buckets;

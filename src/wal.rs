@@ -76,3 +76,4 @@ pub use output::{
     Recovered, Refusal, RepairRefusal, SaveId, ScrubReport, State, Torn, Wanted,
 };
 pub use producers::Sequence;
+pub use recent::InMemory;

@@ -98,6 +98,30 @@ const PROCESS: &[ProcessCounter] = &[
         true,
         "Segment files that had to be made when a log needed one",
     ),
+    (
+        |counters| counters.segments_provided_reused.unwrap_or(0),
+        "segments_provided_reused",
+        true,
+        "Trimmed segment files that a log got as they were",
+    ),
+    (
+        |counters| counters.zero_copy_sends_uncopied.unwrap_or(0),
+        "zero_copy_sends_uncopied",
+        true,
+        "Zero-copy sends that the kernel made without a copy",
+    ),
+    (
+        |counters| counters.zero_copy_sends_copied.unwrap_or(0),
+        "zero_copy_sends_copied",
+        true,
+        "Zero-copy sends that the kernel copied after all",
+    ),
+    (
+        |counters| counters.zero_copy_sends_refused.unwrap_or(0),
+        "zero_copy_sends_refused",
+        true,
+        "Zero-copy sends that the kernel refused",
+    ),
 ];
 
 type LinkGauge = (

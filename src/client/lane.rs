@@ -70,7 +70,10 @@ struct Batch<T> {
 pub(super) struct Lane<T> {
     shard: ShardId,
     pub(super) open: Option<Open<T>>,
+    /// The oldest first. Only the first `UNANSWERED` can be in flight.
     batches: VecDeque<Batch<T>>,
+    /// The sum of their `held`.
+    sealed_bytes: usize,
     producer_id: u64,
     epoch: u16,
     next_sequence: u32,
@@ -91,6 +94,7 @@ impl<T> Lane<T> {
             shard,
             open: None,
             batches: VecDeque::new(),
+            sealed_bytes: 0,
             producer_id,
             epoch: 0,
             next_sequence: 0,
@@ -120,6 +124,7 @@ impl<T> Lane<T> {
         self.next_sequence += records;
         let bytes = Bytes::from(packer.pack(open.builder.finish(), self.shard));
         let held = bytes.len();
+        self.sealed_bytes += held;
         let serial = self.next_serial;
         self.next_serial += 1;
         self.batches.push_back(Batch {
@@ -138,12 +143,19 @@ impl<T> Lane<T> {
         raw - held
     }
 
+    /// The batches that may be in flight.
+    fn window(&self) -> impl Iterator<Item = &Batch<T>> {
+        self.batches.iter().take(UNANSWERED)
+    }
+
+    /// Whether no sealed batch waits for its outcome.
+    pub(super) fn is_idle(&self) -> bool {
+        self.batches.is_empty()
+    }
+
     /// Batches sent and unanswered, and their bytes.
     pub(super) fn under_way(&self) -> (usize, usize) {
-        let sent = self
-            .batches
-            .iter()
-            .filter(|batch| batch.stage != Stage::Queued);
+        let sent = self.window().filter(|batch| batch.stage != Stage::Queued);
         sent.fold((0, 0), |(count, bytes), batch| {
             (count + 1, bytes + batch.held)
         })
@@ -158,14 +170,12 @@ impl<T> Lane<T> {
 
     /// The oldest flush generation among this lane's batches.
     pub(super) fn oldest_generation(&self) -> Option<u64> {
-        let open = self.open.iter().map(|open| open.generation);
-        let sealed = self.batches.iter().map(|batch| batch.generation);
-        sealed.chain(open).min()
+        let sealed = self.batches.front().map(|batch| batch.generation);
+        sealed.or(self.open.as_ref().map(|open| open.generation))
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        let earliest = self.batches.iter().map(|batch| batch.deadline).min();
-        earliest.map(|deadline| deadline.max(self.postponed_to))
+        Some(self.batches.front()?.deadline.max(self.postponed_to))
     }
 
     /// Whether a batch is in flight on this connection, in one of its first attempts.
@@ -173,7 +183,7 @@ impl<T> Lane<T> {
         let is_there =
             |batch: &Batch<T>| matches!(batch.stage, Stage::Sent(on, _) if on == connection);
         let oldest = self.batches.front();
-        oldest.is_some_and(|it| it.attempts <= SLOW_ATTEMPTS) && self.batches.iter().any(is_there)
+        oldest.is_some_and(|it| it.attempts <= SLOW_ATTEMPTS) && self.window().any(is_there)
     }
 
     /// Keeps all batches from timing out before `until`.
@@ -210,7 +220,7 @@ impl<T> Lane<T> {
         if self.renewing {
             self.renew(done);
         }
-        let over = self.batches.iter().find_map(|batch| match batch.stage {
+        let over = self.window().find_map(|batch| match batch.stage {
             Stage::Sent(connection, _) => Some(connection),
             Stage::Queued => None,
         });
@@ -257,6 +267,7 @@ impl<T> Lane<T> {
         self.next_sequence = 0;
         for mut batch in std::mem::take(&mut self.batches) {
             if batch.may_be_in {
+                self.sealed_bytes -= batch.held;
                 done.push(batch.end(self.shard, Err(Failure::Unknown)));
                 continue;
             }
@@ -267,12 +278,13 @@ impl<T> Lane<T> {
     }
 
     fn place(&self, correlation: u64) -> Option<usize> {
-        let mut batches = self.batches.iter();
+        let mut batches = self.window();
         batches.position(|b| matches!(b.stage, Stage::Sent(_, number) if number == correlation))
     }
 
     fn end(&mut self, place: usize, outcome: Result<Offset, Failure>) -> Option<Done<T>> {
         let batch = self.batches.remove(place)?;
+        self.sealed_bytes -= batch.held;
         Some(batch.end(self.shard, outcome))
     }
 
@@ -386,6 +398,7 @@ impl<T> Lane<T> {
                 } else {
                     failure.clone()
                 };
+                self.sealed_bytes -= batch.held;
                 done.push(batch.end(self.shard, Err(failure)));
             } else {
                 self.batches.push_back(batch);
@@ -404,7 +417,7 @@ impl<T> Lane<T> {
     /// Bytes that wait here, open batch included.
     pub(super) fn held(&self) -> usize {
         let open = self.open.as_ref().map_or(0, |open| open.builder.len());
-        open + self.batches.iter().map(|batch| batch.held).sum::<usize>()
+        open + self.sealed_bytes
     }
 }
 

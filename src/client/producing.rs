@@ -2,7 +2,8 @@
 //!
 //! The producer owns one lane (an ordered queue of batches) per shard and their shared limits:
 //! batches and bytes in flight, and bytes held. A batch is sealed when it is full, or when it has
-//! lingered and can be sent at once. `lane.rs` has ordering and retries; `hub.rs` has the
+//! lingered and can be sent at once. An event visits only the lanes that it concerns, so the cost
+//! of a record does not grow with the shards. `lane.rs` has ordering and retries; `hub.rs` has the
 //! connections.
 
 use super::batching::{Most, NewRecord, Open, What, shard_of_key};
@@ -13,10 +14,14 @@ use super::lane::{Done, Lane};
 use super::scouts::Moves;
 use super::stamps::Stamps;
 use crate::limits::{CONNECTION_APPEND_BYTES, MAX_BATCH_BYTES, MAX_BLOCK_RECORDS};
+use crate::types::schedule::{Timers, Turns};
 use crate::types::{ConnectionId, Level, ShardId, Time};
 use crate::wire::body::{Append, Body, MetadataOk};
 use crate::wire::code::Code;
 use std::collections::{BTreeMap, VecDeque};
+
+/// While other lanes get acks, lanes without a connection look for one this often.
+const STALLED_US: u64 = 1_000;
 
 /// Settings of a producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +53,7 @@ pub struct ProducerOptions {
 }
 
 impl ProducerOptions {
-    /// The defaults: linger 1 ms, 8 batches and 16 MiB in flight, codec none.
+    /// The defaults: linger 1 ms, 32 batches and 16 MiB in flight, codec none.
     pub fn new(producer_id: u64) -> ProducerOptions {
         ProducerOptions {
             producer_id,
@@ -58,7 +63,7 @@ impl ProducerOptions {
             timeout_us: 30_000_000,
             max_batch_records: u32::MAX,
             max_batch_bytes: usize::MAX,
-            max_in_flight_batches: 8,
+            max_in_flight_batches: 32,
             max_in_flight_bytes: CONNECTION_APPEND_BYTES,
             max_held_bytes: 2 * CONNECTION_APPEND_BYTES,
             stop_at_failure: false,
@@ -78,12 +83,25 @@ pub struct Producing<T> {
     appends: BTreeMap<u64, ShardId>,
     /// Where the next batch of records without key and shard goes.
     turn: usize,
-    /// The lane that sends first. It rotates, so that no lane starves at the in-flight limit.
-    first: usize,
+    /// Lanes that may have a batch to send. They take turns, so none starves at the in-flight
+    /// limit.
+    ready: Turns,
+    /// Lanes that wait for a connection, and the time from which even an ack lets them look again.
+    stalled: Turns,
+    stalled_until: Time,
+    /// When each lane's batch has lingered, may be retried or times out.
+    timers: Timers,
+    /// Batches in flight over all lanes, and their bytes.
+    under_way: (usize, usize),
+    /// Whether a batch lingers only while an earlier one of its shard has no outcome.
+    is_eager: bool,
+    /// Whether a push may have caused an action, an outcome or a timer.
+    is_stirred: bool,
     generation: u64,
     /// Why the producer has stopped sending, if it has.
     stopped: Option<Failure>,
     done: VecDeque<Done<T>>,
+    /// When the hub may dial again.
     wake_at: Option<Time>,
     held: usize,
     stamps: Stamps,
@@ -102,7 +120,13 @@ impl<T> Producing<T> {
             lanes: Vec::new(),
             appends: BTreeMap::new(),
             turn: 0,
-            first: 0,
+            ready: Turns::default(),
+            stalled: Turns::default(),
+            stalled_until: Time(0),
+            timers: Timers::default(),
+            under_way: (0, 0),
+            is_eager: false,
+            is_stirred: false,
             generation: 0,
             stopped: None,
             done: VecDeque::new(),
@@ -110,6 +134,13 @@ impl<T> Producing<T> {
             held: 0,
             stamps: Stamps::default(),
         }
+    }
+
+    /// Lets a batch linger only while an earlier batch of its shard has no outcome. Any other is
+    /// sent at the next event, with the records that were pushed until then.
+    pub fn eager(mut self) -> Producing<T> {
+        self.is_eager = true;
+        self
     }
 
     /// The next batch outcome. Outcomes are returned in the order in which they became known.
@@ -193,20 +224,24 @@ impl<T> Producing<T> {
         open.tokens.push(token);
         let full = open.builder.record_count() >= records;
         self.held += open.builder.len() - before;
-        let lingers_until = open.since.plus_us(self.options.linger_us);
         if full {
             self.seal(place);
             sealed = true;
         }
-        if sealed || lingers_until <= now {
+        if sealed || self.options.linger_us == 0 {
+            self.ready.push(place);
             self.pump(now);
-        } else {
-            self.wake_at = Some(
-                self.wake_at
-                    .map_or(lingers_until, |at| at.min(lingers_until)),
-            );
+        } else if let Some(due) = self.lingers_until(place).filter(|_| before == 0) {
+            self.is_stirred = true;
+            self.timers.set(place, due);
         }
         Ok(())
+    }
+
+    /// Whether the driver has anything to do after the pushes since the last call. Most only add a
+    /// record to an open batch.
+    pub fn take_stirred(&mut self) -> bool {
+        std::mem::take(&mut self.is_stirred)
     }
 
     /// Lets default record times follow the wall clock. Call it before pushing records.
@@ -277,6 +312,11 @@ impl<T> Producing<T> {
     fn seal(&mut self, place: usize) {
         let lane = &mut self.lanes[place];
         self.held -= lane.seal(&mut self.packer, self.options.timeout_us);
+        // It must time out even if it never gets its turn.
+        if let Some(deadline) = lane.deadline() {
+            self.timers.set(place, deadline);
+        }
+        self.ready.push(place);
         if place == self.turn {
             self.turn = (place + 1) % self.lanes.len();
         }
@@ -296,39 +336,51 @@ impl<T> Producing<T> {
 
     /// Whether every record pushed before the given flush has its outcome.
     pub fn is_flushed(&self, flush: u64) -> bool {
-        let oldest = self.lanes.iter().filter_map(Lane::oldest_generation).min();
-        oldest.is_none_or(|oldest| oldest >= flush)
+        let mut oldest = self.lanes.iter().filter_map(Lane::oldest_generation);
+        oldest.all(|oldest| oldest >= flush)
+    }
+
+    /// Changes a lane, keeps the sums over all lanes, and collects the outcomes.
+    fn change<D>(&mut self, place: usize, change: impl FnOnce(&mut Lane<T>) -> D)
+    where
+        D: IntoIterator<Item = Done<T>>,
+    {
+        let lane = &mut self.lanes[place];
+        let (held, (batches, bytes)) = (lane.held(), lane.under_way());
+        self.done.extend(change(lane));
+        let (all, after) = (self.under_way, lane.under_way());
+        self.under_way = (all.0 - batches + after.0, all.1 - bytes + after.1);
+        self.held = self.held - held + lane.held();
     }
 
     fn stop(&mut self, failure: Failure) {
-        for lane in &mut self.lanes {
-            self.done.extend(lane.give_up(&failure));
+        for place in 0..self.lanes.len() {
+            self.change(place, |lane| lane.give_up(&failure));
         }
         self.stopped = Some(failure);
-        self.count_held();
-    }
-
-    fn count_held(&mut self) {
-        self.held = self.lanes.iter().map(Lane::held).sum();
     }
 
     fn lose(&mut self, correlations: Vec<u64>) {
         for number in correlations {
-            if let Some(shard) = self.appends.remove(&number) {
-                self.lanes[usize::from(shard.0)].lost(number);
+            if let Some(ShardId(shard)) = self.appends.remove(&number) {
+                self.change(shard.into(), |lane| {
+                    lane.lost(number);
+                    None
+                });
+                self.ready.push(shard.into());
             }
         }
     }
 
     fn answer(&mut self, now: Time, number: u64, answer: Answer) {
-        let Some(shard) = self.appends.remove(&number) else {
+        let Some(ShardId(shard)) = self.appends.remove(&number) else {
             return;
         };
-        let lane = &mut self.lanes[usize::from(shard.0)];
-        let done = match answer {
+        let timeout_us = self.options.timeout_us;
+        self.change(shard.into(), |lane| match answer {
             Answer::Ok(Body::AppendOk(ok), _) => {
                 // The queue behind this batch moves.
-                lane.postpone(now.plus_us(self.options.timeout_us));
+                lane.postpone(now.plus_us(timeout_us));
                 lane.acked(number, ok.base_offset)
             }
             // The response does not match the request, so the outcome is unknown.
@@ -337,8 +389,8 @@ impl<T> Producing<T> {
                 None
             }
             Answer::Refused(refusal) => lane.refused(now, number, &refusal),
-        };
-        self.done.extend(done);
+        });
+        self.ready.push(shard.into());
     }
 
     /// The node reports that appends on this connection move. That restarts the timeout of their
@@ -347,7 +399,7 @@ impl<T> Producing<T> {
         if !self.lanes.iter().any(|lane| lane.moves_on(connection)) {
             return;
         }
-        let (batches, bytes) = self.under_way();
+        let (batches, bytes) = self.under_way;
         let is_full = batches >= self.options.max_in_flight_batches
             || bytes + self.most_bytes().bytes >= self.options.max_in_flight_bytes;
         for lane in &mut self.lanes {
@@ -359,13 +411,22 @@ impl<T> Producing<T> {
 
     /// Fails the batches that have timed out, then seals and sends the batches that are due.
     fn pump(&mut self, now: Time) {
-        for lane in &mut self.lanes {
-            self.done.extend(lane.expire(now, self.hub.problem()));
+        self.is_stirred = true;
+        let mut due = Vec::new();
+        while let Some(place) = self.timers.pop(now) {
+            due.push(place);
+        }
+        for place in due {
+            if self.lanes[place].deadline().is_some_and(|at| at <= now) {
+                let problem = self.hub.problem().to_owned();
+                self.change(place, |lane| lane.expire(now, &problem));
+            }
+            self.ready.push(place);
+            self.set_timer(now, place);
         }
         self.stop_if_failed();
         self.send_all(now);
-        self.count_held();
-        self.wake_at = self.next_wake(now);
+        self.wake_at = self.hub.retry_at(now);
     }
 
     /// With `stop_at_failure`, the first failure fails all unsent batches. Batches in flight are no
@@ -382,55 +443,68 @@ impl<T> Producing<T> {
     }
 
     fn send_all(&mut self, now: Time) {
-        let count = self.lanes.len();
-        for step in 0..count {
-            let place = (self.first + step) % count;
-            while self.send_one(now, place) {}
-        }
-        if count > 0 {
-            self.first = (self.first + 1) % count;
+        let most = self.options.max_in_flight_batches.max(1);
+        while self.under_way.0 < most
+            && self.stopped.is_none()
+            && let Some(place) = self.ready.first()
+        {
+            let sending = self.send_one(now, place);
+            self.set_timer(now, place);
+            if sending == Sending::LacksRoom {
+                return;
+            }
+            self.ready.pop();
+            match sending {
+                Sending::Again => self.ready.push(place),
+                Sending::LacksConnection => self.stalled.push(place),
+                Sending::Done | Sending::LacksRoom => {}
+            }
         }
     }
 
+    /// When the open batch of a lane may be sealed.
+    fn lingers_until(&self, place: usize) -> Option<Time> {
+        let lane = &self.lanes[place];
+        let lingers = !(self.is_eager && lane.is_idle());
+        let linger_us = self.options.linger_us * u64::from(lingers);
+        Some(lane.open.as_ref()?.since.plus_us(linger_us))
+    }
+
     /// Sends the next batch of a lane, if it may go.
-    fn send_one(&mut self, now: Time, place: usize) -> bool {
-        let (batches, bytes) = self.under_way();
-        if batches >= self.options.max_in_flight_batches.max(1) || self.stopped.is_some() {
-            return false;
-        }
-        let lane = &mut self.lanes[place];
-        let lingered = |open: &Open<T>| now >= open.since.plus_us(self.options.linger_us);
+    fn send_one(&mut self, now: Time, place: usize) -> Sending {
+        let lane = &self.lanes[place];
         if !lane.may_send(now) {
-            return false;
+            return Sending::Done;
         }
-        if !lane.has_queued() && lane.open.as_ref().is_some_and(lingered) {
+        if !lane.has_queued() && self.lingers_until(place).is_some_and(|at| at <= now) {
             self.seal(place);
         }
-        let lane = &mut self.lanes[place];
-        let mut ended = Vec::new();
-        let next = lane.next(now, &mut ended);
-        if !ended.is_empty() {
+        let (mut next, before) = (None, self.done.len());
+        self.change(place, |lane| {
+            let mut ended = Vec::new();
+            next = lane.next(now, &mut ended);
+            ended
+        });
+        if self.done.len() > before {
             // Renumbering has failed some batches. Try again, unless that stops the producer.
-            self.done.extend(ended);
             self.stop_if_failed();
-            return true;
+            return Sending::Again;
         }
         let Some((len, over)) = next else {
-            return false;
+            return Sending::Done;
         };
         // Stay strictly below the limit. By default it equals the limit at which a node stops
         // reading from the connection.
+        let (batches, bytes) = self.under_way;
         if batches > 0 && bytes + len >= self.options.max_in_flight_bytes {
-            return false;
+            return Sending::LacksRoom;
         }
         let shard = ShardId(place as u16);
-        let Some(connection) = self.hub.leader(now, shard) else {
-            return false;
-        };
         // On another connection, the batch could overtake earlier batches.
-        if over.is_some_and(|over| over != connection) {
-            return false;
-        }
+        let is_same = |connection: &ConnectionId| over.is_none_or(|over| over == *connection);
+        let Some(connection) = self.hub.leader(now, shard).filter(is_same) else {
+            return Sending::LacksConnection;
+        };
         let (payload, left_us) = self.lanes[place].payload(now);
         let body = Append {
             level: self.level(),
@@ -439,8 +513,9 @@ impl<T> Producing<T> {
         let log = self.hub.routes.log(shard);
         let number = self.hub.ask(now, connection, log, body.into(), payload);
         self.lanes[place].sent(connection, number);
+        self.under_way = (batches + 1, bytes + len);
         self.appends.insert(number, shard);
-        true
+        Sending::Again
     }
 
     fn level(&self) -> u8 {
@@ -449,23 +524,41 @@ impl<T> Producing<T> {
         self.options.level.map_or(default, Level::number)
     }
 
-    fn under_way(&self) -> (usize, usize) {
-        let lanes = self.lanes.iter().map(Lane::under_way);
-        lanes.fold((0, 0), |sum, lane| (sum.0 + lane.0, sum.1 + lane.1))
-    }
-
-    fn next_wake(&self, now: Time) -> Option<Time> {
-        let lanes = self.lanes.iter();
-        let ends = lanes.clone().filter_map(Lane::deadline);
-        let retries = lanes.clone().filter_map(Lane::retry_at);
-        let lingers = lanes.filter(|lane| !lane.has_queued());
-        let lingers = lingers.filter_map(|lane| lane.open.as_ref());
-        let lingers = lingers.map(|open| open.since.plus_us(self.options.linger_us));
+    fn set_timer(&mut self, now: Time, place: usize) {
+        let lane = &self.lanes[place];
+        let lingers = self.lingers_until(place).filter(|_| !lane.has_queued());
         // Set no timer for a retry or linger time that has passed. Such a batch is waiting for a
         // response or a connection, and either event wakes the session.
-        let ahead = retries.chain(lingers).filter(|at| *at > now);
-        ends.chain(ahead).chain(self.hub.retry_at(now)).min()
+        let ahead = [lane.retry_at(), lingers].into_iter().flatten();
+        match ahead.filter(|at| *at > now).chain(lane.deadline()).min() {
+            Some(at) => _ = self.timers.set(place, at),
+            None if lane.open.is_none() => self.timers.clear(place),
+            None => {}
+        }
     }
+
+    /// Lets the lanes without a connection look for one again. An ack changes no connection, so it
+    /// does that only now and then.
+    fn retry_stalled(&mut self, now: Time, is_ack: bool) {
+        if !is_ack || now >= self.stalled_until || self.wake_at.is_some_and(|at| at <= now) {
+            self.stalled_until = now.plus_us(STALLED_US);
+            while let Some(place) = self.stalled.pop() {
+                self.ready.push(place);
+            }
+        }
+    }
+}
+
+/// What came of an attempt to send a lane's next batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sending {
+    /// The lane may have more.
+    Again,
+    /// It has nothing to send until an answer comes or its timer fires.
+    Done,
+    /// Too many bytes are in flight.
+    LacksRoom,
+    LacksConnection,
 }
 
 impl<T> Session for Producing<T> {
@@ -492,6 +585,7 @@ impl<T> Session for Producing<T> {
             } => self.hub.frame(now, connection, correlation, body, payload),
             Event::Tick => News::None,
         };
+        self.retry_stalled(now, matches!(news, News::Answer(_, Answer::Ok(..))));
         match news {
             News::None => {}
             News::Answer(number, answer) => self.answer(now, number, answer),
@@ -511,7 +605,8 @@ impl<T> Session for Producing<T> {
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        self.wake_at.into_iter().chain(self.hub.deadline()).min()
+        let times = [self.wake_at, self.timers.earliest(), self.hub.deadline()];
+        times.into_iter().flatten().min()
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {

@@ -8,7 +8,10 @@ use crate::wire::code::Code;
 use proptest::prelude::*;
 
 fn options() -> ProducerOptions {
-    ProducerOptions::new(77)
+    ProducerOptions {
+        max_in_flight_batches: 8,
+        ..ProducerOptions::new(77)
+    }
 }
 
 const SEEDS: &[&str] = &["host:100", "host:300"];
@@ -93,7 +96,7 @@ impl Run {
         while self.world.step(&mut self.session) {}
         self.settle();
         assert_eq!(self.session.held_bytes(), 0);
-        assert_eq!(self.session.under_way(), (0, 0));
+        assert_eq!(self.session.under_way, (0, 0));
     }
 
     /// Checks that acked records are in the log once, in order, at the acked offset. Failed records
@@ -225,6 +228,35 @@ fn a_batch_waits_for_its_linger_time_and_then_goes_whole() {
 }
 
 #[test]
+fn an_eager_producer_lingers_only_behind_a_batch_in_flight() {
+    let mut run = Run::new(1, 1, options());
+    run.session.is_eager = true;
+    (0..3).for_each(|_| run.push(0));
+    run.until(|run| run.outcomes.len() == 3);
+    let start = run.world.now;
+    (0..10).for_each(|_| run.push(0));
+    assert_eq!(run.session.poll_timeout(), Some(start));
+    run.session.handle(start, Event::Tick);
+    (0..10).for_each(|_| run.push(0));
+    assert_eq!(run.session.poll_timeout(), Some(start.plus_us(1000)));
+    // The ack lets the second batch go, without any time passing.
+    while run.world.step(&mut run.session) {}
+    assert_eq!(run.world.logs[0].batches.len(), 3);
+    run.settle();
+    run.finish();
+    run.check();
+}
+
+#[test]
+fn every_one_of_many_shards_gets_its_turn() {
+    let mut run = Run::new(300, 1, options());
+    (0..3000).for_each(|number| run.push(number * 7 % 300));
+    run.until(|run| run.outcomes.len() == 3000);
+    assert_eq!((run.session.under_way, run.session.held), ((0, 0), 0));
+    run.check();
+}
+
+#[test]
 fn a_full_batch_goes_at_once_and_flush_sends_the_rest() {
     let few = ProducerOptions {
         max_batch_records: 4,
@@ -255,13 +287,13 @@ fn the_window_holds() {
     };
     let mut run = Run::new(3, 1, one);
     (0..10).for_each(|_| run.push(0));
-    run.until(|run| run.session.under_way().0 >= 5);
-    assert_eq!(run.session.under_way().0, 5);
+    run.until(|run| run.session.under_way.0 >= 5);
+    assert_eq!(run.session.under_way.0, 5);
     for shard in [1, 2] {
         (0..10).for_each(|_| run.push(shard));
     }
     for _ in 0..1000 {
-        assert!(run.session.under_way().0 <= 8);
+        assert!(run.session.under_way.0 <= 8);
         let lanes = run.session.lanes.iter();
         assert!(lanes.map(|lane| lane.under_way().0).all(|count| count <= 5));
         run.step();
@@ -477,7 +509,7 @@ fn at_the_end_of_its_time_a_record_has_failed_or_is_unknown() {
     let mut run = Run::new(1, 1, options());
     run.world.hung = vec![0, 1, 2];
     run.push(0);
-    run.until(|run| run.session.under_way().0 == 1);
+    run.until(|run| run.session.under_way.0 == 1);
     run.finish();
     assert_eq!(run.outcomes[&0], Err(Failure::Unknown));
     let start = run.world.now;

@@ -28,9 +28,6 @@ use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-/// Responses prefetched for the application.
-const AHEAD: usize = 1;
-
 /// Where a reader begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
@@ -148,6 +145,8 @@ pub struct Reading {
     at_first: bool,
     question: Option<Question>,
     ready: VecDeque<RecordBatch>,
+    /// Bytes of their bodies. The next answer is fetched ahead unless they exceed `max_bytes`.
+    ready_bytes: usize,
     /// The deadline for a successful response. Set only while the application waits.
     wanted: Option<Time>,
     /// What the application gets if there is no batch.
@@ -186,6 +185,7 @@ impl Reading {
             at_first: false,
             question: None,
             ready: VecDeque::new(),
+            ready_bytes: 0,
             wanted: None,
             outcome: None,
             ends: None,
@@ -221,6 +221,7 @@ impl Reading {
         (self.last_epoch, self.last_batch) = (Epoch(0), None);
         self.question = None;
         self.ready.clear();
+        self.ready_bytes = 0;
         self.outcome = None;
         self.stuck = None;
         self.flowing = false;
@@ -251,6 +252,7 @@ impl Reading {
     pub fn take(&mut self, now: Time) -> Option<Next> {
         let next = match self.ready.pop_front() {
             Some(batch) => {
+                self.ready_bytes -= batch.body.len();
                 // Drop a pending `End`: the log may grow before the application's next call.
                 self.outcome.take_if(|outcome| *outcome == Next::End);
                 Next::Batch(batch)
@@ -498,6 +500,7 @@ impl Reading {
             let (offset, what) = (offset.0, "the batches are not the ones asked for");
             return Err(Failure::Damaged { offset, what });
         }
+        self.ready_bytes += batches.iter().map(|it| it.body.len()).sum::<usize>();
         self.ready.extend(batches);
         self.not_before = not_before;
         self.position = Some(end);
@@ -613,7 +616,8 @@ impl Reading {
     }
 
     fn ask_if_due(&mut self, now: Time) {
-        let room = self.ready.len() <= AHEAD && self.outcome.is_none() && self.stuck.is_none();
+        let is_short = self.ready.len() <= 1 || self.ready_bytes <= self.options.max_bytes as usize;
+        let room = is_short && self.outcome.is_none() && self.stuck.is_none();
         let due = self.wanted.is_some() && self.ready.is_empty() || self.flowing;
         if room && due && self.question.is_none() && now >= self.retry_at {
             self.ask(now);

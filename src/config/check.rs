@@ -26,11 +26,21 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     ports(&cluster, cores.count)?;
     admin_port_is_free(&node, cores.count)?;
     block_fits_segment(&log)?;
+    memory_feeds_cores(&node, cores.count, &log)?;
     credit_carries_blocks(&log, &link)?;
     let tls = security::tls(&document.tls, &cluster, &star)?;
     let access_file = security::access_file(&document, &cluster, &star, &tls)?;
     let bucket = bucket::check(&document.bucket, &node, cores.count, access_file.is_some())?;
     let forward = forward::check(tasks, bucket.is_some())?;
+    let mut warnings = Vec::new();
+    let is_repeated = |at: &usize| cores.cpus[..*at].contains(&cores.cpus[*at]);
+    if let Some(at) = (0..cores.cpus.len()).find(is_repeated) {
+        warnings.push(format!(
+            "cores.cpus names CPU {} more than once, so executors take turns on it, which is only \
+             good for trials; fix: name each CPU once",
+            cores.cpus[at]
+        ));
+    }
     Ok(Config {
         node,
         cluster,
@@ -43,7 +53,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
         bucket,
         forward,
         values: Vec::new(),
-        warnings: Vec::new(),
+        warnings,
     })
 }
 
@@ -254,6 +264,11 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
             return Err(ConfigError::new("node.log", other, rule, "use one of them"));
         }
     };
+    let memory = |bytes| number("node.memory_bytes", bytes, 1, 1 << 46);
+    let (memory_bytes, clients) = (
+        file.memory_bytes.as_ref().map(memory),
+        limits::CORE_CLIENTS as u64,
+    );
     Ok(Node {
         id,
         data_dir: data_dir.into(),
@@ -261,7 +276,23 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
         admin: admin.map(str::to_owned),
         admin_control,
         log,
+        memory_bytes: memory_bytes.transpose()?.map(|bytes| bytes as usize),
+        max_clients: or("node.max_clients", &file.max_clients, clients, 1, 1 << 20)? as usize,
     })
+}
+
+fn memory_feeds_cores(node: &Node, cores: usize, log: &Log) -> Checked<()> {
+    let least = log.least_core_memory();
+    let Some(bytes) = node.memory_bytes.filter(|bytes| *bytes < least * cores) else {
+        return Ok(());
+    };
+    let (keys, value) = (
+        "node.memory_bytes and cores.count",
+        format!("{bytes} and {cores}"),
+    );
+    let rule = format!("each core needs {least} bytes with blocks of this size");
+    let fix = format!("set node.memory_bytes to {} or more", least * cores);
+    Err(ConfigError::new(keys, value, rule, fix))
 }
 
 /// The HTTP port must not be one of those on which the node's cores listen.
@@ -286,15 +317,6 @@ fn cores(file: &file::Cores) -> Checked<Cores> {
     let mut cpus = Vec::new();
     for cpu in file.cpus.iter().flatten() {
         let cpu = number("cores.cpus", cpu, 0, 4095)? as usize;
-        if cpus.contains(&cpu) {
-            let rule = "a CPU can run only one executor";
-            return Err(ConfigError::new(
-                "cores.cpus",
-                cpu,
-                rule,
-                "name each CPU once",
-            ));
-        }
         cpus.push(cpu);
     }
     let default = cpus.len().max(1) as u64;
@@ -473,6 +495,15 @@ fn link(file: &file::Link) -> Checked<Link> {
     let most = 1 << 40;
     Ok(Link {
         preset: file.preset.clone(),
+        zero_copy: match file.zero_copy.as_deref() {
+            None | Some("auto") => super::ZeroCopy::Auto,
+            Some("on") => super::ZeroCopy::On,
+            Some("off") => super::ZeroCopy::Off,
+            Some(other) => {
+                let (rule, fix) = ("must be \"auto\", \"on\" or \"off\"", "use one of them");
+                return Err(ConfigError::new("link.zero_copy", other, rule, fix));
+            }
+        },
         initial_credit: or(
             "link.initial_credit",
             &file.initial_credit,

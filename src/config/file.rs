@@ -111,6 +111,8 @@ pub(super) struct Node {
     pub(super) admin: Option<String>,
     pub(super) admin_control: Option<bool>,
     pub(super) log: Option<String>,
+    pub(super) memory_bytes: Option<Whole>,
+    pub(super) max_clients: Option<Whole>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -167,6 +169,7 @@ pub(super) struct Link {
     pub(super) catch_up_bytes_per_s: Option<Whole>,
     pub(super) rpc_timeout_ms: Option<Whole>,
     pub(super) retry_backoff_ms: Option<Whole>,
+    pub(super) zero_copy: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -36,6 +36,9 @@ keys! {
     "node.admin", "\"off\"", "host and port of status and metrics over HTTP, or off";
     "node.admin_control", false, "whether that port accepts orders, such as pausing a link";
     "node.log", "\"text\"", "how log lines look: text or json";
+    "node.memory_bytes", "512 MiB a core, at most a quarter of the memory",
+        "bytes of all buffers and caches, in equal parts for the cores";
+    "node.max_clients", limits::CORE_CLIENTS, "connections that append or read, on each core";
     "cluster.id", "none", "number of the cluster";
     "cluster.kind", "\"set\"", "set: one leader a log; mesh: every node leads logs of its own";
     "cluster.shards", "set: number of nodes; mesh: 1", "shards, fixed for the life of the cluster";
@@ -72,6 +75,7 @@ keys! {
         "catch-up rate of this node over all logs, bytes a second; 0: no limit";
     "link.rpc_timeout_ms", limits::RPC_TIMEOUT_MS, "silence that disconnects a link";
     "link.retry_backoff_ms", limits::RETRY_BACKOFF_MS, "longest pause between two attempts";
+    "link.zero_copy", "\"auto\"", "large sends without the kernel's copy: auto, on or off";
     "star.origin", "cluster.id", "cluster.id of the star's first primary";
     "star.join", "[]", "addresses of the primary's nodes; makes a new cluster a secondary";
     "star.lease_ms", 0,

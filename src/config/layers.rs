@@ -35,7 +35,7 @@ pub fn load(
     let document = layers.document()?;
     let mut config = check::config(document, &layers.tasks)?;
     config.values = layers.values(Some(&config));
-    config.warnings = layers.warnings;
+    config.warnings.extend(layers.warnings);
     Ok(config)
 }
 

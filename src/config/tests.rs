@@ -168,7 +168,10 @@ fn unaligned_sizes_and_unknown_words_are_refused() {
     );
     assert_eq!(refused(&["log.sync=\"fast\""]).key, "log.sync");
     assert_eq!(refused(&["cluster.kind=\"ring\""]).key, "cluster.kind");
-    assert_eq!(refused(&["cores.cpus=[1,1]"]).key, "cores.cpus");
+    assert_eq!(refused(&["link.zero_copy=yes"]).key, "link.zero_copy");
+    assert_eq!(refused(&["node.max_clients=0"]).key, "node.max_clients");
+    let little = refused(&["cores.count=2", "node.memory_bytes=40000000"]);
+    assert_eq!(little.fix, "set node.memory_bytes to 67108864 or more");
     assert_eq!(
         refused(&["cores.count=3", "cores.cpus=[1]"]).key,
         "cores.count and cores.cpus"

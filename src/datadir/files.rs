@@ -28,9 +28,12 @@ use std::sync::atomic::Ordering;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Job {
     Open(FileName),
-    Provide,
+    Provide {
+        may_reuse: bool,
+    },
     Name(BlockNo),
-    Free(FileName),
+    /// Frees a file, which may be reused as it is if the flag is set.
+    Free(FileName, bool),
     /// Reopens a file. A hard-linked file is first replaced with a copy.
     Separate(FileName),
     SyncDirectory,
@@ -47,8 +50,8 @@ impl Job {
     /// The name of the job's file in the log's directory. Empty for the directory itself.
     fn file(self) -> String {
         match self {
-            Job::Open(name) | Job::Free(name) | Job::Separate(name) => file_name(name),
-            Job::Provide | Job::Name(_) => file_name(FileName::Next),
+            Job::Open(name) | Job::Free(name, _) | Job::Separate(name) => file_name(name),
+            Job::Provide { .. } | Job::Name(_) => file_name(FileName::Next),
             Job::SyncDirectory => String::new(),
         }
     }
@@ -68,13 +71,20 @@ impl LogDirectory {
         settled_bytes(file)
     }
 
-    /// Carries out a job. Returns the file that the job opened, if any.
-    pub(crate) fn carry_out(&self, job: Job, spares: &Spares) -> Result<Option<File>, DiskError> {
+    /// Carries out a job. Returns the file that the job opened, if any, and whether it is a reused
+    /// one.
+    pub(crate) fn carry_out(
+        &self,
+        job: Job,
+        spares: &Spares,
+    ) -> Result<(Option<File>, bool), DiskError> {
+        let mut is_reused = false;
         let done = match job {
             Job::Open(name) => open_direct(&self.path(name), false, self.dsync).map(Some),
-            Job::Provide => {
+            Job::Provide { may_reuse } => {
                 let target = self.path(FileName::Next);
-                spares.provide(&target).and_then(|()| {
+                spares.provide(&target, may_reuse).and_then(|reused| {
+                    is_reused = reused;
                     let opened = open_direct(&target, false, self.dsync);
                     if opened.is_err() {
                         // Provisioning failed. Free the name for the next attempt.
@@ -83,16 +93,16 @@ impl LogDirectory {
                     opened.map(Some)
                 })
             }
-            Job::Free(name) => self.free(name, spares).map(|()| None),
+            Job::Free(name, is_reusable) => self.free(name, is_reusable, spares).map(|()| None),
             Job::Name(base) => self.name(base).map(|()| None),
             Job::Separate(name) => self.separate(name, spares).map(Some),
             Job::SyncDirectory => sync_directory(&self.directory).map(|()| None),
         };
-        let can_wait = matches!(job, Job::Provide | Job::Name(_) | Job::Separate(_));
+        let can_wait = matches!(job, Job::Provide { .. } | Job::Name(_) | Job::Separate(_));
         if done.is_ok() && can_wait {
             spares.out_of_descriptors.store(false, Ordering::Relaxed);
         }
-        done.map_err(|error| {
+        done.map(|file| (file, is_reused)).map_err(|error| {
             if can_wait && is_out_of_descriptors(&error) {
                 if !spares.out_of_descriptors.swap(true, Ordering::Relaxed) {
                     tracing::error!(%error, "no descriptor is left for the next segment: the logs \
@@ -115,10 +125,10 @@ impl LogDirectory {
     }
 
     /// Reclaims a file. A foreign file that is only named like a segment is renamed and kept.
-    fn free(&self, name: FileName, spares: &Spares) -> io::Result<()> {
+    fn free(&self, name: FileName, is_reusable: bool, spares: &Spares) -> io::Result<()> {
         let path = self.path(name);
         if begins_as_segment(&path)? {
-            return spares.reclaim(&path);
+            return spares.reclaim(&path, is_reusable);
         }
         let aside = |number: u32| {
             let end = format!("foreign-{number}");

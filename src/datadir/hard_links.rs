@@ -84,7 +84,7 @@ impl OwnedWrite {
 pub(crate) enum Change {
     Write(OwnedWrite),
     Name(BlockNo),
-    Free,
+    Free { is_reusable: bool },
 }
 
 /// The changes to one file, carried out one after the other while it may have a hard link.

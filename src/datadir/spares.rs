@@ -4,7 +4,9 @@
 //! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
 //! Under load it zeroes slices between the logs' writes, in proportion to the bytes of small
 //! writes. Large writes earn no zeroing, so a busy log writes each byte once. If no spare is ready,
-//! a log gets a *cold* file, which is only allocated; a counter shows this.
+//! a log gets a *cold* file, which is only allocated; a counter shows this. Best of all is a *used*
+//! file: a trimmed segment that needs no zeroing (`wal/segments.rs`). It is named like a dirty
+//! one, and becomes one at the next start.
 //!
 //! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
 //! Everything here blocks. Read `files.rs` next.
@@ -51,6 +53,8 @@ pub(crate) struct Spares {
     log_writes: AtomicUsize,
     /// Segments provided from files that were zeroed ahead.
     pub(crate) provided_ready: AtomicU64,
+    /// Segments provided from used files.
+    pub(crate) provided_reused: AtomicU64,
     /// Segments provided in merely allocated space.
     pub(crate) provided_cold: AtomicU64,
     /// Whether the last attempt to prepare a spare failed: the disk is nearly full.
@@ -63,6 +67,7 @@ pub(crate) struct Spares {
 struct State {
     ready: Vec<PathBuf>,
     dirty: Vec<PathBuf>,
+    used: Vec<PathBuf>,
     next_number: u64,
 }
 
@@ -106,7 +111,8 @@ impl Spares {
         Ok(Spares {
             directory: directory.to_owned(),
             segment_bytes,
-            first: affordable.min(logs * first_per_log),
+            // Spares for a small part of the logs are not worth a later start.
+            first: affordable.min(logs * first_per_log) * usize::from(logs <= affordable),
             target: affordable.min(logs * limits::SPARES_PER_LOG),
             state: Mutex::new(state),
             wanted: Condvar::new(),
@@ -114,6 +120,7 @@ impl Spares {
             small_bytes: AtomicU64::new(0),
             log_writes: AtomicUsize::new(0),
             provided_ready: AtomicU64::new(0),
+            provided_reused: AtomicU64::new(0),
             provided_cold: AtomicU64::new(0),
             short: AtomicBool::new(false),
             out_of_descriptors: AtomicBool::new(false),
@@ -192,14 +199,7 @@ impl Spares {
     /// Zeroes a dirty file, or a new file if none is dirty. `turn` blocks until the next write is
     /// allowed and returns its size in bytes.
     fn zero_one(&self, turn: &mut dyn FnMut() -> usize) -> io::Result<()> {
-        let dirty = self.take(|state| &mut state.dirty)?;
-        let path = match dirty {
-            Some(path) => path,
-            None => {
-                self.check_space()?;
-                self.new_path("dirty")
-            }
-        };
+        let path = self.dirty_or_new("dirty")?;
         let zeroed = self.zero(&path, turn);
         if !matches!(zeroed, Ok(true)) {
             let _ = fs::remove_file(&path);
@@ -210,6 +210,17 @@ impl Spares {
         sync_directory(&self.directory)?;
         self.state().ready.push(ready);
         Ok(())
+    }
+
+    /// A dirty file, or else the path of a new one. A used file is given up only for lack of space.
+    fn dirty_or_new(&self, end: &str) -> io::Result<PathBuf> {
+        if let Some(dirty) = self.take(|state| &mut state.dirty)? {
+            return Ok(dirty);
+        }
+        match self.check_space() {
+            Ok(()) => Ok(self.new_path(end)),
+            Err(error) => self.take(|state| &mut state.used)?.ok_or(error),
+        }
     }
 
     /// Zeroes a file. Stops and returns false as soon as the file has a hard link.
@@ -271,21 +282,28 @@ impl Spares {
         }
     }
 
-    /// Puts a zeroed file at `target`, which must not exist, and syncs the directory.
-    pub(crate) fn provide(&self, target: &Path) -> io::Result<()> {
+    /// Puts a file at `target`, which must not exist, and syncs the directory. Returns whether it
+    /// is a used file. Any other is zeroed.
+    pub(crate) fn provide(&self, target: &Path, may_reuse: bool) -> io::Result<bool> {
         // Open the directories first. Otherwise the rename could succeed and its sync then fail for
         // lack of a file descriptor.
         let directory = target.parent().expect("a segment lies in a directory");
         let directories = [File::open(directory)?, File::open(&self.directory)?];
-        let ready = self.take(|state| &mut state.ready)?;
+        let is_reused = may_reuse && !self.state().used.is_empty();
+        let (list, counter): (fn(&mut State) -> &mut Vec<PathBuf>, _) = match is_reused {
+            true => (|state| &mut state.used, &self.provided_reused),
+            false => (|state| &mut state.ready, &self.provided_ready),
+        };
+        let found = self.take(list)?;
+        let is_reused = is_reused && found.is_some();
         self.wanted.notify_one();
-        match ready {
+        match found {
             Some(path) => {
                 if let Err(error) = files::rename_new(&path, target) {
-                    self.state().ready.push(path);
+                    list(&mut self.state()).push(path);
                     return Err(error);
                 }
-                self.provided_ready.fetch_add(1, Ordering::Relaxed);
+                counter.fetch_add(1, Ordering::Relaxed);
             }
             None => {
                 self.provide_cold(target)?;
@@ -297,20 +315,13 @@ impl Spares {
             // Provisioning failed. Free the name for the next attempt.
             let _ = fs::remove_file(target);
         }
-        synced
+        synced.map(|()| is_reused)
     }
 
     /// The fallback when no spare is ready. Marks a dirty file's extents as unwritten, or else
     /// creates a file.
     fn provide_cold(&self, target: &Path) -> io::Result<()> {
-        let dirty = self.take(|state| &mut state.dirty)?;
-        let path = match dirty {
-            Some(path) => path,
-            None => {
-                self.check_space()?;
-                self.new_path("cold")
-            }
-        };
+        let path = self.dirty_or_new("cold")?;
         let made = (|| {
             let file = files::open_direct(&path, true, false)?;
             files::allocate_zero_range(&file, self.segment_bytes)?;
@@ -323,11 +334,15 @@ impl Spares {
         made
     }
 
-    /// Durably removes a file from a log's directory. It becomes a dirty spare or is deleted.
-    pub(super) fn reclaim(&self, path: &Path) -> io::Result<()> {
+    /// Durably removes a file from a log's directory. It becomes a spare or is deleted.
+    pub(super) fn reclaim(&self, path: &Path, needs_no_zeros: bool) -> io::Result<()> {
         let enough = {
             let state = self.state();
-            state.dirty.len() + state.ready.len() >= 2 * self.target
+            let others = state.dirty.len() + state.ready.len();
+            match needs_no_zeros {
+                true => state.used.len() >= self.target,
+                false => others >= 2 * self.target,
+            }
         };
         let found = fs::metadata(path)?;
         let is_reusable = found.len() == self.segment_bytes && found.nlink() == 1;
@@ -343,7 +358,10 @@ impl Spares {
                 renamed => {
                     renamed?;
                     sync_directory(&self.directory)?;
-                    self.state().dirty.push(target);
+                    match needs_no_zeros {
+                        true => self.state().used.push(target),
+                        false => self.state().dirty.push(target),
+                    }
                 }
             }
         }

@@ -39,7 +39,7 @@ fn files_are_ready_before_they_are_needed_and_survive_a_restart() {
     assert_eq!(spares.ready(), limits::FIRST_SPARES_PER_LOG);
     let again = data.spares();
     assert_eq!(again.ready(), limits::FIRST_SPARES_PER_LOG);
-    again.provide(&data.segment("a")).unwrap();
+    again.provide(&data.segment("a"), false).unwrap();
     assert!(is_zero(&data.segment("a")));
     assert_eq!(again.provided_ready.load(Ordering::Relaxed), 1);
 }
@@ -48,7 +48,7 @@ fn files_are_ready_before_they_are_needed_and_survive_a_restart() {
 fn an_empty_pool_provides_all_the_same() {
     let data = DataDirectory::new();
     let spares = data.spares();
-    spares.provide(&data.segment("a")).unwrap();
+    spares.provide(&data.segment("a"), false).unwrap();
     assert!(is_zero(&data.segment("a")));
     assert_eq!(spares.provided_cold.load(Ordering::Relaxed), 1);
 }
@@ -62,7 +62,7 @@ fn files_that_were_deleted_are_not_missed() {
     for file in fs::read_dir(data.directory.path().join("spare")).unwrap() {
         fs::remove_file(file.unwrap().path()).unwrap();
     }
-    spares.provide(&data.segment("a")).unwrap();
+    spares.provide(&data.segment("a"), false).unwrap();
     assert!(is_zero(&data.segment("a")));
 }
 
@@ -72,15 +72,15 @@ fn a_file_that_was_used_is_zeros_when_it_comes_again() {
     let spares = data.spares();
     for provided in ["from a dirty file", "zeroed by the thread"] {
         let path = data.segment("a");
-        spares.provide(&path).unwrap();
+        spares.provide(&path, false).unwrap();
         assert!(is_zero(&path), "{provided}");
         fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
-        spares.reclaim(&path).unwrap();
+        spares.reclaim(&path, false).unwrap();
         assert!(!path.exists());
     }
     spares.prepare(Duration::from_secs(10)).unwrap();
     for name in ["a", "b", "c"] {
-        spares.provide(&data.segment(name)).unwrap();
+        spares.provide(&data.segment(name), false).unwrap();
         assert!(is_zero(&data.segment(name)));
     }
 }
@@ -91,7 +91,7 @@ fn no_file_is_ever_replaced() {
     let spares = data.spares();
     let path = data.segment("a");
     fs::write(&path, "precious").unwrap();
-    spares.provide(&path).unwrap_err();
+    spares.provide(&path, false).unwrap_err();
     assert_eq!(fs::read(&path).unwrap(), b"precious");
 }
 
@@ -108,14 +108,14 @@ fn a_file_with_a_hard_link_is_never_used_again() {
     let path = data.segment("a");
     fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
     let freed = link(&path, "freed");
-    spares.reclaim(&path).unwrap();
+    spares.reclaim(&path, false).unwrap();
     fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
-    spares.reclaim(&path).unwrap();
+    spares.reclaim(&path, false).unwrap();
     let dirty = link(&spares.state().dirty[0], "dirty");
     spares.prepare(Duration::from_secs(10)).unwrap();
     let ready = link(spares.state().ready.last().unwrap(), "ready");
     for name in ["a", "b", "c", "d"] {
-        spares.provide(&data.segment(name)).unwrap();
+        spares.provide(&data.segment(name), false).unwrap();
         assert!(is_zero(&data.segment(name)));
         fs::write(data.segment(name), "new").unwrap();
     }

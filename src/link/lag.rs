@@ -40,10 +40,13 @@ impl Histogram {
     /// end; 0 if nothing was counted.
     pub fn percentile(&self, percent: u64) -> u64 {
         let wanted = (self.buckets.count() * percent).div_ceil(100);
+        if wanted == 0 {
+            return 0;
+        }
         let mut seen = 0;
         for (index, count) in self.counts.iter().enumerate() {
             seen += u64::from(*count);
-            if seen >= wanted && seen > 0 {
+            if seen >= wanted {
                 return upper_end(index);
             }
         }

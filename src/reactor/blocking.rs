@@ -11,8 +11,11 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// Blocking threads of a core, and so file operations at once.
-pub(crate) const THREADS: usize = 2;
+/// Threads for the files of a core with this many logs, and so file operations at once. A file
+/// system commits the syncs that wait together in one go.
+pub(crate) fn threads_for(logs: usize) -> usize {
+    (logs / 16).clamp(2, 32)
+}
 
 /// Handshakes get a tenth of a busy CPU.
 const HANDSHAKE_NICENESS: i32 = 10;
@@ -27,8 +30,8 @@ pub(crate) struct Blocking {
 
 impl Blocking {
     /// Starts the threads that open, rename and sync files.
-    pub(crate) fn for_files(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
-        Blocking::start(&format!("files-{core}"), THREADS, bell, || ())
+    pub(crate) fn for_files(core: usize, threads: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+        Blocking::start(&format!("files-{core}"), threads, bell, || ())
     }
 
     /// Starts the thread for TLS handshakes. Strangers can cause any number of them, so it has a

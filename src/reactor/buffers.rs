@@ -1,9 +1,10 @@
 //! The buffer pool of one core: aligned memory in powers of two, within one budget.
 //!
 //! A buffer is *owned* from `take` until its release, and *held* by each write, read or send that
-//! uses it. It is free when it is neither. `bytes_mut` panics on a held buffer. Incoming appends
-//! may use only part of the budget, so they cannot take the memory that the logs need for writing
-//! blocks. Memory that stays free returns to the system. Read `runtime/driver.rs` next.
+//! uses it. It is free when it is neither. `bytes_mut` panics on a held buffer. Sockets and
+//! background reads may use only parts of the budget, so they cannot take the memory that the logs
+//! need for writing blocks. Memory that stays free returns to the system. Read `runtime/memory.rs`
+//! next.
 
 use super::memory::Memory;
 use crate::buffers::Buffers;
@@ -24,12 +25,21 @@ pub(crate) struct Pool {
     free: [Free; CLASSES],
     budget: usize,
     allocated: usize,
-    append_bytes: usize,
+    /// Bytes that are taken, for each `Use`.
+    taken: [usize; 3],
     waiters: VecDeque<Waker>,
-    core_waits: bool,
-    freed: bool,
-    /// Size in bytes of the largest buffer refused since the last `take_shortage`.
-    short: usize,
+    /// Whether a buffer of each `Use` has become free since the last `take_freed`.
+    freed: [bool; 3],
+    is_short: bool,
+}
+
+/// What a buffer is taken for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Use {
+    #[default]
+    Log,
+    Append,
+    Background,
 }
 
 /// Free buffers of one size. Reuse is LIFO, so idle buffers collect at the front.
@@ -53,7 +63,7 @@ struct Slot {
     buffer: Option<Memory>,
     holds: u32,
     released: bool,
-    append: bool,
+    purpose: Use,
 }
 
 impl Pool {
@@ -65,46 +75,69 @@ impl Pool {
             free: Default::default(),
             budget,
             allocated: 0,
-            append_bytes: 0,
+            taken: [0; 3],
             waiters: VecDeque::new(),
-            core_waits: false,
-            freed: false,
-            short: 0,
+            freed: [false; 3],
+            is_short: false,
         }
     }
 
-    /// Bytes of the largest buffer refused since the last call; 0 if none was.
-    pub(crate) fn take_shortage(&mut self) -> usize {
-        std::mem::take(&mut self.short)
+    /// Whether the budget had no room for a buffer, and none has become free since.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    /// Whether any buffer, and whether a background buffer, has become free since the last call.
+    pub(crate) fn take_freed(&mut self) -> (bool, bool) {
+        let freed = std::mem::take(&mut self.freed);
+        (freed.contains(&true), freed[Use::Background as usize])
     }
 
     /// Takes a buffer for a client's append, within the appends' own bound.
     pub(crate) fn take_for_append(&mut self, len: usize) -> Option<BufferId> {
-        let size = LEAST << class_of(len);
-        if self.append_bytes + size > limits::CORE_APPEND_BYTES {
+        let most = limits::CORE_APPEND_BYTES.min(self.budget / 4);
+        let has_room = self.has_room(Use::Append, len, most);
+        has_room.then(|| self.take_leaving_room(len, Use::Append))?
+    }
+
+    /// Takes a buffer for a peer's blocks.
+    pub(crate) fn take_for_peer(&mut self, len: usize) -> Option<BufferId> {
+        self.take_leaving_room(len, Use::Log)
+    }
+
+    /// Whether another background buffer must wait for one of its kind.
+    pub(crate) fn is_background_full(&self, len: usize) -> bool {
+        let most = limits::CORE_BACKGROUND_BYTES.min(self.budget / 8);
+        !self.has_room(Use::Background, len, most)
+    }
+
+    /// The first buffer of a use always fits.
+    fn has_room(&self, purpose: Use, len: usize, most: usize) -> bool {
+        let taken = self.taken[purpose as usize];
+        taken == 0 || taken + (LEAST << class_of(len)) <= most
+    }
+
+    /// Leaves the last eighth of the budget to the logs, whose writes free memory again.
+    fn take_leaving_room(&mut self, len: usize, purpose: Use) -> Option<BufferId> {
+        let taken = self.taken.iter().sum::<usize>() + (LEAST << class_of(len));
+        if taken > self.budget - self.budget / 8 {
+            self.is_short = true;
             return None;
         }
-        let id = self.take_any(len)?;
-        self.append_bytes += size;
-        self.slot_mut(id).append = true;
-        Some(id)
+        self.take_for(len, purpose)
     }
 
-    /// Allows at least `budget` bytes from now on.
-    pub(crate) fn raise_budget(&mut self, budget: usize) {
-        self.budget = self.budget.max(budget);
-    }
-
-    /// Takes a buffer, if the budget has room.
-    pub(crate) fn take_any(&mut self, len: usize) -> Option<BufferId> {
+    fn take_for(&mut self, len: usize, purpose: Use) -> Option<BufferId> {
         let class = class_of(len);
         let buffer = self.free[class].pop().or_else(|| self.allocate(class));
         let Some(buffer) = buffer else {
-            self.short = self.short.max(len);
+            self.is_short = true;
             return None;
         };
+        self.taken[purpose as usize] += buffer.len();
         let slot = Slot {
             buffer: Some(buffer),
+            purpose,
             ..Slot::default()
         };
         let id = self.unused.pop().unwrap_or(self.slots.len() as u32);
@@ -158,7 +191,8 @@ impl Pool {
     /// An operation uses the buffer's memory from now on.
     pub(crate) fn hold(&mut self, id: BufferId) {
         let slot = self.slot_mut(id);
-        assert!(!slot.released, "buffer {id} used after its release");
+        let is_alive = !slot.released || slot.holds > 0;
+        assert!(is_alive, "buffer {id} used after its release");
         slot.holds += 1;
     }
 
@@ -174,32 +208,19 @@ impl Pool {
         if !slot.released || slot.holds > 0 {
             return;
         }
-        let append = slot.append;
+        let purpose = slot.purpose as usize;
         let buffer = slot.buffer.take().expect("a buffer is freed once");
         let class = class_of(buffer.len());
-        if append {
-            self.append_bytes -= LEAST << class;
-        }
+        self.taken[purpose] -= buffer.len();
         self.free[class].buffers.push(buffer);
         self.unused.push(id.0);
-        self.freed = true;
+        (self.freed[purpose], self.is_short) = (true, false);
         self.waiters.drain(..).for_each(Waker::wake);
     }
 
     /// Wakes this task when memory comes back.
     pub(crate) fn wait(&mut self, waker: &Waker) {
-        if !self.waiters.iter().any(|known| known.will_wake(waker)) {
-            self.waiters.push_back(waker.clone());
-        }
-    }
-
-    /// Whether a log was refused a buffer and memory has been released since.
-    pub(crate) fn logs_may_retry(&mut self) -> bool {
-        let may = self.core_waits && self.freed;
-        if may {
-            self.core_waits = false;
-        }
-        may
+        self.waiters.push_back(waker.clone());
     }
 
     /// Bytes allocated, free ones included.
@@ -230,12 +251,19 @@ impl Pool {
 
 impl Buffers for Pool {
     fn take(&mut self, len: usize) -> Option<BufferId> {
-        let taken = self.take_any(len);
-        if taken.is_none() {
-            self.core_waits = true;
-            self.freed = false;
-        }
-        taken
+        self.take_for(len, Use::Log)
+    }
+
+    fn take_for_background(&mut self, len: usize) -> Option<BufferId> {
+        (!self.is_background_full(len)).then(|| self.take_leaving_room(len, Use::Background))?
+    }
+
+    fn keep(&mut self, id: BufferId) {
+        let len = self.buffer(id).len();
+        let before = std::mem::take(&mut self.slot_mut(id).purpose);
+        self.taken[before as usize] -= len;
+        self.taken[Use::Log as usize] += len;
+        self.waiters.drain(..).for_each(Waker::wake);
     }
 
     fn bytes(&self, id: BufferId) -> &[u8] {

@@ -22,9 +22,9 @@ fn memory_comes_back_when_released_and_no_longer_held() {
     pool.hold(id);
     pool.release(id);
     assert_eq!(pool.take(1), None);
-    assert!(!pool.logs_may_retry());
+    assert!(pool.is_short() && !pool.take_freed().0);
     pool.unhold(id);
-    assert!(pool.logs_may_retry());
+    assert!(!pool.is_short() && pool.take_freed().0);
     assert!(pool.take(1).is_some());
 }
 
@@ -39,7 +39,7 @@ fn free_memory_of_another_size_makes_room() {
 
 #[test]
 fn appends_never_take_more_than_their_share() {
-    let mut pool = Pool::new(2 * limits::CORE_APPEND_BYTES);
+    let mut pool = Pool::new(4 * limits::CORE_APPEND_BYTES);
     let size = limits::MAX_BUFFER_BYTES;
     let mut taken = Vec::new();
     while let Some(id) = pool.take_for_append(size) {

@@ -144,7 +144,7 @@ fn no_ring_of_the_bell_is_lost() {
 #[test]
 fn a_blocked_job_holds_up_no_other_job() {
     on_loop(|_, bell| async move {
-        let blocking = Blocking::for_files(0, &bell).unwrap();
+        let blocking = Blocking::for_files(0, 2, &bell).unwrap();
         let (release, released) = std::sync::mpsc::channel();
         let mut slow = Box::pin(blocking.run(move || released.recv().unwrap()));
         assert_eq!(poll_once(&mut slow).await, None);

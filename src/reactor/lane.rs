@@ -7,7 +7,7 @@
 use crate::limits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{self, SyncSender};
+use std::sync::mpsc;
 
 /// Counters shared by both ends. Only the sender adds, and only the receiver subtracts.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ struct Load {
 #[derive(Debug)]
 pub(crate) struct Sender<T> {
     load: Arc<Load>,
-    channel: SyncSender<(T, usize)>,
+    channel: mpsc::Sender<(T, usize)>,
 }
 
 /// The receiving end.
@@ -34,7 +34,7 @@ pub(crate) struct Receiver<T> {
 
 /// A lane of at most `HANDOFF_ENTRIES` messages and `HANDOFF_BYTES` bytes.
 pub(crate) fn lane<T>() -> (Sender<T>, Receiver<T>) {
-    let (sender, receiver) = mpsc::sync_channel(limits::HANDOFF_ENTRIES);
+    let (sender, receiver) = mpsc::channel();
     let load = Arc::new(Load::default());
     let sender = Sender {
         load: load.clone(),
@@ -61,10 +61,8 @@ impl<T> Sender<T> {
         assert!(self.load.has_room(bytes), "a message is sent into room");
         self.load.entries.fetch_add(1, Ordering::SeqCst);
         self.load.bytes.fetch_add(bytes, Ordering::SeqCst);
-        let sent = self.channel.try_send((message, bytes));
-        // The channel is never full, because `entries` counts its messages. The receiver is gone
-        // only if its executor has ended and the process is exiting.
-        drop(sent);
+        // The receiver is gone only if its executor has ended and the process is exiting.
+        let _ = self.channel.send((message, bytes));
     }
 }
 

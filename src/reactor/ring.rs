@@ -2,23 +2,36 @@
 //!
 //! A *transfer* reads or writes a file at an address; `runtime/disk.rs` keeps buffer and file alive
 //! until it completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at
-//! a given time. Operations are only queued, and [`Ring::enter`] submits them all with one system
-//! call. Read `event_loop.rs` next.
+//! a given time. A *send* passes memory to a socket without a copy. Operations are only queued, and
+//! [`Ring::enter`] submits them all with one system call. Read `event_loop.rs` next.
 
 use io_uring::types::Timespec;
-use io_uring::{EnterFlags, IoUring, opcode, squeue, types};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::RawFd;
 use std::task::Waker;
 use std::time::Instant;
 
-/// The top two bits of an operation's `user_data` give its kind.
-const KIND: u64 = 3 << 62;
+/// The top three bits of an operation's `user_data` give its kind.
+const KIND: u64 = 7 << 61;
 const TRANSFER: u64 = 0;
-const POLL: u64 = 1 << 62;
-const ALARM: u64 = 2 << 62;
-const CANCEL: u64 = 3 << 62;
+const POLL: u64 = 1 << 61;
+const ALARM: u64 = 2 << 61;
+const CANCEL: u64 = 3 << 61;
+const SEND: u64 = 4 << 61;
+
+/// `IORING_SEND_ZC_REPORT_USAGE`, since Linux 6.2: the notification says whether bytes were copied.
+const REPORT_USAGE: u16 = 1 << 3;
+
+/// What became of a zero-copy send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SendNews {
+    /// Bytes that the socket took, or a negative errno.
+    Taken { result: i32, is_notified: bool },
+    /// The kernel no longer reads the memory. Comes after `Taken`, if that `is_notified`.
+    Notified { was_copied: bool },
+}
 
 /// The ring of one core. Only the thread that made it may use it.
 pub(crate) struct Ring {
@@ -31,6 +44,7 @@ pub(crate) struct Ring {
     depth: usize,
     /// Name and result of each transfer that has ended.
     transferred: VecDeque<(u64, i32)>,
+    send_news: VecDeque<(u64, SendNews)>,
     transfer_waker: Option<Waker>,
     polls: BTreeMap<PollId, Waker>,
     /// Pending alarms, the earliest last.
@@ -115,6 +129,7 @@ impl Ring {
             in_flight: 0,
             depth: depth as usize,
             transferred: VecDeque::new(),
+            send_news: VecDeque::new(),
             transfer_waker: None,
             polls: BTreeMap::new(),
             alarms: Vec::new(),
@@ -125,7 +140,7 @@ impl Ring {
     /// Queues a transfer whose result will carry `name`. The caller must keep the memory and the
     /// file unchanged until then.
     pub(crate) fn transfer(&mut self, transfer: Transfer, name: u64) {
-        assert!(name & KIND == TRANSFER, "a name has at most 62 bits");
+        assert!(name & KIND == TRANSFER, "a name has at most 61 bits");
         let entry = match transfer {
             Transfer::Write {
                 fd,
@@ -165,7 +180,23 @@ impl Ring {
         self.transferred.pop_front()
     }
 
-    /// Wakes this task whenever a transfer ends, from now on.
+    /// Queues a zero-copy send that never waits for room, and returns its name. The caller must
+    /// keep the socket and the message until `Taken`, and the bytes unchanged until the last news.
+    pub(crate) fn send(&mut self, fd: RawFd, message: *const libc::msghdr) -> u64 {
+        let name = self.new_name(SEND);
+        let entry = opcode::SendMsgZc::new(types::Fd(fd), message)
+            .ioprio(REPORT_USAGE)
+            .flags((libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) as u32);
+        self.queued.push_back(entry.build().user_data(name));
+        name
+    }
+
+    /// The next news of a send, with its name.
+    pub(crate) fn send_news(&mut self) -> Option<(u64, SendNews)> {
+        self.send_news.pop_front()
+    }
+
+    /// Wakes this task whenever a transfer ends or a send has news, from now on.
     pub(crate) fn wake_on_transfers(&mut self, waker: Waker) {
         self.transfer_waker = Some(waker);
     }
@@ -221,7 +252,8 @@ impl Ring {
         let mut queue = self.ring.submission();
         while let Some(entry) = self.queued.front() {
             // SAFETY: the caller of `transfer` keeps memory and file alive until the completion,
-            // and `alarms` keeps each alarm's time. Other operations use no memory.
+            // as does that of `send`, and `alarms` keeps each alarm's time. Other operations use no
+            // memory.
             if unsafe { queue.push(entry) }.is_err() {
                 break;
             }
@@ -246,22 +278,22 @@ impl Ring {
             let passes = matches!(errno, Some(libc::EAGAIN | libc::EBUSY | libc::EINTR));
             assert!(passes, "io_uring_enter: {error}");
         }
-        while let Some((name, result)) = self.next_completion() {
-            self.complete(name, result);
+        while let Some((name, result, flags)) = self.next_completion() {
+            self.complete(name, result, flags);
         }
         // A finished write lets the log seal its next block. Wake the sockets' tasks first, so that
         // the appends that have already arrived are in that block.
-        if !self.transferred.is_empty() {
+        if !self.transferred.is_empty() || !self.send_news.is_empty() {
             self.transfer_waker.iter().for_each(Waker::wake_by_ref);
         }
     }
 
-    fn next_completion(&mut self) -> Option<(u64, i32)> {
+    fn next_completion(&mut self) -> Option<(u64, i32, u32)> {
         let entry = self.ring.completion().next()?;
-        Some((entry.user_data(), entry.result()))
+        Some((entry.user_data(), entry.result(), entry.flags()))
     }
 
-    fn complete(&mut self, name: u64, result: i32) {
+    fn complete(&mut self, name: u64, result: i32, flags: u32) {
         match name & KIND {
             TRANSFER => {
                 self.in_flight -= 1;
@@ -273,6 +305,19 @@ impl Ring {
                 if let Some(waker) = self.polls.remove(&PollId(name)) {
                     waker.wake();
                 }
+            }
+            SEND => {
+                let news = match cqueue::notif(flags) {
+                    // `IORING_NOTIF_USAGE_ZC_COPIED` is the top bit.
+                    true => SendNews::Notified {
+                        was_copied: result < 0,
+                    },
+                    false => SendNews::Taken {
+                        result,
+                        is_notified: cqueue::more(flags),
+                    },
+                };
+                self.send_news.push_back((name, news));
             }
             ALARM => self.alarms.retain(|alarm| alarm.name != name),
             _ => {}

@@ -107,6 +107,15 @@ impl Socket {
         self.writable.attempt(self.as_fd(), context, send)
     }
 
+    /// Waits for room after a send through the ring found none. Fails like [`Socket::poll_write`].
+    pub(crate) async fn wait_for_room(&self) -> io::Result<()> {
+        if self.is_half_closed() {
+            return Err(Errno::PIPE.into());
+        }
+        self.writable.expect_none();
+        poll_fn(|context| self.writable.attempt(self.as_fd(), context, || Ok(()))).await
+    }
+
     fn is_half_closed(&self) -> bool {
         let mut asked = [PollFd::new(self, PollFlags::RDHUP)];
         poll(&mut asked, Some(&Timespec::default())) == Ok(1)

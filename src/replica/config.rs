@@ -44,6 +44,10 @@ pub struct Config {
     pub retry_backoff_us: u64,
     /// Time between two heartbeats.
     pub heartbeat_us: u64,
+    /// How long the first election of a new log is put off.
+    pub first_election_us: u64,
+    /// How many of its newest blocks a leader remembers, to measure the lag of its links.
+    pub held_blocks: usize,
     /// How long a starting leader waits for all members before a majority is enough.
     pub gather_us: u64,
     /// Shortest election timeout; the longest is twice that.
@@ -71,6 +75,11 @@ impl Config {
     /// has four fifths of the timeout to arrive.
     pub(super) fn data_quiet_us(&self) -> u64 {
         self.rpc_timeout_us / 5
+    }
+
+    /// The time between the heartbeats of a resting log.
+    pub(super) fn rest_us(&self) -> u64 {
+        self.heartbeat_us * u64::from(crate::limits::HEARTBEATS_TO_COMPARE)
     }
 
     pub(super) fn majority(&self) -> usize {

@@ -77,14 +77,16 @@ impl Election {
     }
 
     /// Starts the timer after recovery. The preferred leader starts an election at once. On a log
-    /// that never had an epoch, the other members wait one extra timeout.
+    /// that never had an epoch, it waits `first_election_us`, and the other members twice that and
+    /// one extra timeout.
     pub fn start(&mut self, now: Time, promise: Promise, config: &Config) {
+        let first_us = config.first_election_us * u64::from(promise.epoch.0 == 0);
         if config.new_member && promise.history == ReplicaHistory::Blank {
             self.wait(now.plus_us(NEW_MEMBER_TIMEOUTS * self.shortest_us));
         } else if config.leader == config.node {
-            self.due = now;
+            self.due = now.plus_us(first_us);
         } else if promise.epoch.0 == 0 {
-            self.wait(now.plus_us(self.shortest_us));
+            self.wait(now.plus_us(2 * first_us + self.shortest_us));
         } else {
             self.wait(now);
         }

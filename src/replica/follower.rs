@@ -14,7 +14,7 @@ use super::promises::Request;
 use super::{Config, Following, LogView, State, Verdict, repair};
 use crate::faults::{Fault, active};
 use crate::link::credit::{Account, NOTHING, Receiver};
-use crate::link::{Cause, LinkStatus, Pace, Refused};
+use crate::link::{Cause, LinkStatus, Pace, Pulses, Refused};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
@@ -63,6 +63,19 @@ pub struct Follower {
     diverged_at: Option<BlockNo>,
     /// The leader's last report of why it sends nothing.
     stopped: Option<Stopped>,
+    rest: Option<Resting>,
+    /// Pulses arrive from the node that this replica follows.
+    has_pulse: bool,
+}
+
+/// The leader has said that its pulses count as heartbeats (`link/pulses.rs`).
+#[derive(Clone, Copy, Debug)]
+struct Resting {
+    control: ConnectionId,
+    /// The last sign of life that counted.
+    heard_at: Time,
+    /// The next heartbeat must come by then. A leader whose log has failed still has a pulse.
+    until: Time,
 }
 
 /// What the leader has reported in the current epoch.
@@ -364,6 +377,7 @@ impl Follower {
                 }
             }
             Body::Ping(ping) if may_lead && state.is_started() => {
+                self.rest.take_if(|rest| rest.control == connection);
                 let pong = self.on_ping(peer, ping, state, log);
                 state.send(connection, pong);
             }
@@ -371,7 +385,8 @@ impl Follower {
                 self.pace.hear(state.now(), sealed);
             }
             Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
-            Body::Ping(_) | Body::Sealed(_) | Body::Stopped(_) => {}
+            Body::Rest(rest) if rest.epoch == self.epoch => self.on_rest(connection, state),
+            Body::Ping(_) | Body::Sealed(_) | Body::Stopped(_) | Body::Rest(_) => {}
             _ => return false,
         }
         true
@@ -421,6 +436,7 @@ impl Follower {
             self.credit.connect();
             self.pausing.restart(state);
         }
+        self.rest = None;
         if self.epoch != request.body.epoch {
             self.epoch = request.body.epoch;
             self.leader = Reported::default();
@@ -472,6 +488,49 @@ impl Follower {
             durable_end,
             sent_at_us: ping.sent_at_us,
         }
+    }
+
+    fn on_rest(&mut self, control: ConnectionId, state: &State) {
+        if self.control_of_leader() == Some(control) {
+            let (config, heard_at) = (state.config(), state.now());
+            let until = heard_at.plus_us(config.rest_us() + config.heartbeat_us);
+            self.rest = Some(Resting {
+                control,
+                heard_at,
+                until,
+            });
+        }
+    }
+
+    fn control_of_leader(&self) -> Option<ConnectionId> {
+        self.control.get(&self.followed()?.0).copied()
+    }
+
+    /// Counts the leader's last pulse as a heartbeat, if the log rests.
+    pub fn note_pulses(&mut self, pulses: &Pulses, state: &mut State) {
+        let (now, control) = (state.now(), self.control_of_leader());
+        let last = pulses.last(now, control);
+        if self.rests() {
+            // The checks were suspended, so they are not late.
+            self.pausing.restart(state);
+        }
+        self.has_pulse = last.is_fresh;
+        let is_current = state.promise().epoch == self.epoch;
+        let leader = self.followed().map(|(leader, _)| leader);
+        if let (Some(rest), Some(leader)) = (&mut self.rest, leader)
+            && is_current
+            && last.at.min(rest.until) > rest.heard_at
+        {
+            rest.heard_at = last.at.min(rest.until);
+            self.heard_at = self.heard_at.max(rest.heard_at);
+            state.hear_at(rest.heard_at, leader, self.epoch);
+        }
+        self.rest.take_if(|rest| now >= rest.until || !is_current);
+    }
+
+    /// Whether the log rests and the leader's pulses arrive. It then needs no timer to miss them.
+    pub fn rests(&self) -> bool {
+        self.rest.is_some() && self.has_pulse && self.pause().is_none()
     }
 
     fn hear_leader(&mut self, peer: NodeId, epoch: Epoch, state: &mut State) {
@@ -621,7 +680,9 @@ impl Follower {
     }
 
     pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId) {
-        self.control.insert(peer, connection);
+        if let Some(older) = self.control.insert(peer, connection) {
+            self.rest.take_if(|rest| rest.control == older);
+        }
     }
 
     pub fn peer_refused(&mut self, peer: NodeId, why: Refused, state: &State) {
@@ -640,8 +701,9 @@ impl Follower {
         self.reigns.remove(&connection);
         self.control.retain(|_, known| *known != connection);
         self.requests.retain(|it| it.connection != connection);
+        self.rest.take_if(|rest| rest.control == connection);
         if self.follows(connection) {
-            (self.following, self.diverged_at) = (None, None);
+            (self.following, self.diverged_at, self.rest) = (None, None, None);
             self.credit.disconnect();
             self.pace.stop(&mut self.credit);
         }
@@ -671,8 +733,10 @@ impl Follower {
     pub fn due(&self, state: &State) -> Option<Time> {
         self.connected_leader(state)?;
         let timeout = Some(self.heard_at.plus_us(state.config().rpc_timeout_us));
-        let check = self.following.map(|_| self.pausing.due());
-        [timeout, check, self.pace.due()]
+        let check = self.following.filter(|_| !self.rests());
+        let check = check.map(|_| self.pausing.due());
+        let rest_ends = self.rest.map(|rest| rest.until);
+        [timeout, check, rest_ends, self.pace.due()]
             .into_iter()
             .flatten()
             .min()
@@ -688,7 +752,7 @@ impl Follower {
 
     /// The leader's epoch, if it is open and the leader was heard within `rpc_timeout`.
     pub fn epoch_known_open(&self, now: Time, state: &State) -> Option<Epoch> {
-        let recent = now.since_us(self.heard_at) < state.config().rpc_timeout_us;
+        let recent = self.silence_us(now) < state.config().rpc_timeout_us;
         (recent && self.leader.is_open).then_some(self.epoch)
     }
 
@@ -707,11 +771,19 @@ impl Follower {
             (None, None) => "no connection from the leader".to_owned(),
             (Some(_), _) => pause.unwrap_or_else(|| self.wait_cause(state)),
         };
-        let silence_us = state.is_started().then(|| now.since_us(self.heard_at));
+        let silence_us = state.is_started().then(|| self.silence_us(now));
         Following {
             status,
             cause,
             silence_us,
+        }
+    }
+
+    /// A resting log has not seen the latest pulses, but would have been told of a silence.
+    fn silence_us(&self, now: Time) -> u64 {
+        match self.rests() {
+            true => 0,
+            false => now.since_us(self.heard_at),
         }
     }
 

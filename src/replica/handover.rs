@@ -54,6 +54,11 @@ impl Handover {
         self.attempt.map(|attempt| attempt.until)
     }
 
+    /// Whether no hand-over runs or is being prepared.
+    pub fn is_calm(&self) -> bool {
+        self.attempt.is_none() && self.caught_up_since.is_none()
+    }
+
     /// Whether a hand-over to `member` can begin now.
     pub fn can_begin(&self, member: &Member, state: &State, log: &dyn LogView) -> bool {
         let ready = member.link().is_healthy() && is_near_end(member.link().matched(), log);

@@ -14,8 +14,8 @@ use super::member::{Member, Stage};
 use super::opening::{Opening, Phase};
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
-use crate::limits::{HEARTBEATS_TO_COMPARE, HELD_BLOCKS};
-use crate::link::{Cause, Link, Mode, Refusal, credit};
+use crate::limits::HEARTBEATS_TO_COMPARE;
+use crate::link::{Cause, Link, Mode, Pulses, Refusal, credit};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{
@@ -41,6 +41,8 @@ pub struct Leader {
     sealed_bytes: u64,
     heartbeat_at: Time,
     heartbeats: u32,
+    /// While the log rests (`link/pulses.rs`): the log start that the members were told.
+    rest: Option<BlockNo>,
     /// `disk_hangs` and `stopping` each keep the node from starting an election.
     disk_hangs: bool,
     stopping: bool,
@@ -53,7 +55,7 @@ impl Leader {
             self.recent.clear();
             self.recent_first = header.block;
         }
-        if self.recent.len() == HELD_BLOCKS {
+        if self.recent.len() == state.config().held_blocks {
             self.recent.pop_front();
             self.recent_first = self.recent_first.next();
         }
@@ -89,6 +91,10 @@ impl Leader {
             let has_more = link.next() < send_end(state, log);
             let lacks_credit = has_more && !link.has_credit(self.weight(link.next()));
             self.members[index].update_status(lacks_credit, state);
+        }
+        let is_over = |start| start != log.log_start() || !self.may_rest(state, log);
+        if self.rest.is_some_and(is_over) {
+            self.wake(state);
         }
         if state.now() >= self.heartbeat_at || self.opening.has_won() && !had_won {
             self.heartbeat(state, log);
@@ -296,7 +302,12 @@ impl Leader {
     }
 
     fn heartbeat(&mut self, state: &mut State, log: &dyn LogView) {
-        self.heartbeat_at = state.now().next_period(state.config().heartbeat_us);
+        let has_rested = self.rest.is_some();
+        self.rest = self.may_rest(state, log).then(|| log.log_start());
+        self.heartbeat_at = state.now().next_period(match self.rest {
+            Some(_) => state.config().rest_us(),
+            None => state.config().heartbeat_us,
+        });
         // Heartbeats suppress elections, so a candidate that may still lose sends none.
         if !self.leads(state) {
             return;
@@ -312,10 +323,40 @@ impl Leader {
         };
         for member in &mut self.members {
             member.heartbeat(&ping, self.sealed_bytes, state);
+            if self.rest.is_some() {
+                member.rest(epoch, state);
+            }
         }
         self.heartbeats = self.heartbeats.wrapping_add(1);
-        if self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
+        if has_rested || self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
             self.compare(state.high_watermark(), state, log);
+        }
+    }
+
+    /// Whether pulses can replace the heartbeats, because those would carry no news.
+    fn may_rest(&self, state: &State, log: &dyn LogView) -> bool {
+        let (epoch, end) = (self.epoch(), log.log_end());
+        let is_calm = self.is_open() && self.handover.is_calm() && !self.disk_hangs;
+        is_calm
+            && state.high_watermark() == end
+            && self.members.iter().all(|it| it.may_rest(epoch, end))
+            && !self.members.is_empty()
+    }
+
+    /// Ends a rest. The next heartbeat tells the members.
+    fn wake(&mut self, state: &State) {
+        if self.rest.take().is_some() {
+            let soon = state.now().next_period(state.config().heartbeat_us);
+            self.heartbeat_at = self.heartbeat_at.min(soon);
+        }
+    }
+
+    pub fn note_pulses(&mut self, pulses: &Pulses, state: &mut State) {
+        for member in &mut self.members {
+            member.note_pulses(state.now(), pulses, self.rest.is_some());
+        }
+        if self.rest.is_some() {
+            state.hear(state.config().node, self.epoch());
         }
     }
 
@@ -428,17 +469,18 @@ impl Leader {
         }
     }
 
-    /// When something is due without any input.
-    pub fn due(&self, state: &State) -> Option<Time> {
+    /// When something is due without any input. During a rest, neither election nor lease needs a
+    /// timer: the shell reports the end of the pulses.
+    pub fn due(&self, follower_rests: bool, state: &State) -> Option<Time> {
         if self.phase() == Phase::Idle {
-            return self.election_at(state);
+            return self.election_at(state).filter(|_| !follower_rests);
         }
         let timeout_us = state.config().rpc_timeout_us;
         let links = self.members.iter().map(Member::link);
         links
             .filter_map(|link| link.timeout_at(timeout_us).or(link.dial_at()))
             .chain(self.opening.due(state))
-            .chain(self.expires_at(state))
+            .chain(self.rest.map_or_else(|| self.expires_at(state), |_| None))
             .chain(self.handover.due())
             .chain([self.heartbeat_at])
             .min()
@@ -527,6 +569,7 @@ impl Leader {
         for member in &mut self.members {
             member.reset(state);
         }
+        self.wake(state);
         self.opening.stop();
         self.handover = Handover::default();
         self.recent.clear();
@@ -629,6 +672,8 @@ impl Leader {
     /// Handles a vote request. A higher epoch ends this node's epoch, even if the vote is denied.
     /// Returns false if the peer claims to have won the epoch that this node won.
     pub fn on_rival(&mut self, peer: NodeId, request: &Where, state: &mut State) -> bool {
+        // The peer has missed something: it should get heartbeats again.
+        self.wake(state);
         let epoch = request.epoch;
         let challenges = epoch > self.epoch() || epoch == self.epoch() && request.won != 0;
         if !challenges || self.phase() <= Phase::Gathering || !state.config().is_candidate(peer) {
@@ -772,6 +817,7 @@ impl Leader {
         if self.is_open() {
             self.handover.at_once(&self.members, state);
         }
+        self.wake(state);
         self.opening.stop();
         self.handover = Handover::default();
         for member in &mut self.members {

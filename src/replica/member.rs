@@ -7,9 +7,11 @@
 use super::admit::{self, Hints};
 use super::{LogView, State};
 use crate::faults::{Fault, active};
-use crate::link::{Cause, Link, LinkView, Mode};
+use crate::link::{Cause, Link, LinkView, Mode, Pulses};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
-use crate::wire::body::{Ping, Pong, Position, Reign, ReplicaHistory, Sealed, Stopped, Where};
+use crate::wire::body::{
+    Ping, Pong, Position, Reign, ReplicaHistory, Rest, Sealed, Stopped, Where,
+};
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
@@ -60,6 +62,8 @@ pub struct Member {
     /// The last repeated ack, and its time. The member was receiving that block then.
     repeated: Option<(BlockNo, Time)>,
     stopped_repeats: u8,
+    /// Pulses arrive on `control`.
+    has_pulse: bool,
 }
 
 impl Member {
@@ -167,7 +171,7 @@ impl Member {
     }
 
     pub fn control_up(&mut self, connection: ConnectionId, state: &mut State) {
-        self.control = Some(connection);
+        (self.control, self.has_pulse) = (Some(connection), false);
         self.link.heard(state.now(), connection);
         if self.link.is_paused_by_peer() {
             // The member may have restarted and forgotten its pause. Reconnect to find out.
@@ -317,6 +321,31 @@ impl Member {
         if self.stopped_repeats > 0 && self.can(Capability::StoppedLinks) {
             self.stopped_repeats -= 1;
             state.send(connection, Stopped { epoch, why, block });
+        }
+    }
+
+    /// Looks at the member's pulses. While the log rests, they count as answered heartbeats.
+    pub fn note_pulses(&mut self, now: Time, pulses: &Pulses, rests: bool) {
+        let last = pulses.last(now, self.control);
+        self.has_pulse = last.is_fresh;
+        if rests {
+            self.confirmed_at = self.confirmed_at.max(last.at);
+            self.link.heard_pulse(last.at);
+        }
+    }
+
+    /// Whether the member holds the blocks below `end`, needs no other news, and sends pulses.
+    pub fn may_rest(&self, epoch: Epoch, end: BlockNo) -> bool {
+        let link = &self.link;
+        let has_all = link.matched() == end && link.mode() == Mode::Streaming && link.is_healthy();
+        let pulses = self.has_pulse && self.control.is_some();
+        pulses && has_all && self.counts(epoch) && self.stopped_repeats == 0
+    }
+
+    /// Tells the member that pulses replace the next heartbeats.
+    pub fn rest(&self, epoch: Epoch, state: &mut State) {
+        if let Some(control) = self.control {
+            state.send(control, Rest { epoch });
         }
     }
 

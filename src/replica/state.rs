@@ -114,7 +114,11 @@ impl State {
 
     /// `node` leads `epoch`, or has this node's vote for it.
     pub fn hear(&mut self, node: NodeId, epoch: Epoch) {
-        let at = self.now;
+        self.hear_at(self.now, node, epoch);
+    }
+
+    /// As [`State::hear`], for a sign of life that came earlier.
+    pub fn hear_at(&mut self, at: Time, node: NodeId, epoch: Epoch) {
         self.election.hear(Heard { node, epoch, at }, &self.config);
     }
 

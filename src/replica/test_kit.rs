@@ -120,6 +120,8 @@ pub fn config(node: u32, members: u32) -> Config {
         rpc_timeout_us: limits::RPC_TIMEOUT_MS * 1000,
         retry_backoff_us: limits::RETRY_BACKOFF_MS * 1000,
         heartbeat_us: limits::HEARTBEAT_MS * 1000,
+        first_election_us: 0,
+        held_blocks: limits::HELD_BLOCKS,
         gather_us: limits::GATHER_MS * 1000,
         election_timeout_us: limits::ELECTION_TIMEOUT_MS * 1000,
         handover_us: limits::HANDOVER_MS * 1000,

@@ -10,7 +10,7 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
-use super::status;
+use super::{seats, server, status};
 use crate::config::{self, Config};
 use crate::limits;
 use crate::reactor::tasks::yield_if_needed;
@@ -23,6 +23,7 @@ use crate::wire::body::{
     Append, Blocks, Body, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk, StatusOk,
 };
 use crate::wire::code::Code;
+use crate::wire::frame::FrameHeader;
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
@@ -35,9 +36,10 @@ pub(super) async fn serve(
     reader: &mut Reader,
     first: Incoming,
 ) -> Result<(), ReadError> {
-    connection.kind.set(Kind::Client);
+    core.identify(connection, Kind::Client);
     let mut incoming = first;
     loop {
+        connection.heard_at.set(core.clock.now());
         if !handle(core, connection, reader, incoming).await? {
             return Ok(());
         }
@@ -70,6 +72,9 @@ async fn handle(
         && !access::allows(core, connection, need, &header)
     {
         return reader.skip(header.payload_len).await.map(|()| true);
+    }
+    if needs_seat(&incoming) && !seats::take(core, connection) {
+        return turn_away(core, connection, reader, &header).await;
     }
     if let Some(Ok(Body::Append(body))) = &incoming.body {
         return append(core, connection, reader, body, append_header(&incoming)).await;
@@ -128,6 +133,35 @@ async fn handle(
         }
     }
     Ok(true)
+}
+
+/// Refuses a request for which no seat is free, and ends the connection.
+async fn turn_away(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    header: &FrameHeader,
+) -> Result<bool, ReadError> {
+    server::note_full(core);
+    reader.skip(header.payload_len).await?;
+    let most = [core.node.connections.clients as u64, 0];
+    connection.refuse(
+        Code::TooManyConnections,
+        most,
+        header.correlation,
+        header.log,
+    );
+    connection.close_after_queue(core.close_deadline());
+    Ok(false)
+}
+
+/// Whether a frame is a request for a log.
+fn needs_seat(incoming: &Incoming) -> bool {
+    use Body::{Append, Blocks, Find, Read};
+    matches!(
+        incoming.body,
+        Some(Ok(Append(_) | Read(_) | Find(_) | Blocks(_)))
+    )
 }
 
 /// The answer to `Status`.
@@ -218,7 +252,7 @@ fn track_request(
 /// Delivers a request to a local log or to the owning core. Returns false if the connection ended
 /// first.
 async fn submit(
-    core: &Core,
+    core: &Rc<Core>,
     connection: &Connection,
     (home, log): (Home, LogId),
     event: Event,
@@ -267,12 +301,15 @@ async fn append(
         reader.skip(payload).await?;
         return Ok(true);
     };
-    let Some(buffer) = reader.append_buffer(payload).await else {
+    // A batch that fills most of a block is received where that block will have it.
+    let is_large = 2 * payload > core.node.config.log.max_block_bytes;
+    let start = limits::BLOCK_HEADER * usize::from(is_large && matches!(home, Home::Here(_)));
+    let Some(buffer) = reader.append_buffer(start + payload).await else {
         return Ok(false);
     };
     // Set a deadline: a client that stalls mid-batch holds a buffer that other clients may need.
     connection.traffic.begin_payload(core.clock.now());
-    if let Err(error) = reader.read_to(buffer, 0..payload).await {
+    if let Err(error) = reader.read_to(buffer, start..start + payload).await {
         core.pool.borrow_mut().release(buffer);
         return Err(error);
     }
@@ -290,13 +327,14 @@ async fn append(
         level,
         timeout_ms: body.timeout_ms,
         buffer,
+        start,
         len: payload,
     };
     Ok(submit(core, connection, (home, log), event).await)
 }
 
 /// Handles a read; false if the connection ends.
-async fn read(core: &Core, connection: &Connection, body: &Read, query: Query) -> bool {
+async fn read(core: &Rc<Core>, connection: &Connection, body: &Read, query: Query) -> bool {
     let Some(level) = ReadLevel::from_number(body.level) else {
         let level = u64::from(body.level);
         connection.refuse(Code::UnknownLevel, [level, 0], query.correlation, query.log);
@@ -322,7 +360,7 @@ struct Query {
 
 /// Hands a request without payload to its log; false if the connection ends.
 async fn submit_query(
-    core: &Core,
+    core: &Rc<Core>,
     connection: &Connection,
     Query { correlation, log }: Query,
     event: impl FnOnce(Request) -> Event,

@@ -1,12 +1,16 @@
 //! The send queue of one TCP connection, and the task that writes it to the socket.
 //!
 //! A connection has a reading task and a writing task. The writer passes headers and payloads
-//! straight from their buffers to one `sendmsg`, without a copy; only TLS copies them. A buffer is
-//! held until its bytes are sent. Killing a connection shuts the socket down, which wakes and ends
-//! both tasks. Read `reader.rs` for the reading task.
+//! straight from their buffers to one `sendmsg`, without a copy; only TLS copies them.
+//! `zero_copy.rs` also saves the kernel's copy. A buffer is held until its bytes are sent. Killing
+//! a connection shuts the socket down, which wakes and ends both tasks. Read `reader.rs` for the
+//! reading task.
+
+pub(super) mod zero_copy;
 
 use super::driver::Core;
 use super::meeting::Agreed;
+use super::memory::Share;
 use super::traffic::Traffic;
 use crate::buffers::Buffers;
 use crate::limits;
@@ -17,7 +21,7 @@ use crate::reactor::tasks::{is_turn_over, yield_if_needed};
 use crate::security::{Pass, Session};
 use crate::shard::Part;
 use crate::transport::Encrypted;
-use crate::types::{ConnectionId, LogId, NodeId, Time};
+use crate::types::{BufferId, ConnectionId, LogId, NodeId, Time};
 use crate::wire::body::{Body, Channel, Error};
 use crate::wire::code::Code;
 use rustix::net::Shutdown;
@@ -28,7 +32,7 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Pieces of memory given to one `sendmsg`.
 const PIECES: usize = 64;
@@ -72,9 +76,15 @@ pub(super) struct Connection {
     pub(super) traffic: Traffic,
     /// The client has sent a `Progress` frame, so it can read them too.
     pub(super) knows_progress: Cell<bool>,
-    /// The connection was accepted but has sent no frame yet, or is from a peer that has not
-    /// authenticated yet. It is evicted first at the connection limit.
-    pub(super) is_unidentified: Cell<bool>,
+    /// Whether it counts against `node.max_clients`.
+    pub(super) is_seated: Cell<bool>,
+    /// When the client's last frame began.
+    pub(super) heard_at: Cell<Time>,
+    /// What its queued buffers count against, once it is known who is at the other end.
+    share: OnceCell<Rc<Share>>,
+    /// The last frame with a buffer waited long for the socket.
+    was_slow: Cell<bool>,
+    pub(super) zero_copy: Rc<zero_copy::State>,
     /// The member list that both nodes had when they made the connection.
     pub(super) agreed: Cell<Agreed>,
     queue: RefCell<VecDeque<Frame>>,
@@ -115,6 +125,8 @@ struct Frame {
     total: usize,
     /// Bytes of memory that the frame holds until it is fully sent.
     held: usize,
+    /// When it was queued, if it holds a buffer.
+    since: Option<Instant>,
     recipient: Option<Recipient>,
 }
 
@@ -144,7 +156,11 @@ impl Connection {
             deadline: Cell::new(Some(deadline)),
             traffic: Traffic::default(),
             knows_progress: Cell::new(false),
-            is_unidentified: Cell::new(false),
+            is_seated: Cell::new(false),
+            heard_at: Cell::new(Time(0)),
+            share: OnceCell::new(),
+            was_slow: Cell::new(false),
+            zero_copy: Rc::default(),
             agreed: Cell::new(None),
             queue: RefCell::default(),
             held_bytes: Cell::new(0),
@@ -160,6 +176,26 @@ impl Connection {
         }
     }
 
+    /// Call it once, before any frame with a buffer is queued.
+    pub(super) fn identify(&self, kind: Kind, share: Rc<Share>) {
+        self.kind.set(kind);
+        self.share.set(share).expect("it is identified once");
+    }
+
+    pub(super) fn share(&self) -> Option<&Rc<Share>> {
+        self.share.get()
+    }
+
+    /// Whether the last answer with a buffer, or the one that is leaving, has waited long.
+    pub(super) fn is_slow(&self) -> bool {
+        self.was_slow.get() || self.queue.borrow().front().is_some_and(Frame::is_slow)
+    }
+
+    /// Whether no request is arriving or waits for its answer.
+    pub(super) fn is_idle(&self) -> bool {
+        self.unanswered.borrow().is_empty() && !self.has_queue() && !self.traffic.has_payload()
+    }
+
     pub(super) fn is_dead(&self) -> bool {
         self.dead.get()
     }
@@ -167,11 +203,6 @@ impl Connection {
     /// Whether the connection is dead, or will close once its queued frames are sent.
     pub(super) fn is_ending(&self) -> bool {
         self.dead.get() || self.closing.get()
-    }
-
-    /// Whether everything has been sent and the connection only waits for the remote close.
-    pub(super) fn is_lingering(&self) -> bool {
-        self.closing.get() && !self.has_queue()
     }
 
     /// Whether something waits for the socket.
@@ -257,7 +288,9 @@ impl Connection {
         self.held_bytes.set(self.held_bytes.get() + held);
         let all = &self.core_queued_bytes;
         all.set(all.get() + own);
+        self.share().inspect(|share| share.lend(buffer_bytes));
         self.queue.borrow_mut().push_back(Frame {
+            since: (!parts.is_empty()).then(Instant::now),
             head,
             copied,
             parts,
@@ -370,7 +403,12 @@ impl Connection {
     fn uncount(&self, frame: &Frame) {
         self.held_bytes.set(self.held_bytes.get() - frame.held);
         let all = &self.core_queued_bytes;
-        all.set(all.get() - frame.head.len() - frame.copied.len());
+        let own = frame.head.len() + frame.copied.len();
+        all.set(all.get() - own);
+        self.share().inspect(|it| it.give_back(frame.held - own));
+        if frame.since.is_some() {
+            self.was_slow.set(frame.is_slow());
+        }
     }
 
     /// Whether to stop reading until the remote end has read some responses. True if this
@@ -405,20 +443,38 @@ fn finish(frame: &Frame, pool: &mut Pool) -> Option<(Recipient, usize)> {
 }
 
 impl Frame {
+    fn is_slow(&self) -> bool {
+        let slow = Duration::from_millis(limits::SLOW_ANSWER_MS);
+        self.since.is_some_and(|since| since.elapsed() >= slow)
+    }
+
     /// What is left of the frame, piece by piece.
-    fn rest<'a>(&'a self, pool: &'a Pool) -> impl Iterator<Item = &'a [u8]> {
-        let head = [&self.head[..], &self.copied[..]].into_iter();
+    fn rest<'a>(&'a self, pool: &'a Pool) -> impl Iterator<Item = Piece<'a>> {
+        let head = [(None, &self.head[..]), (None, &self.copied[..])].into_iter();
         let parts = self.parts.iter().map(|part| {
             let bytes = pool.bytes(part.buffer);
-            &bytes[part.start..part.start + part.len]
+            (Some(part.buffer), &bytes[part.start..part.start + part.len])
         });
         let mut skip = self.sent;
-        head.chain(parts).filter_map(move |piece| {
+        head.chain(parts).filter_map(move |(buffer, piece)| {
             let skipped = skip.min(piece.len());
             skip -= skipped;
-            Some(&piece[skipped..]).filter(|rest| !rest.is_empty())
+            (skipped < piece.len()).then(|| (buffer, &piece[skipped..]))
         })
     }
+}
+
+/// Bytes to send, and the pool's buffer if they lie in one.
+pub(super) type Piece<'a> = (Option<BufferId>, &'a [u8]);
+
+/// The pieces for the next send.
+fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> impl Iterator<Item = Piece<'a>> {
+    let mut bytes = 0;
+    let all = queue.iter().flat_map(|frame| frame.rest(pool));
+    all.take(PIECES).take_while(move |(_, piece)| {
+        bytes += piece.len();
+        bytes - piece.len() < GATHER_BYTES
+    })
 }
 
 /// The writing task of a connection.
@@ -432,7 +488,9 @@ pub(super) async fn write_all(core: Rc<Core>, connection: Rc<Connection>) {
             connection.end_sending(core.clock.now());
             break;
         }
-        match poll_fn(|context| gather(&core, &connection, context)).await {
+        match send(&core, &connection).await {
+            // It ended during a zero-copy send, and its queue may be gone.
+            Ok(_) if connection.is_dead() => break,
             Ok(count) => advance(&core, &connection, count),
             Err(error) => {
                 tracing::debug!(%error, peer = %connection.address, "connection lost");
@@ -456,7 +514,24 @@ async fn wait_for_work(connection: &Connection) {
     .await;
 }
 
-/// Sends as much of the queue as the socket takes, once it has room.
+/// Sends as much of the queue as the socket takes. Returns that many bytes.
+async fn send(core: &Core, connection: &Connection) -> io::Result<usize> {
+    let is_large = connection.held_bytes.get() >= limits::ZERO_COPY_FROM_BYTES;
+    if is_large && zero_copy::is_wanted(core, connection) {
+        let message = {
+            let (queue, pool) = (connection.queue.borrow(), core.pool.borrow());
+            zero_copy::Message::new(pieces(&queue, &pool).collect())
+        };
+        if let Some(message) = message
+            && let Some(count) = zero_copy::send(core, connection, message).await?
+        {
+            return Ok(count);
+        }
+    }
+    poll_fn(|context| gather(core, connection, context)).await
+}
+
+/// Sends with a plain `sendmsg`, once the socket has room.
 fn gather(core: &Core, connection: &Connection, context: &Context<'_>) -> Poll<io::Result<usize>> {
     if connection.is_dead() {
         return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
@@ -464,17 +539,8 @@ fn gather(core: &Core, connection: &Connection, context: &Context<'_>) -> Poll<i
     let began = Instant::now();
     let pool = core.pool.borrow();
     let queue = connection.queue.borrow();
-    let mut pieces = Vec::with_capacity(PIECES);
-    let mut bytes = 0;
-    'frames: for frame in queue.iter() {
-        for piece in frame.rest(&pool) {
-            if pieces.len() == PIECES || bytes >= GATHER_BYTES {
-                break 'frames;
-            }
-            bytes += piece.len();
-            pieces.push(IoSlice::new(piece));
-        }
-    }
+    let pieces = pieces(&queue, &pool).map(|(_, piece)| IoSlice::new(piece));
+    let pieces: Vec<IoSlice<'_>> = pieces.collect();
     let sent = connection.poll_write(context, &pieces);
     core.usage.note_socket_write(connection, began);
     sent
@@ -500,7 +566,7 @@ fn advance(core: &Core, connection: &Connection, count: usize) {
         }
     }
     connection.progress.notify();
-    core.retry_allocations();
+    core.balance_memory();
     for (recipient, bytes) in completed {
         core.payload_sent(connection.id, recipient, bytes);
     }

@@ -40,7 +40,7 @@ fn all_standing<const N: usize>(kinds: [Kind; N], test: impl FnOnce([&Connection
 
 /// Queues a frame whose payload is `parts` slices of one buffer, ten bytes each.
 fn send_little(connection: &Connection, pool: &mut Pool, parts: usize) {
-    let buffer = pool.take_any(BUFFER).unwrap();
+    let buffer = pool.take_for_peer(BUFFER).unwrap();
     let part = |index| Part {
         buffer,
         start: 100 * index,
@@ -92,7 +92,7 @@ fn two_followers_are_sent_one_buffer() {
         dialed: false,
     });
     all_standing(kinds, |connections, pool| {
-        let buffer = pool.take_any(BUFFER).unwrap();
+        let buffer = pool.take_for_peer(BUFFER).unwrap();
         let (start, len) = (4096, BUFFER - 4096);
         let allocated = pool.allocated();
         for connection in connections {
@@ -104,7 +104,7 @@ fn two_followers_are_sent_one_buffer() {
         let written = pool.bytes(buffer)[start..].as_ptr_range();
         for connection in connections {
             let queue = connection.queue.borrow();
-            let pieces: Vec<&[u8]> = queue[0].rest(pool).collect();
+            let pieces: Vec<&[u8]> = queue[0].rest(pool).map(|it| it.1).collect();
             assert_eq!(pieces.len(), 2, "its header, and the run");
             assert_eq!(pieces[1].as_ptr_range(), written);
         }

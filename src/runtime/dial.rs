@@ -27,7 +27,8 @@ use crate::types::{LogId, NodeId};
 use crate::wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -143,31 +144,39 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
     core.deliver(local, event);
 }
 
-/// The task that keeps one control connection to a core of a peer open: never ends.
-pub(super) async fn control(
-    core: Rc<Core>,
-    node: NodeId,
-    peer_core: usize,
-    others: Rc<Cell<usize>>,
-) {
+/// What one core knows of the cores of a peer.
+#[derive(Default)]
+pub(super) struct PeerCores {
+    /// Their number, as last reported.
+    count: Cell<usize>,
+    /// Those after the first that have a task.
+    dialed: RefCell<BTreeSet<usize>>,
+}
+
+/// The task that keeps one control connection to a core of a peer open. The peer's first core tells
+/// how many it has. Any other is dialed only while it shares a log with this core.
+pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer: Rc<PeerCores>) {
     let longest = Duration::from_millis(core.node.config.link.retry_backoff_ms);
     let mut backoff = FIRST_BACKOFF.min(longest);
     let log = no_log(&core);
-    loop {
+    while peer_core == 0 || !peer::shared_logs(&core, peer.count.get(), peer_core).is_empty() {
         let port = base_port(&core, node).and_then(|port| port.checked_add(peer_core as u16));
         match dial(&core, node, None, Channel::Control, log, port).await {
             Ok(dialed) => {
                 backoff = FIRST_BACKOFF.min(longest);
                 core.refusals.clear(Stage::Dialing, node, None);
                 let cores = dialed.cores.max(1);
-                // Start a task for each further peer core that may own logs of this core. The shard
-                // count caps the number of such cores, whatever the peer reports.
-                let shards = usize::from(core.node.config.cluster.shards);
-                for more in others.get()..cores.min(shards) {
-                    let next = control(core.clone(), node, more, others.clone());
-                    others.set(more + 1);
-                    let boxed: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(next);
-                    spawn(boxed);
+                peer.count.set(cores);
+                for more in core
+                    .logs()
+                    .iter()
+                    .map(|log| usize::from(log.shard.0) % cores)
+                {
+                    if more > 0 && peer.dialed.borrow_mut().insert(more) {
+                        let next = control(core.clone(), node, more, peer.clone());
+                        let boxed: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(next);
+                        spawn(boxed);
+                    }
                 }
                 let logs = peer::shared_logs(&core, cores, peer_core);
                 run(&core, dialed, node, Channel::Control, logs).await;
@@ -183,6 +192,7 @@ pub(super) async fn control(
         sleep(backoff).await;
         backoff = (2 * backoff).min(longest);
     }
+    peer.dialed.borrow_mut().remove(&peer_core);
 }
 
 /// Hands the frames of an open connection to its shards until it ends.

@@ -64,13 +64,15 @@ pub(super) struct Outcome {
 impl Request {
     /// Runs the job, blocking the calling thread.
     pub(super) fn carry_out(self) -> Outcome {
-        let opened = self.log_dir.carry_out(self.job, &self.spares);
+        let done = self.log_dir.carry_out(self.job, &self.spares);
+        let is_reused = done.as_ref().is_ok_and(|(_, is_reused)| *is_reused);
+        let opened = done.map(|(file, _)| file);
         let written = match (&opened, &self.write) {
             (Ok(Some(file)), Some(write)) => {
                 let written = file.write_at(write.bytes.bytes(), write.position);
                 written.map_err(|error| disk_error(&error))
             }
-            _ => Ok(0),
+            _ => Ok(usize::from(is_reused)),
         };
         let settled = match &opened {
             Ok(Some(file)) => self.log_dir.settled(file),
@@ -247,9 +249,13 @@ impl Disk {
         let ticket = operation.ticket();
         match operation {
             DiskOp::Open { file, name, .. } => self.queue_job(log, ticket, file, Job::Open(name)),
-            DiskOp::Provide { file, .. } => self.queue_job(log, ticket, file, Job::Provide),
+            DiskOp::Provide {
+                file, may_reuse, ..
+            } => self.queue_job(log, ticket, file, Job::Provide { may_reuse }),
             DiskOp::Name { file, base, .. } => self.change(log, ticket, file, Change::Name(base)),
-            DiskOp::Free { file, .. } => self.change(log, ticket, file, Change::Free),
+            DiskOp::Free {
+                file, is_reusable, ..
+            } => self.change(log, ticket, file, Change::Free { is_reusable }),
             DiskOp::SyncDirectory { .. } => {
                 self.queue_job(log, ticket, CHECKPOINT_FILE, Job::SyncDirectory);
             }
@@ -353,10 +359,10 @@ impl Disk {
                 state.naming = Some(file);
                 self.queue_job(log, ticket, file, Job::Name(base));
             }
-            Change::Free => {
+            Change::Free { is_reusable } => {
                 // Operations that still use it keep it open.
                 let open = state.files.remove(&file).expect("the file is open");
-                self.queue_job(log, ticket, file, Job::Free(open.name));
+                self.queue_job(log, ticket, file, Job::Free(open.name, is_reusable));
             }
         }
     }
@@ -485,7 +491,7 @@ impl Disk {
             queue.is_busy = false;
             match outcome.job {
                 Job::Separate(_) => queue.may_be_stale = !is_copied,
-                Job::Free(_) => queue.may_be_stale = false,
+                Job::Free(..) => queue.may_be_stale = false,
                 _ => {}
             }
             self.start_next_change(log, file);
@@ -503,13 +509,13 @@ impl Log {
     fn apply(&mut self, id: FileId, job: Job, opened: Option<File>, settled: u64) {
         let name = match job {
             Job::Open(name) | Job::Separate(name) => name,
-            Job::Provide => FileName::Next,
+            Job::Provide { .. } => FileName::Next,
             Job::Name(base) => {
                 let open = self.files.get_mut(&id).expect("a named file is open");
                 open.name = FileName::Segment(base);
                 return;
             }
-            Job::Free(_) | Job::SyncDirectory => return,
+            Job::Free(..) | Job::SyncDirectory => return,
         };
         let file = Rc::new(opened.expect("these jobs open a file"));
         let open = OpenFile {

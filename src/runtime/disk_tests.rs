@@ -123,7 +123,14 @@ impl Rig {
 
     fn provide(&mut self, file: FileId) {
         let ticket = self.ticket();
-        assert_eq!(self.run(DiskOp::Provide { ticket, file }), Ok(0));
+        assert_eq!(
+            self.run(DiskOp::Provide {
+                ticket,
+                file,
+                may_reuse: false
+            }),
+            Ok(0)
+        );
     }
 }
 
@@ -208,7 +215,14 @@ fn files_are_named_freed_and_found_again() {
     let ticket = rig.ticket();
     assert_eq!(rig.run(DiskOp::Sync { ticket, file }), Ok(0));
     let ticket = rig.ticket();
-    assert_eq!(rig.run(DiskOp::Free { ticket, file }), Ok(0));
+    assert_eq!(
+        rig.run(DiskOp::Free {
+            ticket,
+            file,
+            is_reusable: false
+        }),
+        Ok(0)
+    );
     let ticket = rig.ticket();
     assert_eq!(rig.run(DiskOp::SyncDirectory { ticket }), Ok(0));
     assert_eq!(names(&rig.log_dir.directory), ["checkpoint", "next.seg"]);

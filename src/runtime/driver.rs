@@ -6,14 +6,17 @@
 //! status and applies operators' requests. No `RefCell` is borrowed across an await. An append goes
 //! on to `shard.rs`.
 
+use super::connection::zero_copy::{self, Sends};
 use super::connection::{Connection, Kind, Recipient};
 use super::dial::Target;
 use super::disk::{Disk, Outcome};
 use super::duplicate_ids::DuplicateIds;
 use super::handoff::{self, Handoffs};
+use super::memory::{self, LogBuffers, Memory};
 use super::node::Node;
 use super::refusals::{Refusals, Stage};
 use super::resources;
+use super::seats::Seats;
 use super::usage::Usage;
 use crate::limits;
 use crate::reactor::blocking::Blocking;
@@ -24,9 +27,10 @@ use crate::reactor::local::{Clock, Signal};
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use crate::shard::status::Refused;
-use crate::shard::{Action, Event, LogStatus, Notice, Part, ReplicatedLog, Request};
+use crate::shard::{Action, Event, LogStatus, Notice, Part, Pulses, ReplicatedLog, Request, Role};
 use crate::star::change;
 use crate::status::{CoreReport, Order, ShardUsage, Wish};
+use crate::types::schedule::{Timers, Turns};
 use crate::types::{ConnectionId, Epoch, LogId, NodeId, Time};
 use crate::wire::body::{Body, Channel};
 use crate::wire::code::Code;
@@ -59,14 +63,26 @@ pub(super) struct Core {
     pub(super) clock: Clock,
     pub(super) ring: SharedRing,
     pub(super) pool: RefCell<Pool>,
+    pub(super) memory: Memory,
     pub(super) disk: RefCell<Disk>,
     shards: RefCell<Vec<Local>>,
     logs: Vec<LogId>,
+    /// The index of each in `logs`.
+    places: BTreeMap<LogId, usize>,
+    pub(super) seats: Seats,
+    pub(super) zero_copy: Sends,
+    pub(super) pulses: RefCell<Pulses>,
+    /// The control connections that may carry pulses.
+    pub(super) controls: RefCell<Vec<Rc<Connection>>>,
     pub(super) connections: RefCell<BTreeMap<ConnectionId, Rc<Connection>>>,
     next_connection: Cell<u64>,
     /// Signalled when there may be shard actions to collect.
     work: Signal,
-    deadline: Cell<Option<Time>>,
+    /// The logs that got an event since their actions were last collected.
+    ready: RefCell<Turns>,
+    timers: RefCell<Timers>,
+    /// A log's role or leader has changed since the status was last published.
+    pub(super) has_news: Cell<bool>,
     deadline_moved: Signal,
     /// Signalled when the shards' timer fires.
     pub(super) timer_fired: Signal,
@@ -101,7 +117,8 @@ pub(super) struct Dials {
 
 struct Local {
     shard: ReplicatedLog,
-    ready: bool,
+    /// Its role and leader, as last seen.
+    standing: (Role, Option<NodeId>),
     stopped: bool,
 }
 
@@ -109,28 +126,36 @@ impl Core {
     pub(super) fn new(
         index: usize,
         node: Arc<Node>,
-        (ring, pool, disk, handoffs): (SharedRing, Pool, Disk, Handoffs),
+        (ring, disk): (SharedRing, Disk),
         shards: Vec<(LogId, ReplicatedLog)>,
         clock: Clock,
     ) -> Core {
         let logs: Vec<LogId> = shards.iter().map(|(log, _)| *log).collect();
         let local = |(_, shard)| Local {
             shard,
-            ready: true,
+            standing: (Role::Recovering, None),
             stopped: false,
         };
+        let nodes = node.config.cluster.nodes.len();
         let core = Core {
             index,
+            pool: RefCell::new(Pool::new(node.core_bytes)),
+            memory: Memory::new(node.core_bytes, nodes, logs.len()),
             node,
             clock,
             ring,
-            pool: RefCell::new(pool),
             disk: RefCell::new(disk),
             shards: RefCell::new(shards.into_iter().map(local).collect()),
             connections: RefCell::default(),
             next_connection: Cell::new(1),
             work: Signal::default(),
-            deadline: Cell::new(None),
+            ready: RefCell::default(),
+            timers: RefCell::default(),
+            has_news: Cell::new(false),
+            seats: Seats::default(),
+            zero_copy: Sends::default(),
+            pulses: RefCell::new(Pulses::new(limits::HEARTBEAT_MS * 1000)),
+            controls: RefCell::default(),
             deadline_moved: Signal::default(),
             timer_fired: Signal::default(),
             stopping: Cell::new(false),
@@ -143,9 +168,11 @@ impl Core {
             not_accepted_logged: Cell::new((Time(0), 0)),
             queued_bytes: Rc::default(),
             usage: Usage::new(logs.len()),
+            places: logs.iter().copied().zip(0..).collect(),
             logs,
-            handoffs,
+            handoffs: Handoffs::default(),
         };
+        (0..core.logs.len()).for_each(|log| core.ready.borrow_mut().push(log));
         core.work.notify();
         core
     }
@@ -157,7 +184,7 @@ impl Core {
 
     /// The index of a log among this core's logs; `None` if this core does not own it.
     pub(super) fn local(&self, log: LogId) -> Option<usize> {
-        self.logs.iter().position(|known| *known == log)
+        self.places.get(&log).copied()
     }
 
     /// The core that owns a log of this cluster; none if the cluster has no such log.
@@ -177,9 +204,13 @@ impl Core {
     pub(super) fn deliver(&self, log: usize, event: Event) {
         let began = Instant::now();
         let now = self.clock.now();
-        let local = &mut self.shards.borrow_mut()[log];
-        local.shard.handle(now, event, &mut *self.pool.borrow_mut());
-        local.ready = true;
+        if matches!(event, Event::Disk { .. }) {
+            self.memory.note_disk_use(log, now);
+        }
+        let shard = &mut self.shards.borrow_mut()[log].shard;
+        shard.note_pulses(now, &self.pulses.borrow());
+        shard.handle(now, event, &mut LogBuffers::new(self, log));
+        self.ready.borrow_mut().push(log);
         self.usage.note_shard(log, began);
         self.work.notify();
     }
@@ -258,27 +289,8 @@ impl Core {
         leaders
     }
 
-    /// Call this when code outside the shards may have released a buffer.
-    pub(super) fn retry_allocations(&self) {
-        if self.pool.borrow_mut().logs_may_retry() {
-            for log in 0..self.logs.len() {
-                self.deliver(log, Event::Timer);
-            }
-        }
-    }
-
-    /// Asks the logs to release cached buffers if an allocation has failed.
-    fn release_cached_buffers(&self) {
-        let bytes = self.pool.borrow_mut().take_shortage();
-        if bytes > 0 {
-            for log in 0..self.logs.len() {
-                self.deliver(log, Event::MemoryShort { bytes });
-            }
-        }
-    }
-
-    /// A connection found no buffer.
-    pub(super) fn request_memory(&self) {
+    /// Call this when code outside the logs has released a buffer, or found none.
+    pub(super) fn balance_memory(&self) {
         self.work.notify();
     }
 
@@ -297,9 +309,7 @@ impl Core {
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         self.ring.borrow_mut().wake_on_transfers(waker);
         poll_fn(|context| {
-            self.work.take();
-            self.collect();
-            if self.work.take() {
+            if self.collect() {
                 context.waker().wake_by_ref();
             } else {
                 self.work.register(context.waker());
@@ -309,45 +319,48 @@ impl Core {
         .await
     }
 
-    /// Processes disk completions, then executes the shards' actions.
-    fn collect(&self) {
+    /// Processes completions, then executes the shards' actions. Returns whether work may be left.
+    fn collect(&self) -> bool {
         self.take_completions();
-        self.release_cached_buffers();
-        loop {
-            self.retry_allocations();
-            let mut idle = true;
-            for log in 0..self.logs.len() {
-                idle &= !self.collect_from(log);
-            }
-            if idle {
-                break;
-            }
-        }
-        self.note_deadline();
+        zero_copy::take_news(self);
+        self.collect_ready();
+        let has_more = memory::balance(self);
         let done = self.stopping.get() && self.shards.borrow().iter().all(|local| local.stopped);
         if done {
             self.stopped.notify();
         }
+        has_more
     }
 
-    fn collect_from(&self, log: usize) -> bool {
-        if !std::mem::take(&mut self.shards.borrow_mut()[log].ready) {
-            return false;
+    /// Executes the actions of every log that got an event.
+    pub(super) fn collect_ready(&self) {
+        let next = || self.ready.borrow_mut().pop();
+        while let Some(log) = next() {
+            self.collect_from(log);
         }
+    }
+
+    fn collect_from(&self, log: usize) {
         let began = Instant::now();
         let now = self.clock.now();
         loop {
             let action = {
                 let shard = &mut self.shards.borrow_mut()[log].shard;
-                shard.poll_action(now, &mut *self.pool.borrow_mut())
+                shard.poll_action(now, &mut LogBuffers::new(self, log))
             };
             match action {
                 Some(action) => self.carry_out(log, action),
                 None => break,
             }
         }
+        let local = &mut self.shards.borrow_mut()[log];
+        self.set_timer(log, local.shard.poll_timeout());
+        self.memory.note_spare(log, local.shard.spare_bytes());
+        let standing = (local.shard.role(), local.shard.leader());
+        if std::mem::replace(&mut local.standing, standing) != standing {
+            self.has_news.set(true);
+        }
         self.usage.note_shard(log, began);
-        true
     }
 
     fn carry_out(&self, log: usize, action: Action) {
@@ -387,7 +400,7 @@ impl Core {
         self.dials.signal.notify();
     }
 
-    fn connection(&self, id: ConnectionId) -> Option<Rc<Connection>> {
+    pub(super) fn connection(&self, id: ConnectionId) -> Option<Rc<Connection>> {
         self.connections.borrow().get(&id).cloned()
     }
 
@@ -489,6 +502,7 @@ impl Core {
     /// Publishes the status of this core and its shards.
     pub(super) fn publish(&self) {
         resources::watch(&self.node.config.node.data_dir);
+        self.has_news.set(false);
         let statuses = self.statuses();
         self.node.published[self.index].put(statuses);
         let now = Instant::now();
@@ -642,12 +656,20 @@ impl Core {
         }
     }
 
+    /// It is now known who is at the other end of a connection.
+    pub(super) fn identify(&self, connection: &Connection, kind: Kind) {
+        let share = self.memory.share_of(kind, connection.address.ip());
+        connection.identify(kind, share);
+    }
+
     /// A connection is gone.
     pub(super) fn connection_down(&self, connection: &Connection) {
         connection.kill();
         self.connections.borrow_mut().remove(&connection.id);
+        self.seats.leave(connection);
+        zero_copy::abandon(connection);
         let dropped = connection.drop_queue(&mut self.pool.borrow_mut());
-        self.retry_allocations();
+        self.balance_memory();
         for (recipient, bytes) in dropped {
             // Logs on other cores were already notified that the connection is gone.
             if let Recipient::Log(log) = recipient
@@ -657,16 +679,11 @@ impl Core {
             }
         }
         self.connection_ends(connection);
+        self.pulses.borrow_mut().forget(connection.id);
     }
 
-    /// Updates the earliest timer deadline of the shards.
-    fn note_deadline(&self) {
-        let shards = self.shards.borrow();
-        let next = shards.iter().filter_map(|local| local.shard.poll_timeout());
-        let next = next.min();
-        let before = self.deadline.replace(next);
-        // The timer task picks up a later deadline when the earlier one expires.
-        if next.is_some_and(|next| before.is_none_or(|before| next < before)) {
+    fn set_timer(&self, log: usize, at: Option<Time>) {
+        if at.is_some_and(|at| self.timers.borrow_mut().set(log, at)) {
             self.deadline_moved.notify();
         }
     }
@@ -679,7 +696,7 @@ impl Core {
             poll_fn(|context| {
                 self.deadline_moved.take();
                 self.deadline_moved.register(context.waker());
-                let Some(deadline) = self.deadline.get() else {
+                let Some(deadline) = self.timers.borrow().earliest() else {
                     return Poll::Pending;
                 };
                 if armed.is_none_or(|armed| deadline < armed) {
@@ -691,14 +708,14 @@ impl Core {
             .await;
             armed = None;
             let now = self.clock.now();
-            for log in 0..self.logs.len() {
+            let next = || self.timers.borrow_mut().pop(now);
+            while let Some(log) = next() {
                 let due = self.shards.borrow()[log].shard.poll_timeout();
-                if due.is_some_and(|due| due <= now) {
-                    self.deliver(log, Event::Timer);
+                match due.is_some_and(|due| due <= now) {
+                    true => self.deliver(log, Event::Timer),
+                    false => self.set_timer(log, due),
                 }
             }
-            // Nothing was due: the deadline has moved on since the timer was armed.
-            self.note_deadline();
             self.timer_fired.notify();
             yield_if_needed().await;
         }

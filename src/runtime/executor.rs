@@ -7,15 +7,13 @@
 use super::dial;
 use super::disk::Disk;
 use super::driver::Core;
-use super::handoff::{self, Handoffs};
 use super::node::Node;
 use super::preflight::{self, refused_address};
-use super::{server, summaries};
-use crate::config::{Config, ConfigError, Kind};
+use super::{handoff, memory, server, summaries};
+use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::datadir::summaries::read as read_summary;
 use crate::limits;
-use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::{self, SharedRing};
 use crate::reactor::local::{Clock, Signal};
 use crate::reactor::ring::Ring;
@@ -28,7 +26,7 @@ use crate::shard::{
 };
 use crate::types::LogId;
 use futures_lite::future::zip;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,7 +36,7 @@ use std::time::Duration;
 /// Disk operations in the ring at once; more wait in a queue.
 const RING_DEPTH: u32 = 256;
 /// Connections that wait to be accepted.
-const BACKLOG: i32 = 1024;
+const BACKLOG: i32 = 4096;
 /// How long a stopping node waits for its queued answers to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -54,7 +52,6 @@ pub(super) fn run(
     index: usize,
     node: Arc<Node>,
     prepared: Vec<Prepared>,
-    lanes: handoff::Ends,
     socket: socket2::Socket,
 ) -> Result<(), ConfigError> {
     let ring = Ring::new(RING_DEPTH, &node.cpus, node.lock.as_raw_fd()).map_err(|error| {
@@ -64,7 +61,7 @@ pub(super) fn run(
     let ring = Rc::new(RefCell::new(ring));
     let bell = node.bells[index].clone();
     let spin = Duration::from_micros(node.config.cores.spin_us);
-    let core = build(index, node, &ring, prepared, lanes)?;
+    let core = build(index, node, &ring, prepared)?;
     event_loop::run(&ring, &bell, spin, serve(core, socket))
 }
 
@@ -106,50 +103,30 @@ fn build(
     node: Arc<Node>,
     ring: &SharedRing,
     prepared: Vec<Prepared>,
-    lanes: handoff::Ends,
 ) -> Result<Rc<Core>, ConfigError> {
     let clock = Clock::new();
     let mut disk = Disk::new(ring.clone(), node.spares.clone());
-    let mut shards = Vec::new();
+    let (mut shards, logs) = (Vec::new(), prepared.len());
     for log in prepared {
         let path = log.log_dir.path(FileName::Checkpoint);
         let checkpoint = open_direct(&path, false, log.log_dir.dsync)
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
         disk.add_log(log.log_dir, checkpoint);
-        let config = shard_config(&node, log.log);
+        let config = shard_config(&node, log.log, logs);
         let mut shard = ReplicatedLog::new(config, log.files, clock.now());
         if let Some(summary) = read_summary(&node.config.node.data_dir, log.log) {
             shard.set_summary(summary);
         }
         shards.push((log.log, shard));
     }
-    let budget = limits::core_buffer_bytes(&buffer_needs(&node.config, shards.len()));
-    let pool = Pool::new(budget);
-    let handoffs = Handoffs::new(lanes);
-    let core = Core::new(
-        index,
-        node,
-        (ring.clone(), pool, disk, handoffs),
-        shards,
-        clock,
-    );
+    let core = Core::new(index, node, (ring.clone(), disk), shards, clock);
     Ok(Rc::new(core))
 }
 
-/// What decides the memory of a core with this many logs.
-pub(super) fn buffer_needs(config: &Config, logs: usize) -> limits::BufferNeeds {
-    let block = (config.log.max_batch_bytes + limits::BLOCK_HEADER).max(config.log.max_block_bytes);
-    limits::BufferNeeds {
-        logs,
-        nodes: config.cluster.nodes.len(),
-        block_bytes: block,
-        write_depth: config.log.write_depth,
-        credit_bytes: config.link.initial_credit_bytes as usize,
-    }
-}
-
-fn shard_config(node: &Node, log: LogId) -> LogSettings {
+/// The settings of one of a core's `logs` logs.
+fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
     let config = &node.config;
+    let place = usize::from(log.shard.0) / config.cores.count;
     let link = LinkConfig {
         initial_credit: config.link.initial_credit,
         initial_credit_bytes: config.link.initial_credit_bytes,
@@ -157,6 +134,8 @@ fn shard_config(node: &Node, log: LogId) -> LogSettings {
         rpc_timeout_us: config.link.rpc_timeout_ms * 1000,
         retry_backoff_us: config.link.retry_backoff_ms * 1000,
         election_timeout_us: config.cluster.election_timeout_ms * 1000,
+        first_election_us: place.saturating_sub(limits::CROWDED_LOGS) as u64
+            * limits::FIRST_ELECTIONS_APART_US,
         ..LinkConfig::default()
     };
     let wal = WalConfig {
@@ -166,6 +145,9 @@ fn shard_config(node: &Node, log: LogId) -> LogSettings {
         max_block_records: config.log.max_block_records,
         write_depth: config.log.write_depth,
         batch_timeout_us: config.log.batch_timeout_ms * 1000,
+        held_blocks: memory::held_blocks(node.core_bytes, logs),
+        reader_cache_bytes: limits::READER_CACHE_BYTES,
+        answer_bytes: node.core_bytes / 4,
         retention: Retention {
             trim_bytes: config.log.retention.trim_bytes,
             refuse_bytes: config.log.retention.refuse_bytes,
@@ -205,7 +187,7 @@ fn started_at() -> u64 {
 fn start_tasks(core: &Rc<Core>) {
     spawn(core.clone().run_actions());
     spawn(core.clone().run_timers());
-    for _ in 0..blocking::THREADS {
+    for _ in 0..blocking::threads_for(core.logs().len()) {
         spawn(carry_out_requests(core.clone()));
     }
     handoff::start(core);
@@ -216,8 +198,7 @@ fn start_tasks(core: &Rc<Core>) {
     // Only the node with the lower id dials, so two cores share one control connection. With two
     // connections, each side could pick a different one as current and miss the other's heartbeats.
     for node in peers.filter(|node| *node > config.node.id) {
-        let known_cores = Rc::new(Cell::new(1));
-        spawn(dial::control(core.clone(), node, 0, known_cores));
+        spawn(dial::control(core.clone(), node, 0, Rc::default()));
     }
 }
 

@@ -1,10 +1,10 @@
 //! Passes a client's request to the core that owns its log, and the answer back.
 //!
-//! Each pair of cores has lanes (bounded queues, `reactor/lane.rs`) for requests and for answers.
-//! Payloads are copied, because a buffer never leaves its core. If a request lane is full, the
-//! connection stops reading. If an answer lane is full, answers queue at the owning core, which
-//! takes no requests while that queue is long. A core always accepts answers, so there is no
-//! deadlock.
+//! A core's first request for another core opens two lanes (bounded queues, `reactor/lane.rs`): one
+//! for requests and one for their answers. Payloads are copied, because a buffer never leaves its
+//! core. If a request lane is full, the connection stops reading. If an answer lane is full,
+//! answers queue at the owning core, which takes no requests while that queue is long. A core
+//! always accepts answers, so there is no deadlock.
 //!
 //! A connection's requests stay in order for each shard. The owning core learns of a disconnect
 //! only after the connection's last request.
@@ -21,9 +21,11 @@ use crate::shard::{Event, Part, Request};
 use crate::types::{ConnectionId, LogId};
 use crate::wire::body::Body;
 use std::cell::RefCell;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
@@ -55,68 +57,46 @@ pub(super) struct Answer {
     payload: Vec<u8>,
 }
 
-/// The ends of one core's lanes, one set for each other core.
-pub(super) type Ends = Vec<Option<LaneEnds>>;
-
-/// The lanes between this core and another one.
+/// The ends of new lanes that belong to the core that owns the logs.
 #[derive(Debug)]
-pub(super) struct LaneEnds {
-    requests_out: Sender<Message>,
-    requests_in: Receiver<Message>,
-    answers_out: Sender<Answer>,
-    answers_in: Receiver<Answer>,
+pub(super) struct NewLanes {
+    from: usize,
+    requests: Receiver<Message>,
+    answers: Sender<Answer>,
 }
 
-/// Creates the lanes between all pairs of cores. Returns each core's ends of them.
-pub(super) fn connect(cores: usize) -> Vec<Ends> {
-    let mut ends: Vec<Ends> = (0..cores)
-        .map(|_| (0..cores).map(|_| None).collect())
-        .collect();
-    let others = |one| (one + 1..cores).map(move |other| (one, other));
-    for (one, other) in (0..cores).flat_map(others) {
-        let (requests_out, others_requests_in) = lane();
-        let (others_requests_out, requests_in) = lane();
-        let (answers_out, others_answers_in) = lane();
-        let (others_answers_out, answers_in) = lane();
-        ends[one][other] = Some(LaneEnds {
-            requests_out,
-            requests_in,
-            answers_out,
-            answers_in,
-        });
-        ends[other][one] = Some(LaneEnds {
-            requests_out: others_requests_out,
-            requests_in: others_requests_in,
-            answers_out: others_answers_out,
-            answers_in: others_answers_in,
-        });
-    }
-    ends
-}
-
-/// This core's side of all its lanes.
-#[derive(Debug)]
+/// This core's side of all its lanes, by the index of the other core.
+#[derive(Debug, Default)]
 pub(super) struct Handoffs {
-    neighbours: Vec<Option<Neighbour>>,
+    owners: RefCell<BTreeMap<usize, Rc<Owner>>>,
+    homes: RefCell<BTreeMap<usize, Rc<Home>>>,
 }
 
-/// Another core, as this one sees it.
+/// A core that owns logs which this core's clients use.
 #[derive(Debug)]
-struct Neighbour {
-    lanes: LaneEnds,
+struct Owner {
+    index: usize,
+    requests: Sender<Message>,
+    answers: Receiver<Answer>,
     /// Connections that wait for room in the request lane.
     room: WaitQueue,
+    /// Wakes the task that receives responses.
+    answer_ready: Signal,
+    /// Sent payload bytes not yet reported to the log's owner. Has at most one entry for each live
+    /// connection and log.
+    unreported: RefCell<BTreeMap<(ConnectionId, LogId), usize>>,
+}
+
+/// A core whose clients use this core's logs.
+#[derive(Debug)]
+struct Home {
+    lanes: NewLanes,
     /// Wakes the task that receives requests.
     request_ready: Signal,
     /// Wakes the task that sends responses.
     outgoing: Signal,
-    /// Wakes the task that receives responses.
-    answer_ready: Signal,
     /// Answers that wait for room. Their buffers are held.
     outbox: RefCell<VecDeque<Waiting>>,
-    /// Sent payload bytes not yet reported to the log's owner. Has at most one entry for each live
-    /// connection and log.
-    unreported: RefCell<BTreeMap<(ConnectionId, LogId), usize>>,
     /// For each connection of the other core, the local logs that know it.
     known: RefCell<BTreeMap<ConnectionId, BTreeSet<usize>>>,
 }
@@ -136,67 +116,85 @@ impl Waiting {
 }
 
 impl Handoffs {
-    pub(super) fn new(ends: Ends) -> Handoffs {
-        let neighbour = |lanes| Neighbour {
-            lanes,
-            room: WaitQueue::default(),
-            request_ready: Signal::default(),
-            outgoing: Signal::default(),
-            answer_ready: Signal::default(),
-            outbox: RefCell::default(),
-            unreported: RefCell::default(),
-            known: RefCell::default(),
-        };
-        let neighbours = ends.into_iter().map(|lanes| lanes.map(neighbour));
-        Handoffs {
-            neighbours: neighbours.collect(),
-        }
-    }
-
-    fn with(&self, core: usize) -> &Neighbour {
-        let neighbour = self.neighbours[core].as_ref();
-        neighbour.expect("a core hands nothing to itself")
-    }
-
-    fn neighbours(&self) -> impl Iterator<Item = (usize, &Neighbour)> {
-        let all = self.neighbours.iter().enumerate();
-        all.filter_map(|(index, neighbour)| Some((index, neighbour.as_ref()?)))
+    /// A core that this one has handed a request to.
+    fn owner(&self, index: usize) -> Rc<Owner> {
+        self.owners.borrow()[&index].clone()
     }
 
     /// Whether anything is on its way to this core or from it.
     pub(super) fn are_busy(&self) -> bool {
-        self.neighbours().any(|(_, neighbour)| {
-            let lanes = &neighbour.lanes;
-            let empty = lanes.requests_in.is_empty() && lanes.answers_in.is_empty();
-            !empty || !neighbour.outbox.borrow().is_empty()
-        })
+        let is_busy =
+            |home: &Rc<Home>| !home.lanes.requests.is_empty() || !home.outbox.borrow().is_empty();
+        let owners = self.owners.borrow();
+        self.homes.borrow().values().any(is_busy)
+            || owners.values().any(|it| !it.answers.is_empty())
     }
+}
+
+/// Opens the lanes to another core, unless they are open.
+fn open_lanes(core: &Rc<Core>, index: usize) {
+    let mut owners = core.handoffs.owners.borrow_mut();
+    let Entry::Vacant(place) = owners.entry(index) else {
+        return;
+    };
+    let ((requests, their_requests), (their_answers, answers)) = (lane(), lane());
+    new_lanes(core, index).push(NewLanes {
+        from: core.index,
+        requests: their_requests,
+        answers: their_answers,
+    });
+    let owner = place.insert(Rc::new(Owner {
+        index,
+        requests,
+        answers,
+        room: WaitQueue::default(),
+        answer_ready: Signal::default(),
+        unreported: RefCell::default(),
+    }));
+    spawn(take_answers(core.clone(), owner.clone()));
+}
+
+fn new_lanes(core: &Core, owner: usize) -> MutexGuard<'_, Vec<NewLanes>> {
+    // A panic on a core aborts the process.
+    let lanes = core.node.new_lanes[owner].lock();
+    lanes.expect("the lock is not poisoned")
 }
 
 /// Handles a ring of the bell by waking the tasks that can proceed.
-fn on_bell(core: &Core) {
-    for (index, neighbour) in core.handoffs.neighbours() {
-        flush_reports(core, index, neighbour);
-        if !neighbour.lanes.requests_in.is_empty() {
-            neighbour.request_ready.notify();
+fn on_bell(core: &Rc<Core>) {
+    let mut homes = core.handoffs.homes.borrow_mut();
+    let opened = std::mem::take(&mut *new_lanes(core, core.index));
+    for lanes in opened {
+        let home = Rc::new(Home {
+            lanes,
+            request_ready: Signal::default(),
+            outgoing: Signal::default(),
+            outbox: RefCell::default(),
+            known: RefCell::default(),
+        });
+        spawn(take_requests(core.clone(), home.clone()));
+        spawn(send_answers(core.clone(), home.clone()));
+        homes.insert(home.lanes.from, home);
+    }
+    for home in homes.values() {
+        if !home.lanes.requests.is_empty() {
+            home.request_ready.notify();
         }
-        if !neighbour.lanes.answers_in.is_empty() {
-            neighbour.answer_ready.notify();
+        if !home.outbox.borrow().is_empty() {
+            home.outgoing.notify();
         }
-        if !neighbour.outbox.borrow().is_empty() {
-            neighbour.outgoing.notify();
+    }
+    for owner in core.handoffs.owners.borrow().values() {
+        flush_reports(core, owner);
+        if !owner.answers.is_empty() {
+            owner.answer_ready.notify();
         }
-        neighbour.room.wake_first();
+        owner.room.wake_first();
     }
 }
 
-/// Starts the tasks of this core's lanes.
+/// Starts to listen for other cores.
 pub(super) fn start(core: &Rc<Core>) {
-    for (index, _) in core.handoffs.neighbours() {
-        spawn(take_requests(core.clone(), index));
-        spawn(send_answers(core.clone(), index));
-        spawn(take_answers(core.clone(), index));
-    }
     let core = core.clone();
     spawn(bell::listen(move || {
         on_bell(&core);
@@ -207,12 +205,13 @@ pub(super) fn start(core: &Rc<Core>) {
 /// Hands a request to the core that owns its log. Waits for room in the lane before copying the
 /// batch. Returns false if the connection ended first.
 pub(super) async fn hand_over(
-    core: &Core,
+    core: &Rc<Core>,
     connection: &Connection,
     (owner, log): (usize, LogId),
     event: Event,
 ) -> bool {
     let bytes = size_of::<Message>() + append_len(&event);
+    open_lanes(core, owner);
     connection.handoff_cores.borrow_mut().insert(owner);
     let room = wait_for_room(core, owner, bytes, Some(connection)).await;
     let buffer = match &event {
@@ -228,7 +227,7 @@ pub(super) async fn hand_over(
     }
     if let Some((buffer, _)) = buffer {
         core.pool.borrow_mut().release(buffer);
-        core.retry_allocations();
+        core.balance_memory();
     }
     room
 }
@@ -245,7 +244,7 @@ pub(super) async fn leave(core: &Core, connection: &Connection) {
     let owners = std::mem::take(&mut *connection.handoff_cores.borrow_mut());
     for owner in owners {
         wait_for_room(core, owner, size_of::<Message>(), None).await;
-        let neighbour = core.handoffs.with(owner);
+        let neighbour = core.handoffs.owner(owner);
         let mut unreported = neighbour.unreported.borrow_mut();
         unreported.retain(|(id, _), _| *id != connection.id);
         drop(unreported);
@@ -260,11 +259,7 @@ pub(super) async fn leave(core: &Core, connection: &Connection) {
 }
 
 fn send_request(core: &Core, owner: usize, message: Message, bytes: usize) {
-    core.handoffs
-        .with(owner)
-        .lanes
-        .requests_out
-        .send(message, bytes);
+    core.handoffs.owner(owner).requests.send(message, bytes);
     core.node.bells[owner].ring();
 }
 
@@ -275,8 +270,8 @@ async fn wait_for_room(
     bytes: usize,
     connection: Option<&Connection>,
 ) -> bool {
-    let neighbour = core.handoffs.with(owner);
-    let (queue, lane) = (&neighbour.room, &neighbour.lanes.requests_out);
+    let neighbour = core.handoffs.owner(owner);
+    let (queue, lane) = (&neighbour.room, &neighbour.requests);
     let mut ticket = None;
     poll_fn(|context| {
         if connection.is_some_and(Connection::is_dead) {
@@ -301,37 +296,35 @@ pub(super) fn report_sent(
     (owner, log): (usize, LogId),
     n: usize,
 ) {
-    let neighbour = core.handoffs.with(owner);
+    let neighbour = core.handoffs.owner(owner);
     *neighbour
         .unreported
         .borrow_mut()
         .entry((connection, log))
         .or_default() += n;
-    flush_reports(core, owner, neighbour);
+    flush_reports(core, &neighbour);
 }
 
-fn flush_reports(core: &Core, owner: usize, neighbour: &Neighbour) {
+fn flush_reports(core: &Core, neighbour: &Owner) {
     let mut unreported = neighbour.unreported.borrow_mut();
-    while !unreported.is_empty() && neighbour.lanes.requests_out.has_room(size_of::<Message>()) {
+    while !unreported.is_empty() && neighbour.requests.has_room(size_of::<Message>()) {
         let ((connection, log), bytes) = unreported.pop_first().expect("it is not empty");
         let sent = Message::Sent {
             connection,
             log,
             bytes,
         };
-        send_request(core, owner, sent, size_of::<Message>());
+        send_request(core, neighbour.index, sent, size_of::<Message>());
     }
 }
 
 /// The task that takes requests of another core's clients: never ends.
-async fn take_requests(core: Rc<Core>, from: usize) {
-    let neighbour = core.handoffs.with(from);
+async fn take_requests(core: Rc<Core>, neighbour: Rc<Home>) {
+    let from = neighbour.lanes.from;
     loop {
         let (message, wanted) = poll_fn(|context| {
             let full = neighbour.outbox.borrow().len() >= limits::HANDOFF_ENTRIES;
-            let taken = (!full)
-                .then(|| neighbour.lanes.requests_in.take())
-                .flatten();
+            let taken = (!full).then(|| neighbour.lanes.requests.take()).flatten();
             if let Some(taken) = taken {
                 return Poll::Ready(taken);
             }
@@ -342,13 +335,12 @@ async fn take_requests(core: Rc<Core>, from: usize) {
         if wanted {
             core.node.bells[from].ring();
         }
-        handle_request(&core, from, message).await;
+        handle_request(&core, &neighbour, message).await;
         yield_if_needed().await;
     }
 }
 
-async fn handle_request(core: &Core, from: usize, message: Message) {
-    let neighbour = core.handoffs.with(from);
+async fn handle_request(core: &Core, neighbour: &Home, message: Message) {
     match message {
         Message::Event { log, event, batch } => {
             let local = core.local(log).expect("the sender looked up the owner");
@@ -385,6 +377,7 @@ async fn with_buffer(core: &Core, mut event: Event, batch: Vec<u8>) -> Event {
                 return Poll::Ready(buffer);
             }
             pool.wait(context.waker());
+            core.balance_memory();
             Poll::Pending
         })
         .await;
@@ -412,7 +405,7 @@ pub(super) fn answer(
     log: usize,
     (request, body, part): (Request, Body, Option<Part>),
 ) {
-    let neighbour = core.handoffs.with(home);
+    let neighbour = core.handoffs.homes.borrow()[&home].clone();
     if !neighbour.known.borrow().contains_key(&request.connection) {
         return;
     }
@@ -430,13 +423,13 @@ pub(super) fn answer(
 }
 
 /// The task that sends answers to another core's clients: never ends.
-async fn send_answers(core: Rc<Core>, to: usize) {
-    let neighbour = core.handoffs.with(to);
+async fn send_answers(core: Rc<Core>, neighbour: Rc<Home>) {
+    let to = neighbour.lanes.from;
     loop {
         let waiting = poll_fn(|context| {
             let mut outbox = neighbour.outbox.borrow_mut();
             let bytes = outbox.front().map(Waiting::bytes);
-            if bytes.is_some_and(|bytes| neighbour.lanes.answers_out.has_room(bytes)) {
+            if bytes.is_some_and(|bytes| neighbour.lanes.answers.has_room(bytes)) {
                 return Poll::Ready(outbox.pop_front().expect("it has a first one"));
             }
             neighbour.outgoing.register(context.waker());
@@ -457,20 +450,20 @@ async fn send_answers(core: Rc<Core>, to: usize) {
             body: waiting.body,
             payload,
         };
-        neighbour.lanes.answers_out.send(answer, bytes);
+        neighbour.lanes.answers.send(answer, bytes);
         core.node.bells[to].ring();
-        core.retry_allocations();
+        core.balance_memory();
         neighbour.request_ready.notify();
         yield_if_needed().await;
     }
 }
 
 /// The task that takes answers for this core's clients: never ends, never waits for a client.
-async fn take_answers(core: Rc<Core>, from: usize) {
-    let neighbour = core.handoffs.with(from);
+async fn take_answers(core: Rc<Core>, neighbour: Rc<Owner>) {
+    let from = neighbour.index;
     loop {
         let (answer, wanted) = poll_fn(|context| {
-            if let Some(taken) = neighbour.lanes.answers_in.take() {
+            if let Some(taken) = neighbour.answers.take() {
                 return Poll::Ready(taken);
             }
             neighbour.answer_ready.register(context.waker());

@@ -92,6 +92,34 @@ fn numbers(text: &str) -> Option<Version> {
     ))
 }
 
+/// The memory that this process may use: the machine's, or the lowest limit of its cgroups.
+pub(super) fn memory_bytes() -> u64 {
+    let machine = rustix::system::sysinfo();
+    let machine = machine.totalram as u128 * u128::from(machine.mem_unit);
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limit = cgroup_limit(&groups, std::path::Path::new("/sys/fs/cgroup"));
+    limit.unwrap_or(u64::MAX).min(machine as u64)
+}
+
+/// The lowest memory limit of the groups in the text of `/proc/self/cgroup`, and of those above.
+fn cgroup_limit(groups: &str, root: &std::path::Path) -> Option<u64> {
+    let mut limits = Vec::new();
+    for line in groups.lines() {
+        let (root, names) = match line.split(':').nth(1) {
+            Some("") => (root.to_owned(), &["memory.max", "memory.high"][..]),
+            Some("memory") => (root.join("memory"), &["memory.limit_in_bytes"][..]),
+            _ => continue,
+        };
+        let group = line.splitn(3, ':').nth(2).unwrap_or_default();
+        for group in std::path::Path::new(group.trim_start_matches('/')).ancestors() {
+            let read = |name| std::fs::read_to_string(root.join(group).join(name)).ok();
+            let texts = names.iter().filter_map(read);
+            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().min()
+}
+
 #[cfg(test)]
 #[path = "kernel_tests.rs"]
 mod tests;

@@ -51,3 +51,23 @@ fn kernels_that_stall_writes_are_known_by_the_version_of_their_authors() {
         assert_eq!(is_told(release, build, signature), told, "{release}");
     }
 }
+
+#[test]
+fn the_lowest_limit_of_a_cgroup_and_those_above_it_counts() {
+    let root = tempfile::tempdir().unwrap();
+    for (path, text) in [
+        ("a/b/memory.max", "max\n"),
+        ("a/memory.max", "3000\n"),
+        ("c/memory.high", "2000\n"),
+        ("memory/d/memory.limit_in_bytes", "1000\n"),
+    ] {
+        let path = root.path().join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let limit = |groups| cgroup_limit(groups, root.path());
+    assert_eq!(limit("0::/a/b\n"), Some(3000));
+    assert_eq!(limit("0::/c\n"), Some(2000));
+    assert_eq!(limit("5:cpu:/a\n4:memory:/d\n"), Some(1000));
+    assert_eq!(limit("0::/\n"), None);
+}

@@ -3,6 +3,7 @@
 //! After the start, each core updates counters and publishes its own snapshot here. No core waits
 //! for another core.
 
+use super::handoff::NewLanes;
 use super::members::Members;
 use super::preflight::Connections;
 use crate::config::Config;
@@ -15,8 +16,8 @@ use crate::status::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, Star
 use crate::types::NodeId;
 use crate::wire::capability::Capabilities;
 use std::fs::File;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 /// One node.
@@ -51,6 +52,10 @@ pub(super) struct Node {
     pub(super) counters: Counters,
     /// For each core, the requests that it has passed on because another core owns their log.
     pub(super) handoffs: Vec<AtomicU64>,
+    /// For each core, the lanes that others have opened to it and that it has not taken yet.
+    pub(super) new_lanes: Vec<Mutex<Vec<NewLanes>>>,
+    /// Each core's part of the node's memory.
+    pub(super) core_bytes: usize,
     /// Cores whose shards have all stopped.
     pub(super) cores_stopped: AtomicUsize,
     /// Boot id of the running kernel.
@@ -76,6 +81,10 @@ pub(super) struct Counters {
     pub(super) accepted: AtomicU64,
     /// Connections refused at a core's connection limit or for lack of a descriptor.
     pub(super) refused: AtomicU64,
+    /// Zero-copy sends that the kernel made without a copy, made with one, and refused.
+    pub(super) sends_uncopied: AtomicU64,
+    pub(super) sends_copied: AtomicU64,
+    pub(super) sends_refused: AtomicU64,
 }
 
 impl Node {

@@ -20,8 +20,8 @@ use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use crate::shard::Event;
 use crate::types::{BufferId, LogId, NodeId, ShardId};
-use crate::wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL};
-use crate::wire::capability::Capabilities;
+use crate::wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL, Pulse};
+use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use crate::wire::disks::starts_history;
 use crate::wire::frame::FrameHeader;
@@ -51,7 +51,7 @@ pub(super) async fn serve_accepted(
         Ok(agreed) => agreed,
         Err(why) => return refuse_accepted(core, connection, node, (log, about), why),
     };
-    connection.is_unidentified.set(false);
+    core.seats.leave(connection);
     core.refusals.clear(Stage::Accepting, hello.node, about);
     if let Some(log) = about {
         core.check_duplicate_id(hello.node, log, connection.address);
@@ -246,14 +246,21 @@ async fn take_frames(
     (logs, agreed): (Vec<usize>, Agreed),
 ) -> Result<(), ReadError> {
     connection.deadline.set(None);
-    connection.kind.set(Kind::Peer {
-        node,
-        channel,
-        dialed,
-    });
+    core.identify(
+        connection,
+        Kind::Peer {
+            node,
+            channel,
+            dialed,
+        },
+    );
     connection.agreed.set(agreed);
     let _connected = core.node.members.connected(node);
     meeting::create_first_list(core, None).await?;
+    let knows_pulses = core.node.members.announced(node).has(Capability::Pulses);
+    if channel == Channel::Control && knows_pulses && !logs.is_empty() {
+        core.controls.borrow_mut().push(connection.clone());
+    }
     for local in logs {
         introduce(core, connection, local);
     }
@@ -283,6 +290,24 @@ pub(super) async fn read_frames(
         }
         if connection.is_ending() || !handle(core, connection, reader, incoming).await? {
             return Ok(());
+        }
+    }
+}
+
+/// Sends the pulses that are needed, and wakes the logs whose pulses have ceased.
+pub(super) fn pulse(core: &Core) {
+    let is_crowded = core.logs().len() > limits::CROWDED_LOGS;
+    core.controls.borrow_mut().retain(|connection| {
+        let needs_one = is_crowded || core.pulses.borrow().comes_on(connection.id);
+        if needs_one && !connection.is_ending() {
+            connection.send_body(Pulse {}, 0, no_log(core));
+        }
+        !connection.is_ending()
+    });
+    let silent = core.pulses.borrow_mut().take_silent(core.clock.now());
+    for connection in silent.into_iter().filter_map(|id| core.connection(id)) {
+        for log in connection.attached_logs.borrow().iter() {
+            core.deliver(*log, Event::Timer);
         }
     }
 }
@@ -349,6 +374,12 @@ async fn handle(
         connection.refuse(Code::WrongDirection, [0, 0], header.correlation, log);
         connection.close_after_queue(core.close_deadline());
         return Ok(false);
+    }
+    if let Body::Pulse(_) = body {
+        let now = core.clock.now();
+        core.pulses.borrow_mut().hear(now, connection.id);
+        reader.skip(header.payload_len).await?;
+        return Ok(true);
     }
     note_progress(core, connection, &body, log);
     let Some(local) = core.local(log) else {
@@ -487,6 +518,7 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
         // Both sides of a control connection may lead logs. If there is no control connection,
         // heartbeats use the data connection.
         (_, Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_)) => true,
+        (Channel::Control, Body::Pulse(_) | Body::Rest(_)) => true,
         // Either side may ask the other one for blocks that are damaged in its own log.
         (Channel::Data, Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_)) => true,
         (

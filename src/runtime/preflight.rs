@@ -166,10 +166,12 @@ fn may_lock_all() -> bool {
 /// The connection limits of one core.
 #[derive(Clone, Copy, Debug)]
 pub struct Connections {
-    /// Limit for clients. Further clients get an error.
+    /// Limit for clients that append or read.
     pub clients: usize,
-    /// Limit for clients and peers together.
-    pub all: usize,
+    /// Further connections of operators, and of whoever is not identified yet.
+    pub guests: usize,
+    /// Descriptors for all connections, those between nodes included.
+    pub files: usize,
 }
 
 /// File descriptors that a core and the process need besides log files and connections: for rings,
@@ -188,32 +190,33 @@ pub fn raise_open_files() -> Option<usize> {
 /// Raises the soft open-file limit to the hard limit and derives the connection limits from it.
 /// Each log gets one descriptor per file plus three. A quarter of the remainder is reserved for
 /// future segments, so that clients never starve a log. The rest goes to connections. Fails if the
-/// limit is too low for the logs and peers. Warns if it allows fewer connections than usual.
+/// limit is too low for the logs and peers. Warns if it allows few clients.
 pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
-    let usual = CORE_CONNECTIONS + CORE_CONNECTIONS_MORE;
-    let cores = config.cores.count;
-    let Some(most) = raise_open_files() else {
+    let (cores, nodes) = (config.cores.count, config.cluster.nodes.len());
+    let most = raise_open_files().unwrap_or_else(|| {
         tracing::warn!("the limit of open files is not known, or cannot be raised");
-        return Ok(Connections {
-            clients: CORE_CONNECTIONS,
-            all: usual,
-        });
-    };
+        usize::MAX
+    });
     let logs = config.cluster.logs();
     let of_log = |log: LogId| 3 + files_in(&config.node.data_dir.join(log.to_string()));
     let own = logs.map(of_log).sum::<usize>() + CORE_DESCRIPTORS * cores + PROCESS_DESCRIPTORS;
     let rest = most.saturating_sub(own);
-    let all = usual.min((rest - rest / 4) / cores);
-    if all < 2 * config.cluster.nodes.len() {
+    let files = (rest - rest / 4) / cores;
+    // A core may lead all its logs, and has a control connection with each other node.
+    let peers = (config.cluster.logs().count().div_ceil(cores) + 1) * (nodes - 1);
+    if files < peers + 2 {
         let value = most.to_string();
         let rule = format!(
-            "the logs and ports of this node take {own} descriptors, and each connection one more"
+            "the logs and ports of this node take {own} descriptors, its links {}, and each client \
+             one more",
+            peers * cores
         );
         let fix = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
         return Err(ConfigError::new("limit of open files", value, rule, fix));
     }
-    let clients = all - CORE_CONNECTIONS_MORE.min(all / 2);
-    if all < usual {
+    let guests = CORE_CONNECTIONS_MORE.min((files - peers) / 2);
+    let clients = config.node.max_clients.min(files - peers - guests);
+    if clients < CORE_CONNECTIONS.min(config.node.max_clients) {
         tracing::warn!(
             most,
             own,
@@ -222,7 +225,11 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
              (ulimit -Hn, or LimitNOFILE in the service)"
         );
     }
-    Ok(Connections { clients, all })
+    Ok(Connections {
+        clients,
+        guests,
+        files,
+    })
 }
 
 /// The boot id with which a start would recover the logs.
@@ -244,7 +251,7 @@ pub fn cpus(config: &Config) -> Result<(Vec<usize>, Vec<usize>), ConfigError> {
         let names: Vec<String> = cpus.iter().map(usize::to_string).collect();
         names.join(",")
     };
-    if cores.count > allowed.len() {
+    if cores.count > allowed.len() && cores.cpus.is_empty() {
         let value = format!("{} and CPUs {}", cores.count, list(&allowed));
         let keys = "cores.count and the process's CPU mask";
         let rule = "each executor has a CPU of its own";

@@ -233,7 +233,7 @@ impl Reader {
 
     /// Waits until this core has a buffer for a peer's blocks; none once the connection is dead.
     pub(super) async fn run_buffer(&self, len: usize) -> Option<BufferId> {
-        self.wait_for(|| self.core.pool.borrow_mut().take_any(len))
+        self.wait_for(|| self.core.pool.borrow_mut().take_for_peer(len))
             .await
     }
 
@@ -245,7 +245,7 @@ impl Reader {
             if let Some(buffer) = take() {
                 return Poll::Ready(Some(buffer));
             }
-            self.core.request_memory();
+            self.core.balance_memory();
             self.core.pool.borrow_mut().wait(context.waker());
             self.connection.progress.register(context.waker());
             Poll::Pending

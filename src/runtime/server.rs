@@ -9,12 +9,13 @@ use super::connection::{Connection, Kind};
 use super::dial::open;
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
-use super::{access, client, handoff, handshake, meeting, peer, star};
+use super::{access, client, handoff, handshake, meeting, memory, peer, seats, star};
 use crate::limits;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
 use crate::reactor::timer::sleep;
 use crate::shard::Event;
+use crate::star::NodeView;
 use crate::types::{LogId, Time};
 use crate::wire::body::{Body, Channel, Progress};
 use crate::wire::code::Code;
@@ -32,9 +33,8 @@ const WATCH_EARLIEST: Duration = Duration::from_millis(90);
 const WATCH_LATEST: Duration = Duration::from_millis(110);
 /// Time between two lines about connections that are turned away, microseconds.
 const REFUSAL_LOG_INTERVAL_US: u64 = 10_000_000;
-/// Interval and number of waits for a closing connection to free its slot.
-const SLOT_WAIT: Duration = Duration::from_millis(1);
-const SLOT_WAITS_MAX: usize = 100;
+/// Time between two statuses of a core, for each of its logs, unless a role or a leader changes.
+const PUBLISH_US_PER_LOG: u64 = 2_000;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 /// A connection ends if bytes stay unacknowledged this long: the remote machine is gone.
 /// `link.rpc_timeout_ms` applies instead if it is longer.
@@ -61,39 +61,12 @@ async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
     if core.stopping.get() {
         return;
     }
-    if !make_room(core).await {
+    if !seats::make_room(core).await {
         return note_full(core);
     }
     let (connection, reader) = open(core, socket, address);
-    connection.is_unidentified.set(true);
+    core.seats.add_guest(&connection);
     spawn(serve(core.clone(), connection, reader));
-}
-
-/// Finds a slot for one more connection; false if there is none. At the limit, it evicts the oldest
-/// connection that has not identified itself, or else a connection that was already refused. With
-/// that slot the node can at least send the new client an error. Evicted connections hold their
-/// slots briefly, so this function may wait.
-async fn make_room(core: &Core) -> bool {
-    let most = core.node.connections.all;
-    let open = || core.connections.borrow().len();
-    for _ in 0..SLOT_WAITS_MAX {
-        if open() < most + limits::CORE_CONNECTIONS_ENDING {
-            break;
-        }
-        sleep(SLOT_WAIT).await;
-    }
-    if open() < most {
-        return true;
-    }
-    let evicted = {
-        let connections = core.connections.borrow();
-        let mut alive = connections.values().filter(|one| !one.is_dead());
-        let silent = alive.find(|one| one.is_unidentified.get()).cloned();
-        let mut alive = connections.values().filter(|one| !one.is_dead());
-        silent.or_else(|| alive.find(|one| one.is_lingering()).cloned())
-    };
-    let evicted = evicted.filter(|_| open() < most + limits::CORE_CONNECTIONS_ENDING);
-    evicted.inspect(|connection| connection.kill()).is_some()
 }
 
 /// If a log line about refused connections is due, returns their count since the last line.
@@ -127,7 +100,7 @@ fn note_not_accepted(core: &Core, error: &str) {
 }
 
 /// Records a refused client. Periodically logs the count since the last log line.
-fn note_full(core: &Core) {
+pub(super) fn note_full(core: &Core) {
     let Some(refused) = count_refusal(core, &core.full_logged) else {
         return;
     };
@@ -184,18 +157,8 @@ async fn first_frame(
     let Some(first) = access::admit_client(core, connection, reader, first).await? else {
         return Ok(());
     };
-    connection.is_unidentified.set(false);
     connection.deadline.set(None);
-    if core.connections.borrow().len() > core.node.connections.clients {
-        note_full(core);
-        let most = [core.node.connections.clients as u64, 0];
-        let header = first.header;
-        reader.skip(header.payload_len).await?;
-        let code = Code::TooManyConnections;
-        connection.refuse(code, most, header.correlation, header.log);
-        connection.close_after_queue(core.close_deadline());
-        return Ok(());
-    }
+    seats::take_free(core, connection);
     client::serve(core, connection, reader, first).await
 }
 
@@ -249,26 +212,28 @@ pub(super) async fn end(
 /// The task that kills connections that are overdue, or were made under an old member list. It also
 /// runs operator commands, publishes the core's status and frees idle buffers. It never ends.
 pub(super) async fn watch(core: Rc<Core>) {
-    let mut view = Default::default();
+    let mut view = NodeView::default();
     let mut rules = None;
     let mut trim_at = core.clock.now();
-    let mut look_at = trim_at;
+    let (mut look_at, mut publish_at) = (trim_at, trim_at);
     loop {
         next_round(&core).await;
+        super::peer::pulse(&core);
         let now = core.clock.now();
-        let overdue: Vec<Rc<Connection>> = {
-            let connections = core.connections.borrow();
-            let late = |connection: &&Rc<Connection>| {
-                connection.deadline.get().is_some_and(|by| by < now)
-                    || meeting::is_outdated(&core, connection)
-            };
-            connections.values().filter(late).cloned().collect()
-        };
-        overdue.iter().for_each(|connection| connection.kill());
         if now >= look_at {
+            let overdue: Vec<Rc<Connection>> = {
+                let connections = core.connections.borrow();
+                let late = |connection: &&Rc<Connection>| {
+                    connection.deadline.get().is_some_and(|by| by < now)
+                        || meeting::is_outdated(&core, connection)
+                };
+                connections.values().filter(late).cloned().collect()
+            };
+            overdue.iter().for_each(|connection| connection.kill());
             let connections = core.connections.borrow();
             let open = connections.values().filter(|one| !one.is_ending());
             open.for_each(|connection| follow_traffic(&core, connection, now));
+            memory::empty_idle_caches(&core, now);
             look_at = now.plus_us(limits::PROGRESS_MS * 1000);
         }
         if now >= trim_at {
@@ -277,8 +242,12 @@ pub(super) async fn watch(core: Rc<Core>) {
         }
         access::enforce_changes(&core, &mut rules);
         core.take_orders();
-        core.publish();
-        star::share_view(&core, &mut view);
+        let is_in_star = view.newest.is_some();
+        if now >= publish_at || core.has_news.get() || is_in_star {
+            core.publish();
+            star::share_view(&core, &mut view);
+            publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs().len() as u64);
+        }
         star::take_orders(&core);
     }
 }

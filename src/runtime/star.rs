@@ -10,7 +10,6 @@ use super::driver::Core;
 use super::peer;
 use super::reader::{ReadError, Reader};
 use super::trust::HandshakeError;
-use crate::limits;
 use crate::shard::Event;
 use crate::star::change::{Order, Plan};
 use crate::star::{Neighbour, NodeView, Peer};
@@ -38,7 +37,7 @@ pub(super) async fn serve_accepted(
     match peer::greet(core, connection, reader, hello, log).await {
         Ok(()) => {
             let local = core.local(log).expect("the handshake checked it");
-            connection.is_unidentified.set(false);
+            core.seats.leave(connection);
             serve(core, connection, reader, peer, local, false).await
         }
         Err(HandshakeError::Ended(error)) => Err(error),
@@ -82,11 +81,14 @@ pub(super) async fn serve(
     dialed: bool,
 ) -> Result<(), ReadError> {
     connection.deadline.set(None);
-    connection.kind.set(Kind::Peer {
-        node: peer.node,
-        channel: Channel::Star,
-        dialed,
-    });
+    core.identify(
+        connection,
+        Kind::Peer {
+            node: peer.node,
+            channel: Channel::Star,
+            dialed,
+        },
+    );
     connection.attached_logs.borrow_mut().insert(local);
     core.deliver(
         local,
@@ -100,8 +102,7 @@ pub(super) async fn serve(
 }
 
 /// Sends each log of this core a summary of the star state of all the node's logs, if it differs
-/// from `last_sent`, the last summary sent. Also raises the buffer budget by one link for each node
-/// of the star, because any of them may request blocks.
+/// from `last_sent`, the last summary sent.
 pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
     let config = &core.node.config;
     let published: Vec<_> = core.node.published.iter().map(Slot::read).collect();
@@ -113,13 +114,6 @@ pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
     if view == *last_sent || logs.count() < config.cluster.logs().count() {
         return;
     }
-    let clusters = view.newest.iter().flat_map(|it| &it.clusters);
-    let nodes: usize = clusters.map(|cluster| cluster.nodes.len()).sum();
-    let mut needs = super::executor::buffer_needs(config, core.logs().len());
-    needs.nodes += nodes;
-    core.pool
-        .borrow_mut()
-        .raise_budget(limits::core_buffer_bytes(&needs));
     for log in 0..core.logs().len() {
         core.deliver(log, Event::NodeView(view.clone()));
     }
@@ -177,13 +171,13 @@ fn check_plan(core: &Core, local: usize, plan: &Plan) -> Result<(), String> {
         .map(|it| it.nodes.len())
         .sum();
     let nodes: usize = plan.clusters.iter().map(|it| it.nodes.len()).sum();
-    // Each log dials every other node and is dialed by it. Half of the limit stays for clients.
+    // Each log dials every other node and is dialed by it. Half of the files stay for clients.
     let needed = 2 * nodes.saturating_sub(1) * core.logs().len();
-    let room = core.node.connections.clients / 2;
+    let room = core.node.connections.files / 2;
     if nodes > before && needed > room {
         return Err(format!(
             "a star of {nodes} nodes needs {needed} connections on one core, which has room for \
-             {room}; fix: raise cores.count or a low limit of open files, or use fewer nodes"
+             {room}; fix: raise the limit of open files, or use fewer nodes"
         ));
     }
     Ok(())

@@ -130,6 +130,10 @@ fn counters(node: &Node, logs: &[LogStatus], cores: &[Arc<CoreReport>]) -> json:
         disk_nearly_full: node.spares.short.load(Ordering::Relaxed),
         segments_provided_ready: count(&node.spares.provided_ready),
         segments_provided_cold: count(&node.spares.provided_cold),
+        segments_provided_reused: Some(count(&node.spares.provided_reused)),
+        zero_copy_sends_uncopied: Some(count(&node.counters.sends_uncopied)),
+        zero_copy_sends_copied: Some(count(&node.counters.sends_copied)),
+        zero_copy_sends_refused: Some(count(&node.counters.sends_refused)),
         other: BTreeMap::new(),
     }
 }

@@ -63,6 +63,11 @@ impl Traffic {
         self.payload_deadline.set(None);
     }
 
+    /// Whether a payload is on its way in.
+    pub fn has_payload(&self) -> bool {
+        self.payload_deadline.get().is_some()
+    }
+
     /// Judges the bytes since the last look. A report is stale after `stale_us`. With
     /// `bytes_are_reports`, anything that the remote end sends counts as a report.
     pub fn look(&self, now: Time, stale_us: u64, bytes_are_reports: bool) -> Seen {

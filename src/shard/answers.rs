@@ -1,28 +1,35 @@
 //! Limits the memory held by answers that clients have not received yet.
 //!
 //! An answer to a read holds the buffer of its block until its last byte is sent, so a slow client
-//! could use up the memory needed for writes. A log therefore lends at most `READ_ANSWER_BYTES` of
+//! could use up the memory needed for writes. A log therefore lends at most `answer_bytes` of
 //! buffers, and at most `READ_ANSWER_SHARE` to one connection. A single answer may exceed either
 //! limit. A read that finds no room waits in `reads.rs`.
 
-use crate::limits::{READ_ANSWER_BYTES, READ_ANSWER_SHARE};
+use crate::limits::READ_ANSWER_SHARE;
 use crate::types::{ConnectionId, Lent};
 use std::collections::BTreeMap;
 
 /// The buffers held by unsent answers, per connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Answers {
     connections: BTreeMap<ConnectionId, Lent>,
     bytes: usize,
-    /// A read found no room.
-    wanted: bool,
+    answer_bytes: usize,
 }
 
 impl Answers {
+    pub fn new(answer_bytes: usize) -> Answers {
+        Answers {
+            connections: BTreeMap::new(),
+            bytes: 0,
+            answer_bytes,
+        }
+    }
+
     /// Whether an answer of up to `most` bytes fits. Loads in flight have reserved `loading` bytes,
     /// `own` of them for this connection.
     pub fn have_room(
-        &mut self,
+        &self,
         connection: ConnectionId,
         most: usize,
         loading: usize,
@@ -30,10 +37,8 @@ impl Answers {
     ) -> bool {
         let own = own + self.connections.get(&connection).map_or(0, Lent::bytes);
         let all = self.bytes + loading;
-        let fits = (own == 0 || own + most <= READ_ANSWER_SHARE)
-            && (all == 0 || all + most <= READ_ANSWER_BYTES);
-        self.wanted |= !fits;
-        fits
+        (own == 0 || own + most <= READ_ANSWER_SHARE)
+            && (all == 0 || all + most <= self.answer_bytes)
     }
 
     /// Records an answer of `payload` bytes that holds a buffer of `buffer` bytes.
@@ -60,11 +65,6 @@ impl Answers {
     pub fn forget(&mut self, connection: ConnectionId) {
         let out = self.connections.remove(&connection);
         self.bytes -= out.map_or(0, |out| out.bytes());
-    }
-
-    /// Whether a read found no room since the last call.
-    pub fn take_wanted(&mut self) -> bool {
-        std::mem::take(&mut self.wanted)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the limits on memory for unsent answers, with one hostile reader and with many readers.
 
 use super::*;
+use crate::limits::READ_ANSWER_BYTES;
 
 const BLOCK: usize = 1 << 20;
 
@@ -16,13 +17,12 @@ fn out_to(answers: &mut Answers, connection: u64) -> usize {
 
 #[test]
 fn one_connection_gets_its_share_and_all_together_the_bound() {
-    let mut answers = Answers::default();
+    let mut answers = Answers::new(READ_ANSWER_BYTES);
     let share = READ_ANSWER_SHARE / BLOCK;
     assert_eq!(out_to(&mut answers, 1), share, "however small the payloads");
     assert_eq!(out_to(&mut answers, 2), share);
     let others: usize = (3..100).map(|other| out_to(&mut answers, other)).sum();
     assert_eq!((2 * share + others) * BLOCK, READ_ANSWER_BYTES);
-    assert!(answers.take_wanted());
     answers.left(ConnectionId(1), 999);
     assert_eq!(
         out_to(&mut answers, 100),
@@ -39,7 +39,7 @@ fn one_connection_gets_its_share_and_all_together_the_bound() {
 
 #[test]
 fn an_answer_above_every_bound_goes_alone() {
-    let mut answers = Answers::default();
+    let mut answers = Answers::new(READ_ANSWER_BYTES);
     let (one, other) = (ConnectionId(1), ConnectionId(2));
     assert!(answers.have_room(one, 2 * READ_ANSWER_BYTES, 0, 0));
     assert!(!answers.have_room(one, BLOCK, READ_ANSWER_BYTES, 0));

@@ -36,6 +36,7 @@ struct Append {
     arrived: Time,
     deadline: Time,
     buffer: BufferId,
+    start: usize,
     len: usize,
     half: ClientHalf,
     client_crc: u32,
@@ -63,12 +64,14 @@ impl Appends {
             level,
             timeout_ms,
             buffer,
+            start,
             len,
         } = *event
         else {
             unreachable!("only appends are dispatched here");
         };
-        let half = match self.check(cx, &buffers.bytes(buffer)[..len]) {
+        let bytes = &buffers.bytes(buffer)[start..start + len];
+        let half = match self.check(cx, bytes) {
             Ok(half) => half,
             Err((code, detail)) => {
                 cx.counters.crc_failures += u64::from(code == Code::BadCrc);
@@ -82,9 +85,10 @@ impl Appends {
             arrived: now,
             deadline: now.plus_us(u64::from(timeout_ms) * 1000),
             buffer,
+            start,
             len,
             half,
-            client_crc: batch::client_crc(buffers.bytes(buffer)),
+            client_crc: batch::client_crc(bytes),
         };
         if !self.waiting.is_empty() || !self.try_append(cx, now, append, buffers) {
             self.waiting.push_back(append);
@@ -149,12 +153,13 @@ impl Appends {
         if topology.is_some() || cx.replica.hands_over() {
             return false;
         }
-        let (request, buffer, len) = (append.request, append.buffer, append.len);
+        let (request, buffer) = (append.request, append.buffer);
+        let range = append.start..append.start + append.len;
         let epoch = cx.replica.epoch();
         match cx.log.sequence_of(&append.half, append.client_crc) {
             Sequence::Next => match cx
                 .log
-                .append(now, epoch, buffer, len, &append.half, buffers)
+                .append(now, epoch, buffer, range, &append.half, buffers)
             {
                 Ok(appended) => {
                     cx.counters.appends += 1;
@@ -180,7 +185,9 @@ impl Appends {
                 cx.refuse(request, Code::ProducerFenced, [epoch.into(), 0])
             }
         }
-        cx.release(buffer);
+        if cx.log.open_block().is_none_or(|(open, _)| open != buffer) {
+            cx.release(buffer);
+        }
         true
     }
 

@@ -47,6 +47,8 @@ pub struct LinkConfig {
     pub retry_backoff_us: u64,
     /// Time between two heartbeats.
     pub heartbeat_us: u64,
+    /// How long the first election of a new log is put off.
+    pub first_election_us: u64,
     /// How long a starting leader waits for all members before a majority is enough.
     pub gather_us: u64,
     /// A member starts an election after one to two times this long without a leader.
@@ -68,6 +70,7 @@ impl Default for LinkConfig {
             rpc_timeout_us: limits::RPC_TIMEOUT_MS * 1000,
             retry_backoff_us: limits::RETRY_BACKOFF_MS * 1000,
             heartbeat_us: limits::HEARTBEAT_MS * 1000,
+            first_election_us: 0,
             gather_us: limits::GATHER_MS * 1000,
             election_timeout_us: limits::ELECTION_TIMEOUT_MS * 1000,
             handover_us: limits::HANDOVER_MS * 1000,
@@ -121,6 +124,8 @@ impl LogSettings {
             rpc_timeout_us: link.rpc_timeout_us,
             retry_backoff_us: link.retry_backoff_us,
             heartbeat_us: link.heartbeat_us,
+            first_election_us: link.first_election_us,
+            held_blocks: self.wal.held_blocks,
             gather_us: link.gather_us,
             election_timeout_us: link.election_timeout_us,
             handover_us: link.handover_us,

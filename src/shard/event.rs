@@ -48,6 +48,8 @@ pub enum Event {
         timeout_ms: u32,
         /// Where the batch is.
         buffer: BufferId,
+        /// Its first byte: 0, or `BLOCK_HEADER` to let the buffer become a block without a copy.
+        start: usize,
         /// Its length in bytes.
         len: usize,
     },

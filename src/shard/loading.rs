@@ -6,12 +6,14 @@
 use super::event::{BlocksWanted, Request};
 use super::reads::Read;
 use crate::replica::{SendRun, ServeFetch};
-use crate::types::ConnectionId;
-use std::collections::BTreeMap;
+use crate::types::{ConnectionId, Offset};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
 pub(super) enum Purpose {
     Read(Read),
+    /// Nobody waits for it: a read ahead at this offset, or the load of a client that has left.
+    Ahead(Option<Offset>),
     Find(Request),
     Blocks(BlocksWanted),
     Run(SendRun),
@@ -26,6 +28,8 @@ pub(super) struct Loading {
     /// The number of reads per client connection; no entry is zero.
     reads_of: BTreeMap<ConnectionId, usize>,
     fetches: usize,
+    /// The offsets at which loads for readers begin, each with the load's id.
+    offsets: BTreeSet<(Offset, u64)>,
 }
 
 impl Loading {
@@ -52,6 +56,26 @@ impl Loading {
         self.fetches
     }
 
+    /// Whether a load for readers begins at this offset.
+    pub fn begins_at(&self, offset: Offset) -> bool {
+        let mut there = self.offsets.range((offset, 0)..=(offset, u64::MAX));
+        there.next().is_some()
+    }
+
+    /// Lets the loads of a closed connection end without an answer.
+    pub fn forget(&mut self, connection: ConnectionId) {
+        if !self.reads_of.contains_key(&connection) {
+            return;
+        }
+        let own = self.purposes.iter();
+        let own = own.filter(|(_, purpose)| reader(purpose) == Some(connection));
+        let own: Vec<_> = own.map(|(id, purpose)| (*id, offset(purpose))).collect();
+        for (id, offset) in own {
+            self.end(id);
+            self.begin(id, Purpose::Ahead(offset));
+        }
+    }
+
     /// Records a load under an id from [`Loading::next_id`].
     pub fn begin(&mut self, id: u64, purpose: Purpose) {
         if let Some(connection) = reader(&purpose) {
@@ -59,6 +83,7 @@ impl Loading {
             *self.reads_of.entry(connection).or_default() += 1;
         }
         self.fetches += usize::from(matches!(purpose, Purpose::Fetch(_)));
+        self.offsets.extend(offset(&purpose).map(|at| (at, id)));
         let before = self.purposes.insert(id, purpose);
         assert!(before.is_none(), "load {id} begins twice");
     }
@@ -74,6 +99,9 @@ impl Loading {
             if *own == 0 {
                 self.reads_of.remove(&connection);
             }
+        }
+        if let Some(offset) = offset(&purpose) {
+            self.offsets.remove(&(offset, id));
         }
         self.fetches -= usize::from(matches!(purpose, Purpose::Fetch(_)));
         Some(purpose)
@@ -92,7 +120,15 @@ fn reader(purpose: &Purpose) -> Option<ConnectionId> {
     match purpose {
         Purpose::Read(read) => Some(read.request.connection),
         Purpose::Blocks(wanted) => Some(wanted.request.connection),
-        Purpose::Find(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
+        Purpose::Ahead(_) | Purpose::Find(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
+    }
+}
+
+fn offset(purpose: &Purpose) -> Option<Offset> {
+    match purpose {
+        Purpose::Read(read) => Some(read.offset),
+        Purpose::Ahead(offset) => *offset,
+        _ => None,
     }
 }
 

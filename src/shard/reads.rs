@@ -1,6 +1,7 @@
 //! Reads, searches by time and block copies, from the client's request to its answer.
 //!
-//! A read returns whole batches from one block, starting with the batch that holds the offset. A
+//! A read returns whole batches (`picking.rs`). Readers at the same place share one load from the
+//! disk, and the blocks after an answer are loaded ahead. A
 //! `committed` read ends at the high watermark. A `local` read also sees the open block, so a
 //! client can always read its own acknowledged append from the same node. A read that finds no
 //! records yet waits for them. A reader may name the epoch of its last batch; if that batch is no
@@ -9,23 +10,27 @@
 use super::answers::Answers;
 use super::event::BlocksWanted;
 use super::loading::Purpose;
+use super::picking::Picked;
 use super::view::View;
 use super::{Context, Event, Part, Refusal, Request, Role};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::limits::{BATCH_HEADER, READ_ROOM_MS, WAITING_READS, WAITING_READS_EACH};
+use crate::limits::{
+    LOADS_AT_ONCE, READ_AHEAD_FROM_BYTES, READ_ROOM_MS, WAITING_READS, WAITING_READS_EACH,
+};
 use crate::star::MirrorState;
-use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, Offset, ReadLevel, Time};
+use crate::types::{BlockNo, ConnectionId, Epoch, Offset, ReadLevel, Time};
 use crate::wal::{Common, From, Load, Loaded};
-use crate::wire::block::{self, BlockHeader};
 use crate::wire::body::{BlocksOk, ReadOk};
 use crate::wire::code::{Code, MIRROR_DIVERGED, MIRROR_GAP, MIRROR_REMOVED};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Reads {
     waiting: Vec<Waiting>,
     answers: Answers,
-    /// Room for answers may have been freed since the last retry.
+    /// A read waits for room, a buffer or another reader's load.
+    is_room_wanted: bool,
+    /// One of these may have come since the last retry.
     room_freed: bool,
     /// The log end, the high watermark and the end of the open block at the last retry.
     seen_ends: (BlockNo, BlockNo, Offset),
@@ -52,16 +57,17 @@ struct Waiting {
     extended: bool,
 }
 
-/// Consecutive batches in a buffer.
-#[derive(Clone, Copy, Debug, Default)]
-struct Picked {
-    start: usize,
-    len: usize,
-    next: Offset,
-    last_epoch: Epoch,
-}
-
 impl Reads {
+    pub fn new(answer_bytes: usize) -> Reads {
+        Reads {
+            waiting: Vec::new(),
+            answers: Answers::new(answer_bytes),
+            is_room_wanted: false,
+            room_freed: false,
+            seen_ends: Default::default(),
+        }
+    }
+
     /// Handles an [`Event::Read`].
     pub fn on_read(
         &mut self,
@@ -91,6 +97,7 @@ impl Reads {
         if cx.loads.len() >= WAITING_READS {
             return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
         }
+        cx.log.note_reader(now);
         // A read that need not wait is served even if the queue is full.
         if self.try_read(cx, &read, buffers) {
             return;
@@ -119,40 +126,32 @@ impl Reads {
             return true;
         }
         let sealed = cx.log.end_offset();
-        let (end, end_offset) = match read.level {
-            ReadLevel::Committed if faults::active(Fault::ReadUncommitted) => {
-                (cx.log.durable_end(), cx.log.durable_offset())
-            }
-            ReadLevel::Committed => (cx.replica.high_watermark(), cx.committed_offset),
-            ReadLevel::Local => (cx.log.log_end(), cx.log.open_end_offset()),
-        };
+        let (end, end_offset) = readable(cx, read.level);
         // Until its epoch is open, a new leader may hold acknowledged records above its high
         // watermark. So it must not report the high watermark as the end of the log.
         if (end_offset..sealed).contains(&read.offset) && cx.role() == Role::Opening {
             cx.refuse(request, Code::NotReady, [0; 2]);
             return true;
         }
-        if read.offset >= end_offset || !self.has_room(cx, request.connection) {
+        if read.offset >= end_offset {
             return false;
         }
-        if read.offset >= sealed {
-            return self.read_open(cx, read, buffers);
-        }
-        let id = cx.loads.next_id();
-        match cx.log.load(id, From::Offset(read.offset), end, 1) {
-            Load::Now(loaded) => self.answer(cx, read, &loaded, buffers),
-            Load::Later => cx.loads.begin(id, Purpose::Read(*read)),
-            Load::NotHeld => cx.refuse(request, Code::NotReady, [0; 2]),
-        }
-        true
+        let is_served = self.has_room(cx, request.connection, buffers)
+            && match read.offset >= sealed {
+                true => self.read_open(cx, read, buffers),
+                false => self.read_sealed(cx, read, end, buffers),
+            };
+        self.is_room_wanted |= !is_served;
+        is_served
     }
 
     /// Whether unsent answers and loads in flight leave room for one more answer.
-    fn has_room(&mut self, cx: &Context, connection: ConnectionId) -> bool {
+    fn has_room(&self, cx: &Context, connection: ConnectionId, buffers: &mut dyn Buffers) -> bool {
         let most = cx.config.wal.block_bytes().next_power_of_two();
         let (all, own) = cx.loads.reads(connection);
         self.answers
             .have_room(connection, most, all * most, own * most)
+            && buffers.may_queue(connection)
     }
 
     /// Answers with a copy, because the open block still changes. False if no buffer is free.
@@ -160,45 +159,101 @@ impl Reads {
         let Some((open, header)) = cx.log.open_block() else {
             return false;
         };
-        let mut picked = pick(buffers.bytes(open), &header, read);
-        let Some(copy) = buffers.take(picked.len) else {
+        let mut picked = Picked::new(read.offset, read.max_bytes as usize);
+        picked.add(open, 0, &header, buffers);
+        let Some(copy) = picked.copy(buffers) else {
             return false;
         };
-        buffers.copy(open, picked.start..picked.start + picked.len, copy, 0);
-        picked.start = 0;
-        self.reply(cx, read.request, copy, picked, buffers);
-        cx.release(copy);
+        self.reply(cx, read.request, copy, &picked, buffers);
+        cx.release(copy.buffer);
         true
     }
 
-    /// Answers with whole batches of the first loaded block.
-    pub fn answer(
+    /// Answers from memory, or starts a load. False if another load begins at the same offset.
+    fn read_sealed(
         &mut self,
         cx: &mut Context,
         read: &Read,
-        loaded: &Loaded,
-        buffers: &dyn Buffers,
+        end: BlockNo,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        if cx.log.in_memory(read.offset).is_some() {
+            self.answer(cx, read, None, buffers);
+            return true;
+        }
+        if cx.loads.begins_at(read.offset) {
+            return false;
+        }
+        let (id, from) = (cx.loads.next_id(), From::Offset(read.offset));
+        match cx.log.load(id, from, end, read.max_bytes as usize) {
+            Load::Now(loaded) => self.answer(cx, read, Some(&loaded), buffers),
+            Load::Later => cx.loads.begin(id, Purpose::Read(*read)),
+            Load::NotHeld => cx.refuse(read.request, Code::NotReady, [0; 2]),
+        }
+        true
+    }
+
+    /// Answers a read whose load has ended, unless its answer finds no room by now.
+    pub fn on_loaded(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        (read, loaded): (Read, &Loaded),
+        buffers: &mut dyn Buffers,
     ) {
-        let Some((header, start)) = loaded.blocks.first() else {
-            self.room_freed = true;
-            return cx.refuse(read.request, Code::NotReady, [0; 2]);
-        };
-        let mut picked = pick(&buffers.bytes(loaded.buffer)[*start..], header, read);
-        picked.start += start;
-        self.reply(cx, read.request, loaded.buffer, picked, buffers);
+        if buffers.may_queue(read.request.connection) || cx.stopping {
+            return self.answer(cx, &read, Some(loaded), buffers);
+        }
+        self.is_room_wanted = true;
+        self.waiting.push(Waiting {
+            read,
+            deadline: now.plus_us(READ_ROOM_MS * 1000),
+            follows: false,
+            extended: true,
+        });
+    }
+
+    /// Answers with the loaded blocks, if any, and those in memory.
+    fn answer(
+        &mut self,
+        cx: &mut Context,
+        read: &Read,
+        loaded: Option<&Loaded>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let loaded = loaded.map(|it| (it.buffer, &it.blocks[..]));
+        let first = loaded.or_else(|| cx.log.in_memory(read.offset));
+        let first = first.expect("the caller has found the blocks");
+        let (header, start) = &first.1[0];
+        let end = readable(cx, read.level).0.max(header.block.next());
+        let max_bytes = cx.config.wal.block_bytes().min(read.max_bytes as usize);
+        let mut picked = Picked::new(read.offset, max_bytes);
+        picked.gather(first, (&cx.log, end), buffers);
+        let mut copy = None;
+        if picked.whole().is_none() {
+            copy = picked.copy(buffers);
+            if copy.is_none() {
+                picked = Picked::new(read.offset, max_bytes);
+                picked.add(first.0, *start, header, buffers);
+            }
+        }
+        let part = copy.or_else(|| picked.whole());
+        let part = part.expect("the batches of one block are adjacent");
+        self.reply(cx, read.request, part, &picked, buffers);
+        copy.iter().for_each(|copy| cx.release(copy.buffer));
+        read_ahead(cx, read, picked.next);
     }
 
     fn reply(
         &mut self,
         cx: &mut Context,
         request: Request,
-        buffer: BufferId,
-        picked: Picked,
+        part: Part,
+        picked: &Picked,
         buffers: &dyn Buffers,
     ) {
-        let Picked { start, len, .. } = picked;
-        let held = buffers.bytes(buffer).len();
-        self.answers.made(request.connection, len, held);
+        let held = buffers.bytes(part.buffer).len();
+        self.answers.made(request.connection, part.len, held);
         self.room_freed = true;
         let body = ReadOk {
             next: picked.next,
@@ -206,7 +261,7 @@ impl Reads {
             log_start: cx.log.log_start().offset,
             last_epoch: picked.last_epoch,
         };
-        cx.reply(request, body.into(), Some(Part { buffer, start, len }));
+        cx.reply(request, body.into(), Some(part));
     }
 
     /// Refuses a read whose block was trimmed or truncated while it was being loaded.
@@ -224,7 +279,7 @@ impl Reads {
         let open_end = cx.log.open_end_offset();
         let ends = (cx.log.log_end(), cx.replica.high_watermark(), open_end);
         let seen = std::mem::replace(&mut self.seen_ends, ends);
-        let room = std::mem::take(&mut self.room_freed) && self.answers.take_wanted();
+        let room = std::mem::take(&mut self.room_freed) && std::mem::take(&mut self.is_room_wanted);
         if seen == ends && !room {
             return;
         }
@@ -239,7 +294,7 @@ impl Reads {
     }
 
     /// Serves committed blocks unchanged, for a backup. It never waits: the client retries.
-    pub fn on_blocks(&mut self, cx: &mut Context, wanted: BlocksWanted, buffers: &dyn Buffers) {
+    pub fn on_blocks(&mut self, cx: &mut Context, wanted: BlocksWanted, buffers: &mut dyn Buffers) {
         let BlocksWanted { request, first, .. } = wanted;
         match cx.role() {
             Role::Failed => return cx.refuse(request, Code::LogFailed, [0; 2]),
@@ -250,7 +305,7 @@ impl Reads {
         if first < cx.log.log_start().block || first >= end {
             return self.answer_blocks(cx, request, None, buffers);
         }
-        if cx.loads.len() >= WAITING_READS || !self.has_room(cx, request.connection) {
+        if cx.loads.len() >= WAITING_READS || !self.has_room(cx, request.connection, buffers) {
             return cx.refuse(request, Code::Overloaded, [0; 2]);
         }
         let (id, from) = (cx.loads.next_id(), From::Block(first));
@@ -404,24 +459,30 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
     }
 }
 
-/// The batches of a block from the read's offset on: as many as fit, but at least one.
-fn pick(bytes: &[u8], header: &BlockHeader, read: &Read) -> Picked {
-    let mut picked = Picked::default();
-    for (at, prefix) in block::batches(bytes, header) {
-        let total = prefix.total_len();
-        if prefix.end_offset() <= read.offset {
-            continue;
+/// The block and the offset at which reads of this level end.
+fn readable(cx: &Context, level: ReadLevel) -> (BlockNo, Offset) {
+    match level {
+        ReadLevel::Committed if faults::active(Fault::ReadUncommitted) => {
+            (cx.log.durable_end(), cx.log.durable_offset())
         }
-        if picked.len > 0 && picked.len + total > read.max_bytes as usize {
-            break;
-        }
-        if picked.len == 0 {
-            picked.start = at;
-        }
-        picked.len += total;
-        picked.next = prefix.end_offset();
-        picked.last_epoch = prefix.origin_epoch;
+        ReadLevel::Committed => (cx.replica.high_watermark(), cx.committed_offset),
+        ReadLevel::Local => (cx.log.log_end(), cx.log.open_end_offset()),
     }
-    assert!(picked.len >= BATCH_HEADER, "the block holds the offset");
-    picked
+}
+
+/// Loads the committed blocks at `next` while the answer before them travels. A reader's first
+/// request, or a small one, may be all that it wants.
+fn read_ahead(cx: &mut Context, read: &Read, next: Offset) {
+    let goes_on = read.last_epoch.0 > 0 && read.max_bytes as usize >= READ_AHEAD_FROM_BYTES;
+    let is_missing = next < cx.committed_offset && cx.log.in_memory(next).is_none();
+    let has_room = cx.loads.len() < LOADS_AT_ONCE && !cx.stopping;
+    if goes_on && is_missing && has_room && !cx.loads.begins_at(next) {
+        let (id, end) = (cx.loads.next_id(), cx.replica.high_watermark());
+        if let Load::Later = cx
+            .log
+            .load(id, From::Offset(next), end, read.max_bytes as usize)
+        {
+            cx.loads.begin(id, Purpose::Ahead(Some(next)));
+        }
+    }
 }

@@ -191,6 +191,11 @@ impl Feeds {
         }
     }
 
+    pub(super) fn retry_loads(&mut self) {
+        let feeds = self.watchers.values_mut().flat_map(|it| &mut it.feed);
+        feeds.for_each(|feed| feed.link.retry_load());
+    }
+
     pub fn payload_left(&mut self, connection: ConnectionId, bytes: usize) {
         if let Some(feed) = self.feed_on(connection) {
             feed.link.payload_left(bytes);

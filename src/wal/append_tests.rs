@@ -436,7 +436,7 @@ fn a_block_that_fills_little_keeps_little() {
         );
     }
     assert_eq!(sizes[0], (DISK_ALIGNMENT, DISK_ALIGNMENT));
-    assert_eq!(sizes[3].0, full);
+    assert_eq!(sizes[3].0, sizes[3].1, "it never had a larger buffer");
     assert_eq!(rig.pool.out(), sizes.len(), "the others were given back");
     assert_eq!(rig.values().len(), sizes.len());
 }

@@ -23,6 +23,12 @@ pub struct Config {
     pub write_depth: usize,
     /// How long the open block waits for more appends while earlier blocks are being written, µs.
     pub batch_timeout_us: u64,
+    /// How many of its newest blocks the log keeps metadata for, unless more are uncommitted.
+    pub held_blocks: usize,
+    /// Most bytes of recent blocks while the log has readers, and of blocks loaded for readers.
+    pub reader_cache_bytes: usize,
+    /// Most bytes of buffers for answers to readers, from the disk read until they are sent.
+    pub answer_bytes: usize,
     /// What the log keeps.
     pub retention: Retention,
     /// Boot id of the running kernel.
@@ -30,6 +36,8 @@ pub struct Config {
     /// Whether a completed write survives a power loss (`sync = dsync`, or a protected cache). If
     /// not, recovery assumes that votes and blocks were lost after an unclean stop and a reboot.
     pub writes_survive: bool,
+    /// Whether trimmed files may come back without being zeroed, if `writes_survive`.
+    pub reuses_files: bool,
     /// Whether other nodes hold the log too, so that damage can be repaired from them. Otherwise
     /// recovery refuses a damaged log, and a read that finds damage closes the log.
     pub repairs: bool,
@@ -57,9 +65,13 @@ impl Config {
             max_block_records: limits::MAX_BLOCK_RECORDS,
             write_depth: limits::WRITE_DEPTH,
             batch_timeout_us: limits::BATCH_TIMEOUT_MS * 1000,
+            held_blocks: limits::HELD_BLOCKS,
+            reader_cache_bytes: limits::RECENT_BYTES,
+            answer_bytes: limits::READ_ANSWER_BYTES,
             retention: Retention::default(),
             boot_id: [0; 16],
             writes_survive: true,
+            reuses_files: true,
             repairs: false,
             scrub_bytes_per_s: limits::SCRUB_BYTES_PER_S,
             scrub_interval_us: limits::SCRUB_INTERVAL_S * 1_000_000,

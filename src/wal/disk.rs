@@ -26,6 +26,7 @@ const RETRY_US: Range<u64> = 100_000..2_000_000;
 pub(super) enum Purpose {
     Save,
     SegmentHeader,
+    Leftovers,
     Provide,
     Name,
     Write(u64),
@@ -50,6 +51,7 @@ impl Purpose {
         match self {
             Purpose::Save => "writing the checkpoint",
             Purpose::SegmentHeader => "writing a segment's header",
+            Purpose::Leftovers => "zeroing the end of a reused segment",
             Purpose::Provide => "bringing in the next segment file",
             Purpose::Name => "naming a segment file",
             Purpose::Write(_) => "writing blocks",
@@ -277,7 +279,10 @@ impl Disk {
 
     /// Takes a buffer from the pool, and remembers a refusal for [`Disk::take_shortage`].
     pub(super) fn take(&mut self, len: usize, buffers: &mut dyn Buffers) -> Option<BufferId> {
-        let taken = buffers.take(len);
+        self.note_taken(len, buffers.take(len))
+    }
+
+    pub(super) fn note_taken(&mut self, len: usize, taken: Option<BufferId>) -> Option<BufferId> {
         if taken.is_none() {
             self.short_bytes = self.short_bytes.max(len);
         }

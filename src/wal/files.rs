@@ -9,17 +9,17 @@ use super::damage::Damages;
 use super::disk::{Disk, Purpose, Work};
 use super::index::{Index, Tail};
 use super::op::DEVICE_FIX;
-use super::output::{Health, Output, SaveId};
+use super::output::{Health, Loaded, Output, SaveId};
 use super::producers::Producers;
 use super::reader::Reader;
 use super::recent::Recent;
 use super::saver::Saver;
-use super::segments::Segments;
+use super::segments::{Segment, Segments};
 use super::steps::{Step, Steps};
 use super::writer::{Job, Writer};
 use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
-use crate::types::{BlockNo, BufferId, Tick};
+use crate::types::{BlockNo, BufferId, Tick, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::checkpoint::{LogStart, MAX_FAULTY};
 
@@ -41,6 +41,8 @@ pub(super) struct Files {
     /// The checkpoint save that lists the newest damage. The durable end does not advance until
     /// this save is done.
     damage_save: SaveId,
+    /// The checkpoint save that announces leftovers. Files are reused only after it.
+    reuse_save: Option<SaveId>,
     failure: Option<String>,
 }
 
@@ -59,6 +61,7 @@ impl Files {
             reader: Reader::default(),
             committed: BlockNo(0),
             damage_save: SaveId(0),
+            reuse_save: None,
             failure: None,
             config,
         }
@@ -77,7 +80,7 @@ impl Files {
                 self.segments.roll(tail.segment(self.config.log), tick, now);
             }
             let len = header.padded_len();
-            let (segment, position) = self.segments.place(len);
+            let (segment, position) = self.segments.place(&bytes[start..start + len]);
             self.index.push(header, segment, position);
             self.index.cap_ticks(tick);
             self.producers.take_in(&bytes[start..], header);
@@ -94,6 +97,8 @@ impl Files {
             start += len;
         }
         self.recent.push(buffer, bytes.len(), placed);
+        self.index
+            .forget_oldest(self.config.held_blocks, self.committed_end());
         self.relieve(0);
     }
 
@@ -117,10 +122,24 @@ impl Files {
         self.disk.say(Output::Durable { end, offset });
     }
 
-    /// Evicts durable blocks from memory until `bytes` are freed and at most `RECENT_BYTES` remain.
+    /// Evicts durable blocks from memory until `bytes` are freed and the log is within its limits.
     pub(super) fn relieve(&mut self, bytes: usize) {
+        let (durable_end, now) = (self.writer.durable_end(), self.disk.clock());
+        let for_readers = self.config.reader_cache_bytes;
         self.disk
-            .release(self.recent.evict(self.writer.durable_end(), bytes));
+            .release(self.recent.evict(durable_end, bytes, (now, for_readers)));
+    }
+
+    /// See `Log::shelve`. A log that no longer `serves` keeps nothing.
+    pub(super) fn shelve(&mut self, loaded: Loaded, serves: bool, buffers: &dyn Buffers) {
+        let last = loaded.blocks.last().map(|(header, _)| header.block);
+        if serves && last.is_some_and(|last| self.is_committed(last)) {
+            let capacity = buffers.bytes(loaded.buffer).len();
+            self.recent.shelve(loaded, capacity);
+            self.relieve(0);
+        } else {
+            self.disk.release([loaded.buffer]);
+        }
     }
 
     pub(super) fn commit(&mut self, end: BlockNo) {
@@ -233,21 +252,52 @@ impl Files {
         let start = Tail::before(&first.header).log_start();
         self.index.trim(start);
         self.damage.keep(start.block..self.index.tail().next);
-        self.saver.save(|saved| saved.log_start = start);
-        let saved = Step::Saved(self.save_hints());
-        self.steps.push(Work::Trim, [saved]);
-        self.free_below(start.block);
+        // If a power loss can drop completed writes, it could bring back leftovers anywhere.
+        let reuses = self.config.reuses_files && self.config.writes_survive;
+        self.saver.save(|saved| {
+            saved.log_start = start;
+            saved.has_leftovers |= reuses;
+        });
+        let saved = self.save_hints();
+        self.reuse_save = self.reuse_save.or(reuses.then_some(saved));
+        self.steps.push(Work::Trim, [Step::Saved(saved)]);
+        self.free_below(start.block, reuses);
     }
 
-    fn free_below(&mut self, start: BlockNo) {
+    fn free_below(&mut self, start: BlockNo, reuses: bool) {
+        let free = |one: Segment| match reuses && one.is_reusable {
+            true => Step::Recycle(one.place().file),
+            false => Step::Free(one.place().file),
+        };
         self.steps
-            .push(Work::Trim, self.segments.trim(start).map(Step::Free));
+            .push(Work::Trim, self.segments.trim(start).map(free));
+    }
+
+    /// Whether the next segment may be a reused file.
+    pub(super) fn may_reuse(&self) -> bool {
+        self.reuse_save.is_some_and(|id| self.saver.is_saved(id))
     }
 
     /// Cancels unstarted writes and rolls from `from` on. On a full disk they might never finish.
     pub(super) fn drop_unwritten(&mut self, from: BlockNo) {
         self.writer.drop_from(from);
         self.segments.drop_waiting(from);
+    }
+
+    /// See `Log::owed_since`. The durable end last moved at `quiet_since`.
+    pub(super) fn owed_since(&self, quiet_since: Time) -> Option<Time> {
+        let owed = |(purpose, since): (Purpose, Time)| match purpose {
+            // Files are requested in advance, which is slow if many logs ask at once. So such a
+            // request counts only while blocks wait for the file.
+            Purpose::Provide if !self.segments.needs_file() => None,
+            Purpose::Provide => Some(since.max(quiet_since)),
+            Purpose::Background(Work::Settle | Work::Truncate) => Some(since),
+            // These may be slow without a hung disk: a drive can retry a bad sector for 30 s.
+            Purpose::Background(_) | Purpose::Load(_) => None,
+            Purpose::Save | Purpose::SegmentHeader | Purpose::Leftovers => Some(since),
+            Purpose::Name | Purpose::Write(_) => Some(since),
+        };
+        self.disk.purposes().filter_map(owed).min()
     }
 
     /// Whether no write, roll or load is under way.
@@ -271,7 +321,7 @@ impl Files {
     /// Empties the log in memory, once the blocks from `erased` on are erased and `start` is saved.
     pub(super) fn reset(&mut self, erased: BlockNo, start: LogStart) {
         self.segments.truncate(erased, SEGMENT_HEADER as u64);
-        self.free_below(erased);
+        self.free_below(erased, false);
         self.disk.release(self.recent.truncate(BlockNo(0)));
         (self.index, self.committed) = (Index::new(start), start.block);
         self.producers = self.producers.emptied();

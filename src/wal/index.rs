@@ -262,6 +262,16 @@ impl Index {
         self.held.get(usize::try_from(at).ok()?)
     }
 
+    /// Forgets committed blocks, except the last one, while more than `most` blocks are held.
+    pub(super) fn forget_oldest(&mut self, most: usize, committed_end: BlockNo) {
+        while self.held.len() > most && self.first_held().next() < committed_end {
+            self.held.pop_front();
+        }
+        if self.held.capacity() > 4 * most.max(self.held.len()) {
+            self.held.shrink_to_fit();
+        }
+    }
+
     /// The held block that has the record at `offset`.
     pub(super) fn held_at(&self, offset: Offset) -> Option<BlockNo> {
         let first = self.held.front()?;

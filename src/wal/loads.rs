@@ -9,12 +9,12 @@ use super::files::Files;
 use super::index::Spot;
 use super::op::{DiskOp, DiskResult};
 use super::output::{Loaded, Output, ReadError};
-use super::search::is_zero;
 use super::segments::Segment;
 use super::walk::{is_sound, sound_header};
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, LOADS_AT_ONCE, SEGMENT_HEADER};
 use crate::types::{BlockNo, BufferId, Offset, padded};
+use crate::wire::all_zero;
 use crate::wire::batch::client_half;
 use crate::wire::block::{self, BlockHeader};
 use std::collections::BTreeMap;
@@ -298,7 +298,7 @@ impl Job {
                     file: spot.segment,
                     position: spot.position,
                     block: spot.block,
-                    blank: is_zero(&rest[..rest.len().min(DISK_ALIGNMENT)]),
+                    blank: all_zero(&rest[..rest.len().min(DISK_ALIGNMENT)]),
                 }));
             };
             match (wanted, self.goal) {

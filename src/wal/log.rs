@@ -16,10 +16,11 @@ use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
 use super::open::OpenBlock;
 use super::output::{
-    AppendRefusal, Appended, Common, From, Held, Load, Output, RepairRefusal, SaveId, ScrubReport,
-    State, Wanted,
+    AppendRefusal, Appended, Common, From, Held, Load, Loaded, Output, RepairRefusal, SaveId,
+    ScrubReport, State, Wanted,
 };
 use super::producers::Sequence;
+use super::recent::InMemory;
 use super::recovery::{Halt, Recovery};
 use super::retention;
 use super::scrub::Scrub;
@@ -27,8 +28,10 @@ use super::summary::Summaries;
 use super::truncate::Truncation;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, MIRROR_SEGMENTS, SEGMENT_HEADER};
-use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time};
+use crate::limits::{
+    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, MIRROR_SEGMENTS, SEGMENT_HEADER, STOP_ZERO_MS,
+};
+use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time, padded};
 use crate::wire::batch::{self, ClientHalf, Kind};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::ReplicaHistory;
@@ -62,6 +65,8 @@ pub struct Log {
     created: Option<SaveId>,
     /// When the durable end last moved, or the hints were last saved.
     quiet_since: Time,
+    /// A stopping log zeroes leftovers until this time.
+    zero_until: Time,
 }
 
 /// Driving the log.
@@ -82,6 +87,7 @@ impl Log {
             summaries: Summaries::new(now),
             created: None,
             quiet_since: now,
+            zero_until: now,
             files: Files::new(config),
         };
         log.look(now);
@@ -148,12 +154,15 @@ impl Log {
             Some((Purpose::Write(number), Ok(_))) => files.writer.on_written(number),
             Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
             Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
-            Some((purpose @ (Purpose::Provide | Purpose::Name), Ok(_))) => {
+            Some((Purpose::Leftovers, Ok(_))) => files.segments.on_zeroed(),
+            Some((purpose @ (Purpose::Provide | Purpose::Name), Ok(reused))) => {
                 files.segments.on_done(true);
                 files.disk.found_space();
                 if purpose == Purpose::Name {
                     self.advance();
                     self.raise_hints();
+                } else {
+                    files.segments.on_provided(reused > 0);
                 }
             }
             Some((Purpose::Background(work), Ok(count))) => {
@@ -189,7 +198,7 @@ impl Log {
             return self.fail(reason);
         }
         if self.state == State::Stopping {
-            self.finish_stop();
+            self.finish_stop(buffers);
         }
         if self.is_closed() {
             return;
@@ -197,7 +206,8 @@ impl Log {
         let files = &mut self.files;
         files.saver.poll(&mut files.disk, buffers);
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
-            files.segments.poll(&mut files.disk, buffers);
+            let may_reuse = files.may_reuse();
+            files.segments.poll(may_reuse, &mut files.disk, buffers);
             files.writer.poll(&mut files.disk, &files.segments);
             if let Job::Scrub = self.job {
                 self.loads.poll(files, buffers);
@@ -223,7 +233,10 @@ impl Log {
             } else if let Some(work) = self.run_job(buffers)
                 && self.files.steps.is_empty()
             {
-                return self.files.reader.poll(work, &mut self.files.disk, buffers);
+                let may_wait =
+                    work == Work::Recover || work == Work::Scrub && self.scrub.may_wait();
+                let Files { reader, disk, .. } = &mut self.files;
+                return reader.poll((work, may_wait), disk, buffers);
             }
         }
     }
@@ -339,15 +352,15 @@ impl Log {
     }
 
     /// Refuses further appends, writes what was accepted, then the checkpoint; `Stopped` follows.
-    pub fn stop(&mut self, _now: Time, buffers: &mut dyn Buffers) {
+    pub fn stop(&mut self, now: Time, buffers: &mut dyn Buffers) {
         if !self.serves() {
             return self.close(State::Stopped, Output::Stopped);
         }
-        self.state = State::Stopping;
+        (self.state, self.zero_until) = (State::Stopping, now.plus_us(STOP_ZERO_MS * 1000));
         self.pump(buffers);
     }
 
-    fn finish_stop(&mut self) {
+    fn finish_stop(&mut self, buffers: &mut dyn Buffers) {
         if self.is_full() && self.files.writer.in_flight() == 0 {
             // Blocks that wait for space were never reported as durable, so they may be dropped.
             self.discard_open();
@@ -364,8 +377,17 @@ impl Log {
             return;
         }
         if !self.is_blank() && !self.checkpoint().clean {
+            // Files without leftovers equal those of other replicas, and older versions open them.
+            let Files { segments, disk, .. } = &mut self.files;
+            let has_time = disk.clock() < self.zero_until && !disk.is_full();
+            if has_time && segments.zero_before(BlockNo(u64::MAX), disk, buffers) {
+                return;
+            }
+            let has_leftovers = segments.has_leftovers();
             self.files.save_hints();
-            self.files.saver.save(|saved| saved.clean = true);
+            self.files
+                .saver
+                .save(|saved| (saved.clean, saved.has_leftovers) = (true, has_leftovers));
         } else if files.saver.is_idle() {
             self.close(State::Stopped, Output::Stopped);
         }
@@ -405,25 +427,34 @@ impl Log {
 
 /// Appending.
 impl Log {
-    /// As leader: copies the batch in the first `len` bytes of `from` into the open block. The
-    /// caller has checked the batch, parsed its header into `half`, and keeps the buffer.
+    /// As leader: puts the batch in a range of `from` into the open block. The caller has checked
+    /// the batch and parsed its header into `half`. The range starts at 0 or at `BLOCK_HEADER`. In
+    /// the second case the log may take `from` as its [`Log::open_block`]; otherwise it copies.
     pub fn append(
         &mut self,
         now: Time,
         epoch: Epoch,
         from: BufferId,
-        len: usize,
+        range: core::ops::Range<usize>,
         half: &ClientHalf,
         buffers: &mut dyn Buffers,
     ) -> Result<Appended, AppendRefusal> {
+        let len = range.len();
         assert!(len <= self.files.config.max_batch_bytes, "checked before");
         let (most, records) = (self.files.config.block_bytes(), half.record_count);
+        let least = padded(BLOCK_HEADER + if range.start > 0 { 0 } else { len });
+        if range.start > 0 && self.is_ready() && !self.seal_open(buffers) {
+            return Err(AppendRefusal::Full);
+        }
         // Even a new block may be too full, if it starts with a snapshot of the producers.
         let appended = loop {
-            self.ensure_open(now, epoch, most, records, buffers)?;
+            self.ensure_open(now, epoch, (least, most), records, buffers)?;
             let open = self.open.as_mut().expect("just opened");
-            if open.takes(len, records, &self.files.config) {
-                break open.add(now, from, len, half, buffers);
+            if open.takes(len, records, &self.files.config)
+                && let Some(appended) =
+                    open.add(now, (from, range.clone()), half, &mut self.files, buffers)
+            {
+                break appended;
             }
             if !self.seal_open(buffers) {
                 return Err(AppendRefusal::Full);
@@ -432,7 +463,7 @@ impl Log {
         let batch = KnownBatch {
             base_sequence: half.base_sequence,
             record_count: records,
-            client_crc: batch::client_crc(buffers.bytes(from)),
+            client_crc: batch::client_crc(&buffers.bytes(from)[range]),
             epoch,
             base_offset: appended.base_offset,
             block: appended.block,
@@ -453,7 +484,7 @@ impl Log {
         {
             return Err(AppendRefusal::Full);
         }
-        self.ensure_open(now, epoch, DISK_ALIGNMENT, 0, buffers)?;
+        self.ensure_open(now, epoch, (DISK_ALIGNMENT, DISK_ALIGNMENT), 0, buffers)?;
         let (block, mut open) = (self.log_end(), self.open.take().expect("just opened"));
         if open.header().batch_count < 2 {
             // A snapshot and a topology may fill the block.
@@ -477,7 +508,7 @@ impl Log {
             && let Some(open) = OpenBlock::new(
                 now,
                 epoch,
-                DISK_ALIGNMENT,
+                (DISK_ALIGNMENT, DISK_ALIGNMENT),
                 Some(topology),
                 &mut self.files,
                 buffers,
@@ -492,12 +523,12 @@ impl Log {
         self.files.producers.topology()
     }
 
-    /// Opens a block of at most `most` bytes unless one is open.
+    /// Opens a block unless one is open. `bytes` are its first and its largest size.
     fn ensure_open(
         &mut self,
         now: Time,
         epoch: Epoch,
-        most: usize,
+        bytes: (usize, usize),
         records: u32,
         buffers: &mut dyn Buffers,
     ) -> Result<(), AppendRefusal> {
@@ -509,7 +540,7 @@ impl Log {
         }
         self.look(now);
         if self.open.is_none() {
-            self.open = OpenBlock::new(now, epoch, most, None, &mut self.files, buffers);
+            self.open = OpenBlock::new(now, epoch, bytes, None, &mut self.files, buffers);
         }
         let open = self.open.as_ref().ok_or(AppendRefusal::Full)?;
         assert_eq!(open.header().epoch, epoch, "an epoch starts a block");
@@ -593,6 +624,28 @@ impl Log {
         let end = end.min(self.files.writer.durable_end());
         self.loads.push(request, goal, end, max_bytes);
         Load::Later
+    }
+
+    /// The blocks that share a buffer with the record at `offset`, from its block on. None if they
+    /// must be loaded.
+    pub fn in_memory(&self, offset: Offset) -> Option<InMemory<'_>> {
+        self.files.recent.at(offset)
+    }
+
+    /// A client reads, so more recent blocks stay in memory for a while.
+    pub fn note_reader(&mut self, now: Time) {
+        self.files.recent.note_reader(now);
+    }
+
+    /// Takes back the buffer of a load, and keeps its blocks for other readers if they are
+    /// committed.
+    pub fn shelve(&mut self, loaded: Loaded, buffers: &dyn Buffers) {
+        self.files.shelve(loaded, self.serves(), buffers);
+    }
+
+    /// Bytes of buffers that [`Log::relieve`] could free.
+    pub fn spare_bytes(&self) -> usize {
+        self.files.recent.spare_bytes(self.durable_end())
     }
 
     /// Finds the first batch below `end` with a record at or after `timestamp`; `Output::Found`
@@ -814,19 +867,7 @@ impl Log {
 
     /// Start time of the oldest pending disk operation that appends, votes or elections wait for.
     pub fn owed_since(&self) -> Option<Time> {
-        let owed = |(purpose, since): (Purpose, Time)| match purpose {
-            // Files are requested in advance, which is slow if many logs ask at once. So such a
-            // request counts only while blocks wait for the file.
-            Purpose::Provide if !self.files.segments.needs_file() => None,
-            Purpose::Provide => Some(since.max(self.quiet_since)),
-            Purpose::Background(Work::Settle | Work::Truncate) => Some(since),
-            // These may be slow without a hung disk: a drive can retry a bad sector for 30 s.
-            Purpose::Background(_) | Purpose::Load(_) => None,
-            Purpose::Save | Purpose::SegmentHeader | Purpose::Name | Purpose::Write(_) => {
-                Some(since)
-            }
-        };
-        self.files.disk.purposes().filter_map(owed).min()
+        self.files.owed_since(self.quiet_since)
     }
 
     /// The buffer of the open block, and its header so far, without CRCs.

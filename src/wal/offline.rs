@@ -81,7 +81,8 @@ impl<S: Shell> Offline<S> {
                 return Ok(done);
             }
             let mut disk = Disk::default();
-            self.reader.poll(Work::Recover, &mut disk, &mut self.shell);
+            self.reader
+                .poll((Work::Recover, false), &mut disk, &mut self.shell);
             let read = disk.poll_op().expect("the shell never refuses a buffer");
             let count = self.shell.carry_out(read)?;
             self.reader.on_done(count, &mut self.shell);

@@ -46,12 +46,14 @@ pub enum DiskOp {
     },
     /// Puts a preallocated, zeroed file of `segment_bytes` into the log's directory as `next.seg`,
     /// makes the name durable, and opens it as `file`. No `next.seg` exists beforehand, so no file
-    /// is replaced.
+    /// is replaced. Completes with 1 if the file is a reused one, which is not zeroed.
     Provide {
         /// Names the operation.
         ticket: Ticket,
         /// The id it gets.
         file: FileId,
+        /// Whether a file will do that this process has freed as reusable, from any log.
+        may_reuse: bool,
     },
     /// Renames `next.seg` to the segment name for `base`, durably. The id stays.
     Name {
@@ -69,6 +71,8 @@ pub enum DiskOp {
         ticket: Ticket,
         /// The file, open.
         file: FileId,
+        /// Whether the shell may provide it again without zeroing it.
+        is_reusable: bool,
     },
     /// Writes `len` bytes of a buffer, from `start` on, at `position`, durably. Completes with the
     /// count of bytes written, which may be short.
@@ -191,5 +195,5 @@ impl DiskError {
     }
 }
 
-/// What an operation answered: bytes for reads and writes, 0 for the others.
+/// What an operation answered: bytes for reads and writes, and mostly 0 for the others.
 pub type DiskResult = Result<usize, DiskError>;

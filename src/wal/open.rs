@@ -1,18 +1,20 @@
 //! The open block: batches that a leader has accepted and not yet sealed. It is not durable.
 //!
 //! Batches are copied into one buffer, and only the leader's half of their headers is filled in.
-//! Sealing writes the block header and hands the buffer to the disk. `log.rs` says when to seal.
-//! Read `files.rs` next.
+//! The buffer starts at the size of the last block, and grows. A first batch that was received
+//! after room for the block's header stays where it is. Sealing writes that header and hands the
+//! buffer to the disk. `log.rs` says when to seal. Read `files.rs` next.
 
 use super::config::Config;
 use super::files::Files;
 use super::output::{Appended, Output};
 use crate::buffers::Buffers;
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER, POSITION_MAX};
-use crate::types::{BufferId, Epoch, Offset, Tick, Time};
+use crate::types::{BufferId, Epoch, Offset, Tick, Time, padded};
 use crate::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use crate::wire::block::{self, BatchesCrc, BlockHeader};
 use crate::wire::topology::Topology;
+use core::ops::Range;
 
 #[derive(Debug)]
 pub(super) struct OpenBlock {
@@ -26,19 +28,25 @@ pub(super) struct OpenBlock {
 }
 
 impl OpenBlock {
-    /// Opens a block that may grow to `most` bytes. None if the pool has no buffer.
+    /// Opens a block with room for `least` bytes, that may grow to `most`. None without a buffer.
     /// A block with a new `topology` must be sealed at once.
     pub(super) fn new(
         now: Time,
         epoch: Epoch,
-        most: usize,
+        (least, most): (usize, usize),
         topology: Option<&Topology>,
         files: &mut Files,
         buffers: &mut dyn Buffers,
     ) -> Option<OpenBlock> {
         let tail = files.index.tail();
         assert!(epoch >= tail.epoch, "epochs never fall in a log");
-        let buffer = files.disk.take(files.config.block_bytes(), buffers)?;
+        let may_roll = !files.producers.is_empty() && !files.segments.fits(most);
+        let last = tail.next.previous().and_then(|last| files.index.held(last));
+        let bytes = match may_roll || topology.is_some() {
+            true => files.config.block_bytes(),
+            false => last.map_or(0, |last| last.padded_len()).clamp(least, most),
+        };
+        let buffer = files.disk.take(bytes, buffers)?;
         let mut starts_copy = false;
         if let Some(topology) = topology {
             let placed = topology.placed(files.producers.topology(), tail.next, epoch);
@@ -108,17 +116,32 @@ impl OpenBlock {
         self.header.last_tick.0 < POSITION_MAX && end_offset <= POSITION_MAX
     }
 
-    /// Adds the batch in the first `len` bytes of `from`.
+    /// Adds the batch in a range of `from`. None if the block has to grow and gets no buffer.
     pub(super) fn add(
         &mut self,
         now: Time,
-        from: BufferId,
-        len: usize,
+        (from, range): (BufferId, Range<usize>),
         half: &ClientHalf,
+        files: &mut Files,
         buffers: &mut dyn Buffers,
-    ) -> Appended {
-        buffers.copy(from, 0..len, self.buffer, self.header.used_len as usize);
-        self.finish_batch(now, Kind::Data, len, half, buffers)
+    ) -> Option<Appended> {
+        let (used, len) = (self.header.used_len as usize, range.len());
+        if range.start == used {
+            buffers.keep(from);
+            files.disk.release([self.buffer]);
+            self.buffer = from;
+        } else {
+            let capacity = buffers.bytes(self.buffer).len();
+            if used + len > capacity {
+                let ample = (4 * capacity).min(files.config.block_bytes());
+                let larger = files.disk.take(padded(used + len).max(ample), buffers)?;
+                buffers.copy(self.buffer, 0..used, larger, 0);
+                files.disk.release([self.buffer]);
+                self.buffer = larger;
+            }
+            buffers.copy(from, range, self.buffer, used);
+        }
+        Some(self.finish_batch(now, Kind::Data, len, half, buffers))
     }
 
     /// Adds a control batch, which has `body` but no records.

@@ -59,14 +59,23 @@ impl Reader {
         self.get(place, 0, place.len as usize, pool)
     }
 
-    /// Starts the read that the last `get` needs, if the pool has a buffer.
-    pub(super) fn poll(&mut self, work: Work, disk: &mut Disk, buffers: &mut dyn Buffers) {
+    /// Starts the read that the last `get` needs, if the pool has a buffer. Work that `may_wait`
+    /// takes turns with that of other logs.
+    pub(super) fn poll(
+        &mut self,
+        (work, may_wait): (Work, bool),
+        disk: &mut Disk,
+        buffers: &mut dyn Buffers,
+    ) {
         let Some((file, position, len)) = self.wish.take() else {
             return;
         };
         self.forget();
         disk.release(self.buffer.take_if(|one| buffers.bytes(*one).len() < len));
-        self.buffer = self.buffer.or_else(|| disk.take(len, buffers));
+        self.buffer = self.buffer.or_else(|| match may_wait {
+            true => disk.note_taken(len, buffers.take_for_background(len)),
+            false => disk.take(len, buffers),
+        });
         let Some(buffer) = self.buffer else { return };
         (self.file, self.start, self.len, self.in_flight) = (file, position, len, true);
         disk.submit(Purpose::Background(work), |ticket| DiskOp::Read {

@@ -1,14 +1,19 @@
-//! Recent blocks in memory, in the buffers that they were written from.
+//! The blocks that a log has in memory.
 //!
-//! A block stays until it is durable and older than the newest `RECENT_BYTES`, so links and readers
-//! that keep up never touch the disk. When the pool is short of memory, durable blocks are evicted
-//! early, which slows readers but stops nothing. Read `loads.rs` for older blocks.
+//! A recent block stays in the buffer that it was written from, until it is durable and older than
+//! the newest `RECENT_BYTES`. While the log has readers, more blocks stay. So links and readers
+//! that keep up never touch the disk. Committed blocks that were loaded for one reader lie on the
+//! *shelf* for the others. When memory is short, both are evicted early, which slows readers but
+//! stops nothing. Read `loads.rs` for older blocks.
 
 use super::output::Loaded;
-use crate::limits::RECENT_BYTES;
-use crate::types::{BlockNo, BufferId};
+use crate::limits::{CACHE_IDLE_MS, RECENT_BYTES};
+use crate::types::{BlockNo, BufferId, Offset, Time};
 use crate::wire::block::BlockHeader;
 use std::collections::VecDeque;
+
+/// A buffer, and consecutive blocks with their starts in it.
+pub type InMemory<'a> = (BufferId, &'a [(BlockHeader, usize)]);
 
 #[derive(Debug)]
 struct Unit {
@@ -21,12 +26,32 @@ impl Unit {
     fn end(&self) -> BlockNo {
         self.blocks.last().expect("never empty").0.block.next()
     }
+
+    fn end_offset(&self) -> Offset {
+        self.blocks.last().expect("never empty").0.end_offset
+    }
+
+    /// Its blocks from the one that holds `offset` on, if one does.
+    fn at(&self, offset: Offset) -> Option<InMemory<'_>> {
+        let holds = (self.blocks[0].0.base_offset..self.end_offset()).contains(&offset);
+        let before = |(header, _): &(BlockHeader, usize)| header.end_offset <= offset;
+        holds.then(|| {
+            (
+                self.buffer,
+                &self.blocks[self.blocks.partition_point(before)..],
+            )
+        })
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     units: VecDeque<Unit>,
     capacity: usize,
+    shelf: VecDeque<Unit>,
+    shelf_capacity: usize,
+    /// The log counts as having readers until this time.
+    read_until: Time,
 }
 
 impl Recent {
@@ -45,14 +70,57 @@ impl Recent {
         });
     }
 
-    /// Evicts the oldest durable buffers until `bytes` are freed and at most `RECENT_BYTES` remain.
+    /// Keeps committed blocks that were loaded from the disk.
+    pub(super) fn shelve(&mut self, Loaded { buffer, blocks }: Loaded, capacity: usize) {
+        self.shelf_capacity += capacity;
+        self.shelf.push_back(Unit {
+            buffer,
+            capacity,
+            blocks,
+        });
+    }
+
+    pub(super) fn note_reader(&mut self, now: Time) {
+        self.read_until = now.plus_us(CACHE_IDLE_MS * 1000);
+    }
+
+    /// The blocks that share a buffer with the record at `offset`, from its block on.
+    pub(super) fn at(&self, offset: Offset) -> Option<InMemory<'_>> {
+        let at = self.units.partition_point(|it| it.end_offset() <= offset);
+        let recent = self.units.get(at).and_then(|unit| unit.at(offset));
+        recent.or_else(|| self.shelf.iter().rev().find_map(|unit| unit.at(offset)))
+    }
+
+    /// Bytes that an eviction could free.
+    pub(super) fn spare_bytes(&self, durable_end: BlockNo) -> usize {
+        let newest = self.units.iter().rev();
+        let needed = newest.take_while(|unit| unit.end() > durable_end);
+        self.shelf_capacity + self.capacity - needed.map(|unit| unit.capacity).sum::<usize>()
+    }
+
+    /// Evicts the oldest buffers of the shelf, then durable ones, until `bytes` are freed and both
+    /// are within their limits. `for_readers` is the limit of each while the log has readers.
     pub(super) fn evict(
         &mut self,
         durable_end: BlockNo,
         bytes: usize,
+        (now, for_readers): (Time, usize),
     ) -> impl Iterator<Item = BufferId> {
-        let most = self.capacity.saturating_sub(bytes).min(RECENT_BYTES);
+        let most = match now < self.read_until {
+            true => for_readers.max(RECENT_BYTES),
+            false => RECENT_BYTES,
+        };
+        let rest = bytes.saturating_sub(self.shelf_capacity);
+        let most = self.capacity.saturating_sub(rest).min(most);
+        let shelf_most = self.shelf_capacity.saturating_sub(bytes).min(for_readers);
         core::iter::from_fn(move || {
+            if let Some(unit) = self
+                .shelf
+                .pop_front_if(|_| self.shelf_capacity > shelf_most)
+            {
+                self.shelf_capacity -= unit.capacity;
+                return Some(unit.buffer);
+            }
             let goes = |unit: &mut Unit| self.capacity > most && unit.end() <= durable_end;
             let unit = self.units.pop_front_if(goes)?;
             self.capacity -= unit.capacity;
@@ -80,9 +148,10 @@ impl Recent {
         (!blocks.is_empty()).then_some(Loaded { buffer, blocks })
     }
 
-    /// Forgets blocks from `from` on; returns the buffers that hold none any more.
+    /// Forgets the shelf and the blocks from `from` on. Returns the buffers that are now unused.
     pub(super) fn truncate(&mut self, from: BlockNo) -> Vec<BufferId> {
-        let mut released = Vec::new();
+        let mut released: Vec<_> = self.shelf.drain(..).map(|unit| unit.buffer).collect();
+        self.shelf_capacity = 0;
         while let Some(unit) = self.units.back_mut() {
             unit.blocks.retain(|(header, _)| header.block < from);
             if !unit.blocks.is_empty() {

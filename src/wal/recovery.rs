@@ -14,12 +14,12 @@ use super::output::{Recovered, Refusal};
 use super::reader::ReadableFile;
 use super::saver::{CHECKPOINT, read_copies};
 use super::scan::Scan;
-use super::search::is_zero;
 use super::start;
 use super::walk::sound_header;
 use crate::buffers::Buffers;
 use crate::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::BlockNo;
+use crate::wire::all_zero;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{self, Checkpoint, History};
 use crate::wire::{crc_with_zeroed, segment};
@@ -129,7 +129,7 @@ impl Recovery {
         };
         let is_next = |one: &Found| one.entry.name == FileName::Next;
         // The second copy is all zero in a log that was never created.
-        let is_new = is_zero(&bytes[CHECKPOINT_COPY..]) && self.found.iter().all(is_next);
+        let is_new = all_zero(&bytes[CHECKPOINT_COPY..]) && self.found.iter().all(is_next);
         match read_copies(bytes) {
             None if is_new => past.history = ReplicaHistory::Blank,
             None => {}
@@ -190,7 +190,7 @@ fn rotten_copy(bytes: &[u8]) -> Option<u64> {
     let mut copies = [0, CHECKPOINT_COPY].into_iter();
     let rotten = copies.find(|at| {
         let copy = &bytes[*at..*at + CHECKPOINT_COPY];
-        checkpoint::read(copy).is_none() && !is_zero(copy)
+        checkpoint::read(copy).is_none() && !all_zero(copy)
     });
     rotten.map(|at| at as u64)
 }

@@ -445,7 +445,7 @@ impl Rig {
         let epoch = self.log.last_epoch().max(EPOCH);
         let result = self
             .log
-            .append(self.now, epoch, buffer, bytes.len(), &half, pool);
+            .append(self.now, epoch, buffer, 0..bytes.len(), &half, pool);
         self.pool.release(buffer);
         self.pool.limit = limit;
         self.seal();

@@ -12,6 +12,9 @@
 //! | zero | none | no | end |
 //! | else | | no | torn |
 //!
+//! If the checkpoint announces leftovers (`segments.rs`), every page without the header of a later
+//! block counts as zero.
+//!
 //! A torn tail is erased. A damaged log with no other member is refused. In a replicated log the
 //! scan skips to the next segment, whose header resumes the CRC chain. If that segment has no good
 //! block, or the skipped blocks may never have been written, the log ends before the damage
@@ -25,14 +28,16 @@ use super::output::{Damage, Refusal};
 use super::producers::Producers;
 use super::reader::Reader;
 use super::recovery::{Halt, refuse_version};
-use super::search::{Mark, Search, is_zero};
-use super::walk::{Seen, Walk};
+use super::search::{Mark, Search};
+use super::walk::{Seen, Walk, sound_header};
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
 use crate::types::{BlockNo, FileId};
+use crate::wire::all_zero;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::History;
 use crate::wire::segment::SegmentHeader;
+use core::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -64,6 +69,8 @@ pub(super) struct Findings {
     pub(super) torn: Vec<(FileId, u64)>,
     /// The search beyond the log end. Set only if the data that it found must be zeroed.
     pub(super) sweep: Option<Search>,
+    /// The end of a segment whose roll was interrupted, and which may still hold leftovers.
+    pub(super) unsealed: Option<(FileId, Range<u64>)>,
 }
 
 pub(super) type Scanned = (Layout, Findings, Producers);
@@ -231,13 +238,19 @@ impl Scan {
             }
             Seen::Bad(page) => {
                 refuse_version(page, b"MRBK", &file.name(), position, tail.next)?;
+                let has_leftovers = self.layout.checkpoint.has_leftovers;
+                let header = sound_header(page, self.config.log);
+                let is_leftover = has_leftovers && header.is_none_or(|it| it.block < tail.next);
                 self.bad.push(Bad {
                     at,
                     position,
-                    is_zero: is_zero(page),
+                    is_zero: is_leftover || all_zero(page),
                 });
                 let next = self.layout.chain.get(at + 1);
-                if next.is_some_and(|(file, next)| continues(file, next, &tail)) {
+                if let Some((after, _)) = next.filter(|(file, next)| continues(file, next, &tail)) {
+                    if has_leftovers && after.entry.name == FileName::Next {
+                        self.found.unsealed = Some((file.file, position..file.entry.len));
+                    }
                     self.complete_next_header()?;
                     self.go_to(at + 1);
                 } else {

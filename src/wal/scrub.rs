@@ -114,6 +114,11 @@ impl Scrub {
         self.inspection.as_ref().is_none_or(|one| one.is_paced)
     }
 
+    /// Whether the scrub only continues its pass, so that no damage waits for it.
+    pub(super) fn may_wait(&self) -> bool {
+        self.inspection.as_ref().is_some_and(|one| one.is_paced)
+    }
+
     /// Continues the scrub. Returns `None` while it waits for a read, a write or the rate limit.
     pub(super) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
         loop {

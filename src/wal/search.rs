@@ -7,8 +7,10 @@
 use super::reader::{ReadableFile, Reader};
 use super::walk::sound_header;
 use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
 use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::{BlockNo, FileId, LogId};
+use crate::wire::all_zero;
 use crate::wire::block::BlockHeader;
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -68,10 +70,12 @@ impl Search {
                 continue;
             }
             let page = reader.get(place, position, DISK_ALIGNMENT, buffers)?;
-            let header = sound_header(page, self.log);
-            let len = header.map_or(DISK_ALIGNMENT, |header| header.padded_len());
+            // An earlier block is a leftover. New blocks may lie within the bytes that it claims.
+            let any = sound_header(page, self.log);
+            let header = any.filter(|header| header.block >= self.from);
+            let skipped = header.or(any.filter(|_| faults::active(Fault::TrustLeftovers)));
+            let len = skipped.map_or(DISK_ALIGNMENT, |header| header.padded_len());
             self.position += len as u64;
-            let header = header.filter(|header| header.block >= self.from);
             self.marks.extend(header.map(|header| Mark {
                 file: place.file,
                 position,
@@ -80,7 +84,7 @@ impl Search {
             }));
             if let Some((file, dirty)) = &mut self.dirty
                 && *file == place.file
-                && (len > DISK_ALIGNMENT || header.is_none() && !is_zero(page))
+                && (len > DISK_ALIGNMENT || header.is_none() && !all_zero(page))
             {
                 dirty.end = self.position.min(place.len);
             }
@@ -103,8 +107,4 @@ impl Search {
         let clean = self.dirty().is_none_or(|(dirty, _)| dirty != file);
         clean && self.marks.iter().all(|mark| mark.file != file)
     }
-}
-
-pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
 }

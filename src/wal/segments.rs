@@ -2,17 +2,28 @@
 //!
 //! A roll writes the segment header into `next.seg`, renames that file, then asks for a new
 //! `next.seg`. Blocks may be written together with the header, but count as durable only once the
-//! rename is durable. Except during a roll, every segment holds a block. Read `writer.rs` next.
+//! rename is durable. Except during a roll, every segment holds a block.
+//!
+//! A trimmed file may come back as it is, so that no byte is written twice. Its old blocks are
+//! *leftovers*. They lie below the log's start or belong to another log, so no search takes them
+//! for data. A record could imitate any block, so only a file without such a record is reused. The
+//! leftovers at the end of a segment are zeroed before the next segment gets its name, and at a
+//! stop. Read `writer.rs` next.
 
 use super::disk::{Disk, Purpose};
 use super::op::DiskOp;
 use super::reader::ReadableFile;
 use super::retention::Age;
 use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
 use crate::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::{BlockNo, FileId, Tick, Time};
+use crate::wire::block;
 use crate::wire::segment::{self, SegmentHeader};
 use std::collections::VecDeque;
+
+/// Most bytes of leftovers that one write zeroes.
+const ZERO_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Segment {
@@ -29,6 +40,10 @@ pub(super) struct Segment {
     pub(super) first_tick: Tick,
     /// The age of the blocks before this segment.
     pub(super) age_before: Age,
+    /// Leftovers may lie between `end` and this position.
+    pub(super) leftovers_end: u64,
+    /// This process wrote all its blocks, and saw no record that looks like a block header.
+    pub(super) is_reusable: bool,
 }
 
 impl Segment {
@@ -60,6 +75,9 @@ pub(super) struct Segments {
     next: Next,
     /// Bytes of a new file.
     segment_bytes: u64,
+    is_next_reused: bool,
+    /// Whether zeros are being written over leftovers.
+    is_zeroing: bool,
 }
 
 impl Segments {
@@ -68,6 +86,8 @@ impl Segments {
             list,
             next: Next::Missing,
             segment_bytes,
+            is_next_reused: false,
+            is_zeroing: false,
         }
     }
 
@@ -160,26 +180,38 @@ impl Segments {
             named: false,
             first_tick,
             age_before: Age::new(now),
+            leftovers_end: 0,
+            is_reusable: true,
         });
     }
 
     /// Reserves space for the next block in the newest segment. Returns the segment's first block
     /// and the byte position. The file grows if the leader's segments are longer than ours.
-    pub(super) fn place(&mut self, padded: usize) -> (BlockNo, u64) {
+    pub(super) fn place(&mut self, padded: &[u8]) -> (BlockNo, u64) {
         let last = self.list.back_mut().expect("a roll came first");
         let position = last.end;
-        last.end += padded as u64;
+        last.is_reusable &= !block::has_lookalike(padded) || faults::active(Fault::ReuseLookalikes);
+        last.end += padded.len() as u64;
         last.len = last.len.max(last.end);
         (last.base(), position)
     }
 
     /// Starts the next operation of a roll, or asks for the next file.
-    pub(super) fn poll(&mut self, disk: &mut Disk, buffers: &mut dyn Buffers) -> Option<()> {
+    pub(super) fn poll(
+        &mut self,
+        may_reuse: bool,
+        disk: &mut Disk,
+        buffers: &mut dyn Buffers,
+    ) -> Option<()> {
         self.next = match self.next {
             _ if disk.retry_at().is_some() => return None,
             Next::Missing => {
                 let file = disk.new_file();
-                disk.submit(Purpose::Provide, |ticket| DiskOp::Provide { ticket, file });
+                disk.submit(Purpose::Provide, |ticket| DiskOp::Provide {
+                    ticket,
+                    file,
+                    may_reuse,
+                });
                 Next::Providing(file)
             }
             Next::Ready(file) if self.needs_file() => {
@@ -187,17 +219,65 @@ impl Segments {
                 let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &waiting.header);
                 waiting.file = Some(file);
+                waiting.leftovers_end = self.segment_bytes * u64::from(self.is_next_reused);
                 disk.write(Purpose::SegmentHeader, file, 0, buffer, 0..SEGMENT_HEADER);
                 Next::WritingHeader(file)
             }
             Next::HeaderDurable(file) => {
                 let base = self.with_file(file).base();
+                if !faults::active(Fault::KeepLeftovers) && self.zero_before(base, disk, buffers) {
+                    return None;
+                }
                 disk.submit(Purpose::Name, |ticket| DiskOp::Name { ticket, file, base });
                 Next::Naming(file)
             }
             _ => return None,
         };
         Some(())
+    }
+
+    /// Zeroes the leftovers in the last segment that begins before `block`, piece by piece. Returns
+    /// false once none are left.
+    pub(super) fn zero_before(
+        &mut self,
+        block: BlockNo,
+        disk: &mut Disk,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let found = self.list.iter_mut().rfind(|one| one.base() < block);
+        let Some(one) = found.filter(|one| one.leftovers_end > one.end && !self.is_zeroing) else {
+            return self.is_zeroing;
+        };
+        let len = (one.leftovers_end - one.end).min(ZERO_BYTES) as usize;
+        if let Some(buffer) = disk.take(len, buffers) {
+            buffers.bytes_mut(buffer)[..len].fill(0);
+            one.leftovers_end -= len as u64;
+            let (file, position) = (one.place().file, one.leftovers_end);
+            disk.write(Purpose::Leftovers, file, position, buffer, 0..len);
+            self.is_zeroing = true;
+        }
+        true
+    }
+
+    pub(super) fn on_zeroed(&mut self) {
+        self.is_zeroing = false;
+    }
+
+    /// Whether the newest segment may hold leftovers.
+    pub(super) fn has_leftovers(&self) -> bool {
+        let last = self.list.back();
+        self.is_zeroing || last.is_some_and(|one| one.leftovers_end > one.end)
+    }
+
+    /// Notes that recovery has left the end of the newest segment as it was.
+    pub(super) fn expect_leftovers(&mut self) {
+        if let Some(last) = self.list.back_mut() {
+            last.leftovers_end = last.len;
+        }
+    }
+
+    pub(super) fn on_provided(&mut self, is_reused: bool) {
+        self.is_next_reused = is_reused;
     }
 
     fn with_file(&mut self, file: FileId) -> &mut Segment {
@@ -240,9 +320,9 @@ impl Segments {
         }
     }
 
-    /// Drops the segments below `start` and returns their files, the oldest first.
-    pub(super) fn trim(&mut self, start: BlockNo) -> impl Iterator<Item = FileId> {
+    /// Drops the segments below `start` and returns them, the oldest first.
+    pub(super) fn trim(&mut self, start: BlockNo) -> impl Iterator<Item = Segment> {
         let below = self.list.partition_point(|one| one.base() < start);
-        self.list.drain(..below).map(|one| one.place().file)
+        self.list.drain(..below)
     }
 }

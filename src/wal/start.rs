@@ -15,7 +15,7 @@ use super::saver::Saver;
 use super::scan::{Findings, Scanned};
 use super::segments::{Segment, Segments};
 use super::steps::Step;
-use super::truncate::erase;
+use super::truncate::{erase, zero_range};
 use crate::faults::{self, Fault};
 use crate::types::Tick;
 use crate::wire::body::ReplicaHistory;
@@ -35,12 +35,21 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
         named: true,
         first_tick: one.first.map_or(Tick(0), |first| first.last_tick),
         age_before: Age::new(now),
+        leftovers_end: 0,
+        is_reusable: false,
     };
     files.segments = Segments::new(kept.iter().map(segment).collect(), segment_bytes);
     files.segments.truncate(tail.next, found.end);
+    if saved.has_leftovers && found.sweep.is_none() {
+        files.segments.expect_leftovers();
+    }
     files.index = core::mem::take(&mut found.index);
     files.writer.restart_at(&tail);
     files.commit(saved.high_watermark.min(tail.next));
+    let committed_end = files.committed_end();
+    files
+        .index
+        .forget_oldest(files.config.held_blocks, committed_end);
     files.saver = Saver::new(saved.clone(), layout.past.first_copy);
     if !faults::active(Fault::ForgetProducers) {
         files.producers = producers;
@@ -85,6 +94,9 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
     let mut frees = layout.frees.clone();
     frees.extend(gone.map(|one| one.file));
     let mut steps = erase(found.torn.clone(), found.sweep.as_ref(), &frees);
+    if let Some((file, range)) = found.unsealed.clone().filter(|it| !frees.contains(&it.0)) {
+        steps.extend(zero_range(file, range));
+    }
     if layout.past.history == ReplicaHistory::Blank {
         return files.steps.push(Work::Settle, steps);
     }
@@ -118,6 +130,7 @@ pub(super) fn first_save(recovered: &Recovered, files: &mut Files) {
     files.saver.lower(recovered.log_end);
     files.saver.save(|saved| {
         saved.clean = false;
+        saved.has_leftovers = files.segments.has_leftovers();
         saved.boot_id = files.config.boot_id;
         saved.volatile = !files.config.writes_survive;
     });

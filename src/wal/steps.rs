@@ -24,6 +24,8 @@ pub(super) enum Step {
     Header(FileId, SegmentHeader),
     Name(FileId, BlockNo),
     Free(FileId),
+    /// Free a file that may be reused as it is.
+    Recycle(FileId),
     Sync(FileId),
     SyncDirectory,
 }
@@ -49,7 +51,10 @@ impl Steps {
         buffers: &mut dyn Buffers,
     ) -> Option<()> {
         // A file cannot be freed while a load reads it. Later steps may overtake that one.
-        let is_read = |step: &Step| matches!(step, Step::Free(file) if disk.is_reading(*file));
+        let is_read = |step: &Step| match step {
+            Step::Free(file) | Step::Recycle(file) => disk.is_reading(*file),
+            _ => false,
+        };
         let at = self.0.iter().position(|(_, step)| !is_read(step))?;
         let (work, step) = self.0[at];
         let purpose = Purpose::Background(work);
@@ -70,7 +75,11 @@ impl Steps {
             Step::Name(file, base) => {
                 disk.submit(purpose, |ticket| DiskOp::Name { ticket, file, base });
             }
-            Step::Free(file) => disk.submit(purpose, |ticket| DiskOp::Free { ticket, file }),
+            Step::Free(file) | Step::Recycle(file) => disk.submit(purpose, |ticket| DiskOp::Free {
+                ticket,
+                file,
+                is_reusable: matches!(step, Step::Recycle(_)),
+            }),
             Step::Sync(file) => disk.submit(purpose, |ticket| DiskOp::Sync { ticket, file }),
             Step::SyncDirectory => disk.submit(purpose, |ticket| DiskOp::SyncDirectory { ticket }),
         }

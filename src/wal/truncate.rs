@@ -23,6 +23,7 @@ use crate::faults::{self, Fault};
 use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
 use crate::types::{BlockNo, FileId};
 use crate::wire::checkpoint::LogStart;
+use core::ops::Range;
 
 /// Bytes zeroed by one write.
 const SWEEP_BYTES: usize = 256 << 10;
@@ -202,11 +203,15 @@ pub(super) fn erase(
     if let Some((file, dirty)) = sweep.and_then(Search::dirty)
         && !frees.contains(&file)
     {
-        for position in dirty.clone().step_by(SWEEP_BYTES) {
-            let len = SWEEP_BYTES.min((dirty.end - position) as usize);
-            steps.push(Step::Zero(file, position, len));
-        }
+        steps.extend(zero_range(file, dirty));
     }
     steps.extend(frees.iter().rev().copied().map(Step::Free));
     steps
+}
+
+/// The steps that zero a range of a file.
+pub(super) fn zero_range(file: FileId, range: Range<u64>) -> impl Iterator<Item = Step> {
+    let end = range.end;
+    let zero = move |at| Step::Zero(file, at, SWEEP_BYTES.min((end - at) as usize));
+    range.step_by(SWEEP_BYTES).map(zero)
 }

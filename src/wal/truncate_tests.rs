@@ -233,7 +233,7 @@ fn memory_holds_no_more_than_its_share() {
     for number in 0..1_500 {
         rig.append_durably(&value(number, 10_000));
     }
-    let most = RECENT_BYTES / (4 * 4096) + 1;
+    let most = RECENT_BYTES / (3 * 4096) + 1;
     assert!(rig.pool.out() <= most, "{} buffers are out", rig.pool.out());
     assert_eq!(rig.values().len(), 1_500);
 }

@@ -38,7 +38,7 @@ use super::batch::{self, BatchError, BatchPrefix};
 use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
 };
-use crate::limits::{BATCH_HEADER, BLOCK_HEADER, WRITE_WINDOW};
+use crate::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, WRITE_WINDOW};
 use crate::types::{BlockNo, Epoch, LogId, Offset, OriginId, ShardId, Tick, padded};
 
 const MAGIC: [u8; 4] = *b"MRBK";
@@ -227,6 +227,12 @@ pub fn check_padding(bytes: &[u8], header: &BlockHeader) -> Result<(), BlockErro
     } else {
         Err(BlockError::Padding)
     }
+}
+
+/// Whether a record makes a later page of this padded block begin like a block header.
+pub fn has_lookalike(block: &[u8]) -> bool {
+    let mut later = block.chunks(DISK_ALIGNMENT).skip(1);
+    later.any(|page| page.starts_with(&MAGIC))
 }
 
 /// The position and prefix of each batch in an already validated block, in order. Stops early at

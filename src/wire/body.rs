@@ -41,6 +41,8 @@
 //! | 0x25 | Progress | client <-> node | | |
 //! | 0x30 | TakeOver | leader -> replica | | |
 //! | 0x31 | Stopped | leader -> replica, control connection | | |
+//! | 0x32 | Pulse | node <-> node, control connection | | |
+//! | 0x33 | Rest | leader -> replica, control connection, after a Ping | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
@@ -581,6 +583,14 @@ frames! {
         why: u8,
         /// The block at which they differ.
         block: BlockNo,
+    }
+    /// The heartbeat of a core, for all its resting logs (capability `pulses`).
+    Pulse 0x32 {}
+    /// The log is idle. Until the next Ping on this connection, and for at most five seconds,
+    /// pulses count as the leader's heartbeats. Sent only to a node that sends pulses.
+    Rest 0x33 {
+        /// Epoch of the leader.
+        epoch: Epoch,
     }
     /// The heartbeat of a star connection.
     Watch 0x40 {

@@ -117,6 +117,8 @@ fn later_peer_bodies() -> Vec<Body> {
             block: B1,
         }
         .into(),
+        Pulse {}.into(),
+        Rest { epoch: E1 }.into(),
     ]
 }
 

@@ -42,8 +42,10 @@ pub(super) fn epoch_fits(epoch: Epoch) -> bool {
 }
 
 /// Whether all `bytes` are zero, as reserved ones and padding must be.
-pub(super) fn all_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+pub fn all_zero(bytes: &[u8]) -> bool {
+    // Without a branch for each byte, the compiler uses vector instructions.
+    let is_zero = |chunk: &[u8]| chunk.iter().fold(0, |any, byte| any | byte) == 0;
+    bytes.chunks(512).all(is_zero)
 }
 
 /// CRC-32 of `bytes` with the four bytes at `field` taken as zero: how every header is protected.

@@ -16,9 +16,10 @@ fn published_bits_keep_their_names() {
         (4, "stopped_links", "0.1.0"),
         (5, "star", "0.1.0"),
         (6, "compact_records", "0.1.0"),
+        (9, "pulses", "0.1.0"),
     ];
     assert_eq!(rows, published);
-    assert_eq!(Capabilities::HERE.bits(), 0b111_1110);
+    assert_eq!(Capabilities::HERE.bits(), 0b10_0111_1110);
 }
 
 #[test]
@@ -52,6 +53,7 @@ fn a_set_holds_what_it_was_given() {
             "sealed_bytes",
             "disk_numbers",
             "stopped_links",
+            "pulses",
             "star",
             "compact_records"
         ]),

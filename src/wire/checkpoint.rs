@@ -3,7 +3,7 @@
 //! ```text
 //! offset size field
 //!      0    4 magic "MRCP"
-//!      4    1 version         1, or 2 with a topology
+//!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers
 //!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
@@ -27,7 +27,7 @@
 //!    100    4 faulty_count
 //!    104   64 members         16 node ids
 //!    168 1024 faulty          64 ranges of blocks: from, end
-//!   1192 2904 topology        version 2 only (`topology.rs`); zeros follow
+//!   1192 2904 topology        versions 2 and 4 (`topology.rs`); zeros follow
 //! ```
 //!
 //! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before the node
@@ -44,6 +44,9 @@ const MAGIC: [u8; 4] = *b"MRCP";
 const VERSION: u8 = 1;
 /// The version of a checkpoint with a topology. Releases without stars refuse it.
 const STAR_VERSION: u8 = 2;
+/// Added to the version while a segment may hold leftovers. Releases that would take those for a
+/// torn write refuse the log.
+const LEFTOVERS: u8 = 2;
 const TOPOLOGY: usize = 1192;
 const HEADER_CRC: usize = 8;
 const MEMBERS: usize = 104;
@@ -111,6 +114,8 @@ pub struct Checkpoint {
     /// Whether the process that wrote this checkpoint ran with writes that a power loss can drop.
     /// After a clean stop it does not matter.
     pub volatile: bool,
+    /// Whether trimmed blocks may lie after the log's end, in a file that was reused as it was.
+    pub has_leftovers: bool,
     /// Ranges of damaged blocks: first, end (exclusive), none empty.
     pub faulty: Vec<(BlockNo, BlockNo)>,
     /// The newest topology that is committed or comes from a forced promotion; none without a star.
@@ -160,6 +165,7 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         bytes[4] = STAR_VERSION;
         put(bytes, TOPOLOGY, &topology.encode());
     }
+    bytes[4] += LEFTOVERS * u8::from(checkpoint.has_leftovers);
     bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
     put(bytes, 12, &checkpoint.log.origin.0.to_le_bytes());
@@ -208,7 +214,8 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     if member_count > MAX_NODES || faulty_count > MAX_FAULTY || bytes[5] > 1 || bytes[6] > 1 {
         return None;
     }
-    let (topology, rest) = match bytes[4] {
+    let has_leftovers = bytes[4] > STAR_VERSION;
+    let (topology, rest) = match bytes[4] - LEFTOVERS * u8::from(has_leftovers) {
         VERSION => (None, &bytes[TOPOLOGY..]),
         STAR_VERSION => Topology::decode(&bytes[TOPOLOGY..]).map(|it| (Some(it.0), it.1))?,
         _ => return None,
@@ -251,6 +258,7 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         clean: bytes[6] == 1,
         boot_id,
         topology,
+        has_leftovers,
         volatile: bytes[VARIANT] & VOLATILE != 0,
         faulty: (0..faulty_count)
             .map(|i| {

@@ -31,6 +31,7 @@ fn golden_checkpoint() -> Checkpoint {
         clean: true,
         boot_id: core::array::from_fn(|index| 0xa0 + index as u8),
         volatile: false,
+        has_leftovers: false,
         faulty: vec![
             (BlockNo(10), BlockNo(11)),
             (
@@ -147,6 +148,7 @@ prop_compose! {
             clean: flags.1,
             boot_id: variant_of(random),
             volatile: flags.2,
+            has_leftovers: false,
             faulty: faulty
                 .into_iter()
                 .map(|(from, len)| (BlockNo(from), BlockNo(from + len)))

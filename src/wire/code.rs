@@ -176,7 +176,7 @@ codes! {
         "discard the records from the offset given in this error, and read again from there";
     TooManyConnections 36 Elsewhere
         "the core has reached its connection limit",
-        "share connections among producers and readers, or give the node more cores";
+        "share connections among producers and readers, or raise node.max_clients";
     LogBehind 37 Final
         "the candidate's log is behind this node's log",
         "none: a node with a more recent log will lead";

@@ -127,7 +127,7 @@ messages! {
         "";
     ConnectionsFull 24 Warn
         "connection limit of a core reached; new clients are refused",
-        "find the clients that open them; share connections, or give the node more cores";
+        "find the clients that open them; share connections, or raise node.max_clients";
     NotAccepted 25 Warn
         "the system refuses to accept connections",
         "raise the limit of open files (ulimit -Hn, LimitNOFILE in the service), or see the error";

@@ -28,4 +28,4 @@ mod field;
 #[cfg(test)]
 mod golden;
 
-pub use bytes::crc_with_zeroed;
+pub use bytes::{all_zero, crc_with_zeroed};

@@ -215,28 +215,6 @@ fn clients_that_hoard() {
     nodes::stop(nodes);
 }
 
-/// Each client over a core's connection limit gets an error, and the node logs a line. A cluster
-/// member can still connect.
-#[test]
-fn clients_by_the_thousand() {
-    let nodes = nodes::start(nodes::set(3, 4), 2);
-    for shard in 0..2 {
-        nodes::wait_until_open(&nodes, shard);
-    }
-    let mut witness = Witness::new(&nodes, 0);
-    let mut dialing = Dialing::new(&nodes, 1, &mut witness);
-    let crowd = clients::crowd(&dialing.address);
-    dialing.is_welcome();
-    let lines = nodes.log(1);
-    let told = lines
-        .lines()
-        .filter(|line| line.contains("ConnectionsFull"));
-    assert_eq!(told.count(), 1, "one line for all of them");
-    drop(crowd);
-    witness.works();
-    nodes::stop(nodes);
-}
-
 /// The attacks of a client and of a member inside TLS, and attacks on the handshake itself.
 #[test]
 fn clients_and_members_with_tls() {

@@ -20,6 +20,7 @@ mod hung_core;
 mod hung_disk;
 mod kills;
 mod load;
+mod memory;
 mod monitoring;
 mod mount;
 mod names;
@@ -28,6 +29,7 @@ mod package;
 mod pki;
 mod procedures;
 mod repair;
+mod resting;
 mod rolling;
 mod secret;
 mod security;
@@ -38,6 +40,7 @@ mod star;
 mod star_status;
 mod starts;
 mod versions;
+mod zero_copy;
 
 /// Fails the test unless root runs it.
 #[track_caller]

@@ -30,14 +30,17 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 6] = [
+const ALL: [&str; 7] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
     "stopped_links",
     "star",
     "compact_records",
+    "pulses",
 ];
+/// Those that `finalize` takes without being asked.
+const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star pulses";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -169,7 +172,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
 
     let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks disk_numbers sealed_bytes \
+    let words = "cannot be finalized now: node 3 lacks disk_numbers pulses sealed_bytes \
                  star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
@@ -178,8 +181,8 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
     assert_not_finalized(
         &cluster,
-        &["node 3 lacks disk_numbers sealed_bytes star stopped_links take_over"],
-        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star",
+        &["node 3 lacks disk_numbers pulses sealed_bytes star stopped_links take_over"],
+        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star pulses",
     );
 
     let refused = finalize(&cluster, &["--yes", "--compact-records"]);
@@ -243,9 +246,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     let told = said(&done);
     assert!(done.status.success(), "{told}");
     for node in cluster.ids() {
-        let words = format!(
-            "node {node} is finalized with take_over sealed_bytes disk_numbers stopped_links star"
-        );
+        let words = format!("node {node} is finalized with {USUAL}");
         assert!(told.contains(&words), "{told}");
         cluster.stop(node);
         cluster.start_node(node);
@@ -253,7 +254,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     cluster.wait_until_led();
     for node in cluster.ids() {
         let status = cluster.status(node);
-        assert_eq!(status["finalized"], json!(ALL[..5]), "after a restart");
+        assert_eq!(status["finalized"], usual(), "after a restart");
     }
     let page = http(&cluster, 2, "GET /metrics");
     let row = "millrace_capability_finalized{capability=\"take_over\"} 1";
@@ -271,8 +272,8 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .ids()
             .all(|node| log(node).contains("LacksCapability"))
     });
-    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star, the refused \
-                 side has: none); fix: start";
+    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star pulses, \
+                 the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }
@@ -412,4 +413,8 @@ fn slow_blocks_delay_no_heartbeat() {
     assert_eq!(elections(&cluster), before, "node 3 heard no leader");
     way.hold_runs(Duration::ZERO);
     cluster.wait_until_equal();
+}
+
+fn usual() -> Value {
+    json!(USUAL.split(' ').collect::<Vec<_>>())
 }

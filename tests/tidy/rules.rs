@@ -106,6 +106,7 @@ const ROWS: &[Row] = &[
     shell(
         "runtime",
         &[
+            "faults",
             "types",
             "limits",
             "buffers",

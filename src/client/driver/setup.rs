@@ -80,6 +80,8 @@ pub(super) fn check_update(update: &NewRecord) -> Result<(), Error> {
 #[derive(Clone, Debug)]
 pub struct ProducerConfig {
     options: ProducerOptions,
+    /// No `linger` was set.
+    pub(super) is_eager: bool,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -99,6 +101,7 @@ impl ProducerConfig {
     pub fn new() -> ProducerConfig {
         ProducerConfig {
             options: ProducerOptions::new(1),
+            is_eager: true,
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
@@ -116,9 +119,10 @@ impl ProducerConfig {
         self
     }
 
-    /// How long a batch that is not full waits for more records. Default: 1 ms.
+    /// How long a batch that is not full waits for more records. By default it waits only while an
+    /// earlier batch of its shard is in flight, and at most 1 ms.
     pub fn linger(mut self, linger: Duration) -> ProducerConfig {
-        self.options.linger_us = us(linger);
+        (self.options.linger_us, self.is_eager) = (us(linger), false);
         self
     }
 
@@ -141,7 +145,7 @@ impl ProducerConfig {
         self
     }
 
-    /// Maximum batches in flight over all shards. Default: 8. One shard never has more than 5.
+    /// Maximum batches in flight over all shards. Default: 32. One shard never has more than 5.
     pub fn max_in_flight(mut self, batches: usize) -> ProducerConfig {
         self.options.max_in_flight_batches = batches;
         self

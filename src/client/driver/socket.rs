@@ -6,11 +6,19 @@
 use super::setup::CONNECT_TIMEOUT;
 use super::{Credentials, in_time};
 use crate::transport::Encrypted;
+use socket2::SockRef;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, ready};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
+
+/// A write to a closed connection must not raise SIGPIPE in the application.
+#[cfg(unix)]
+const FLAGS: i32 = libc::MSG_NOSIGNAL;
+#[cfg(not(unix))]
+const FLAGS: i32 = 0;
 
 /// See the module.
 pub(super) struct Socket {
@@ -64,23 +72,23 @@ impl Socket {
         .await
     }
 
-    pub(super) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
-        while !bytes.is_empty() {
+    /// Writes all pieces, with one system call if the socket has room.
+    pub(super) async fn write_all(&self, mut pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
+        while !pieces.is_empty() {
             let written = poll_fn(|context| {
                 let mut send = |pieces: &[IoSlice<'_>]| {
+                    let send = || SockRef::from(&self.tcp).send_vectored_with_flags(pieces, FLAGS);
                     let room = || self.tcp.poll_write_ready(context);
-                    // A write of several pieces could raise SIGPIPE.
-                    let first = pieces.first().map_or(&[][..], |first| first);
-                    attempt(room, || self.tcp.try_write(first))
+                    attempt(room, || self.tcp.try_io(Interest::WRITABLE, send))
                 };
                 match &mut *self.tls() {
-                    Some(tls) => tls.poll_write(&[IoSlice::new(bytes)], send),
-                    None => send(&[IoSlice::new(bytes)]),
+                    Some(tls) => tls.poll_write(pieces, send),
+                    None => send(pieces),
                 }
             });
             match written.await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
-                written => bytes = &bytes[written..],
+                written => IoSlice::advance_slices(&mut pieces, written),
             }
         }
         Ok(())

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::Future;
+use std::io::IoSlice;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -29,6 +30,8 @@ use tokio::task::AbortHandle;
 
 /// Shortest time between two calls of `Session::receiving`.
 const RECEIVING_EVERY: Duration = Duration::from_millis(50);
+/// Most frames that share one write.
+const FRAMES_AT_ONCE: usize = 64;
 
 type Token = oneshot::Sender<Result<Ack, Failure>>;
 type Outgoing = (Vec<u8>, Bytes);
@@ -162,6 +165,10 @@ impl<S: Machine> Engine<S> {
 
     /// Waits until `there` returns a value. Calls it after every event.
     async fn until<V>(&self, mut there: impl FnMut(&mut Core<S>) -> Option<V>) -> V {
+        // Most calls need not wait.
+        if let Some(value) = there(&mut self.lock()) {
+            return value;
+        }
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before checking, so that an event right after the check is not missed.
@@ -183,6 +190,12 @@ impl<S: Machine> Engine<S> {
 
     /// Executes the session's actions. Call it after every call into the session.
     fn act(self: &Arc<Self>, core: &mut Core<S>) {
+        self.act_quietly(core);
+        self.changed.notify_waiters();
+    }
+
+    /// Like `act`, but wakes no other caller. A reader has none.
+    fn act_quietly(self: &Arc<Self>, core: &mut Core<S>) {
         while let Some(action) = core.session.poll_action() {
             match action {
                 Action::Connect {
@@ -211,7 +224,6 @@ impl<S: Machine> Engine<S> {
         if core.dropped && core.session.is_idle() {
             self.shut(core);
         }
-        self.changed.notify_waiters();
         let at = core.session.poll_timeout();
         if at.is_some_and(|at| core.timer_at.is_none_or(|before| at < before)) {
             core.timer_at = at;
@@ -274,14 +286,17 @@ impl<S: Machine> Engine<S> {
             link.tasks.push(tokio::spawn(listen).abort_handle());
         }
         self.event(Event::Connected(connection));
-        while let Some((head, payload)) = queue.recv().await {
-            let mut sent = socket.write_all(&head).await;
-            if sent.is_ok() {
-                sent = socket.write_all(&payload).await;
-            }
-            if let Err(error) = sent {
+        let mut frames = Vec::new();
+        while queue.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
+            let pieces = frames
+                .iter()
+                .flat_map(|(head, payload)| [head, &payload[..]]);
+            let pieces = pieces.filter(|piece| !piece.is_empty());
+            let mut pieces: Vec<_> = pieces.map(IoSlice::new).collect();
+            if let Err(error) = socket.write_all(&mut pieces).await {
                 return self.end(connection, &error.to_string());
             }
+            frames.clear();
         }
     }
 
@@ -376,7 +391,10 @@ impl Producer {
     ) -> Result<Producer, Error> {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
-        let session = Producing::new(seeds, config.options()?);
+        let mut session = Producing::new(seeds, config.options()?);
+        if config.is_eager {
+            session = session.eager();
+        }
         let engine =
             Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
         let _closer = Arc::new(Closer(Arc::clone(&engine)));
@@ -433,7 +451,9 @@ impl Producer {
             let now = engine.clock.now();
             core.session.follow_clock(now, wall_clock_us);
             let taken = push(&mut core.session, now, token);
-            engine.act(core);
+            if core.session.take_stirred() {
+                engine.act(core);
+            }
             Some(taken)
         });
         taken.await?;
@@ -575,12 +595,12 @@ impl Reader {
         {
             let mut core = engine.lock();
             core.session.want(engine.clock.now());
-            engine.act(&mut core);
+            engine.act_quietly(&mut core);
         }
         let next = engine.until(|core| {
             let next = core.session.take(engine.clock.now());
             if next.is_some() {
-                engine.act(core);
+                engine.act_quietly(core);
             }
             next
         });

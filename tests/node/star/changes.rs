@@ -76,7 +76,14 @@ fn apply_is_refused_before_finalize() {
 
 #[test]
 fn a_star_that_would_crowd_out_clients_is_refused() {
-    let a = Cluster::of_star(1, 1, 9).founded();
+    let mut a = Cluster::of_star(1, 1, 9).founded();
+    a.stop(1);
+    let serve = a.command_on(1, "serve");
+    let mut limited = std::process::Command::new("sh");
+    limited.args(["-c", "ulimit -n 1024; exec \"$@\"", "sh"]);
+    limited.arg(serve.get_program()).args(serve.get_args());
+    a.spawn(1, limited);
+    a.wait_until_led();
     let mut others = [2, 3].map(|id| a.secondary(id, 16));
     others.iter_mut().for_each(|other| other.start_node(1));
     fails(

@@ -12,6 +12,7 @@ mod maker;
 mod model;
 mod model_red;
 mod released;
+mod reuse;
 mod rig;
 mod scenarios;
 mod verdict;

@@ -31,11 +31,12 @@ struct Node {
 }
 
 impl Node {
-    fn start(disk: Disk, now: Time) -> Node {
+    fn start(disk: Disk, now: Time, reuses_files: bool) -> Node {
         let (node, origin, shard) = (NodeId(1), OriginId(1), ShardId(0));
         let mut settings =
             LogSettings::with_defaults(node, node, LogId { origin, shard }, vec![node]);
         settings.wal.segment_bytes = SEGMENT_BYTES;
+        settings.wal.reuses_files = reuses_files;
         settings.wal.max_block_bytes = 16 << 10;
         settings.wal.max_batch_bytes = 8 << 10;
         settings.wal.retention.trim_bytes = Some(4 * SEGMENT_BYTES);
@@ -92,6 +93,7 @@ impl Node {
             level: Level::Quorum,
             timeout_ms: 1_000,
             buffer,
+            start: 0,
             len: bytes.len(),
         });
         self.tell(Event::Timer);
@@ -116,19 +118,32 @@ fn summary(disk: &Disk) -> (u64, u32, u32) {
     (first.0, crc(&names), crc(&[FileName::Checkpoint]))
 }
 
-#[test]
-fn a_log_without_a_star_has_the_bytes_of_the_first_release() {
+/// The summary after each of three runs. The second ends with a kill.
+fn summaries(appends: u32, reuses_files: bool) -> Vec<(u64, u32, u32)> {
     let mut disk = Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1);
     let mut found = Vec::new();
     for run in 0..3 {
-        let mut node = Node::start(disk, Time(u64::from(run + 1) * 10_000_000));
-        (run * APPENDS..(run + 1) * APPENDS).for_each(|number| node.append(number));
-        assert_eq!(node.acks, APPENDS);
+        let mut node = Node::start(disk, Time(u64::from(run + 1) * 10_000_000), reuses_files);
+        (run * appends..(run + 1) * appends).for_each(|number| node.append(number));
+        assert_eq!(node.acks, appends);
         if run != 1 {
             node.tell(Event::Stop);
         }
         disk = node.disk.kill(&mut Rng::new(1));
         found.push(summary(&disk));
     }
-    assert_eq!(found, RELEASED);
+    assert_eq!(disk.reuses() > 0, reuses_files);
+    found
+}
+
+#[test]
+fn a_log_without_a_star_has_the_bytes_of_the_first_release() {
+    assert_eq!(summaries(APPENDS, false), RELEASED);
+}
+
+#[test]
+fn reused_files_leave_no_trace_after_a_clean_stop() {
+    let [zeroed, reused] = [false, true].map(|reuses| summaries(4 * APPENDS, reuses));
+    assert_ne!(reused[1], zeroed[1], "a kill leaves leftovers");
+    assert_eq!((reused[0], reused[2]), (zeroed[0], zeroed[2]));
 }

@@ -19,6 +19,7 @@ use millrace::wal::{
     AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, Refusal, SaveId,
     State,
 };
+use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::ReplicaHistory;
 use millrace::wire::checkpoint::History;
 
@@ -267,13 +268,18 @@ impl Rig {
     /// As leader: appends one batch of `body_len` bytes. False if it was not accepted.
     pub fn append(&mut self, epoch: Epoch, body_len: usize) -> bool {
         let (bytes, half) = maker::client_batch(&mut self.rng, body_len);
+        self.append_batch(epoch, bytes, half)
+    }
+
+    /// As leader: appends this batch. False if it was not accepted.
+    pub fn append_batch(&mut self, epoch: Epoch, bytes: Vec<u8>, half: ClientHalf) -> bool {
         let buffer = self.buffers.put(&bytes).expect("the budget is large");
         let offset = self.log.open_end_offset();
         let taken = self.log.append(
             self.now,
             epoch,
             buffer,
-            bytes.len(),
+            0..bytes.len(),
             &half,
             &mut self.buffers,
         );

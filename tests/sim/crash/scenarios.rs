@@ -17,7 +17,7 @@ use millrace::wal::Config;
 use millrace::wal::op::{DiskOp, FileName};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
-const START: Time = Time(1_700_000_000_000_000);
+pub const START: Time = Time(1_700_000_000_000_000);
 
 /// A log that was created and leads epoch 1.
 fn leading(config: &Config, seed: u64) -> Rig {
@@ -28,7 +28,7 @@ fn leading(config: &Config, seed: u64) -> Rig {
     rig
 }
 
-fn small(seed: u64) -> Rig {
+pub fn small(seed: u64) -> Rig {
     leading(&Rig::small_config(SEGMENT_BYTES), seed)
 }
 

@@ -13,7 +13,7 @@
 //! Read `content.rs` for the bytes, `disk_crash.rs` for the states after a crash.
 
 use super::buffers::SimBuffers;
-use super::content::{Content, Pages, sectors};
+use super::content::{Content, Pages, is_zero, sectors};
 pub use super::disk_options::{DiskCounts, DiskFault, DiskOptions};
 use super::rng::{Chance, Rng};
 use millrace::buffers::Buffers as _;
@@ -69,6 +69,9 @@ pub struct Disk {
     pub(super) in_flight: Vec<InFlight>,
     /// Pending faults, each with the number of segment writes left before it fires.
     pub(super) injected: Vec<(u64, DiskFault)>,
+    /// Files that this process has freed as reusable.
+    pub(super) used: Vec<Content>,
+    reuses: u64,
     next_node: u64,
     counts: DiskCounts,
 }
@@ -88,6 +91,8 @@ impl Disk {
             open: BTreeMap::from([(CHECKPOINT_FILE, node)]),
             in_flight: Vec::new(),
             injected: Vec::new(),
+            used: Vec::new(),
+            reuses: 0,
             next_node: 1,
             counts: DiskCounts::default(),
         }
@@ -96,6 +101,11 @@ impl Disk {
     /// How it behaves; may be changed at any time.
     pub fn options_mut(&mut self) -> &mut DiskOptions {
         &mut self.options
+    }
+
+    /// How many files were provided as they were freed.
+    pub fn reuses(&self) -> u64 {
+        self.reuses
     }
 
     /// What was submitted so far. A crash does not reset it.
@@ -369,9 +379,10 @@ impl Disk {
                 (Rc::new([]), BTreeSet::new())
             }
             DiskOp::Sync { .. } => (Rc::new([]), self.nodes[&node].dirty().clone()),
-            DiskOp::Provide { .. } => {
-                self.nodes
-                    .insert(node, Content::zeros(self.options.segment_bytes));
+            DiskOp::Provide { may_reuse, .. } => {
+                let used = self.used.pop_if(|_| may_reuse);
+                let new = || Content::zeros(self.options.segment_bytes);
+                self.nodes.insert(node, used.unwrap_or_else(new));
                 (Rc::new([]), BTreeSet::new())
             }
             _ => (Rc::new([]), BTreeSet::new()),
@@ -449,11 +460,19 @@ impl Disk {
             DiskOp::Provide { file, .. } => {
                 self.end_name_change(entry)?;
                 self.open.insert(file, entry.node);
-                Ok(0)
+                let is_reused = !is_zero(self.nodes[&entry.node].current().page(0));
+                self.reuses += u64::from(is_reused);
+                Ok(is_reused.into())
             }
             DiskOp::Name { .. } => self.end_name_change(entry),
-            DiskOp::Free { file, .. } => {
+            DiskOp::Free {
+                file, is_reusable, ..
+            } => {
+                let content = self.nodes[&entry.node].clone();
                 self.end_name_change(entry)?;
+                if is_reusable && content.current().len() == self.options.segment_bytes {
+                    self.used.push(content);
+                }
                 self.open.remove(&file);
                 Ok(0)
             }

@@ -115,6 +115,7 @@ impl Disk {
     fn stop(&mut self, outcomes: &[Outcome]) -> Vec<InFlight> {
         let in_flight = std::mem::take(&mut self.in_flight);
         self.injected.clear();
+        self.used.clear();
         assert!(
             outcomes.len() == in_flight.len(),
             "one outcome for each operation in flight"

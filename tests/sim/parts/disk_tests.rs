@@ -95,6 +95,7 @@ fn names_are_durable_once_given_and_open_before() {
     let base = BlockNo(5);
     disk.submit(
         DiskOp::Provide {
+            may_reuse: false,
             ticket: Ticket(1),
             file,
         },
@@ -122,6 +123,7 @@ fn names_are_durable_once_given_and_open_before() {
     assert_eq!(named[1].name, FileName::Segment(base));
     disk.submit(
         DiskOp::Free {
+            is_reusable: false,
             ticket: Ticket(3),
             file,
         },
@@ -144,6 +146,7 @@ fn faults_hit_the_write_they_were_set_for() {
     let file = FileId(1);
     disk.submit(
         DiskOp::Provide {
+            may_reuse: false,
             ticket: Ticket(1),
             file,
         },

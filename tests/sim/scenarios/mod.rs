@@ -17,6 +17,7 @@ mod foreign;
 mod links;
 mod loss;
 mod producers;
+mod pulses;
 mod script;
 mod stops;
 mod tests;
@@ -312,8 +313,8 @@ pub fn stopped_follower(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let taken = world.log_bytes() - from;
     let most = world.most_bytes(LEADER);
     // Five blocks: the open one, one re-read for the link, one beyond its queue, one for appends in
-    // flight, and one for the scrub.
-    let bound = RECENT_BYTES + LINK_QUEUE_BYTES + 5 * BLOCK;
+    // flight, and one for the scrub. Blocks loaded for readers may take as much as recent ones.
+    let bound = 2 * RECENT_BYTES + LINK_QUEUE_BYTES + 5 * BLOCK;
     ensure(taken > 2 * bound, Name::Stuck, || {
         format!("only {taken} bytes were appended")
     })?;

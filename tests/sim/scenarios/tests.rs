@@ -315,3 +315,14 @@ fn a_rolling_restart_fails_no_append_and_waits_for_no_election() {
 fn nodes_of_a_new_set_stop_at_any_moment() {
     runs_exactly(stops::stopped_early, "stopped_early", scaled(6, 60));
 }
+
+#[test]
+fn an_idle_log_rests_and_keeps_its_leader() {
+    runs(super::pulses::idle_log, "idle_log", 10);
+    runs(super::pulses::short_stalls, "short_stalls", 10);
+}
+
+#[test]
+fn the_silent_leader_of_a_resting_log_is_replaced_in_time() {
+    runs_exactly(super::pulses::silent_leader, "silent_leader", 4);
+}

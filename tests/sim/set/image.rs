@@ -121,7 +121,8 @@ impl Image {
         while !rest.is_empty() {
             self.forget(base, position);
             let mut step = DISK_ALIGNMENT;
-            if let Some(facts) = block_facts(rest) {
+            // A leftover of a reused file may claim the place of a block that is already written.
+            if let Some(facts) = block_facts(rest).filter(|facts| facts.block >= base) {
                 step = facts.padded_len;
                 let facts = Rc::new(facts);
                 self.put(base, position, &facts);

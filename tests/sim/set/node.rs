@@ -17,7 +17,7 @@ use crate::parts::disk::Disk;
 use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
 use millrace::limits::CHECKPOINT_COPY;
-use millrace::shard::{Event, LogSettings, LogStatus, ReplicatedLog};
+use millrace::shard::{Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
 use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{self, Checkpoint, History};
@@ -80,6 +80,10 @@ pub struct Process {
     pub operations: BTreeMap<u64, DiskOp>,
     /// Open peer connections that the shard knows about.
     pub connections: BTreeSet<ConnectionId>,
+    /// Those of them that are control connections.
+    pub controls: BTreeSet<ConnectionId>,
+    /// The pulses that it has heard.
+    pub pulses: Pulses,
     /// Arrived during a pause, in order.
     pub inbox: VecDeque<Arrival>,
     /// Arrived when no buffer was free, in order.
@@ -301,6 +305,8 @@ impl Node {
             files: BTreeMap::new(),
             operations: BTreeMap::new(),
             connections: BTreeSet::new(),
+            controls: BTreeSet::new(),
+            pulses: Pulses::new(options.link.heartbeat_us),
             inbox: VecDeque::new(),
             starved: VecDeque::new(),
             paused_until_us: None,

@@ -104,6 +104,8 @@ pub struct Options {
     pub leader: usize,
     /// Whether the set holds elections. If so, `leader` is only the preferred leader.
     pub electing: bool,
+    /// Whether the nodes send pulses, so that the log rests whenever it is idle.
+    pub pulses: bool,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -159,6 +161,7 @@ impl Options {
             members,
             leader: 0,
             electing: false,
+            pulses: false,
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,
@@ -183,6 +186,7 @@ impl Options {
                 rpc_timeout_us: 500_000,
                 retry_backoff_us: 50_000,
                 heartbeat_us: 30_000,
+                first_election_us: 0,
                 gather_us: 300_000,
                 election_timeout_us: 300_000,
                 handover_us: 400_000,
@@ -234,6 +238,11 @@ impl Options {
             .extend(Fault::RARE.into_iter().filter(is_drawn));
         options.draw_sizes(rng);
         options.draw_speeds(rng);
+        options.pulses = rare.flip();
+        if options.pulses && rare.flip() {
+            // The log is often idle when a fault strikes.
+            options.client_every_us = 300_000;
+        }
         options
     }
 
@@ -293,24 +302,16 @@ impl Options {
         padded(self.max_block_bytes.max(self.max_batch_bytes + 128))
     }
 
-    /// Size of a node's buffer pool in bytes. Defaults to the engine's per-core size.
+    /// Size of a node's buffer pool in bytes. Defaults to that of a core.
     pub fn pool_bytes(&self) -> usize {
-        let needs = limits::BufferNeeds {
-            logs: 1,
-            nodes: self.members,
-            block_bytes: self.largest_block(),
-            write_depth: self.write_depth,
-            credit_bytes: self.link.initial_credit_bytes as usize,
-        };
-        self.pool
-            .unwrap_or_else(|| limits::core_buffer_bytes(&needs))
+        self.pool.unwrap_or(limits::CORE_MEMORY_BYTES)
     }
 
     /// Upper bound on a node's buffer memory, derived from its settings.
     pub fn memory_bound(&self) -> usize {
         let largest = self.largest_block();
-        // Recent blocks kept for the links, and what is handed to each connection.
-        let links = limits::RECENT_BYTES + self.members * limits::LINK_QUEUE_BYTES;
+        // Recent and loaded blocks, and what is handed to each connection.
+        let links = 2 * limits::RECENT_BYTES + self.members * limits::LINK_QUEUE_BYTES;
         // Blocks in flight to the disk, the open one, one being made, the checkpoint.
         let writing = (self.write_depth + 3) * largest;
         // A follower's credit, plus one block.

@@ -63,6 +63,8 @@ pub struct World {
     pub acks_by: Vec<u64>,
     /// Refusals of appends, by the number of their code.
     pub refusals: BTreeMap<u16, u64>,
+    /// Heartbeats that the logs have sent.
+    pub pings: u64,
     agenda: BTreeMap<(u64, u64), Task>,
     agenda_next: u64,
 }
@@ -122,6 +124,8 @@ pub enum Task {
     },
     /// The world looks after the control connections.
     Control,
+    /// The nodes send their pulses, and look for missing ones.
+    Pulse,
     /// A fault begins or ends.
     Chaos(super::chaos::Step),
 }
@@ -148,6 +152,7 @@ impl World {
             report: Report::default(),
             acks_by: vec![0; members],
             refusals: BTreeMap::new(),
+            pings: 0,
             agenda: BTreeMap::new(),
             agenda_next: 0,
             options,
@@ -165,6 +170,9 @@ impl World {
             self.after(1000, Task::Client(client));
         }
         self.after(0, Task::Control);
+        if self.options.pulses {
+            self.after(0, Task::Pulse);
+        }
         Ok(())
     }
 
@@ -282,6 +290,10 @@ impl World {
                 self.after(CONTROL_EVERY_US, Task::Control);
                 Ok(())
             }
+            Task::Pulse => {
+                self.after(self.options.link.heartbeat_us, Task::Pulse);
+                (0..self.nodes.len()).try_for_each(|node| self.pulse(node))
+            }
             Task::Chaos(step) => self.chaos_step(step),
         }
     }
@@ -324,6 +336,9 @@ impl World {
                     };
                 }
                 self.process(node).connections.insert(connection);
+                if channel == Channel::Control {
+                    self.process(node).controls.insert(connection);
+                }
                 self.deliver(
                     node,
                     Event::PeerUp {

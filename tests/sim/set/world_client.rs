@@ -298,6 +298,7 @@ impl World {
                     level: *level,
                     timeout_ms: *timeout_ms,
                     buffer,
+                    start: 0,
                     len: batch.len(),
                 }
             }

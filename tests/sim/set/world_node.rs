@@ -42,8 +42,26 @@ impl World {
         self.trace
             .borrow_mut()
             .note(self.now_us, format_args!("n{node} <- {event:?}"));
+        process.shard.note_pulses(time, &process.pulses);
         process.shard.handle(time, event, &mut process.buffers);
         self.pump(node)
+    }
+
+    /// Does what a core with many logs does once in each heartbeat period.
+    pub fn pulse(&mut self, node: usize) -> Checked {
+        if !self.nodes[node].awake() {
+            return Ok(());
+        }
+        let time = self.nodes[node].time(self.now_us);
+        let process = self.process(node);
+        let open = &process.connections;
+        process.controls.retain(|control| open.contains(control));
+        let silent = process.pulses.take_silent(time);
+        for control in process.controls.clone() {
+            self.send(node, control, &body::Pulse {}.into(), &[])?;
+        }
+        let mut silent = silent.into_iter();
+        silent.try_for_each(|_| self.deliver(node, Event::Timer))
     }
 
     /// Executes the shard's pending actions.
@@ -169,6 +187,7 @@ impl World {
         parts: &[Part],
     ) -> Checked {
         self.check_said(node, body)?;
+        self.pings += u64::from(matches!(body, Body::Ping(_)));
         let payload = self.gather(node, parts);
         let bytes = framing::encode(body, LOG, &payload);
         let holds: Vec<BufferId> = parts.iter().map(|part| part.buffer).collect();
@@ -472,6 +491,11 @@ impl World {
             self.peer_down(node, connection)?;
             return Ok(None);
         };
+        if let Body::Pulse(_) = decoded.body {
+            let time = self.nodes[node].time(self.now_us);
+            self.process(node).pulses.hear(time, connection);
+            return Ok(None);
+        }
         if let (Body::Position(_), Some((_, peer, _))) = (&decoded.body, self.net.end(connection)) {
             // The leader now knows of the loss. A candidate does not count acks, so it does not
             // matter.

@@ -757,6 +757,7 @@ impl World {
             level: Level::Quorum,
             timeout_ms: (RETRY_US / 1000) as u32,
             buffer: process.buffers.put(&batch).expect("the pool has room"),
+            start: 0,
             len: batch.len(),
         };
         self.deliver(log, event)

@@ -190,6 +190,8 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Pong(_)
         | Body::Sealed(_)
         | Body::Stopped(_)
+        | Body::Pulse(_)
+        | Body::Rest(_)
         | Body::Watch(_)
         | Body::Report(_)
         | Body::Reign(_)

@@ -446,7 +446,7 @@ impl<'a> Faults<'a> {
                 let ms = self.between([20, 150]);
                 let trouble = Trouble {
                     delay: Duration::from_millis(ms),
-                    flip_every: 0,
+                    ..Trouble::default()
                 };
                 let proxy = self.net.trouble([node, other], trouble)?;
                 (
@@ -456,8 +456,8 @@ impl<'a> Faults<'a> {
             }
             Kind::Corruption => {
                 let trouble = Trouble {
-                    delay: Duration::ZERO,
                     flip_every: self.between([20_000, 400_000]),
+                    ..Trouble::default()
                 };
                 let proxy = self.net.trouble([node, other], trouble)?;
                 (

@@ -106,7 +106,7 @@ impl Fleet {
         let routes: Vec<_> = self.ids().map(Net::long_line).collect();
         let trouble = Trouble {
             delay: star::ONE_WAY,
-            flip_every: 0,
+            ..Trouble::default()
         };
         let line = Proxy::start(&routes, trouble).map_err(Failure::failed)?;
         let star = Star::found(&self.paths, &self.paths.work, self.addresses(), line)?;

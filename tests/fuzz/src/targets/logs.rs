@@ -137,7 +137,7 @@ impl Rig {
         let len = bytes.len();
         let taken = self
             .log
-            .append(self.now, epoch, buffer, len, half, &mut self.buffers);
+            .append(self.now, epoch, buffer, 0..len, half, &mut self.buffers);
         assert!(taken.is_ok(), "{taken:?}");
         self.buffers.release(buffer);
         self.now = self.now.plus_us(2000);

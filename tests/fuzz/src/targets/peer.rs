@@ -372,6 +372,7 @@ impl Life {
             level: levels[usize::from(choice % 3)],
             timeout_ms,
             buffer,
+            start: 0,
             len: bytes.len(),
         });
     }

@@ -16,6 +16,7 @@ const RUN_BYTES: usize = 256 << 10;
 pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
     match body {
         Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_) => true,
+        Body::Rest(_) => !data,
         Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) => data,
         Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) => data && !dialed,
         Body::Position(_)
@@ -153,6 +154,7 @@ pub fn near_frame(input: &mut Input<'_>, status: &LogStatus, tail: &BlockHeader)
             let block = BlockNo(u64::from(block));
             match which % 4 {
                 0 => Stopped { epoch, why, block }.into(),
+                1 => Rest { epoch }.into(),
                 _ => Sealed { epoch, bytes }.into(),
             }
         }
