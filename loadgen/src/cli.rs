@@ -30,6 +30,7 @@ use crate::lab::tokens::{self, TokensArgs};
 use crate::ledger::Ledger;
 use crate::nodes;
 use crate::proxy::{Proxy, Route, Trouble};
+use crate::readers::command::{self as read, ReadArgs};
 use crate::report::Report;
 use crate::run::{self, RunArgs};
 use crate::summary;
@@ -54,6 +55,13 @@ enum Command {
     Run {
         #[command(flatten)]
         args: Box<RunArgs>,
+        #[command(flatten)]
+        credentials: Flags,
+    },
+    /// Read existing logs to their end through the client library, and measure the rate
+    Read {
+        #[command(flatten)]
+        args: ReadArgs,
         #[command(flatten)]
         credentials: Flags,
     },
@@ -92,7 +100,7 @@ enum Command {
     StarWan(WanArgs),
     /// Suspend a secondary under load and measure the cost to the primary
     StarStall(StarStallArgs),
-    /// Proxy the connections between nodes to delay or break them
+    /// Proxy the connections of nodes and clients to delay or break them
     Proxy(ProxyArgs),
     /// Build the disk image that a power loss would leave, from a write log
     Cut(CutArgs),
@@ -172,10 +180,14 @@ struct ProxyArgs {
     #[arg(long, required = true, value_delimiter = ',', value_parser = parse_route)]
     route: Vec<Route>,
     /// One-way delay between nodes, milliseconds
-    #[arg(long, default_value_t = 0, value_parser = whole(0, 3_600_000))]
+    #[arg(long, default_value_t = 0, value_parser = whole(0_u64, 3_600_000))]
     delay_ms: u64,
+    /// One-way delay of clients, microseconds. The proxy then replaces each target in the nodes'
+    /// metadata with its listen address, so that clients without TLS stay behind it
+    #[arg(long, default_value_t = 0, value_parser = whole(0_u64, 1_000_000))]
+    client_delay_us: u64,
     /// Break the oldest data connection between nodes at this interval, milliseconds
-    #[arg(long, value_parser = whole(1, 3_600_000))]
+    #[arg(long, value_parser = whole(1_u64, 3_600_000))]
     cut_every_ms: Option<u64>,
 }
 
@@ -210,6 +222,7 @@ struct SummaryArgs {
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Run { args, credentials } => load(credentials).and_then(|()| run::run(&args)),
+        Command::Read { args, credentials } => load(credentials).and_then(|()| read::read(&args)),
         Command::Verify(args) => verify(&args),
         Command::Tamper(args) => tamper(&args),
         Command::Wait { args, credentials } => load(credentials).and_then(|()| wait(&args)),
@@ -360,6 +373,7 @@ fn proxy(args: &ProxyArgs) -> Result<bool, Failure> {
     crate::run::catch_signals();
     let trouble = Trouble {
         delay: Duration::from_millis(args.delay_ms),
+        client_delay: Duration::from_micros(args.client_delay_us),
         ..Trouble::default()
     };
     let proxy = Proxy::start(&args.route, trouble);

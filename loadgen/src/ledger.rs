@@ -35,6 +35,9 @@ const HEADER_CRC: usize = 8;
 const ENTRY: usize = 32;
 const ENTRY_CRC: usize = 20;
 
+/// The shard of records that were not acknowledged, if the client library chose their shard.
+pub const ANY_SHARD: ShardId = ShardId(u16::MAX);
+
 /// What became of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
@@ -96,6 +99,26 @@ impl Entry {
     pub fn is_acked(&self) -> bool {
         matches!(self.state, State::Acked(_))
     }
+
+    /// Its record at `index` as an entry of its own.
+    pub fn record(&self, index: u32) -> Entry {
+        Entry {
+            first: self.first + index,
+            count: 1,
+            state: match self.state {
+                State::Acked(offset) => State::Acked(Offset(offset.0 + u64::from(index))),
+                other => other,
+            },
+            ..*self
+        }
+    }
+
+    /// Takes in the single record `next` if it continues this run; returns whether it does.
+    pub fn extend(&mut self, next: &Entry) -> bool {
+        let continues = self.record(self.count) == *next;
+        self.count += u32::from(continues);
+        continues
+    }
 }
 
 /// All batches of one run.
@@ -111,8 +134,9 @@ pub struct Ledger {
     pub payload: Payload,
     /// Records carry keys below this; none if it is 0.
     pub key_count: u32,
-    /// Whether each entry is one record of any length, found by its value. The client library
-    /// chooses its own batches and producer ids, so a ledger cannot name those.
+    /// Whether each record is found by its value, and may have any length. The client library
+    /// chooses its own batches and producer ids, so a ledger cannot name those. An entry is then a
+    /// run of records with one outcome; acknowledged ones have consecutive offsets.
     pub by_record: bool,
     /// The batches; in the order of their ends as written, by producer and sequence as read.
     pub entries: Vec<Entry>,
@@ -214,6 +238,14 @@ impl Ledger {
         self.entries
             .binary_search_by_key(&(producer, first), |entry| (entry.producer, entry.first))
             .ok()
+    }
+
+    /// The entry of `producer` that holds record `sequence`, as an index into the sorted entries.
+    pub fn find_holder(&self, producer: u32, sequence: u32) -> Option<usize> {
+        let is_not_later = |entry: &Entry| (entry.producer, entry.first) <= (producer, sequence);
+        let index = self.entries.partition_point(is_not_later).checked_sub(1)?;
+        let entry = &self.entries[index];
+        (entry.producer == producer && sequence - entry.first < entry.count).then_some(index)
     }
 
     /// The origins of the logs written to, ascending: those of the cluster's nodes at most.

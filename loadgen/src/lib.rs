@@ -1,11 +1,12 @@
 //! Load generator and verifier for millrace.
 //!
 //! - `run` writes to a cluster and records the outcome of every batch in a ledger.
+//! - `read` measures how fast the client library reads existing logs.
 //! - `verify` compares that ledger with the segment files of the stopped nodes.
 //! - `tamper` damages a copy of those files to test the verifier.
 //! - `summary` gives the overall verdict.
 //! - `bench`, `sweep`, `stall`, `reconnect` and `star` run whole experiments on their own clusters.
-//! - `proxy` relays connections between nodes.
+//! - `proxy` relays connections, and delays or breaks them.
 //! - `cut` builds the disk image that a power loss would leave.
 //!
 //! The verifier uses only the engine's formats, so its proof does not depend on the code under
@@ -22,6 +23,7 @@ pub mod nodes;
 pub mod payload;
 pub mod proxy;
 pub mod random;
+pub mod readers;
 pub mod report;
 pub mod run;
 pub mod schedule;

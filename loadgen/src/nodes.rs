@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use millrace::status_json::{Link, Role, Status, Units};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
 
 use crate::exchange;
@@ -23,6 +24,8 @@ pub struct Process {
     pub cpu_s: f64,
     /// Bytes handed to the block devices so far.
     pub write_bytes: u64,
+    /// Bytes fetched from the block devices so far.
+    pub read_bytes: u64,
     /// Resident memory now, bytes.
     pub rss: u64,
     /// Largest resident memory so far, bytes.
@@ -40,10 +43,20 @@ impl Process {
         Ok(Process {
             cpu_s: cpu_time(pid)?.as_secs_f64(),
             write_bytes: number_after(&io, "write_bytes:"),
+            read_bytes: number_after(&io, "read_bytes:"),
             rss: number_after(&status, "VmRSS:") * 1024,
             rss_max: number_after(&status, "VmHWM:") * 1024,
         })
     }
+}
+
+/// Raises this process's soft limit of open files to the hard limit, and returns the limit.
+pub fn raise_open_files() -> u64 {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // After a failure the old limit stays, and is returned.
+    let _ = setrlimit(Resource::Nofile, limit);
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// The scheduler's account of a process, in nanoseconds: the sum of its threads' `schedstat`,

@@ -1,11 +1,11 @@
 //! A proxy between the nodes of one machine: it delays their connections, garbles or cuts them.
 //!
 //! A connection that begins with `Hello` is between the nodes named in it. Any other connection is
-//! a client's and passes unchanged. Each direction has a thread, which is enough for a few nodes,
-//! and a bounded queue for delayed bytes. `lab/reconnect.rs` and `lab/chaos/net.rs` use the proxy.
+//! a client's: it can only be delayed. Each direction has a thread, which is enough for a few
+//! nodes, and a bounded queue for delayed bytes. `lab/reconnect.rs` and `lab/chaos/net.rs` use it.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Cursor, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -37,13 +37,17 @@ pub struct Route {
     pub target: SocketAddr,
 }
 
-/// What connections between nodes suffer; nothing by default.
+/// What connections suffer; nothing by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trouble {
-    /// How late each direction is.
+    /// How late each direction between nodes is.
     pub delay: Duration,
     /// Bytes, on average, from one that is changed to the next, in each direction; 0: none is.
     pub flip_every: u64,
+    /// How late each direction of a client's connection is. A client connects to the addresses
+    /// that the nodes name, so with a delay the proxy puts its own into their answers. It cannot do
+    /// that under TLS.
+    pub client_delay: Duration,
 }
 
 /// An open data connection between two nodes.
@@ -66,6 +70,7 @@ pub struct Proxy {
 }
 
 struct Shared {
+    routes: Vec<Route>,
     trouble: Trouble,
     /// Bytes that were changed.
     flips: AtomicU64,
@@ -88,6 +93,7 @@ impl Proxy {
     /// Listens at all routes; connections between nodes get into this trouble.
     pub fn start(routes: &[Route], trouble: Trouble) -> io::Result<Proxy> {
         let shared = Arc::new(Shared {
+            routes: routes.to_vec(),
             trouble,
             flips: AtomicU64::new(0),
             over: AtomicBool::new(false),
@@ -200,9 +206,16 @@ impl Shared {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let trouble = match hello {
             Some(_) => self.trouble,
-            None => Trouble::default(),
+            None => Trouble {
+                delay: self.trouble.client_delay,
+                ..Trouble::default()
+            },
         };
         let is_between_nodes = hello.is_some();
+        let is_plain = first
+            .first_chunk()
+            .is_some_and(|head| frame::read_header(head).is_ok());
+        let renames = is_plain && !is_between_nodes && !trouble.delay.is_zero();
         let data = hello.filter(|(hello, _)| hello.channel == Channel::Data);
         let link = data.map(|(hello, log)| Link {
             id,
@@ -226,11 +239,24 @@ impl Shared {
         }
         let back = {
             let (shared, far, near) = (self.clone(), far.try_clone()?, near.try_clone()?);
-            thread::spawn(move || shared.pass_on(far, near, (trouble, 2 * id), Some(&answered)))
+            thread::spawn(move || {
+                let (trouble, seen) = ((trouble, 2 * id), Some(&*answered));
+                if renames {
+                    shared.pass_on(
+                        Renaming::new(&far, &shared.routes),
+                        &far,
+                        near,
+                        trouble,
+                        seen,
+                    );
+                } else {
+                    shared.pass_on(&far, &far, near, trouble, seen);
+                }
+            })
         };
         thread::sleep(trouble.delay);
         if far.write_all(&first).is_ok() {
-            self.pass_on(near, far, (trouble, 2 * id + 1), None);
+            self.pass_on(&near, &near, far, (trouble, 2 * id + 1), None);
         }
         if let Some(open) = self.open().get(&id) {
             open.shut();
@@ -241,10 +267,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Passes bytes on until one of the two ends; then both are ended.
+    /// Passes on the `bytes` of `from` until one of the two ends; then both are ended.
     fn pass_on(
         &self,
-        from: TcpStream,
+        bytes: impl Read,
+        from: &TcpStream,
         to: TcpStream,
         trouble: (Trouble, u64),
         seen: Option<&AtomicBool>,
@@ -260,13 +287,13 @@ impl Shared {
                     .flatten()
                     .for_each(|end| drop(end.shutdown(Shutdown::Both)));
             });
-            self.read_on(from, sender, trouble, seen);
+            self.read_on(bytes, sender, trouble, seen);
         });
     }
 
     fn read_on(
         &self,
-        mut from: TcpStream,
+        mut from: impl Read,
         sender: SyncSender<(Instant, Vec<u8>)>,
         (trouble, seed): (Trouble, u64),
         seen: Option<&AtomicBool>,
@@ -290,6 +317,68 @@ impl Shared {
                 return;
             }
         }
+    }
+}
+
+/// A node's frames to a client, with the proxy's addresses in place of the nodes'.
+struct Renaming<'a> {
+    node: BufReader<&'a TcpStream>,
+    routes: &'a [Route],
+    /// What is left of the current frame: its header and body, then bytes of its payload.
+    head: Cursor<Vec<u8>>,
+    payload_left: usize,
+}
+
+impl<'a> Renaming<'a> {
+    fn new(node: &'a TcpStream, routes: &'a [Route]) -> Renaming<'a> {
+        Renaming {
+            node: BufReader::with_capacity(PIECE, node),
+            routes,
+            head: Cursor::default(),
+            payload_left: 0,
+        }
+    }
+
+    fn next_frame(&mut self) -> io::Result<()> {
+        let mut head = [0; FRAME_HEADER];
+        self.node.read_exact(&mut head)?;
+        let header = frame::read_header(&head)
+            .ok()
+            .filter(|it| it.body_len <= FRAME_BODY);
+        let header = header.ok_or(io::ErrorKind::InvalidData)?;
+        let mut bytes = head.to_vec();
+        bytes.resize(FRAME_HEADER + header.body_len, 0);
+        self.node.read_exact(&mut bytes[FRAME_HEADER..])?;
+        if let Some(Ok(Body::MetadataOk(mut answer))) =
+            Body::decode(header.kind, &bytes[FRAME_HEADER..])
+        {
+            for node in &mut answer.nodes {
+                let leads_there = |route: &&Route| node.address.parse() == Ok(route.target);
+                if let Some(route) = self.routes.iter().find(leads_there) {
+                    node.address = route.listen.to_string();
+                }
+            }
+            bytes =
+                Body::MetadataOk(answer).encode(header.correlation, header.log, header.payload_len);
+        }
+        (self.head, self.payload_left) = (Cursor::new(bytes), header.payload_len);
+        Ok(())
+    }
+}
+
+impl Read for Renaming<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.head.position() == self.head.get_ref().len() as u64 && self.payload_left == 0 {
+            self.next_frame()?;
+        }
+        let head = self.head.read(into)?;
+        let most = self.payload_left.min(into.len() - head);
+        if most == 0 {
+            return Ok(head);
+        }
+        let payload = self.node.read(&mut into[head..head + most])?;
+        self.payload_left -= payload;
+        Ok(head + payload)
     }
 }
 

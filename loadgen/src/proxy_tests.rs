@@ -113,6 +113,22 @@ fn nodes_are_delayed_and_clients_are_not() {
 }
 
 #[test]
+fn clients_have_a_delay_of_their_own() {
+    let client_delay = Duration::from_micros(20_500);
+    let (_proxy, address) = echo(Trouble {
+        client_delay,
+        ..Trouble::default()
+    });
+    let mut stream = TcpStream::connect(address).expect("connected");
+    let ask = Body::Metadata(Metadata { protocol: PROTOCOL }).encode(1, LOG, 0);
+    for _ in 0..2 {
+        let start = Instant::now();
+        exchange(&mut stream, &ask).expect("back");
+        assert!(start.elapsed() >= 2 * client_delay);
+    }
+}
+
+#[test]
 fn another_proxy_may_listen_where_one_was() {
     for _ in 0..20 {
         let (proxy, address) = echo(Trouble::default());
@@ -129,8 +145,8 @@ fn another_proxy_may_listen_where_one_was() {
 #[test]
 fn bytes_are_changed_if_that_is_asked_for() {
     let (proxy, address) = echo(Trouble {
-        delay: Duration::ZERO,
         flip_every: 100,
+        ..Trouble::default()
     });
     let mut stream = TcpStream::connect(address).expect("connected");
     let sent = [hello(Channel::Data), vec![0; 5_000]].concat();

@@ -16,6 +16,7 @@ use millrace::types::LogId;
 use serde::{Deserialize, Serialize};
 
 use crate::payload::Payload;
+use crate::readers::ReadReport;
 use crate::stats::{Counts, Stats};
 use crate::timeline::Slice;
 use crate::verify::Verdict;
@@ -197,6 +198,13 @@ pub struct Report {
     /// What the nodes and the machine used in the measured time; only with `--window`.
     #[serde(default)]
     pub window: Option<Window>,
+    /// What the readers got; only with `--readers`.
+    #[serde(default)]
+    pub read: Option<ReadReport>,
+    /// Whether the producers were those of the client library. A batch is then a group of records
+    /// with one due time, and `raw_bytes` and `stored_bytes` are 0: the library forms the batches.
+    #[serde(default)]
+    pub library: bool,
     /// Lag as the leaders saw it since their start.
     pub lag_us: Lag,
     /// Node by node.
@@ -271,7 +279,7 @@ impl Report {
         let _ = writeln!(
             out,
             "{} bytes of {} a record, {} records a batch, codec {}, level {}, rate {}, {} \
-             connections x {} in flight, {:.1} s after {:.0} s of warm-up",
+             {} x {} in flight, {:.1} s after {:.0} s of warm-up",
             self.record_bytes,
             self.payload,
             self.batch_records,
@@ -279,6 +287,11 @@ impl Report {
             self.level,
             self.rate,
             self.connections,
+            if self.library {
+                "library producers"
+            } else {
+                "connections"
+            },
             self.in_flight,
             self.seconds,
             self.warmup_s
@@ -304,6 +317,7 @@ impl Report {
             let _ = writeln!(out, "behind      {unsent} records were due and never sent");
         }
         self.describe_times(&mut out);
+        out.extend(self.read.as_ref().map(ReadReport::text));
         self.describe_nodes(&mut out);
         out
     }

@@ -19,15 +19,24 @@ use millrace::wire::body::MetadataOk;
 use millrace::wire::record;
 
 use crate::Failure;
+use crate::driver::library::{self, Library};
 use crate::driver::{self, INTERRUPTED, Plan};
 use crate::exchange;
 use crate::keys::{KEY_BYTES, KEYS_MAX, KeyChoice, Keys};
-use crate::ledger::Ledger;
+use crate::ledger::{Entry, Ledger};
 use crate::nodes::{self, NodeStatus, Process};
 use crate::payload::Payload;
+use crate::readers::{ReadFrom, ReadPlan, Readers};
 use crate::report::{Lag, LinkReport, NodeReport, Report, SECONDS_LEAST};
 use crate::schedule::Rate;
-use crate::window::Meter;
+use crate::window::{Meter, Progress};
+
+/// Most connections of the generator's own sender.
+const CONNECTIONS_MAX: u32 = 4096;
+/// Most library producers. Each takes a socket and a read buffer for every node that it uses.
+const PRODUCERS_MAX: u32 = 20_000;
+/// Most unanswered records of one library producer: more than its own buffer holds.
+const UNANSWERED_MAX: usize = 1 << 22;
 
 /// Flags of `run`.
 #[derive(Args, Clone, Debug)]
@@ -42,7 +51,7 @@ pub struct RunArgs {
     /// Seconds of load before measuring
     #[arg(long, default_value_t = 5.0)]
     pub warmup: f64,
-    /// Seconds to wait for the followers to catch up after the load
+    /// Seconds to wait for the readers, and then for the followers, to catch up after the load
     #[arg(long, default_value_t = 60, value_parser = whole(0_u64, 3600))]
     pub settle: u64,
     /// When an append is acknowledged: local, leader or quorum [default: quorum in a set, leader in
@@ -52,7 +61,8 @@ pub struct RunArgs {
     /// Bytes of a record's value: at least 96 for json, 16 for other payloads
     #[arg(long, default_value_t = 100, value_parser = whole(0, MAX_BUFFER_BYTES))]
     pub record_bytes: usize,
-    /// Records in a batch
+    /// Records in a batch. With --library: records that are sent together and give one latency;
+    /// the library forms its own batches
     #[arg(long, default_value_t = 100, value_parser = whole(0, u32::MAX))]
     pub batch_records: u32,
     /// What the values look like
@@ -70,10 +80,12 @@ pub struct RunArgs {
     /// Give each batch a random record time of the last day instead of the current time
     #[arg(long)]
     pub random_times: bool,
-    /// Connections, spread over the logs [default: 16, or the number of logs if it is larger]
+    /// Connections, spread over the logs [default: 16, or the number of logs if it is larger].
+    /// With --library: producers, at most 20,000 [default: 16]
     #[arg(long, value_parser = whole(0, u32::MAX))]
     pub connections: Option<u32>,
-    /// Maximum batches in flight per connection
+    /// Maximum batches in flight per connection. A library producer has at most this times
+    /// --batch-records records unanswered
     #[arg(long, default_value_t = 8, value_parser = whole(0, usize::MAX))]
     pub in_flight: usize,
     /// Records a second over all connections (open loop), or max (closed loop)
@@ -82,9 +94,20 @@ pub struct RunArgs {
     /// Shards to write to, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_parser = whole(0, u16::MAX))]
     pub shards: Vec<u16>,
-    /// Append timeout, milliseconds; after it the node reports the outcome as unknown
-    #[arg(long, default_value_t = 10_000, value_parser = whole(0, u32::MAX))]
-    pub timeout_ms: u32,
+    /// Append timeout, milliseconds; after it the node reports the outcome as unknown [default:
+    /// 10000, or the library's own]
+    #[arg(long, value_parser = whole(0, u32::MAX))]
+    pub timeout_ms: Option<u32>,
+    /// Send through the client library with its default settings. Without --key-count and --shards
+    /// the library chooses the shards
+    #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
+    pub library: bool,
+    /// Library readers for each log that is written, on a thread of their own
+    #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]
+    pub readers: Option<u32>,
+    /// Where the readers begin
+    #[arg(long, value_enum, default_value_t, requires = "readers")]
+    pub read_from: ReadFrom,
     /// Where to write the outcome of every batch
     #[arg(long)]
     pub ledger: PathBuf,
@@ -149,7 +172,7 @@ impl CodecName {
     }
 }
 
-fn parse_pid(text: &str) -> Result<(u64, u32), String> {
+pub(crate) fn parse_pid(text: &str) -> Result<(u64, u32), String> {
     let pair = text.split_once('=');
     let pair = pair.and_then(|(id, pid)| Some((id.parse().ok()?, pid.parse().ok()?)));
     pair.ok_or_else(|| "not id=pid".to_owned())
@@ -186,19 +209,9 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
         let _ = writeln!(io::stderr(), "loadgen: {text}");
     }
     catch_signals();
-    let progress = Arc::default();
-    let pids = args.pids.iter().map(|(_, pid)| *pid).collect();
-    let start = || Meter::start(&plan, Arc::clone(&progress), pids, addresses.clone());
-    let meter = args.window.then(start);
-    let outcome = driver::drive(plan.clone(), progress).map_err(Failure::failed)?;
-    let mut report = describe(args, &plan);
-    report.window = meter.and_then(Meter::finish);
-    report.timeline = outcome.timeline;
-    report.count(&outcome.stats, &plan.logs);
+    let (mut report, entries) = load(args, &plan, &metadata, &addresses)?;
     report.lag_us = slowest(&statuses(&addresses));
-    let interrupted = INTERRUPTED.load(Ordering::Relaxed);
-    let settle = if interrupted { 0 } else { args.settle };
-    let settle = Duration::from_secs(settle);
+    let settle = settle_time(args);
     report.settled = nodes::wait_until_equal(&addresses, settle);
     report.nodes = node_reports(args, &statuses(&addresses), (&before, &earlier));
     let ledger = Ledger {
@@ -207,8 +220,8 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
         record_bytes: plan.record_bytes as u32,
         payload: plan.payload,
         key_count: args.key_count.unwrap_or(0),
-        by_record: false,
-        entries: outcome.entries,
+        by_record: args.library,
+        entries,
     };
     let place = |error: io::Error| Failure::Failed(format!("{}: {error}", args.ledger.display()));
     ledger.write(&args.ledger).map_err(place)?;
@@ -226,7 +239,62 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
     io::stdout()
         .write_all(out.as_bytes())
         .map_err(Failure::failed)?;
+    if let Some(failure) = report.read.and_then(|read| read.failure) {
+        return Err(Failure::Failed(failure));
+    }
     Ok(report.records_per_s.is_some())
+}
+
+/// Runs the senders, the readers and the meter. Returns their part of the report, and the ledger's
+/// entries.
+fn load(
+    args: &RunArgs,
+    plan: &Plan,
+    metadata: &MetadataOk,
+    addresses: &[String],
+) -> Result<(Report, Vec<Entry>), Failure> {
+    let progress: Arc<Progress> = Arc::default();
+    let read = |each| {
+        let plan = ReadPlan {
+            logs: plan.logs.iter().copied().zip(plan.nodes.clone()).collect(),
+            each,
+            from: args.read_from,
+            at_seed: false,
+            warmup: plan.warmup,
+            stops_after: None,
+        };
+        Readers::start(plan, Arc::clone(&progress))
+    };
+    let readers = args.readers.map(read).transpose()?;
+    let pids = args.pids.iter().map(|(_, pid)| *pid).collect();
+    let start = || Meter::start(plan, Arc::clone(&progress), pids, addresses.to_vec());
+    let meter = args.window.then(start);
+    let outcome = if args.library {
+        let library = Library {
+            names_shards: !args.shards.is_empty(),
+            timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),
+            metadata: metadata.clone(),
+        };
+        library::drive(plan.clone(), library, progress)
+    } else {
+        driver::drive(plan.clone(), progress)
+    };
+    let outcome = outcome.map_err(Failure::failed)?;
+    let mut report = describe(args, plan);
+    readers.iter().for_each(Readers::end_measuring);
+    report.window = meter.and_then(Meter::finish);
+    report.read = readers.map(|readers| readers.finish(settle_time(args)));
+    if let Some(read) = &mut report.read {
+        read.disk_read_bytes = report.window.map(|window| window.read_bytes);
+    }
+    report.timeline = outcome.timeline;
+    report.count(&outcome.stats, &plan.logs);
+    Ok((report, outcome.entries))
+}
+
+fn settle_time(args: &RunArgs) -> Duration {
+    let interrupted = INTERRUPTED.load(Ordering::Relaxed);
+    Duration::from_secs(if interrupted { 0 } else { args.settle })
 }
 
 /// Holds the flags against each other and against what the cluster says of itself.
@@ -247,39 +315,15 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
             args.record_bytes, args.payload
         ));
     }
-    let key = if args.key_count.is_some() {
-        KEY_BYTES
-    } else {
-        0
-    };
-    let record = record::HEADER + key + args.record_bytes;
-    let batch = BATCH_HEADER + args.batch_records as usize * record;
-    let largest = metadata.max_batch_bytes as usize;
-    if args.batch_records == 0 || batch > largest {
-        return bad(format!(
-            "--batch-records {}: a batch of 1 to {largest} bytes is needed, this makes {batch}; \
-             change it or --record-bytes",
-            args.batch_records
-        ));
-    }
-    if args.in_flight == 0 || args.in_flight > CLIENT_IN_FLIGHT {
-        return bad(format!(
-            "--in-flight {}: 1 to {CLIENT_IN_FLIGHT}",
-            args.in_flight
-        ));
-    }
+    sizes(args, metadata)?;
     times(args)?;
-    let (logs, nodes): (Vec<LogId>, Vec<_>) = places(args, metadata)?.into_iter().unzip();
-    let connections = args.connections.unwrap_or(16.max(logs.len() as u32));
-    if (connections as usize) < logs.len() || connections > 4096 {
-        return bad(format!(
-            "--connections {connections}: need at least one for each of the {} logs, at most 4096",
-            logs.len()
-        ));
-    }
+    let places = places(&args.nodes, &args.shards, metadata)?;
+    let (logs, nodes): (Vec<LogId>, Vec<_>) = places.into_iter().unzip();
+    let connections = connections(args, &logs)?;
     Ok(Plan {
         keys: keys(args, &logs, metadata)?,
         random_times: args.random_times,
+        due_times: args.readers.is_some(),
         logs,
         nodes,
         payload: args.payload,
@@ -289,7 +333,7 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
         batch_records: args.batch_records,
         record_bytes: args.record_bytes,
         level,
-        timeout_ms: args.timeout_ms,
+        timeout_ms: args.timeout_ms.unwrap_or(10_000),
         rate: args.rate,
         warmup: Duration::from_secs_f64(args.warmup),
         seconds: Duration::from_secs_f64(args.seconds),
@@ -301,6 +345,59 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
         max_bytes: args.max_bytes,
         turns: args.turns.clone(),
     })
+}
+
+/// Checks the size of a batch and how much may be in flight.
+fn sizes(args: &RunArgs, metadata: &MetadataOk) -> Result<(), Failure> {
+    let bad = |text: String| Err(Failure::BadInput(text));
+    let key = args.key_count.map_or(0, |_| KEY_BYTES);
+    let record = record::HEADER + key + args.record_bytes;
+    let largest = metadata.max_batch_bytes as usize;
+    let (records, in_flight) = (args.batch_records as usize, args.in_flight);
+    if args.library {
+        if BATCH_HEADER + record > largest {
+            return bad(format!(
+                "--record-bytes {}: the record does not fit a batch of {largest} bytes; lower it",
+                args.record_bytes
+            ));
+        }
+        if !(1..=UNANSWERED_MAX).contains(&records.saturating_mul(in_flight)) {
+            return bad(format!(
+                "--in-flight {in_flight}, --batch-records {records}: their product must be 1 to \
+                 {UNANSWERED_MAX}"
+            ));
+        }
+        return Ok(());
+    }
+    let batch = BATCH_HEADER + records * record;
+    if records == 0 || batch > largest {
+        return bad(format!(
+            "--batch-records {records}: a batch of 1 to {largest} bytes is needed, this makes \
+             {batch}; change it or --record-bytes"
+        ));
+    }
+    if in_flight == 0 || in_flight > CLIENT_IN_FLIGHT {
+        return bad(format!("--in-flight {in_flight}: 1 to {CLIENT_IN_FLIGHT}"));
+    }
+    Ok(())
+}
+
+/// A connection writes to one log, and a library producer to all logs of one origin.
+fn connections(args: &RunArgs, logs: &[LogId]) -> Result<u32, Failure> {
+    let (least, what, most) = if args.library {
+        let origins = logs.chunk_by(|a, b| a.origin == b.origin).count();
+        (origins as u32, "origins", PRODUCERS_MAX)
+    } else {
+        (logs.len() as u32, "logs", CONNECTIONS_MAX)
+    };
+    let connections = args.connections.unwrap_or(least.max(16));
+    if (least..=most).contains(&connections) {
+        return Ok(connections);
+    }
+    Err(Failure::BadInput(format!(
+        "--connections {connections}: need at least one for each of the {least} {what}, at most \
+         {most}"
+    )))
 }
 
 fn times(args: &RunArgs) -> Result<(), Failure> {
@@ -342,12 +439,16 @@ fn keys(args: &RunArgs, logs: &[LogId], metadata: &MetadataOk) -> Result<Vec<Key
 
 /// The logs to write to, each with the nodes that know its leader. In a set these are the shards.
 /// In a mesh they are the logs of each listed node, because only a log's origin accepts appends.
-fn places(args: &RunArgs, metadata: &MetadataOk) -> Result<BTreeMap<LogId, Vec<String>>, Failure> {
+pub(crate) fn places(
+    listed: &[String],
+    named: &[u16],
+    metadata: &MetadataOk,
+) -> Result<BTreeMap<LogId, Vec<String>>, Failure> {
     let mut nodes: BTreeMap<OriginId, Vec<String>> = BTreeMap::new();
     if metadata.origins.len() == 1 {
-        nodes.insert(metadata.origin, args.nodes.clone());
+        nodes.insert(metadata.origin, listed.to_vec());
     } else {
-        for address in &args.nodes {
+        for address in listed {
             let alone = std::slice::from_ref(address);
             let answer = exchange::any_metadata(alone).map_err(|error| {
                 let text = "every listed node of a mesh takes load; start this node or leave it \
@@ -360,7 +461,7 @@ fn places(args: &RunArgs, metadata: &MetadataOk) -> Result<BTreeMap<LogId, Vec<S
                 .push(address.clone());
         }
     }
-    let shards = shards(args, metadata)?;
+    let shards = shards(named, metadata)?;
     let all = nodes.into_iter().flat_map(|(origin, nodes)| {
         let log = move |shard: &u16| LogId {
             origin,
@@ -373,9 +474,9 @@ fn places(args: &RunArgs, metadata: &MetadataOk) -> Result<BTreeMap<LogId, Vec<S
 }
 
 /// The shards named, or all.
-fn shards(args: &RunArgs, metadata: &MetadataOk) -> Result<Vec<u16>, Failure> {
+fn shards(named: &[u16], metadata: &MetadataOk) -> Result<Vec<u16>, Failure> {
     let all = metadata.leaders.len() as u16;
-    let mut shards = args.shards.clone();
+    let mut shards = named.to_vec();
     if shards.is_empty() {
         shards = (0..all).collect();
     }
@@ -428,6 +529,7 @@ fn describe(args: &RunArgs, plan: &Plan) -> Report {
                 KeyChoice::Zipf => "zipf",
             })
             .to_owned(),
+        library: args.library,
         warmup_s: args.warmup,
         asked_s: args.seconds,
         connections: u64::from(plan.connections),

@@ -119,22 +119,33 @@ impl Stats {
 
     /// A batch has come to its end.
     pub fn ended(&mut self, state: State, log: usize, records: u32, due_ns: u64, now_ns: u64) {
+        self.count(state, log, records, due_ns, now_ns);
+        if let State::Acked(_) = state {
+            self.sample(due_ns, now_ns);
+        }
+    }
+
+    /// Counts the outcome of records without a latency. `log` matters only for an ack.
+    pub fn count(&mut self, state: State, log: usize, records: u32, due_ns: u64, now_ns: u64) {
         let records = u64::from(records);
         self.total.end(state, records);
-        let measured = due_ns >= self.from_ns;
-        if measured {
+        if due_ns >= self.from_ns {
             self.measured.end(state, records);
         }
         if let State::Acked(_) = state {
             self.acked_by_log[log] += records;
             self.gap(log, now_ns);
             self.last_ack_by_log[log] = Some(now_ns);
-            let latency_us = now_ns.saturating_sub(due_ns) / 1000;
-            self.second_us.saturating_record(latency_us);
-            if measured {
-                self.latency_us.saturating_record(latency_us);
-                self.last_ack_ns = self.last_ack_ns.max(now_ns);
-            }
+        }
+    }
+
+    /// Takes the latency of a batch that is acknowledged.
+    pub fn sample(&mut self, due_ns: u64, now_ns: u64) {
+        let latency_us = now_ns.saturating_sub(due_ns) / 1000;
+        self.second_us.saturating_record(latency_us);
+        if due_ns >= self.from_ns {
+            self.latency_us.saturating_record(latency_us);
+            self.last_ack_ns = self.last_ack_ns.max(now_ns);
         }
     }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use millrace::status_json::{Log, Status};
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,8 @@ use crate::nodes::Process;
 /// How far the load has come, for other threads.
 #[derive(Debug, Default)]
 pub struct Progress {
-    start: OnceLock<Instant>,
+    /// By both clocks; the wall clock's in microseconds since 1970.
+    start: OnceLock<(Instant, u64)>,
     acked: AtomicU64,
     /// The finished waits for a turn, and the start of the present one.
     waits: Mutex<(Duration, Option<Instant>)>,
@@ -31,7 +32,12 @@ pub struct Progress {
 impl Progress {
     /// The load starts now.
     pub fn begin(&self) -> Instant {
-        *self.start.get_or_init(Instant::now)
+        self.start.get_or_init(|| (Instant::now(), wall_us())).0
+    }
+
+    /// The start of the load, also in microseconds since 1970; none before it.
+    pub fn began(&self) -> Option<(Instant, u64)> {
+        self.start.get().copied()
     }
 
     /// The load begins or ends a wait for its turn.
@@ -52,6 +58,12 @@ impl Progress {
     }
 }
 
+/// The wall clock, microseconds since 1970.
+pub fn wall_us() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |since| since.as_micros() as u64)
+}
+
 /// The use within the window. Counts are sums over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Window {
@@ -65,6 +77,12 @@ pub struct Window {
     pub cpu_s: f64,
     /// Bytes handed to block devices; 0 on a file system in memory.
     pub write_bytes: u64,
+    /// Bytes fetched from block devices.
+    #[serde(default)]
+    pub read_bytes: u64,
+    /// Blocks added to the logs.
+    #[serde(default)]
+    pub blocks: u64,
     /// Bytes of blocks sent to followers.
     pub link_bytes: u64,
     /// Share of the machine's CPU time that was idle or waited for a disk.
@@ -199,6 +217,8 @@ impl Reading {
             write_bytes: grown(&|reading| {
                 reading.processes.iter().map(|one| one.write_bytes).sum()
             }),
+            read_bytes: grown(&|reading| reading.processes.iter().map(|one| one.read_bytes).sum()),
+            blocks: of_logs(|log| log.log_end),
             link_bytes: of_nodes(&|status| status.links.iter().map(|link| link.sent_bytes).sum()),
             idle_share: idle as f64 / all.max(1) as f64,
             rolls: of_nodes(&|status| {

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use millrace::client::codec::Packer;
 use millrace::limits::BATCH_HEADER;
@@ -24,14 +24,13 @@ use crate::ledger::{Entry, Ledger, State};
 use crate::payload::PayloadMaker;
 use crate::random::Random;
 use crate::schedule::Schedule;
+use crate::window::wall_us;
 
 /// Bytes gathered for one write to the socket; a single batch may be larger.
 const OUT_BYTES: usize = 256 << 10;
 
 /// Batches from this size on are compressed by other threads, as separate producers would do it.
 const APART_BYTES: usize = 32 << 10;
-
-const DAY_US: u64 = 86_400_000_000;
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 const BACKOFF_LAST: Duration = Duration::from_secs(1);
@@ -265,10 +264,8 @@ impl Lane {
         }
         let producer = Ledger::producer_id(plan.run, self.producer);
         builder.producer(producer, 0, self.next);
-        let mut timestamp = wall_us();
-        if plan.random_times {
-            timestamp = timestamp.saturating_sub(self.random.below(DAY_US));
-        }
+        let timestamp = self.run.record_time_us(due_ns, &mut self.random);
+        let timestamp = timestamp.unwrap_or_else(wall_us);
         for sequence in self.next..self.next + count {
             let drawn = self.keys.as_ref().map(|keys| keys.draw(&mut self.random));
             let name = drawn.map(keys::name);
@@ -308,9 +305,4 @@ impl Lane {
         (self.packer, self.has_shrunk) = (Some(packer), batch.len() < raw);
         batch
     }
-}
-
-fn wall_us() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_micros() as u64)
 }

@@ -4,9 +4,12 @@
 //! sockets and does the handshake. Everything but compression runs on one thread and shares a
 //! `Run`; nothing here may block it. A batch has exactly one outcome: acknowledged, refused or
 //! unknown, and is never sent a second time. Read `lane.rs` next, then `session.rs`.
+//! `library.rs` carries out the same plan with the client library, on tokio.
 
 mod lane;
+pub mod library;
 mod metronome;
+mod pacer;
 mod session;
 mod turns;
 mod watch;
@@ -28,16 +31,19 @@ use millrace::types::{Level, LogId};
 use crate::keys::Keys;
 use crate::ledger::{Entry, State};
 use crate::payload::{Payload, Texts};
+use crate::random::Random;
 use crate::schedule::Rate;
 use crate::stats::Stats;
 use crate::timeline::{Slice, Timeline};
-use crate::window::Progress;
+use crate::window::{Progress, wall_us};
 use metronome::Metronome;
 use session::Session;
 use turns::{Baton, Gate};
 
 /// Set by a signal: stop sending, keep what is known, write the ledger.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+const DAY_US: u64 = 86_400_000_000;
 
 /// What to do.
 #[derive(Clone, Debug)]
@@ -60,6 +66,8 @@ pub struct Plan {
     pub keys: Vec<Keys>,
     /// Whether record times come in random order.
     pub random_times: bool,
+    /// Whether a record's time is the time when it was due, for the latency of readers.
+    pub due_times: bool,
     /// How bodies are packed.
     pub codec: Codec,
     /// When an append is acknowledged.
@@ -183,6 +191,36 @@ impl Run {
         over
     }
 
+    /// The record time of a batch, if the plan asks for another than the current time.
+    fn record_time_us(&self, due_ns: u64, random: &mut Random) -> Option<u64> {
+        if self.plan.random_times {
+            return Some(wall_us().saturating_sub(random.below(DAY_US)));
+        }
+        let (_, start_us) = self.progress.began()?;
+        self.plan.due_times.then_some(start_us + due_ns / 1000)
+    }
+
+    /// Ends the run, once every batch has an outcome.
+    fn close(&self) {
+        self.done.set(true);
+        let until_ns = self.end_ns.min(self.now_ns());
+        self.stats.borrow_mut().close(self.stopped_ns(), until_ns);
+    }
+
+    /// When sending stopped. If no sender saw an end, each came to that of its timetable.
+    fn stopped_ns(&self) -> u64 {
+        self.over_ns.get().unwrap_or(self.end_ns)
+    }
+
+    fn into_outcome(self) -> Outcome {
+        let stopped_ns = self.stopped_ns();
+        Outcome {
+            stats: self.stats.into_inner(),
+            entries: self.entries.into_inner(),
+            timeline: self.timeline.into_inner().finish(stopped_ns),
+        }
+    }
+
     /// Counts the bytes of a batch before and after its codec.
     fn packed(&self, raw: usize, stored: usize) {
         let mut stats = self.stats.borrow_mut();
@@ -244,14 +282,18 @@ impl Complaints {
         }
     }
 
-    /// At most one line a second.
     fn connection(&mut self, log: LogId, error: &io::Error) {
+        self.rarely(format_args!("no connection for log {log}: {error}"));
+    }
+
+    /// At most one line a second.
+    fn rarely(&mut self, text: std::fmt::Arguments<'_>) {
         if self
             .last
             .is_none_or(|last| last.elapsed() >= Duration::from_secs(1))
         {
             self.last = Some(Instant::now());
-            say(&format!("no connection for log {log}: {error}"));
+            say(&text.to_string());
         }
     }
 }
@@ -278,22 +320,13 @@ async fn supervise(
     for lane in lanes {
         lane.await.expect("a lane is never cancelled");
     }
-    run.done.set(true);
-    let now_ns = run.now_ns();
-    // Nobody saw an end: every lane came to that of its timetable.
-    let over_ns = run.over_ns.get().unwrap_or(run.end_ns);
-    let close = |stats: &mut Stats| stats.close(over_ns, run.end_ns.min(now_ns));
-    close(&mut run.stats.borrow_mut());
+    run.close();
     if let Some(turns) = turns {
         turns.await.expect("the turns are never cancelled");
     }
     watch.await.expect("the watch is never cancelled");
     let run = Rc::into_inner(run).expect("every task has ended");
-    Outcome {
-        stats: run.stats.into_inner(),
-        entries: run.entries.into_inner(),
-        timeline: run.timeline.into_inner().finish(over_ns),
-    }
+    run.into_outcome()
 }
 
 #[cfg(test)]

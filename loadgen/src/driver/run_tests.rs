@@ -4,6 +4,7 @@ use super::*;
 
 fn run_with(max_bytes: Option<u64>) -> Run {
     let plan = Plan {
+        due_times: false,
         logs: Vec::new(),
         nodes: Vec::new(),
         connections: 1,

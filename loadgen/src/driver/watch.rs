@@ -13,7 +13,7 @@ use super::{Run, say};
 use crate::lab::space::free_bytes;
 use crate::stats::Counts;
 
-const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_LINE: u32 = 10;
 
 /// Space to keep free on the nodes' disk. It exceeds what they can write between two checks plus
@@ -24,19 +24,24 @@ const DISK_RESERVE: u64 = 2 << 30;
 const GRACE_NS: u64 = 5_000_000_000;
 
 pub(super) async fn run(run: Rc<Run>) {
+    watch(&run, || glommio::timer::sleep(TICK)).await;
+}
+
+/// Watches until the run is done. `pause` waits for one [`TICK`] on the caller's executor.
+pub(super) async fn watch<F: Future<Output = ()>>(run: &Run, pause: impl Fn() -> F) {
     let mut line = Line::default();
-    let mut acks = Acks::open(&run);
+    let mut acks = Acks::open(run);
     for tick in 1.. {
-        glommio::timer::sleep(TICK).await;
+        pause().await;
         // Once more at the end, so that the last line has everything.
-        acks.enter(&run);
+        acks.enter(run);
         if run.done.get() {
             return;
         }
-        break_hung_sessions(&run);
-        end_before_the_disk_is_full(&run);
+        break_hung_sessions(run);
+        end_before_the_disk_is_full(run);
         if tick % TICKS_PER_LINE == 0 {
-            line.print(&run);
+            line.print(run);
         }
     }
 }

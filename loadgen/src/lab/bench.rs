@@ -3,6 +3,7 @@
 //! This file has the flags and the order of the work. `bench/measure.rs` runs the loads, and
 //! `bench/limits.rs` measures the machine. `bench/results.rs` sums the runs up, with the verdicts
 //! of `bench/checks.rs` and `bench/paired.rs`. `bench/table.rs` and `bench/html.rs` show them.
+//! `bench/used.rs` runs a second group of cases, only if `--only` names them.
 
 mod chart;
 mod checks;
@@ -12,6 +13,7 @@ mod measure;
 pub(super) mod paired;
 mod results;
 pub mod table;
+mod used;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -36,7 +38,8 @@ const SPEED: &str = "speed";
 pub struct BenchArgs {
     #[command(flatten)]
     paths: Paths,
-    /// Only the cases of these names, separated by commas
+    /// Only the cases or groups (speed, used) of these names, separated by commas. The group used
+    /// runs only if it or its cases are named; scripts/bench --help describes all cases
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Runs of each case; the median counts
@@ -54,7 +57,8 @@ pub struct BenchArgs {
     /// Compare the programs with themselves to measure the noise
     #[arg(long, conflicts_with = "side")]
     control: bool,
-    /// Builds whose nodes are compared in short turns, NAME=FOLDER; the load comes from --bin
+    /// Builds whose nodes are compared in short turns, NAME=FOLDER; the load comes from --bin.
+    /// For the group used: the old build, then the new one
     #[arg(long, value_parser = parse_pair)]
     side: Vec<(String, String)>,
     /// Switch on a deliberate fault in a side that was built with the feature `faults`, NAME=FAULT
@@ -85,6 +89,10 @@ fn parse_pair(text: &str) -> Result<(String, String), String> {
 
 /// Runs the cases; whether every goal was reached.
 pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
+    if args.only.iter().any(|name| used::has(name)) {
+        check_flags(args)?;
+        return used::bench(args);
+    }
     let cases = chosen(&args.only)?;
     check_flags(args)?;
     let sides = sides(args)?;
@@ -143,8 +151,11 @@ fn chosen(only: &[String]) -> Result<Vec<Case>, Failure> {
     let is_unknown = |name: &&String| !CASES.iter().any(|case| means(name, case));
     if let Some(other) = only.iter().find(is_unknown) {
         let names = CASES.map(|case| case.name).join(", ");
-        let text =
-            format!("--only {other}: no such case; there are {names}, and the group {SPEED}");
+        let (group, used) = (used::GROUP, used::names().collect::<Vec<_>>().join(", "));
+        let text = format!(
+            "--only {other}: no such case; there are {names}, and the group {SPEED}; the group \
+             {group} has {used}"
+        );
         return Err(Failure::BadInput(text));
     }
     let wanted = |case: &Case| only.is_empty() || only.iter().any(|name| means(name, case));

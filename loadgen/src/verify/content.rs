@@ -20,7 +20,7 @@ use millrace::wire::record;
 use super::finding::{Findings, Kind, Location};
 use super::records;
 use super::walk::{Damage, Shape, Visitor};
-use crate::ledger::{Entry, Ledger, State};
+use crate::ledger::{ANY_SHARD, Entry, Ledger, State};
 
 /// What is known of a batch of the ledger on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,10 @@ enum Seen {
 #[derive(Debug)]
 pub struct Content<'a> {
     ledger: &'a Ledger,
+    /// For each batch; in a ledger by record, for each record.
     seen: Vec<Seen>,
+    /// In a ledger by record: where each entry begins in `seen`.
+    starts: Vec<usize>,
     /// What is wrong.
     pub findings: Findings,
     /// Acked records proven: there once, whole, in order, at their offset.
@@ -82,9 +85,18 @@ impl At<'_> {
 impl<'a> Content<'a> {
     /// Nothing seen yet.
     pub fn new(ledger: &'a Ledger) -> Content<'a> {
+        let (mut starts, mut places) = (Vec::new(), ledger.entries.len());
+        if ledger.by_record {
+            places = 0;
+            for entry in &ledger.entries {
+                starts.push(places);
+                places += entry.count as usize;
+            }
+        }
         Content {
             ledger,
-            seen: vec![Seen::No; ledger.entries.len()],
+            seen: vec![Seen::No; places],
+            starts,
             findings: Findings::default(),
             checked: 0,
             unknown_present: 0,
@@ -110,11 +122,17 @@ impl<'a> Content<'a> {
     pub fn finish(&mut self, data: &Path, shapes: &BTreeMap<LogId, Shape>) {
         let ledger = self.ledger;
         for (index, entry) in ledger.entries.iter().enumerate() {
-            let State::Acked(offset) = entry.state else {
+            let check = |content: &mut Self, place: usize, entry: &Entry| {
+                if let (State::Acked(offset), Seen::No) = (entry.state, content.seen[place]) {
+                    content.not_seen(data, shapes, entry, offset);
+                }
+            };
+            let Some(&start) = self.starts.get(index) else {
+                check(self, index, entry);
                 continue;
             };
-            if self.seen[index] == Seen::No {
-                self.not_seen(data, shapes, entry, offset);
+            for number in 0..entry.count {
+                check(self, start + number as usize, &entry.record(number));
             }
         }
         for (log, shape) in shapes {
@@ -261,9 +279,9 @@ impl<'a> Content<'a> {
         self.findings.add(Kind::Corrupt, 1, place, text);
     }
 
-    fn mark_wrong(&mut self, index: usize) {
-        if self.seen[index] == Seen::Proven && self.ledger.entries[index].is_acked() {
-            self.checked -= u64::from(self.ledger.entries[index].count);
+    fn mark_wrong(&mut self, index: usize, entry: &Entry) {
+        if self.seen[index] == Seen::Proven && entry.is_acked() {
+            self.checked -= u64::from(entry.count);
         }
         self.seen[index] = Seen::Wrong;
     }
@@ -291,10 +309,10 @@ impl<'a> Content<'a> {
             place.record(producer, half.base_sequence)
         };
         let ledger = self.ledger;
-        let Some(index) = self.unseen(producer, half.base_sequence, count, place) else {
+        let Some((index, entry)) = self.unseen(producer, half.base_sequence, count, place) else {
             return;
         };
-        let entry = &ledger.entries[index];
+        let entry = &entry;
         let in_order = self.in_order(entry, place);
         let whole = match codec::decompress(&half, &bytes[BATCH_HEADER..]) {
             Ok(body) => {
@@ -308,7 +326,7 @@ impl<'a> Content<'a> {
             }
         };
         let placed = self.placed(entry, prefix, place);
-        self.enter(index, count, in_order && whole && placed);
+        self.enter(index, entry, count, in_order && whole && placed);
     }
 
     /// Judges each record of a batch as a batch of its own; see [`Ledger::by_record`].
@@ -332,7 +350,7 @@ impl<'a> Content<'a> {
                     .offset(offset)
                     .record(stamp.producer, stamp.sequence)
             };
-            let Some(index) = self.unseen(stamp.producer, stamp.sequence, 1, place) else {
+            let Some((index, entry)) = self.unseen(stamp.producer, stamp.sequence, 1, place) else {
                 continue;
             };
             let alone = BatchPrefix {
@@ -340,21 +358,34 @@ impl<'a> Content<'a> {
                 record_count: 1,
                 ..*prefix
             };
-            let in_order = self.in_order(&ledger.entries[index], place);
-            let placed = self.placed(&ledger.entries[index], &alone, place);
-            self.enter(index, 1, in_order && placed);
+            let in_order = self.in_order(&entry, place);
+            let placed = self.placed(&entry, &alone, place);
+            self.enter(index, &entry, 1, in_order && placed);
         }
     }
 
-    /// The index of a batch in the ledger. A batch that is unknown or repeated is a finding.
+    /// The index in `seen` and the entry of a batch; in a ledger by record, of one record.
+    fn find(&self, producer: u32, first: u32) -> Option<(usize, Entry)> {
+        let ledger = self.ledger;
+        if !ledger.by_record {
+            let index = ledger.find(producer, first)?;
+            return Some((index, ledger.entries[index]));
+        }
+        let index = ledger.find_holder(producer, first)?;
+        let entry = &ledger.entries[index];
+        let number = first - entry.first;
+        Some((self.starts[index] + number as usize, entry.record(number)))
+    }
+
+    /// Like `find`, but a batch that is unknown or repeated is a finding.
     fn unseen(
         &mut self,
         producer: u32,
         first: u32,
         count: u64,
         place: impl Fn() -> Location,
-    ) -> Option<usize> {
-        let Some(index) = self.ledger.find(producer, first) else {
+    ) -> Option<(usize, Entry)> {
+        let Some((index, entry)) = self.find(producer, first) else {
             let text = format!("a batch of {count} records that this run never sent");
             self.findings.add(Kind::Unexpected, count, place(), text);
             return None;
@@ -362,15 +393,14 @@ impl<'a> Content<'a> {
         if self.seen[index] != Seen::No {
             let text = format!("a batch of {count} records that is there already");
             self.findings.add(Kind::Duplicated, count, place(), text);
-            self.mark_wrong(index);
+            self.mark_wrong(index, &entry);
             return None;
         }
-        Some(index)
+        Some((index, entry))
     }
 
     /// Counts a batch of the ledger that was found with `count` records.
-    fn enter(&mut self, index: usize, count: u64, right: bool) {
-        let entry = &self.ledger.entries[index];
+    fn enter(&mut self, index: usize, entry: &Entry, count: u64, right: bool) {
         self.seen[index] = if right { Seen::Proven } else { Seen::Wrong };
         match entry.state {
             State::Acked(_) if right => self.checked += u64::from(entry.count),
@@ -402,7 +432,7 @@ impl<'a> Content<'a> {
     ) -> bool {
         let count = u64::from(prefix.record_count);
         let (kind, text) = match entry.state {
-            _ if prefix.log != entry.log => {
+            _ if prefix.log != entry.log && entry.log.shard != ANY_SHARD => {
                 let text = format!("a batch that was sent to log {}", entry.log);
                 (Kind::Displaced, text)
             }

@@ -2,9 +2,9 @@
 //!
 //! Two passes: each node's logs against the ledger (`walk.rs`, `content.rs`), then all nodes
 //! against each other (`compare.rs`). It opens files read-only and uses one byte of memory for each
-//! batch of the ledger. A record is proven only if it is found once, whole, in order, at the offset
-//! of its ack. An absent record counts as trimmed only below the log start in the log's checkpoint.
-//! Read `walk.rs` next.
+//! batch of the ledger, or each record of the client library. A record is proven only if it is
+//! found once, whole, in order, at the offset of its ack. An absent record counts as trimmed only
+//! below the log start in the log's checkpoint. Read `walk.rs` next.
 
 mod compare;
 mod content;

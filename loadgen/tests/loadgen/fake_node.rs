@@ -1,11 +1,11 @@
 //! A fake node: it speaks the client protocol, assigns offsets, and misbehaves on request.
 //!
 //! One thread a connection. It remembers every batch that reached it, answered or not, after
-//! checking it as a leader would.
+//! checking it as a leader would. It keeps the acknowledged batches and serves reads from them.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use std::time::Duration;
 use millrace::client::codec;
 use millrace::limits::{BATCH_HEADER, FRAME_HEADER};
 use millrace::status_json::Status;
-use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
-use millrace::wire::batch;
+use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, Tick};
+use millrace::wire::batch::{self, Kind, LeaderHalf};
+use millrace::wire::body::ReadOk;
 use millrace::wire::body::{AppendOk, Body, Error, MetadataOk, NodeAddress, PROTOCOL, StatusOk};
 use millrace::wire::code::Code;
-use millrace::wire::frame;
+use millrace::wire::{frame, record};
 
 const CLUSTER: OriginId = OriginId(7);
 
@@ -34,6 +35,8 @@ pub enum Manner {
     StallsOnce,
     /// Answers no append.
     Silent,
+    /// Leaves the fifth batch of a log out of what it gives to readers.
+    SkipsInReads,
 }
 
 /// A batch that reached the node.
@@ -59,8 +62,11 @@ struct Inner {
     manner: Manner,
     nodes: Vec<NodeAddress>,
     leaders: Vec<NodeId>,
+    any_timeout: AtomicBool,
     batches: AtomicU64,
     logs: Mutex<Vec<u64>>,
+    /// The acknowledged batches of each shard, as a leader stores them.
+    stored: Mutex<Vec<Vec<Vec<u8>>>>,
     seen: Mutex<Vec<Seen>>,
     /// Shard and unpacked body of the first batches.
     bodies: Mutex<Vec<(u16, Vec<u8>)>>,
@@ -71,6 +77,13 @@ impl FakeNode {
         let listener = listen();
         let nodes = vec![entry(1, &listener)];
         FakeNode::serve(1, manner, nodes, vec![NodeId(1); shards], listener)
+    }
+
+    /// A node for the client library, which sends what is left of its timeout.
+    pub fn for_library(shards: usize, manner: Manner) -> FakeNode {
+        let node = FakeNode::start(shards, manner);
+        node.inner.any_timeout.store(true, Ordering::Relaxed);
+        node
     }
 
     /// Two nodes that lead the shards in turn.
@@ -96,7 +109,9 @@ impl FakeNode {
             manner,
             nodes,
             logs: Mutex::new(vec![0; leaders.len()]),
+            stored: Mutex::new(vec![Vec::new(); leaders.len()]),
             leaders,
+            any_timeout: AtomicBool::new(false),
             batches: AtomicU64::new(0),
             seen: Mutex::default(),
             bodies: Mutex::default(),
@@ -116,6 +131,22 @@ impl FakeNode {
         self.inner.bodies.lock().expect("not poisoned").clone()
     }
 
+    /// Key and value of every record of a shard.
+    pub fn records(&self, shard: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut all = Vec::new();
+        for bytes in &self.inner.stored.lock().expect("not poisoned")[shard] {
+            let half = batch::client_half(bytes);
+            let body = codec::decompress(&half, &bytes[BATCH_HEADER..]).expect("it unpacks");
+            let records = record::read_body(&half, &body).map(|it| it.expect("a record"));
+            all.extend(records.map(|it| (it.key.to_vec(), it.value.to_vec())));
+        }
+        all
+    }
+
+    pub fn is_silent(&self) -> bool {
+        self.inner.manner == Manner::Silent
+    }
+
     pub fn seen(&self) -> Vec<Seen> {
         self.inner.seen.lock().expect("not poisoned").clone()
     }
@@ -123,6 +154,18 @@ impl FakeNode {
 
 fn number_of(bodies: &[(u16, Vec<u8>)], shard: u16) -> usize {
     bodies.iter().filter(|(of, _)| *of == shard).count()
+}
+
+fn refuse(code: Code, detail: u64, detail_two: u64) -> (Body, Vec<u8>) {
+    let code = code.number();
+    (
+        Body::Error(Error {
+            code,
+            detail,
+            detail_two,
+        }),
+        Vec::new(),
+    )
 }
 
 fn listen() -> TcpListener {
@@ -154,8 +197,10 @@ impl Inner {
             let (answer, text) = match body {
                 Body::Metadata(_) => (self.metadata(), Vec::new()),
                 Body::Status(_) => (Body::StatusOk(StatusOk {}), self.status()),
+                Body::Star(_) | Body::Progress(_) => refuse(Code::Unsupported, 0, 0),
+                Body::Read(read) => self.read(header.log, read.offset),
                 Body::Append(append) => {
-                    assert_eq!(append.timeout_ms, 500);
+                    assert!(append.timeout_ms == 500 || self.any_timeout.load(Ordering::Relaxed));
                     match self.append(header.log, payload) {
                         Some(answer) => (answer, Vec::new()),
                         None if self.manner == Manner::Silent => continue,
@@ -196,6 +241,53 @@ impl Inner {
         status.to_string().into_bytes()
     }
 
+    /// Up to 100 batches from `offset` on. At the end of the log it waits only briefly.
+    fn read(&self, log: LogId, offset: Offset) -> (Body, Vec<u8>) {
+        let shard = usize::from(log.shard.0);
+        let end_of = |bytes: &Vec<u8>| batch::read_prefix(bytes).expect("sound").end_offset();
+        let stored = self.stored.lock().expect("not poisoned");
+        let end = stored[shard].last().map_or(Offset(0), end_of);
+        if offset > end {
+            return refuse(Code::OutOfRange, 0, end.0);
+        }
+        let mut first = stored[shard].partition_point(|bytes| end_of(bytes) <= offset);
+        let mut most = 100;
+        if self.manner == Manner::SkipsInReads {
+            (first, most) = (first + usize::from(first == 4), 1);
+        }
+        let batches: Vec<Vec<u8>> = stored[shard]
+            .iter()
+            .skip(first)
+            .take(most)
+            .cloned()
+            .collect();
+        drop(stored);
+        let Some(last) = batches.last() else {
+            thread::sleep(Duration::from_millis(2));
+            return refuse(Code::Timeout, end.0, end.0);
+        };
+        let ok = ReadOk {
+            next: end_of(last),
+            high_watermark: end,
+            log_start: Offset(0),
+            last_epoch: Epoch(1),
+        };
+        (Body::ReadOk(ok), batches.concat())
+    }
+
+    fn store(&self, log: LogId, offset: u64, mut bytes: Vec<u8>) {
+        let half = LeaderHalf {
+            kind: Kind::Data,
+            log,
+            base_offset: Offset(offset),
+            tick: Tick(offset + 1),
+            txn_id: 0,
+            origin_epoch: Epoch(1),
+        };
+        batch::write_leader_half(&mut bytes, &half);
+        self.stored.lock().expect("not poisoned")[usize::from(log.shard.0)].push(bytes);
+    }
+
     /// Takes a batch; none ends the connection or leaves it without an answer.
     fn append(&self, log: LogId, payload: &[u8]) -> Option<Body> {
         let half = batch::check_from_client(payload).expect("a sound batch");
@@ -231,6 +323,7 @@ impl Inner {
                 let mut logs = self.logs.lock().expect("not poisoned");
                 let end = &mut logs[usize::from(log.shard.0)];
                 seen.offset = Some(*end);
+                self.store(log, *end, payload.to_vec());
                 *end += u64::from(half.record_count);
                 Some(Body::AppendOk(AppendOk {
                     base_offset: Offset(seen.offset.expect("set")),

@@ -13,14 +13,14 @@ use crate::fake_node::{FakeNode, Manner};
 use loadgen::ledger::{Ledger, State};
 use loadgen::report::Report;
 
-struct Run {
-    code: i32,
-    text: String,
-    report: Option<Report>,
-    ledger: Option<Ledger>,
+pub struct Run {
+    pub code: i32,
+    pub text: String,
+    pub report: Option<Report>,
+    pub ledger: Option<Ledger>,
 }
 
-fn run(nodes: &[&FakeNode], flags: &[&str]) -> Run {
+pub fn run(nodes: &[&FakeNode], flags: &[&str]) -> Run {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str| -> PathBuf { folder.path().join(name) };
     let (ledger, json) = (file("run.ledger"), file("run.json"));
@@ -29,7 +29,8 @@ fn run(nodes: &[&FakeNode], flags: &[&str]) -> Run {
     let output = Command::new(env!("CARGO_BIN_EXE_loadgen"))
         .args(["run", "--nodes", &addresses.join(",")])
         .args(["--ledger", &text(&ledger), "--json", &text(&json)])
-        .args(["--warmup", "0.2", "--timeout-ms", "500"])
+        .args(["--warmup", "0.2"])
+        .args((!flags.contains(&"--timeout-ms")).then_some("--timeout-ms=500"))
         .args(
             ["--seconds", "0.8"]
                 .iter()

@@ -436,3 +436,22 @@ fn a_ledger_of_single_records_finds_lost_doubled_and_swapped_records() {
     expect(&cluster.verify(), 1, &["replicas identical"]);
     assert_eq!(counts(&cluster), [0, 30, 0, 0]);
 }
+
+#[test]
+fn a_ledger_of_runs_of_records_finds_lost_doubled_and_swapped_records() {
+    let by_record = |mut cluster: Cluster| {
+        cluster.ledger.by_record = true;
+        let written = cluster.ledger.write(&cluster.ledger_path());
+        written.expect("written");
+        cluster
+    };
+    let cluster = by_record(Cluster::new());
+    expect(&cluster.verify(), 0, &["verdict     holds"]);
+    cluster.tamper(1, "--remove");
+    cluster.tamper(2, "--swap");
+    expect(&cluster.verify(), 1, &["displaced: "]);
+    assert_eq!(counts(&cluster), [1, 0, 1, 0]);
+    let cluster = by_record(Cluster::with(|batches| batches.push(batches[0].clone())));
+    expect(&cluster.verify(), 1, &["replicas identical"]);
+    assert_eq!(counts(&cluster), [0, 30, 0, 0]);
+}

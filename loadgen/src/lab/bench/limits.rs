@@ -123,7 +123,7 @@ fn hardware(work: &Path) -> String {
 
 /// Waits until the file system of `work` has written what is pending, such as the deletion of a
 /// cluster's files. Otherwise that work would slow the next measurement.
-fn flush(work: &Path) {
+pub(super) fn flush(work: &Path) {
     if let Ok(folder) = File::open(work) {
         // SAFETY: the descriptor is open. A failure only leaves the work pending.
         unsafe { libc::syncfs(folder.as_raw_fd()) };
@@ -132,7 +132,7 @@ fn flush(work: &Path) {
 
 /// Runs a measuring program on a quiet disk, and picks figures from the JSON at the end of its
 /// output.
-fn ask<T>(
+pub(super) fn ask<T>(
     command: &mut Command,
     work: &Path,
     seconds: f64,
