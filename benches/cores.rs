@@ -143,6 +143,7 @@ impl Bench {
                 buffer,
                 start: 0,
                 len: batch.len(),
+                condition: None,
             };
             self.shard.handle(now, event, pool);
         }

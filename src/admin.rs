@@ -21,12 +21,13 @@
 //! `admin/gate.rs` applies the access rules. Read `admin/http.rs` next.
 
 mod bucket;
-mod caller;
+pub(crate) mod caller;
 pub mod gate;
 mod http;
 pub(crate) mod listen;
 mod metrics;
 mod page;
+pub(crate) mod room;
 mod secured;
 mod star;
 

@@ -1,7 +1,7 @@
 //! The command line of `millrace`.
 //!
 //! Each subcommand has its own file. Exit codes: 0 done, 1 failed, 2 bad input, 130 for an
-//! interrupted append. Results go to standard output, everything else to standard error.
+//! interrupted append or read. Results go to standard output, everything else to standard error.
 
 mod append;
 mod backup;
@@ -9,11 +9,13 @@ mod check;
 mod cluster;
 mod committed;
 mod credentials;
+mod cursor;
 mod details;
 mod diverge;
 mod entry;
 mod finalize;
 mod forward;
+mod gateway;
 mod http;
 mod lines;
 mod link;
@@ -31,7 +33,6 @@ mod star;
 mod status;
 mod table;
 mod texts;
-mod time;
 mod token;
 
 use clap::{Args, Parser, Subcommand};
@@ -66,6 +67,10 @@ enum Command {
     Append(append::Arguments),
     /// Print records.
     Read(read::Arguments),
+    /// List, set and delete cursors: named read positions that the cluster keeps.
+    Cursor(cursor::Arguments),
+    /// Serve appends and reads over HTTP.
+    Gateway(gateway::Arguments),
     /// Show the cluster and its problems. Exits with 1 if there are any.
     Status(status::Arguments),
     /// Pause or resume replication between two nodes.
@@ -255,8 +260,11 @@ pub fn run() -> ExitCode {
     {
         return ended(Err(error.into()));
     }
-    if !matches!(arguments.command, Command::Serve(_) | Command::Append(_)) {
-        // Exit when the reader closes the pipe. (A node ignores SIGPIPE, and `append` must still
+    if !matches!(
+        arguments.command,
+        Command::Serve(_) | Command::Gateway(_) | Command::Append(_)
+    ) {
+        // Exit when the reader closes the pipe. (Servers ignore SIGPIPE, and `append` must still
         // print its counts.)
         // SAFETY: sets the default action of a signal, before any other thread exists.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
@@ -273,6 +281,8 @@ pub fn run() -> ExitCode {
         Command::Serve(arguments) => serve(&arguments),
         Command::Append(arguments) => append::run(&arguments),
         Command::Read(arguments) => read::run(&arguments),
+        Command::Cursor(arguments) => cursor::run(&arguments),
+        Command::Gateway(arguments) => gateway::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),
         Command::Link(arguments) => link::run(&arguments),
         Command::Forward(arguments) => forward::run(&arguments),

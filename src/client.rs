@@ -25,12 +25,16 @@ mod pauses;
 mod producing;
 mod reading;
 mod records;
+mod requests;
 mod routes;
 mod scouts;
 mod stamps;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod text;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod time;
 
 pub use batching::{NewRecord, shard_of_key};
 pub use codec::Codec;
@@ -39,6 +43,7 @@ pub use lane::Done;
 pub use producing::{ProducerOptions, Producing};
 pub use reading::{At, Ends, Next, ReaderOptions, Reading, Start};
 pub use records::RecordBatch;
+pub use requests::{Replied, Requests};
 pub use routes::{Refusal, Route, Routes};
 
 #[cfg(test)]

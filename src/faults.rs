@@ -77,6 +77,14 @@ pub enum Fault {
     ReuseBeforeNotification,
     /// Do not tell resting logs that their pulses have ceased.
     IgnoreSilence,
+    /// Begin a segment without the table of cursors.
+    NoCursorTable,
+    /// Check a batch's condition although the batch is a retry of an accepted one.
+    ConditionBeforeRetry,
+    /// Answer a cursor request that changes nothing without waiting for earlier blocks.
+    AnswerCommitAtOnce,
+    /// Trim up to a marked cursor whose entry is not committed.
+    TrimByUncommittedCursor,
     /// After a restore, open the epoch that follows the backup's last one.
     RestoreReusesEpoch,
     /// Use 5 percent more CPU time for the same work.
@@ -88,7 +96,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 36] = [
+    pub const ALL: [(Fault, &'static str); 40] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -124,6 +132,10 @@ impl Fault {
         (Fault::TrustLeftovers, "trust_leftovers"),
         (Fault::ReuseBeforeNotification, "reuse_before_notification"),
         (Fault::IgnoreSilence, "ignore_silence"),
+        (Fault::NoCursorTable, "no_cursor_table"),
+        (Fault::ConditionBeforeRetry, "condition_before_retry"),
+        (Fault::AnswerCommitAtOnce, "answer_commit_at_once"),
+        (Fault::TrimByUncommittedCursor, "trim_by_uncommitted_cursor"),
         (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
     ];
 }

@@ -71,8 +71,8 @@
 pub use {
     client::driver::tokio::{Pending, Producer, Reader, Transaction},
     client::driver::{
-        Ack, Addresses, ClientError as Error, ErrorKind, Message, ProducerConfig, ReaderConfig,
-        ReaderStream, blocking,
+        Ack, Addresses, ClientError as Error, Cursor, CursorSetting, Cursors, CursorsConfig,
+        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream, blocking,
     },
     client::{Codec, Ends, Failure, NewRecord, RecordBatch, Start, merge, shard_of_key},
     transport::{Credentials, CredentialsError},
@@ -145,6 +145,9 @@ pub mod datadir;
 #[cfg(feature = "node")]
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod forward;
+#[cfg(feature = "node")]
+#[cfg_attr(not(internals), doc(hidden))]
+pub mod gateway;
 #[cfg(feature = "node")]
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod offline;

@@ -173,6 +173,17 @@ pub const WAITING_READS: usize = 1024;
 /// Waiting reads per connection and log. Matches the client library's in-flight limit.
 pub const WAITING_READS_EACH: usize = CLIENT_IN_FLIGHT;
 
+/// Cursors of one log. Their table is repeated in each segment's first block, so a log with small
+/// blocks holds only one for each KiB of a block.
+pub const CURSORS: usize = 64;
+/// Bytes of a cursor's name.
+pub const CURSOR_NAME_BYTES: usize = 64;
+
+/// How many cursors a log with blocks of this size holds.
+pub fn cursors_of(block_bytes: usize) -> usize {
+    (block_bytes >> 10).min(CURSORS)
+}
+
 /// Appends of one log that are accepted and not yet answered.
 pub const PENDING_APPENDS: usize = 65_536;
 
@@ -510,3 +521,19 @@ pub const SWITCH_LAG_MS: u64 = 2_000;
 /// A switch is refused above this epoch, so that enough epochs remain for 48 forced promotions.
 /// Each change of the primary uses up to 2^20 epochs.
 pub const SWITCH_EPOCH_MAX: u32 = EPOCH_MAX - (48 << 20);
+
+/// Bytes of a request's body at the gateway, also after gzip. It is checked whole before any of it
+/// is appended, so it must fit into memory.
+pub const GATEWAY_BODY_BYTES: usize = 16 << 20;
+/// Bytes of all bodies at the gateway; further requests wait. Answers may take as much again.
+pub const GATEWAY_ROOM_BYTES: usize = 48 << 20;
+/// A body of up to this size never waits behind larger ones.
+pub const GATEWAY_SMALL_BYTES: usize = 16 << 10;
+/// Size at which the gateway ends an answer that does not follow.
+pub const GATEWAY_ANSWER_BYTES: usize = 1 << 20;
+/// Reads that the gateway runs at once. Each has its own connections and buffers.
+pub const GATEWAY_READS: usize = 256;
+/// Bytes that each of them asks a node for at a time.
+pub const GATEWAY_FETCH_BYTES: u32 = 128 << 10;
+/// Connections of the gateway. At this limit, a new one replaces the one that was idle longest.
+pub const GATEWAY_CONNECTIONS: usize = 1024;

@@ -265,7 +265,7 @@ fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
         })
     };
     // Each log needs several syncs, and a file system commits those that wait together in one go.
-    let logs: Vec<LogId> = config.cluster.logs().into_iter().collect();
+    let logs: Vec<LogId> = config.cluster.logs().collect();
     let parts = logs.chunks(logs.len().div_ceil(threads_for(logs.len())).max(1));
     let prepared: Vec<Result<Prepared, ConfigError>> = std::thread::scope(|scope| {
         let start = |part| {

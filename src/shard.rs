@@ -12,6 +12,7 @@
 mod answers;
 mod appends;
 pub mod config;
+mod cursors;
 mod disk;
 pub mod event;
 mod loading;
@@ -45,7 +46,7 @@ use crate::wire::topology::Version;
 use appends::Appends;
 pub use config::{LinkConfig, LogSettings};
 use disk::DiskWatch;
-pub use event::{Action, Event, Notice, Part, Request};
+pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
 use loading::{Loading, Purpose};
 use reads::Reads;
 use repair::Repair;
@@ -176,7 +177,9 @@ impl ReplicatedLog {
             self.cx.log.poll_timeout(),
             self.cx.replica.poll_timeout(),
             self.cx.star.poll_timeout(),
-            trims.then(|| self.cx.log.retention_timeout()).flatten(),
+            trims
+                .then(|| self.trimming.poll_timeout(&self.cx))
+                .flatten(),
             self.appends.poll_timeout(),
             self.reads.poll_timeout(),
             self.disk.poll_timeout(&self.cx),
@@ -284,6 +287,7 @@ impl ReplicatedLog {
                 ..self.cx.counters
             },
             granted: replica.granted(),
+            cursors: log.cursors().sealed().collect(),
             links: replica.links(now, &view),
             star: self.cx.star.status(now, replica, &view),
         }
@@ -294,6 +298,7 @@ impl ReplicatedLog {
         let view = View(&cx.log);
         match event {
             Event::Append { .. } => self.appends.on_append(cx, now, &event, buffers),
+            Event::Cursor(order) => self.appends.on_cursor(cx, now, order, buffers),
             Event::Read { .. } => self.reads.on_read(cx, now, &event, buffers),
             Event::Find { request, timestamp } => self.reads.on_find(cx, request, timestamp),
             Event::Blocks(wanted) => self.reads.on_blocks(cx, wanted, buffers),

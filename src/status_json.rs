@@ -16,7 +16,8 @@ mod star;
 pub use bucket::{Bucket, Task};
 pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
-    Behind, CatchUp, Damage, DamagedRange, Following, Granted, Log, LogCounters, Role, ScrubPass,
+    Behind, CatchUp, Cursor, Damage, DamagedRange, Following, Granted, Log, LogCounters, Role,
+    ScrubPass,
 };
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};

@@ -14,6 +14,7 @@ pub mod op;
 pub mod output;
 
 mod arrange;
+mod cursors;
 mod damage;
 mod disk;
 mod files;
@@ -69,6 +70,7 @@ mod truncate_tests;
 
 pub use arrange::{ALONE_FIX, DAMAGE_FIX};
 pub use config::Config;
+pub use cursors::{Cursors, Mark};
 pub use log::Log;
 
 pub use output::{

@@ -167,3 +167,23 @@ groups:
         annotations:
           summary: "The bucket of {{ $labels.instance }} neither indexes nor forwards new records"
           description: "/healthz of the node says why."
+
+      - alert: MillraceCursorLags
+        # It had records to read 15 minutes ago, and has not got as far as the log was then.
+        expr: |
+          max by (job, origin, shard, name) (millrace_cursor_lag_records)
+          > on (job, origin, shard) group_left ()
+          max by (job, origin, shard) (millrace_shard_committed_records)
+          - max by (job, origin, shard) (millrace_shard_committed_records offset 15m)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cursor {{ $labels.name }} of shard {{ $labels.shard }} is more than 15 minutes behind"
+          description: "Its reader is down or too slow. `millrace cursor list` shows when it last moved."
+
+      - alert: MillraceCursorMissedRecords
+        expr: millrace_cursor_missed_records > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Retention has removed {{ $value }} records that cursor {{ $labels.name }} of shard {{ $labels.shard }} had not read"
+          description: "Its reader fails until you run `millrace cursor set`. Delete the cursor if it is unused."

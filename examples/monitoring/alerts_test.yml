@@ -132,3 +132,18 @@ tests:
           - {labels: '{alertname="MillraceForwardLossNear", instance="b"}', value: 1}
           - {labels: '{alertname="MillraceForwardLoses", instance="b"}', value: 1}
           - {labels: '{alertname="MillraceBucketClosed", instance="c"}', value: 1}
+
+  - name: a cursor alerts when it stands still or is trimmed, but not for a steady small lag
+    interval: 1m
+    input_series:
+      - {series: 'millrace_shard_committed_records{job="millrace", instance="a", origin="1", shard="0"}', values: '0+100x30'}
+      - {series: 'millrace_cursor_lag_records{job="millrace", instance="a", origin="1", shard="0", name="steady"}', values: '50x30'}
+      - {series: 'millrace_cursor_lag_records{job="millrace", instance="a", origin="1", shard="0", name="stuck"}', values: '0+100x30'}
+      - {series: 'millrace_cursor_missed_records{job="millrace", instance="a", origin="1", shard="0", name="steady"}', values: '0x30'}
+      - {series: 'millrace_cursor_missed_records{job="millrace", instance="a", origin="1", shard="0", name="stuck"}', values: '0x9 7x20'}
+    promql_expr_test:
+      - expr: count by (alertname, name) (ALERTS{alertstate="firing", name!=""})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MillraceCursorLags", name="stuck"}', value: 1}
+          - {labels: '{alertname="MillraceCursorMissedRecords", name="stuck"}', value: 1}

@@ -20,6 +20,7 @@ use crate::lab;
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
 use crate::lab::chaos::{self, ChaosArgs};
+use crate::lab::reach::{self, ReachArgs};
 use crate::lab::reconnect::{self, ReconnectArgs};
 use crate::lab::rolling::{self, RollingArgs};
 use crate::lab::stall::{self, StallArgs};
@@ -90,6 +91,8 @@ enum Command {
     Catchup(CatchupArgs),
     /// Flood a node with wrong tokens and measure the cost to its other clients
     Tokens(TokensArgs),
+    /// Measure the gateway against the Rust client, and the cost of cursors
+    Reach(ReachArgs),
     /// Inject faults into nodes in network namespaces and check every answer that clients got
     Chaos(ChaosArgs),
     /// Switch a star of two clusters there and back, kill its primary, and verify all files
@@ -233,6 +236,7 @@ pub fn main() -> ExitCode {
         Command::Reconnect(args) => reconnect::reconnect(&args),
         Command::Rolling(args) => rolling::rolling(&args),
         Command::Catchup(args) => catchup::catchup(&args),
+        Command::Reach(args) => reach::reach(&args),
         Command::Tokens(args) => tokens::tokens(&args),
         Command::Star(args) => star::tour::tour(&args),
         Command::StarSwitches(args) => star::switches::switches(&args),

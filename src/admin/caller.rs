@@ -14,8 +14,8 @@ use axum::http::{HeaderMap, HeaderValue};
 use std::net::IpAddr;
 
 /// Names of this cluster's nodes.
-#[derive(Clone, Debug)]
-pub(super) struct Names(Vec<String>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Names(Vec<String>);
 
 impl Names {
     pub(super) fn of(config: &Config) -> Names {
@@ -26,29 +26,24 @@ impl Names {
 
     /// Why a request may not give an order; none if it may.
     pub(super) fn refuse(&self, headers: &HeaderMap) -> Option<String> {
-        let named = || headers.get_all(HOST).iter().map(text);
-        let site = headers.get("sec-fetch-site").map(text);
-        let own = |site: &&str| matches!(*site, "same-origin" | "none");
-        let other_site = site.is_some_and(|site| !own(&site));
-        let other_origin = headers.get_all(ORIGIN).iter().map(text).find(|origin| {
-            let place = origin.split_once("://").map(|(_, place)| place);
-            !named().any(|host| Some(host) == place)
-        });
-        if other_site || other_origin.is_some() {
-            let page = other_origin.unwrap_or("another site");
+        if let Some(page) = other_page(headers) {
             return Some(format!(
                 "a web page of {page} sent this order, and it was not carried out; fix: if you \
                  meant to send it, use `millrace` or curl; otherwise close that page"
             ));
         }
-        let from_command = !headers.contains_key(USER_AGENT);
-        let strange = named().find(|name| !from_command && !self.is_known(&host(name)));
-        strange.map(|name| {
+        self.strange_host(headers).map(|name| {
             format!(
                 "{name} is not a host name of this cluster, so a web page may have sent this \
                  order; fix: use the node's IP address or its name in cluster.nodes"
             )
         })
+    }
+
+    /// The request's `Host`, if a browser may have sent it there after DNS rebinding.
+    pub(crate) fn strange_host<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        let mut named = headers.get_all(HOST).iter().map(text);
+        named.find(|name| headers.contains_key(USER_AGENT) && !self.is_known(&host(name)))
     }
 
     /// Whether the host is safe from DNS rebinding: an IP address, a local name (without a dot), or
@@ -57,6 +52,18 @@ impl Names {
         let local = !host.contains('.') || host.ends_with(".localhost");
         local || host.parse::<IpAddr>().is_ok() || self.0.iter().any(|known| known == host)
     }
+}
+
+/// The site whose page has sent the request, if that is not this port's own.
+pub(crate) fn other_page(headers: &HeaderMap) -> Option<&str> {
+    let site = headers.get("sec-fetch-site").map(text);
+    let is_other_site = site.is_some_and(|site| !matches!(site, "same-origin" | "none"));
+    let other_origin = headers.get_all(ORIGIN).iter().map(text).find(|origin| {
+        let place = origin.split_once("://").map(|(_, place)| place);
+        let mut named = headers.get_all(HOST).iter().map(text);
+        !named.any(|host| Some(host) == place)
+    });
+    other_origin.or(is_other_site.then_some("another site"))
 }
 
 /// A header's value. A value that is not text matches no known name.

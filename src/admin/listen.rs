@@ -1,6 +1,6 @@
 //! Serves an HTTP port with limits on the number and the lifetime of its connections.
 //!
-//! The admin port and the bucket's API both use this listener. Their connections count against the
+//! The admin port, the bucket's API and the gateway use this listener. A node's count against the
 //! same open-file limit as the segment files, so idle or slow clients must not hold many. Every
 //! connection has a deadline. At the connection limit, a new connection replaces the connection
 //! whose deadline is nearest, so idle clients cannot lock out other clients.
@@ -52,6 +52,45 @@ pub(crate) async fn serve(
     server.with_graceful_shutdown(stop).await
 }
 
+/// Like [`serve`], without TLS. Each request carries its connection's [`Activity`].
+pub(crate) async fn serve_plain(
+    port: std::net::TcpListener,
+    limits: Limits,
+    router: Router,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let listener = Listener::new(TcpListener::from_std(port)?, limits);
+    let router = router.into_make_service_with_connect_info::<Activity>();
+    let server = axum::serve(PlainPort(listener), router);
+    server.with_graceful_shutdown(stop).await
+}
+
+pub(crate) struct PlainPort(Listener);
+
+impl axum::serve::Listener for PlainPort {
+    type Io = Bounded;
+    type Addr = Activity;
+
+    async fn accept(&mut self) -> (Bounded, Activity) {
+        let tcp = self.0.accept().await;
+        // A held connection has no timeout, so only this notices a client that has vanished.
+        let probes = socket2::TcpKeepalive::new().with_time(self.0.limits.timeout);
+        let _ = socket2::SockRef::from(&tcp.stream).set_tcp_keepalive(&probes);
+        let activity = tcp.activity.clone();
+        (tcp, activity)
+    }
+
+    fn local_addr(&self) -> io::Result<Activity> {
+        Ok(Activity::new())
+    }
+}
+
+impl Connected<IncomingStream<'_, PlainPort>> for Activity {
+    fn connect_info(stream: IncomingStream<'_, PlainPort>) -> Activity {
+        stream.remote_addr().clone()
+    }
+}
+
 /// The connection that a request came on.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Origin(Arc<OnceLock<Session>>);
@@ -91,15 +130,59 @@ impl axum::serve::Listener for Port {
     }
 }
 
-/// When a connection's timeout last started: milliseconds since the port was opened.
-type Renewed = Arc<AtomicU64>;
+/// When a connection's timeout last started.
+#[derive(Clone, Debug)]
+pub(crate) struct Activity(Arc<Times>);
+
+#[derive(Debug)]
+struct Times {
+    opened: Instant,
+    renewed_ms: AtomicU64,
+    holds: AtomicU64,
+}
+
+/// Keeps a connection from timing out, while it is the server that makes the client wait.
+pub(crate) struct Hold(Activity);
+
+impl Activity {
+    fn new() -> Activity {
+        Activity(Arc::new(Times {
+            opened: Instant::now(),
+            renewed_ms: AtomicU64::new(0),
+            holds: AtomicU64::new(0),
+        }))
+    }
+
+    pub(crate) fn hold(&self) -> Hold {
+        self.0.holds.fetch_add(1, Ordering::Relaxed);
+        Hold(self.clone())
+    }
+
+    fn renew(&self) {
+        let ms = self.0.opened.elapsed().as_millis() as u64;
+        self.0.renewed_ms.store(ms, Ordering::Relaxed);
+    }
+
+    fn last(&self) -> Instant {
+        if self.0.holds.load(Ordering::Relaxed) > 0 {
+            return Instant::now();
+        }
+        self.0.opened + Duration::from_millis(self.0.renewed_ms.load(Ordering::Relaxed))
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.renew();
+        self.0.0.holds.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 struct Listener {
     inner: TcpListener,
     limits: Limits,
-    since: Instant,
     /// Oldest first. A message closes the connection.
-    open: Vec<(Renewed, oneshot::Sender<()>)>,
+    open: Vec<(Activity, oneshot::Sender<()>)>,
 }
 
 impl Listener {
@@ -107,7 +190,6 @@ impl Listener {
         Listener {
             inner,
             limits,
-            since: Instant::now(),
             open: Vec::new(),
         }
     }
@@ -117,20 +199,19 @@ impl Listener {
         self.open.retain(|(_, end)| !end.is_closed());
         if self.open.len() >= self.limits.connections {
             let all = self.open.iter().enumerate();
-            let nearest = all.min_by_key(|(_, (last, _))| last.load(Ordering::Relaxed));
+            let nearest = all.min_by_key(|(_, (activity, _))| activity.last());
             if let Some(place) = nearest.map(|(place, _)| place) {
                 // The connection may have just ended.
                 let _ = self.open.remove(place).1.send(());
             }
         }
         let (end, evicted) = oneshot::channel();
-        let last = Arc::new(AtomicU64::new(self.since.elapsed().as_millis() as u64));
-        self.open.push((last.clone(), end));
+        let activity = Activity::new();
+        self.open.push((activity.clone(), end));
         Bounded {
             stream,
             limits: self.limits,
-            since: self.since,
-            last,
+            activity,
             timer: Box::pin(sleep(self.limits.timeout)),
             evicted,
             is_evicted: false,
@@ -156,11 +237,10 @@ impl Listener {
 }
 
 /// A connection that fails once it has timed out or is evicted.
-struct Bounded {
+pub(crate) struct Bounded {
     stream: TcpStream,
     limits: Limits,
-    since: Instant,
-    last: Renewed,
+    activity: Activity,
     timer: Pin<Box<Sleep>>,
     evicted: oneshot::Receiver<()>,
     is_evicted: bool,
@@ -169,11 +249,6 @@ struct Bounded {
 }
 
 impl Bounded {
-    fn renew(&mut self) {
-        let now = self.since.elapsed().as_millis() as u64;
-        self.last.store(now, Ordering::Relaxed);
-    }
-
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if !self.evicted.is_terminated() {
             // An error means that the port was closed. The connection may finish its request.
@@ -181,8 +256,7 @@ impl Bounded {
         }
         let mut is_over = self.is_evicted;
         while !is_over && self.timer.as_mut().poll(context).is_ready() {
-            let last = Duration::from_millis(self.last.load(Ordering::Relaxed));
-            let until = self.since + last + self.limits.timeout;
+            let until = self.activity.last() + self.limits.timeout;
             is_over = until <= Instant::now();
             self.timer.as_mut().reset(until);
         }
@@ -202,7 +276,7 @@ impl AsyncRead for Bounded {
         self.check(context)?;
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_ready() && self.limits.traffic_renews {
-            self.renew();
+            self.activity.renew();
         }
         read
     }
@@ -210,15 +284,28 @@ impl AsyncRead for Bounded {
 
 impl AsyncWrite for Bounded {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
+    }
+
+    /// So the server queues a few pieces of a body, instead of copying it into a large buffer.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         self.check(context)?;
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
         let has_waited = std::mem::replace(&mut self.write_waits, written.is_pending());
         if written.is_ready() && (has_waited || self.limits.traffic_renews) {
-            self.renew();
+            self.activity.renew();
         }
         written
     }

@@ -64,7 +64,7 @@ fn an_answer_that_moves_slowly_restarts_the_timeout() {
         let address = listener.inner.local_addr().expect("an address");
         let mut client = Client::connect(address).expect("a connection");
         let mut served = listener.accept().await;
-        let began = served.last.load(Ordering::Relaxed);
+        let began = served.activity.0.renewed_ms.load(Ordering::Relaxed);
         served.stream.writable().await.expect("an open socket");
         sleep(Duration::from_millis(5)).await;
         let (answer, mut sent) = ([0; 4096], 0);
@@ -72,10 +72,10 @@ fn an_answer_that_moves_slowly_restarts_the_timeout() {
         while let Poll::Ready(count) = Pin::new(&mut served).poll_write(&mut context, &answer) {
             sent += count.expect("an open socket");
         }
-        assert_eq!(served.last.load(Ordering::Relaxed), began);
+        assert_eq!(served.activity.0.renewed_ms.load(Ordering::Relaxed), began);
         client.read_exact(&mut vec![0; sent]).expect("the answer");
         let more = poll_fn(|context| Pin::new(&mut served).poll_write(context, &answer));
         more.await.expect("an open socket");
-        assert!(served.last.load(Ordering::Relaxed) > began);
+        assert!(served.activity.0.renewed_ms.load(Ordering::Relaxed) > began);
     });
 }

@@ -272,6 +272,7 @@ impl Collector for Look {
         let mut page = Page(encoder);
         process(&mut page, &self.0)?;
         shards(&mut page, &self.0)?;
+        cursors(&mut page, &self.0)?;
         links(&mut page, &self.0)?;
         usage(&mut page, &self.0)?;
         security::security(&mut page, &self.0)?;
@@ -429,6 +430,38 @@ fn of_log(log: LogId) -> Labels {
         ("origin", log.origin.to_string()),
         ("shard", log.shard.to_string()),
     ]
+}
+
+/// Only a log's leader exports its cursors, so that an alert fires once.
+fn cursors(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
+    let before = |end: fn(&LogStatus) -> u64| -> Rows {
+        let mut rows = Rows::new();
+        for shard in look.shards.iter().filter(|it| it.role == Role::Leader) {
+            for cursor in &shard.cursors {
+                let mut labels = of_log(shard.log);
+                labels.push(("name", cursor.name.to_string()));
+                rows.push((
+                    labels,
+                    Sample::Whole(end(shard).saturating_sub(cursor.offset.0)),
+                ));
+            }
+        }
+        rows
+    };
+    let help = "Committed records that the cursor has not passed";
+    page.gauge(
+        "cursor_lag_records",
+        None,
+        help,
+        before(|it| it.committed_offset.0),
+    )?;
+    let help = "Records that retention removed before the cursor passed them";
+    page.gauge(
+        "cursor_missed_records",
+        None,
+        help,
+        before(|it| it.log_start_offset.0),
+    )
 }
 
 fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {

@@ -12,10 +12,11 @@ use super::nodes::Nodes;
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::driver::blocking::{Pending, Producer};
-use millrace::client::driver::{Ack, ClientError, ProducerConfig};
+use millrace::client::driver::{Ack, ClientError, Expect, ProducerConfig};
 use millrace::client::json;
 use millrace::client::{Codec, Failure as Refused, NewRecord, text};
-use millrace::types::{Level, ShardId, whole};
+use millrace::limits::EPOCH_MAX;
+use millrace::types::{Epoch, Level, ShardId, whole};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::VecDeque;
@@ -33,7 +34,7 @@ const IDLE: Duration = Duration::from_millis(50);
 /// How long in-flight appends may take after a signal.
 const GRACE: Duration = Duration::from_secs(2);
 /// Exit code of an interrupted command, by shell convention.
-const INTERRUPTED_CODE: u8 = 130;
+pub(super) const INTERRUPTED_CODE: u8 = 130;
 /// How long unsent lines are counted. The input may never end.
 const REST: Duration = Duration::from_secs(1);
 
@@ -58,6 +59,12 @@ pub(super) struct Arguments {
     /// A label for all records; repeat the option for each label.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
+    /// Append all of the input as one batch, and only if its first record gets this offset.
+    #[arg(long, value_name = "OFFSET", requires = "shard", value_parser = whole(0, u64::MAX))]
+    if_offset: Option<u64>,
+    /// With --if-offset: the epoch that the record before that offset must have.
+    #[arg(long, value_name = "EPOCH", requires = "if_offset", value_parser = whole(0, EPOCH_MAX))]
+    if_epoch: Option<u32>,
     /// When a batch is acknowledged: local, leader or quorum; default: the cluster's default.
     #[arg(long)]
     level: Option<String>,
@@ -79,6 +86,11 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
+    /// Whether lines keep every byte.
+    fn is_raw(&self) -> bool {
+        self.format == Format::Raw && !self.text
+    }
+
     /// The record of an input line. A blank line of JSON has none.
     fn record(&self, mut line: Vec<u8>) -> Result<Option<NewRecord>, String> {
         if self.text {
@@ -122,13 +134,32 @@ fn label(text: &str) -> Result<(String, String), String> {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Stored {
+pub(super) enum Stored {
     /// Uncompressed.
     None,
     /// Compressed.
     Zstd,
     /// Compressed with a faster setting, and only while the records shrink enough.
     Auto,
+}
+
+impl From<Stored> for Codec {
+    fn from(stored: Stored) -> Codec {
+        match stored {
+            Stored::None => Codec::None,
+            Stored::Zstd => Codec::Zstd,
+            Stored::Auto => Codec::Auto,
+        }
+    }
+}
+
+/// The value of `--level`.
+pub(super) fn level(name: &str) -> Result<Level, Failure> {
+    Level::from_name(name).ok_or_else(|| {
+        Failure::Input(format!(
+            "--level {name}: must be local, leader or quorum; fix: name one"
+        ))
+    })
 }
 
 /// Outcome counts of all records.
@@ -213,8 +244,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Format::Raw => batch_bytes,
         Format::Json => json::max_line_bytes(batch_bytes),
     };
+    let lines = || Lines::of_standard_input(most, arguments.text);
+    if let Some(offset) = arguments.if_offset {
+        return append_if(arguments, &producer, &lines(), offset);
+    }
     catch_signals();
-    let lines = Lines::of_standard_input(most, arguments.text);
+    let lines = lines();
     let mut counts = Counts::default();
     let waiting = send_lines(arguments, &producer, &lines, &mut counts);
     // Closing the producer resolves all pending appends.
@@ -241,12 +276,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-fn is_interrupted() -> bool {
+pub(super) fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
 /// Installs handlers: the first SIGINT or SIGTERM requests a stop, the second kills the process.
-fn catch_signals() {
+pub(super) fn catch_signals() {
     for signal in [SIGINT, SIGTERM] {
         // Register the killing handler first. It acts only if the flag is already set, so it must
         // run before the handler that sets the flag.
@@ -282,21 +317,63 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
         .linger(Duration::from_millis(arguments.linger_ms))
         .max_batch_records(arguments.batch_records)
         .max_in_flight(arguments.in_flight as usize)
-        .codec(match arguments.codec {
-            Stored::None => Codec::None,
-            Stored::Zstd => Codec::Zstd,
-            Stored::Auto => Codec::Auto,
-        })
+        .codec(arguments.codec.into())
         .stop_at_failure();
-    let Some(name) = arguments.level.as_deref() else {
-        return Ok(config);
-    };
-    match Level::from_name(name) {
-        Some(level) => Ok(config.level(level)),
-        None => Err(Failure::Input(format!(
-            "--level {name}: must be local, leader or quorum; fix: name one"
-        ))),
+    let level = arguments.level.as_deref().map(level).transpose()?;
+    Ok(level.into_iter().fold(config, ProducerConfig::level))
+}
+
+/// Appends all of the input as one transaction, if the log ends at `offset`.
+fn append_if(
+    arguments: &Arguments,
+    producer: &Producer,
+    lines: &Lines,
+    offset: u64,
+) -> Result<ExitCode, Failure> {
+    let refuse = |why: String| Failure::Failed(format!("nothing was appended: {why}"));
+    let mut transaction = producer.transaction(arguments.shard.unwrap_or_default());
+    let (most, mut bytes, mut number) = (producer.cluster().max_batch_bytes as usize, 0, 0);
+    while bytes <= most {
+        let line = match lines.next(IDLE) {
+            Next::Line(Line::Whole(line)) => line,
+            Next::Line(Line::TooLong { .. }) => break,
+            Next::Line(Line::Failed(error)) => {
+                return Err(refuse(format!("standard input: {error}")));
+            }
+            Next::Waiting => continue,
+            Next::End if bytes == 0 => {
+                return Err(refuse(
+                    "the input has no record; fix: pass at least one line".into(),
+                ));
+            }
+            Next::End => {
+                let epoch = Epoch(arguments.if_epoch.unwrap_or(0));
+                let ack = transaction.commit_if(Expect::offset(offset).epoch(epoch))?;
+                super::say(format_args!("{} {}", ack.shard, ack.offset))?;
+                return Ok(ExitCode::SUCCESS);
+            }
+        };
+        number += 1;
+        if let Some(cause) = text::oddity(&line, true).filter(|_| number == 1 && arguments.is_raw())
+        {
+            warn_of_windows(number, cause);
+        }
+        let record = arguments.record(line);
+        if let Some(record) = record.map_err(|why| refuse(format!("line {number}: {why}")))? {
+            bytes += record.encoded_len();
+            transaction.push(record);
+        }
     }
+    Err(refuse(format!(
+        "with --if-offset, the input must fit one batch of {most} bytes; fix: append it in parts"
+    )))
+}
+
+fn warn_of_windows(number: u64, cause: &str) {
+    eprintln!(
+        "millrace: warning: line {number} {cause}; the records keep every byte; fix: for text from \
+         Windows, pass --text"
+    );
 }
 
 /// Sends lines until the input ends or something fails. Returns the pending appends.
@@ -308,7 +385,7 @@ fn send_lines(
 ) -> VecDeque<Pending> {
     let mut waiting: VecDeque<Pending> = VecDeque::new();
     let mut number = 0_u64;
-    let mut may_warn = arguments.format == Format::Raw && !arguments.text;
+    let mut may_warn = arguments.is_raw();
     loop {
         // Outcomes are reported in the order of the lines.
         while let Some(outcome) = waiting.front().and_then(Pending::poll) {
@@ -338,10 +415,7 @@ fn send_lines(
         number += 1;
         if may_warn && let Some(cause) = text::oddity(&line, number == 1) {
             may_warn = false;
-            eprintln!(
-                "millrace: warning: line {number} {cause}; the records keep every byte; fix: for \
-                 text from Windows, pass --text"
-            );
+            warn_of_windows(number, cause);
         }
         let len = line.len();
         let record = match arguments.record(line) {

@@ -7,7 +7,7 @@
 use super::Failure;
 use super::nodes::{Nodes, in_short, statuses};
 use super::table::{age, aligned, cell};
-use millrace::status_json::{Link, LinkState, Log, MirrorState, Role, Status};
+use millrace::status_json::{Cursor, Link, LinkState, Log, MirrorState, Role, Status};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -217,6 +217,39 @@ impl Cluster {
                     .collect(),
             );
         }
+        aligned(&lines)?;
+        self.print_cursors(title)
+    }
+
+    /// Each cursor with its log, as the log's leader has it, or else its furthest mirror.
+    pub(super) fn cursors(&self) -> impl Iterator<Item = (LogId, &Cursor)> {
+        self.logs().into_iter().flat_map(|log| {
+            let leader = self.leader(log).and_then(|it| self.replica(it, log));
+            let best = leader.or_else(|| self.mirrors(log).max_by_key(|it| it.log_end));
+            best.into_iter()
+                .flat_map(|it| &it.cursors)
+                .map(move |it| (log, it))
+        })
+    }
+
+    fn print_cursors(&self, title: &str) -> io::Result<()> {
+        let mut lines = vec![
+            ["cursor", title, "offset", "lag"]
+                .map(str::to_owned)
+                .to_vec(),
+        ];
+        lines.extend(self.cursors().map(|(log, it)| {
+            vec![
+                cell(&it.name),
+                self.name(log),
+                cell(it.offset),
+                cell(it.lag),
+            ]
+        }));
+        if lines.len() == 1 {
+            return Ok(());
+        }
+        super::say(format_args!(""))?;
         aligned(&lines)
     }
 

@@ -6,9 +6,9 @@
 use super::http::{admin_port, get, order, post};
 use super::nodes::Nodes;
 use super::table::{Column, age, cell, table};
-use super::time::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
+use millrace::client::time::time_us;
 use millrace::forward::ring::{HEADER, Ring};
 use millrace::status::{BackfillProgress, BucketReport};
 use millrace::status_json;

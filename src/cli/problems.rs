@@ -82,6 +82,18 @@ pub(super) fn warnings(cluster: &Cluster) -> Vec<String> {
             found.add_log(member.id.to_string(), warning.clone());
         }
     }
+    for (log @ (origin, shard), cursor) in cluster.cursors().filter(|(_, it)| it.missed > 0) {
+        let origin = (!cluster.is_set).then(|| format!(" --origin {origin}"));
+        found.add(format!(
+            "cursor {name} of shard {} has missed {} records, which retention removed; fix: \
+             `millrace cursor set {name} --shard {shard}{} --from start` goes on without them, \
+             and `cursor delete` removes an unused cursor",
+            cluster.name(log),
+            cursor.missed,
+            origin.unwrap_or_default(),
+            name = cursor.name
+        ));
+    }
     found.lines("node")
 }
 

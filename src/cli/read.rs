@@ -3,18 +3,20 @@
 //! It starts at the given position or time. It stops at `--to`, after `--count` records, or without
 //! `--follow` at the log's end. With one node it reads that node's copy; with several it reads at
 //! the leader. On a follower it waits for all records that were committed when the command began
-//! (`committed.rs`).
+//! (`committed.rs`). With `--cursor` it commits what it has printed (`cursor.rs`).
 
+use super::append::{INTERRUPTED_CODE, catch_signals, is_interrupted};
 use super::committed::{Committed, EMPTY, behind, committed_end, readable_end};
 use super::credentials::credentials;
+use super::cursor::{self, COMMIT_EVERY, Commits};
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
-use super::time::time_us;
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::OutOfRange;
 use millrace::client::driver::blocking::Reader;
 use millrace::client::driver::{ClientError, ReaderConfig};
+use millrace::client::time::time_us;
 use millrace::client::{Ends, RecordBatch, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
@@ -46,6 +48,10 @@ pub(super) struct Arguments {
     /// number since 1970 with its unit (s, ms, us). A plain number counts microseconds.
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
     from_time: Option<u64>,
+    /// Begin at the cursor of this name, and move it past the printed records: once a second, and
+    /// at the end. A new cursor begins at --from or --from-time.
+    #[arg(long, value_name = "NAME", conflicts_with = "entry", value_parser = cursor::name)]
+    cursor: Option<String>,
     /// Print only the records with this key (an entry of the node's bucket), in time order, with
     /// their current labels. Needs node.admin.
     #[arg(long, value_name = "NAME")]
@@ -86,7 +92,7 @@ enum At {
 
 /// A value of `--from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Position {
+pub(super) enum Position {
     Start,
     Offset(u64),
     /// So many offsets before the end of the readable records, or the log start if that is later.
@@ -103,7 +109,7 @@ impl Position {
     }
 }
 
-fn position(text: &str) -> Result<Position, String> {
+pub(super) fn position(text: &str) -> Result<Position, String> {
     let position = match (text, text.strip_prefix('-')) {
         ("start", _) => Ok(Position::Start),
         ("end", _) => Ok(Position::BeforeEnd(0)),
@@ -137,10 +143,31 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     refuse_unknown_origin(arguments, &cluster.origins)?;
     super::star::diverged::warn_if_diverged(nodes, &cluster, arguments.shard, arguments.follow);
     let (first, mut committed) = begin(arguments, &cluster, &mut reader)?;
+    let first = match &arguments.cursor {
+        Some(name) => {
+            let config = match (arguments.from_time, arguments.from) {
+                (Some(time_us), _) => config.from_time_us(time_us),
+                (None, Position::Start) => config,
+                (None, _) => config.from_offset(first),
+            };
+            let origin = arguments.origin.unwrap_or(cluster.origin.0);
+            reader = Reader::connect(nodes, &config.origin(origin).cursor(name))?;
+            catch_signals();
+            reader.position().map_or(first, |(offset, _)| offset.0)
+        }
+        None => first,
+    };
     let mut out = BufWriter::new(io::stdout().lock());
-    let done = print_all(arguments, first, &mut reader, &mut committed, &mut out);
+    let mut commits = Commits::new(arguments.cursor.is_some());
+    let done = print_all(
+        arguments,
+        first,
+        &mut reader,
+        (&mut committed, &mut commits),
+        &mut out,
+    );
     // What was read before a failure is printed too.
-    out.flush()?;
+    commits.commit(&reader, &mut out)?;
     done
 }
 
@@ -214,19 +241,28 @@ fn print_all(
     arguments: &Arguments,
     first: u64,
     reader: &mut Reader,
-    committed: &mut Committed,
+    (committed, commits): (&mut Committed, &mut Commits),
     out: &mut impl Write,
 ) -> Result<ExitCode, Failure> {
     refuse_late_start(arguments, first)?;
+    let has_cursor = arguments.cursor.is_some();
     let mut next = first;
     let mut left = arguments.count.unwrap_or(u64::MAX);
     let mut is_first = true;
     while left > 0 && arguments.to.is_none_or(|to| next < to) {
-        let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
-        let Some(batch) = next_batch(reader, committed, skips_trimmed)? else {
-            return at_end(arguments, reader.ends(), next);
+        if commits.is_due() {
+            commits.commit(reader, out)?;
+        }
+        if is_interrupted() {
+            return Ok(ExitCode::from(INTERRUPTED_CODE));
+        }
+        let batch = match next_batch(arguments, reader, committed, is_first)? {
+            Some(batch) => batch,
+            None if arguments.follow => continue,
+            None => return at_end(arguments, reader.ends(), next),
         };
-        if is_first && arguments.from == Position::Start && arguments.from_time.is_none() {
+        let is_from_start = arguments.from == Position::Start && arguments.from_time.is_none();
+        if is_first && is_from_start && !has_cursor {
             tell_start(arguments, batch.first().0)?;
         }
         if is_first {
@@ -237,6 +273,7 @@ fn print_all(
             if left > 0 && arguments.to.is_none_or(|to| offset.0 < to) {
                 let shown = Shown::new(&record, offset.0, batch.is_update());
                 left -= u64::from(arguments.format.print(&shown, out)?);
+                commits.note(Offset(offset.0 + 1), batch.epoch);
             }
         }
         next = batch.end().0;
@@ -248,16 +285,34 @@ fn print_all(
 }
 
 /// The next batch. Returns `None` at the end of the log, but first waits until the node has all
-/// records that were committed when the command began. With `skips_trimmed`, a position below the
-/// log start moves to the log start.
+/// records that were committed when the command began. A following reader with a cursor gets
+/// `None` now and then, so that it can commit.
 fn next_batch(
+    arguments: &Arguments,
     reader: &mut Reader,
     committed: &mut Committed,
-    skips_trimmed: bool,
+    is_first: bool,
 ) -> Result<Option<RecordBatch>, Failure> {
+    let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
     loop {
-        let (ends, failure) = match reader.next_batch() {
+        let next = match &arguments.cursor {
+            Some(_) if arguments.follow => reader.next_batch_within(COMMIT_EVERY / 4),
+            _ => reader.next_batch(),
+        };
+        let (ends, failure) = match next {
             Ok(Some(batch)) => return Ok(Some(batch)),
+            Ok(None) if arguments.follow => return Ok(None),
+            Err(ClientError::Failed(OutOfRange { offset, start, .. }))
+                if let Some(name) = arguments.cursor.as_ref().filter(|_| offset < start) =>
+            {
+                return Err(Failure::Failed(format!(
+                    "cursor {name} has missed {} records: it is at offset {offset}, and the log \
+                     now starts at {start}; fix: to go on without them, run `millrace cursor set \
+                     {name} --shard {} --from start`",
+                    start - offset,
+                    arguments.shard
+                )));
+            }
             // A node reports no end offsets for an empty log.
             Ok(None) => (reader.ends().unwrap_or(EMPTY), None),
             Err(ClientError::Failed(OutOfRange { offset, start, .. }))

@@ -62,6 +62,10 @@ struct New {
     #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
     #[arg(value_parser = whole(0, MAX_SHARDS as u16 - 1))]
     read: Option<Vec<u16>>,
+    /// May open, commit, set and delete cursors on shards that it may read: all, or those named.
+    #[arg(long, value_name = "NAMES", num_args = 0..=1, value_delimiter = ',')]
+    #[arg(value_parser = super::cursor::name)]
+    cursors: Option<Vec<String>>,
     /// May see the status and the metrics.
     #[arg(long)]
     status: bool,
@@ -219,9 +223,14 @@ fn add_to(document: &mut DocumentMut, new: &New, token: &str) -> Result<String, 
         0 => value(true),
         _ => value(listed.iter().copied().map(i64::from).collect::<Array>()),
     };
-    let rights: [(&str, Option<Item>); 4] = [
+    let names = |listed: &Vec<String>| match listed.len() {
+        0 => value(true),
+        _ => value(listed.iter().collect::<Array>()),
+    };
+    let rights: [(&str, Option<Item>); 5] = [
         ("append", new.append.as_ref().map(shards)),
         ("read", new.read.as_ref().map(shards)),
+        ("cursors", new.cursors.as_ref().map(names)),
         ("status", new.status.then(|| value(true))),
         ("control", new.control.then(|| value(true))),
     ];
@@ -263,13 +272,17 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 fn rights_of(rule: &Rule) -> String {
     let mut rights: Vec<String> = Vec::new();
     for right in rule.rights() {
-        let (Need::Append(Some(shard)) | Need::Read(Some(shard))) = right else {
-            rights.push(right.name().to_owned());
-            continue;
+        let one = match right {
+            Need::Append(Some(shard)) | Need::Read(Some(shard)) => shard.to_string(),
+            Need::Cursor(Some(name)) => name.to_string(),
+            _ => {
+                rights.push(right.name().to_owned());
+                continue;
+            }
         };
         match rights.last_mut().filter(|it| it.starts_with(right.name())) {
-            Some(last) => *last += &format!(",{shard}"),
-            None => rights.push(format!("{}={shard}", right.name())),
+            Some(last) => *last += &format!(",{one}"),
+            None => rights.push(format!("{}={one}", right.name())),
         }
     }
     rights.join(" ")

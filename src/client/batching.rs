@@ -84,6 +84,15 @@ impl NewRecord {
         }
         most.check(self.encoded_len())
     }
+
+    /// Checks that the record fits a batch of a cluster with this limit.
+    #[cfg(feature = "node")]
+    pub(crate) fn check_for(&self, max_batch_bytes: usize) -> Result<(), Failure> {
+        self.check(Most {
+            bytes: max_batch_bytes,
+            is_own: false,
+        })
+    }
 }
 
 macro_rules! from_value {

@@ -8,6 +8,8 @@ mod addresses;
 #[cfg(feature = "client")]
 pub mod blocking;
 #[cfg(feature = "client")]
+mod cursors;
+#[cfg(feature = "client")]
 mod error;
 #[cfg(feature = "client")]
 mod frames;
@@ -25,8 +27,10 @@ pub use crate::transport::{Credentials, CredentialsError};
 #[cfg(feature = "client")]
 pub use addresses::Addresses;
 #[cfg(feature = "client")]
+pub use cursors::{Cursor, CursorSetting, Cursors, CursorsConfig};
+#[cfg(feature = "client")]
 pub use error::{Error as ClientError, ErrorKind, in_time};
 #[cfg(feature = "client")]
-pub use setup::{Ack, Message, ProducerConfig, ReaderConfig};
+pub use setup::{Ack, Expect, Message, ProducerConfig, ReaderConfig};
 #[cfg(feature = "client")]
 pub use stream::ReaderStream;

@@ -15,7 +15,7 @@ use super::event::Failure;
 use super::pauses::pause_us;
 use super::routes::Refusal;
 use crate::limits::SLOW_ATTEMPTS;
-use crate::types::{ConnectionId, Offset, ShardId, Time};
+use crate::types::{ConnectionId, Epoch, Offset, ShardId, Time};
 use crate::wire::batch;
 use crate::wire::code::{Code, Retry};
 use bytes::Bytes;
@@ -63,7 +63,11 @@ struct Batch<T> {
     may_be_in: bool,
     /// Error code and details of the last refusal.
     refusal: (Option<Code>, [u64; 2]),
+    condition: Option<Condition>,
 }
+
+/// The offset that a batch must get, and the epoch of the record before it, or 0.
+pub(super) type Condition = (Offset, Epoch);
 
 /// See the module.
 #[derive(Debug)]
@@ -139,8 +143,16 @@ impl<T> Lane<T> {
             attempts: 0,
             may_be_in: false,
             refusal: (None, [0; 2]),
+            condition: None,
         });
         raw - held
+    }
+
+    /// Gives the batch that was just sealed its condition.
+    pub(super) fn set_condition(&mut self, condition: Option<Condition>) {
+        if let Some(last) = self.batches.back_mut() {
+            last.condition = condition;
+        }
     }
 
     /// The batches that may be in flight.
@@ -234,15 +246,15 @@ impl<T> Lane<T> {
         (next.serial - oldest < UNANSWERED as u64).then_some((next.held, over))
     }
 
-    /// The bytes of the batch that `next` chose, and its timeout in microseconds.
-    pub(super) fn payload(&self, now: Time) -> (Bytes, u64) {
+    /// The bytes of the batch that `next` chose, its timeout in microseconds, and its condition.
+    pub(super) fn payload(&self, now: Time) -> (Bytes, u64, Option<Condition>) {
         let mut queued = self
             .batches
             .iter()
             .filter(|batch| batch.stage == Stage::Queued);
         let next = queued.next().expect("next said so");
         let deadline = next.deadline.max(self.postponed_to);
-        (next.bytes.clone(), deadline.since_us(now))
+        (next.bytes.clone(), deadline.since_us(now), next.condition)
     }
 
     /// Marks the batch that `next` chose as in flight.

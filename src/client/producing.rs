@@ -15,8 +15,8 @@ use super::scouts::Moves;
 use super::stamps::Stamps;
 use crate::limits::{CONNECTION_APPEND_BYTES, MAX_BATCH_BYTES, MAX_BLOCK_RECORDS};
 use crate::types::schedule::{Timers, Turns};
-use crate::types::{ConnectionId, Level, ShardId, Time};
-use crate::wire::body::{Append, Body, MetadataOk};
+use crate::types::{ConnectionId, Epoch, Level, Offset, ShardId, Time};
+use crate::wire::body::{Append, AppendIf, Body, MetadataOk};
 use crate::wire::code::Code;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -290,6 +290,19 @@ impl<T> Producing<T> {
         records: &[NewRecord],
         token: T,
     ) -> Result<(), Failure> {
+        self.push_transaction_if(now, shard, records, None, token)
+    }
+
+    /// Like `push_transaction`. With a condition, the batch is appended only at that offset, and
+    /// only after a record of that epoch unless the epoch is 0.
+    pub fn push_transaction_if(
+        &mut self,
+        now: Time,
+        shard: ShardId,
+        records: &[NewRecord],
+        condition: Option<(Offset, Epoch)>,
+        token: T,
+    ) -> Result<(), Failure> {
         if let Some(failure) = &self.stopped {
             return Err(failure.clone());
         }
@@ -305,8 +318,14 @@ impl<T> Producing<T> {
         self.held += open.builder.len();
         self.lanes[place].open = Some(open);
         self.seal(place);
+        self.lanes[place].set_condition(condition);
         self.pump(now);
         Ok(())
+    }
+
+    /// Whether the first failure stops the producer.
+    pub fn stops_at_failure(&self) -> bool {
+        self.options.stop_at_failure
     }
 
     fn seal(&mut self, place: usize) {
@@ -505,13 +524,20 @@ impl<T> Producing<T> {
         let Some(connection) = self.hub.leader(now, shard).filter(is_same) else {
             return Sending::LacksConnection;
         };
-        let (payload, left_us) = self.lanes[place].payload(now);
-        let body = Append {
-            level: self.level(),
-            timeout_ms: u32::try_from(left_us / 1000).unwrap_or(u32::MAX).max(1),
+        let (payload, left_us, condition) = self.lanes[place].payload(now);
+        let level = self.level();
+        let timeout_ms = u32::try_from(left_us / 1000).unwrap_or(u32::MAX).max(1);
+        let body = match condition {
+            None => Body::from(Append { level, timeout_ms }),
+            Some((offset, epoch)) => Body::from(AppendIf {
+                level,
+                timeout_ms,
+                offset,
+                epoch,
+            }),
         };
         let log = self.hub.routes.log(shard);
-        let number = self.hub.ask(now, connection, log, body.into(), payload);
+        let number = self.hub.ask(now, connection, log, body, payload);
         self.lanes[place].sent(connection, number);
         self.under_way = (batches + 1, bytes + len);
         self.appends.insert(number, shard);

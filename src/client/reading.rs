@@ -143,6 +143,8 @@ pub struct Reading {
     /// The reader started with `Start::First` and has read nothing yet. If its position has been
     /// trimmed, it skips to the log start instead of failing.
     at_first: bool,
+    /// The reader resumed at a cursor, and has not sought since.
+    is_at_cursor: bool,
     question: Option<Question>,
     ready: VecDeque<RecordBatch>,
     /// Bytes of their bodies. The next answer is fetched ahead unless they exceed `max_bytes`.
@@ -183,6 +185,7 @@ impl Reading {
             last_batch: None,
             not_before: None,
             at_first: false,
+            is_at_cursor: false,
             question: None,
             ready: VecDeque::new(),
             ready_bytes: 0,
@@ -209,6 +212,17 @@ impl Reading {
         self
     }
 
+    /// Continues at a cursor. Its offset is in the leader's log, so a node that lacks it is behind.
+    pub fn resume(&mut self, offset: Offset, epoch: Epoch) {
+        self.seek(Start::Offset(offset));
+        (self.last_epoch, self.is_at_cursor) = (epoch, true);
+    }
+
+    /// From now on, waits for new records at the end of the log.
+    pub fn follow(&mut self) {
+        self.options.follow = true;
+    }
+
     /// Continues from another position, and drops prefetched batches.
     pub fn seek(&mut self, start: Start) {
         self.options.start = start;
@@ -217,7 +231,7 @@ impl Reading {
             Start::Offset(offset) => (Some(offset), None),
             Start::Time(time) => (None, Some(time)),
         };
-        self.at_first = start == Start::First;
+        (self.at_first, self.is_at_cursor) = (start == Start::First, false);
         (self.last_epoch, self.last_batch) = (Epoch(0), None);
         self.question = None;
         self.ready.clear();
@@ -430,7 +444,7 @@ impl Reading {
         let [one, two] = refusal.details;
         self.refusal = (refusal.code, refusal.details);
         let offset = self.position.unwrap_or_default().0;
-        let may_be_ahead = self.hub.is_in_star() && self.last_epoch.0 > 0;
+        let may_be_ahead = self.is_at_cursor || self.hub.is_in_star() && self.last_epoch.0 > 0;
         match (refusal.code, refusal.retry) {
             (Some(Code::Truncated), _) => {
                 let last_common = one;
@@ -441,7 +455,7 @@ impl Reading {
             (Some(Code::OutOfRange), _) if self.at_first && offset < one => {
                 self.position = Some(Offset(one));
             }
-            // The node is behind the reader, which got its records from another node of the star.
+            // The node is behind the reader, which got its position from another node.
             // Retry: the node will catch up, or answer `Truncated` if a forced promotion dropped
             // those records. The refresh may also find a node that is further ahead.
             (Some(Code::OutOfRange), _) if may_be_ahead && offset > two => {
@@ -600,7 +614,9 @@ impl Reading {
             self.node = self.node.or(known);
             self.ask_if_due(now);
         }
-        if self.wanted.is_some_and(|deadline| deadline <= now) && self.outcome.is_none() {
+        // After a cancelled call, batches may wait here for longer than the timeout.
+        let waits = self.outcome.is_none() && self.ready.is_empty();
+        if waits && self.wanted.is_some_and(|deadline| deadline <= now) {
             let (code, details) = self.refusal;
             let problem = self.hub.problem().to_owned();
             self.outcome = Some(Next::Failed(Failure::NotTaken {
@@ -610,7 +626,7 @@ impl Reading {
             }));
         }
         let retry = Some(self.retry_at).filter(|at| *at > now);
-        let wanted = self.wanted.filter(|_| self.outcome.is_none());
+        let wanted = self.wanted.filter(|_| waits && self.outcome.is_none());
         let times = [retry, wanted, self.hub.retry_at(now)];
         self.wake_at = times.into_iter().flatten().min();
     }

@@ -43,6 +43,12 @@ impl RecordBatch {
         self.end
     }
 
+    /// Leaves out the records before `offset`.
+    #[cfg(feature = "node")]
+    pub(crate) fn skip_to(&mut self, offset: Offset) {
+        self.first = offset.clamp(self.first, self.end);
+    }
+
     /// Whether the batch holds label updates instead of records. Each update has the key and time
     /// of an earlier record, and only the changed labels. An empty value removes a label.
     pub fn is_update(&self) -> bool {

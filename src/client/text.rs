@@ -25,9 +25,14 @@ impl Encoding {
     }
 }
 
+/// Whether a stream that begins like this is probably UTF-16.
+pub fn is_utf16(start: &[u8]) -> bool {
+    Encoding::of(start) != Encoding::Utf8
+}
+
 /// What shows that a line is text from Windows, as the rest of a sentence about the line.
 pub fn oddity(line: &[u8], is_first: bool) -> Option<&'static str> {
-    if is_first && Encoding::of(line) != Encoding::Utf8 {
+    if is_first && is_utf16(line) {
         Some("looks like UTF-16, which is not split into lines correctly")
     } else if line.starts_with(BYTE_ORDER_MARK) {
         Some("begins with a byte order mark")

@@ -76,8 +76,10 @@ pub(super) fn take_token(core: &Core, connection: &Connection, token: &str) -> b
 /// What a client's request needs; `None` for a frame that is no request.
 pub(super) fn need_of(body: &Body, log: LogId) -> Option<Need> {
     match body {
-        Body::Append(_) => Some(Need::Append(Some(log.shard.0))),
-        Body::Read(_) | Body::Find(_) | Body::Blocks(_) => Some(Need::Read(Some(log.shard.0))),
+        Body::Append(_) | Body::AppendIf(_) => Some(Need::Append(Some(log.shard.0))),
+        Body::Read(_) | Body::Find(_) | Body::Blocks(_) | Body::Cursor(_) => {
+            Some(Need::Read(Some(log.shard.0)))
+        }
         Body::Status(_) => Some(Need::Status),
         Body::Token(_) | Body::Progress(_) | Body::Error(_) => None,
         _ => Some(Need::Any),
@@ -138,7 +140,8 @@ pub(super) fn enforce_changes(core: &Core, seen: &mut Option<u64>) {
             continue;
         };
         let (code, details) = denial.on_wire();
-        // Appends have bytes. They may be in the log, so they must not be refused.
+        // Appends and cursor requests have bytes. They may be in the log, so they must not be
+        // refused.
         let unanswered = connection.unanswered.borrow().clone().into_iter();
         for (correlation, _) in unanswered.filter(|(_, bytes)| *bytes == 0) {
             connection.refuse(code, details, correlation, LogId::default());

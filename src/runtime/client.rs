@@ -14,15 +14,19 @@ use super::{seats, server, status};
 use crate::config::{self, Config};
 use crate::limits;
 use crate::reactor::tasks::yield_if_needed;
+use crate::security::Need;
+use crate::shard::CursorOrder;
 use crate::shard::event::BlocksWanted;
 use crate::shard::{Event, LogStatus, Request, Role};
 use crate::star::NodeView;
 use crate::status::Slot;
-use crate::types::{Level, LogId, NodeId, ReadLevel, ShardId};
+use crate::types::{Epoch, Level, LogId, NodeId, Offset, ReadLevel, ShardId};
 use crate::wire::body::{
-    Append, Blocks, Body, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk, StatusOk,
+    Append, Blocks, Body, Cursor, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk, StatusOk,
 };
+use crate::wire::capability::Capability;
 use crate::wire::code::Code;
+use crate::wire::cursors::Operation;
 use crate::wire::frame::FrameHeader;
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -76,8 +80,8 @@ async fn handle(
     if needs_seat(&incoming) && !seats::take(core, connection) {
         return turn_away(core, connection, reader, &header).await;
     }
-    if let Some(Ok(Body::Append(body))) = &incoming.body {
-        return append(core, connection, reader, body, append_header(&incoming)).await;
+    if let Some(frame) = append_frame(&incoming) {
+        return append(core, connection, reader, frame).await;
     }
     reader.skip(header.payload_len).await?;
     let refuse = |code| connection.refuse(code, [0, 0], correlation, log);
@@ -104,9 +108,7 @@ async fn handle(
         }
         Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
-        Some(Ok(Body::Read(body))) => {
-            return Ok(read(core, connection, &body, query).await);
-        }
+        Some(Ok(Body::Read(body))) => return Ok(read(core, connection, &body, query).await),
         Some(Ok(Body::Find(Find { timestamp }))) => {
             let event = |request| Event::Find { request, timestamp };
             return Ok(submit_query(core, connection, query, event).await);
@@ -120,6 +122,7 @@ async fn handle(
             let event = |request| Event::Blocks(wanted(request));
             return Ok(submit_query(core, connection, query, event).await);
         }
+        Some(Ok(Body::Cursor(body))) => return Ok(cursor(core, connection, body, &header).await),
         Some(Ok(Body::Token(body))) => {
             return Ok(access::take_token(core, connection, &body.token));
         }
@@ -157,10 +160,15 @@ async fn turn_away(
 
 /// Whether a frame is a request for a log.
 fn needs_seat(incoming: &Incoming) -> bool {
-    use Body::{Append, Blocks, Find, Read};
+    use Body::{Append, AppendIf, Blocks, Cursor, Find, Read};
     matches!(
         incoming.body,
-        Some(Ok(Append(_) | Read(_) | Find(_) | Blocks(_)))
+        Some(Ok(Append(_)
+            | AppendIf(_)
+            | Cursor(_)
+            | Read(_)
+            | Find(_)
+            | Blocks(_)))
     )
 }
 
@@ -172,19 +180,28 @@ fn status_frame(core: &Core, query: Query) -> Vec<u8> {
     [head, json.into_bytes()].concat()
 }
 
-/// What is left of a frame whose body was taken.
-struct AppendHeader {
+/// An `Append` or `AppendIf` whose payload is still to be read.
+struct AppendFrame {
     correlation: u64,
     log: LogId,
     payload: usize,
+    body: Append,
+    condition: Option<(Offset, Epoch)>,
 }
 
-fn append_header(incoming: &Incoming) -> AppendHeader {
-    AppendHeader {
+fn append_frame(incoming: &Incoming) -> Option<AppendFrame> {
+    let (level, timeout_ms, condition) = match incoming.body.as_ref()? {
+        Ok(Body::Append(it)) => (it.level, it.timeout_ms, None),
+        Ok(Body::AppendIf(it)) => (it.level, it.timeout_ms, Some((it.offset, it.epoch))),
+        _ => return None,
+    };
+    Some(AppendFrame {
         correlation: incoming.header.correlation,
         log: incoming.header.log,
         payload: incoming.header.payload_len,
-    }
+        body: Append { level, timeout_ms },
+        condition,
+    })
 }
 
 /// Where a log is.
@@ -271,14 +288,10 @@ async fn append(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     reader: &mut Reader,
-    body: &Append,
-    frame: AppendHeader,
+    frame: AppendFrame,
 ) -> Result<bool, ReadError> {
-    let AppendHeader {
-        correlation,
-        log,
-        payload,
-    } = frame;
+    let (correlation, log, payload) = (frame.correlation, frame.log, frame.payload);
+    let body = frame.body;
     let refuse = |code, details| connection.refuse(code, details, correlation, log);
     let most = core.node.config.log.max_batch_bytes;
     let level = Level::from_number(body.level);
@@ -329,8 +342,38 @@ async fn append(
         buffer,
         start,
         len: payload,
+        condition: frame.condition,
     };
     Ok(submit(core, connection, (home, log), event).await)
+}
+
+/// Handles a request about cursors, from a client that may read; false if the connection ends.
+async fn cursor(core: &Rc<Core>, connection: &Connection, body: Cursor, of: &FrameHeader) -> bool {
+    let (correlation, log, node) = (of.correlation, of.log, &core.node);
+    let changes = body.operation != Operation::List;
+    if changes && !access::allows(core, connection, Need::Cursor(body.name), of) {
+        return true;
+    }
+    let Some(home) = find_log(core, connection, correlation, log) else {
+        return true;
+    };
+    if !track_request(core, connection, log, correlation, of.body_len) {
+        return false;
+    }
+    let has_control = connection
+        .pass
+        .borrow_mut()
+        .has(&node.security, Need::Control);
+    let order = CursorOrder {
+        request: Request {
+            connection: connection.id,
+            correlation,
+        },
+        body,
+        is_finalized: node.members.finalized().has(Capability::Cursors),
+        may_mark: node.config.node.admin_control && has_control,
+    };
+    submit(core, connection, (home, log), Event::Cursor(order.into())).await
 }
 
 /// Handles a read; false if the connection ends.

@@ -394,6 +394,7 @@ fn request_of(event: &Event) -> Request {
         | Event::Read { request, .. }
         | Event::Find { request, .. } => *request,
         Event::Blocks(wanted) => wanted.request,
+        Event::Cursor(order) => order.request,
         _ => panic!("only a client's requests are handed over"),
     }
 }

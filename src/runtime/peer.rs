@@ -378,8 +378,7 @@ async fn handle(
     if let Body::Pulse(_) = body {
         let now = core.clock.now();
         core.pulses.borrow_mut().hear(now, connection.id);
-        reader.skip(header.payload_len).await?;
-        return Ok(true);
+        return reader.skip(header.payload_len).await.map(|()| true);
     }
     note_progress(core, connection, &body, log);
     let Some(local) = core.local(log) else {

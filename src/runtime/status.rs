@@ -179,6 +179,7 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
         },
         damage: damage(&status.damage),
         granted: granted(&status.granted),
+        cursors: cursors(status),
         cpu_s: usage.map_or(0, |usage| usage.cpu_ns) as f64 / 1e9,
         counters: json::LogCounters {
             appends: status.counters.appends,
@@ -196,6 +197,18 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
             scrub_bytes: status.counters.scrub_bytes,
         },
     }
+}
+
+fn cursors(status: &LogStatus) -> Vec<json::Cursor> {
+    let cursors = status.cursors.iter().map(|it| json::Cursor {
+        name: it.name.to_string(),
+        offset: it.offset.0,
+        lag: status.committed_offset.0.saturating_sub(it.offset.0),
+        missed: status.log_start_offset.0.saturating_sub(it.offset.0),
+        moved_us: it.moved_us,
+        trim_after_s: it.trim_after_s,
+    });
+    cursors.collect()
 }
 
 fn role(role: Role) -> json::Role {

@@ -81,9 +81,7 @@ impl Pass {
         let Some(version) = security.rules_version().filter(|_| !self.is_member) else {
             return Ok(());
         };
-        if self.found.as_ref().is_none_or(|(of, _)| *of != version) {
-            self.found = security.rules().map(|rules| (version, self.find(&rules)));
-        }
+        self.look_up(security, version);
         let rule = self.found.as_ref().and_then(|(_, rule)| rule.as_ref());
         let name = rule.map_or(ANONYMOUS, |rule| rule.name());
         if rule.is_some_and(|rule| rule.allows(need)) {
@@ -102,6 +100,7 @@ impl Pass {
             Need::Any => (name, Code::NoRights),
             Need::Append(_) => (name, Code::NoAppendRight),
             Need::Read(_) => (name, Code::NoReadRight),
+            Need::Cursor(_) => (name, Code::NoCursorRight),
             Need::Status => (name, Code::NoStatusRight),
             Need::Control => (name, Code::NoControlRight),
         };
@@ -117,6 +116,22 @@ impl Pass {
             code,
             details,
         })
+    }
+
+    /// Whether the caller has a right that its request may not need. Nothing is counted.
+    pub fn has(&mut self, security: &Security, need: Need) -> bool {
+        let Some(version) = security.rules_version().filter(|_| !self.is_member) else {
+            return true;
+        };
+        self.look_up(security, version);
+        let rule = self.found.as_ref().and_then(|(_, rule)| rule.as_ref());
+        rule.is_some_and(|rule| rule.allows(need))
+    }
+
+    fn look_up(&mut self, security: &Security, version: u64) {
+        if self.found.as_ref().is_none_or(|(of, _)| *of != version) {
+            self.found = security.rules().map(|rules| (version, self.find(&rules)));
+        }
     }
 
     /// Checks again the rights that a waiting read or a mirror relies on.

@@ -6,6 +6,7 @@
 //! certificates = ["billing.example.com"]  # DNS names
 //! append = [0, 1]                         # these shards
 //! read = true                             # all shards
+//! cursors = ["billing"]                   # these cursors, on shards that it may read
 //! ```
 //!
 //! This file parses the text and answers questions; it does no I/O. An error never shows a value,
@@ -13,6 +14,7 @@
 
 use crate::limits::{MAX_SHARDS, NAME_BYTES};
 use crate::transport::pem::Unusable;
+use crate::wire::cursors::Name;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +27,7 @@ pub(super) const UNKNOWN: &str = "unknown";
 /// How the hash of a token begins.
 pub const HASH_PREFIX: &str = "sha256:";
 
-/// What a request needs. `None` stands for all shards.
+/// What a request needs. `None` stands for all shards, or all cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// Any right of a client: to connect, and to learn the nodes and leaders.
@@ -34,6 +36,8 @@ pub enum Need {
     Append(Option<u16>),
     /// To read.
     Read(Option<u16>),
+    /// To open, commit, set or delete a cursor.
+    Cursor(Option<Name>),
     /// To see the status and the metrics.
     Status,
     /// To give orders.
@@ -49,6 +53,7 @@ impl Need {
             Need::Any => "any",
             Need::Append(_) => "append",
             Need::Read(_) => "read",
+            Need::Cursor(_) => "cursors",
             Need::Status => "status",
             Need::Control => "control",
             Need::Mirror => "mirror",
@@ -110,6 +115,7 @@ impl Rule {
             Need::Any => return self.rights().any(|right| right != Need::Mirror),
             Need::Append(_) => Need::Append(None),
             Need::Read(_) => Need::Read(None),
+            Need::Cursor(_) => Need::Cursor(None),
             Need::Status => Need::Control,
             Need::Control | Need::Mirror => need,
         };
@@ -135,6 +141,14 @@ impl Rule {
             "append" | "read" if !value.is_bool() => {
                 return Err("must be true, false or a list of shards");
             }
+            "cursors" if !value.is_bool() => {
+                let names = list(value, |name| Name::new(name.as_str()?));
+                let names = names.ok_or("must be true, false or a list of cursor names")?;
+                let rights = names.into_iter().map(Some).map(Need::Cursor);
+                self.rights.extend(rights);
+                return Ok(());
+            }
+            "cursors" => Need::Cursor(None),
             "append" => Need::Append(None),
             "read" => Need::Read(None),
             "status" => Need::Status,
@@ -190,8 +204,8 @@ pub struct Rules {
 }
 
 const FORM: &str = "a name is a table such as [billing], with the keys tokens, certificates, \
-                    clusters, append, read, status, control and mirror; `millrace token new` \
-                    writes one";
+                    clusters, append, read, cursors, status, control and mirror; \
+                    `millrace token new` writes one";
 
 impl Rules {
     /// Parses a file.
@@ -294,6 +308,7 @@ fn digest_of(rules: &Rules) -> String {
             Need::Append(Some(shard)) | Need::Read(Some(shard)) => {
                 format!("{}:{shard}", right.name())
             }
+            Need::Cursor(Some(name)) => format!("{}:{name}", right.name()),
             _ => right.name().to_owned(),
         });
         let facts = identities.chain(rights);

@@ -5,49 +5,116 @@
 //! written again: it waits for the block of the first copy, at the retry's own level. `pump` in
 //! `shard.rs` seals the block and replicates it.
 
-use super::{Context, Event, Refusal, Request, Role, View};
+use super::{Context, CursorOrder, Event, Refusal, Request, Role, View, cursors};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::PENDING_APPENDS;
 use crate::replica::Pending;
 use crate::types::{BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time};
-use crate::wal::{AppendRefusal, Sequence};
+use crate::wal::{AppendRefusal, Common, Sequence};
 use crate::wire::batch::{self, BatchError, ClientHalf};
-use crate::wire::body::{AppendOk, Progress};
+use crate::wire::body::{AppendOk, CursorOk, Progress};
 use crate::wire::code::Code;
+use crate::wire::cursors::{Entry, Operation};
 use std::collections::VecDeque;
 
-/// The unanswered appends of one log.
+/// The unanswered appends and cursor requests of one log.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
-    /// Batches that wait for room in the open block, oldest first.
-    waiting: VecDeque<Append>,
-    /// Batches in the log that wait for their ack level.
+    /// Requests that wait for room in the open block, oldest first.
+    waiting: VecDeque<Waiting>,
+    /// Requests in the log that wait for their ack level.
     pending: Pending<Accepted>,
     latency: Buckets,
     stopped: bool,
 }
 
-/// A checked batch that is not in the log yet.
+/// A checked request that is not in the log yet.
+#[derive(Debug)]
+struct Waiting {
+    asked: Asked,
+    what: What,
+}
+
 #[derive(Clone, Copy, Debug)]
-struct Append {
+struct Asked {
     request: Request,
     level: Level,
     arrived: Time,
     deadline: Time,
+}
+
+#[derive(Debug)]
+enum What {
+    Batch(Batch),
+    Cursor(Box<CursorOrder>),
+}
+
+#[derive(Debug)]
+struct Batch {
     buffer: BufferId,
     start: usize,
     len: usize,
     half: ClientHalf,
     client_crc: u32,
+    condition: Option<(Offset, Epoch)>,
 }
 
-/// A batch in the log, with the answer that its client will get.
+/// A request in the log, with the answer that its client will get.
 #[derive(Debug)]
 struct Accepted {
     request: Request,
     arrived: Time,
-    answer: AppendOk,
+    answer: Answer,
+}
+
+#[derive(Debug)]
+enum Answer {
+    Appended(AppendOk),
+    Cursors(Result<Vec<Entry>, Refusal>),
+}
+
+impl Asked {
+    fn new(request: Request, level: Level, now: Time, timeout_ms: u32) -> Asked {
+        Asked {
+            request,
+            level,
+            arrived: now,
+            deadline: now.plus_us(u64::from(timeout_ms) * 1000),
+        }
+    }
+}
+
+impl Waiting {
+    fn refuse(&self, cx: &mut Context, (code, detail): Refusal) {
+        cx.refuse(self.asked.request, code, detail);
+        self.release(cx);
+    }
+
+    fn release(&self, cx: &mut Context) {
+        if let What::Batch(batch) = &self.what {
+            cx.release(batch.buffer);
+        }
+    }
+}
+
+/// The level at which no single fault takes a block out of the log.
+fn safe_level(cx: &Context) -> Level {
+    match cx.replica.config().mesh {
+        true => Level::Leader,
+        false => Level::Quorum,
+    }
+}
+
+/// Why a new batch does not meet its condition, if it has one.
+fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
+    let ((offset, epoch), end) = (batch.condition?, cx.log.open_end_offset());
+    match cx.log.common(epoch, offset) {
+        Common::Parted(from, epoch) => Some((Code::Truncated, [from.0, epoch.0.into()])),
+        _ if offset != end => Some((Code::WrongOffset, [end.0, offset.0])),
+        Common::Behind => Some((Code::NotReady, [0; 2])),
+        Common::Same => None,
+    }
 }
 
 impl Appends {
@@ -61,11 +128,12 @@ impl Appends {
     ) {
         let Event::Append {
             request,
-            level,
+            mut level,
             timeout_ms,
             buffer,
             start,
             len,
+            condition,
         } = *event
         else {
             unreachable!("only appends are dispatched here");
@@ -79,29 +147,55 @@ impl Appends {
                 return cx.release(buffer);
             }
         };
-        let append = Append {
-            request,
-            level,
-            arrived: now,
-            deadline: now.plus_us(u64::from(timeout_ms) * 1000),
+        // If an acknowledged record were lost, its writer's next condition could match the record
+        // of another writer.
+        if condition.is_some() && level.number() < safe_level(cx).number() {
+            level = safe_level(cx);
+        }
+        let what = What::Batch(Batch {
             buffer,
             start,
             len,
             half,
             client_crc: batch::client_crc(bytes),
-        };
-        if !self.waiting.is_empty() || !self.try_append(cx, now, append, buffers) {
-            self.waiting.push_back(append);
+            condition,
+        });
+        let asked = Asked::new(request, level, now, timeout_ms);
+        self.queue(cx, now, Waiting { asked, what }, buffers);
+    }
+
+    /// Handles an [`Event::Cursor`].
+    pub fn on_cursor(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        order: Box<CursorOrder>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let asked = Asked::new(order.request, safe_level(cx), now, order.body.timeout_ms);
+        let what = What::Cursor(order);
+        let one = Waiting { asked, what };
+        match self.refusal_of(cx, &one.what).or(self.overload()) {
+            Some(refusal) => one.refuse(cx, refusal),
+            None => self.queue(cx, now, one, buffers),
         }
+    }
+
+    fn queue(&mut self, cx: &mut Context, now: Time, one: Waiting, buffers: &mut dyn Buffers) {
+        if !self.waiting.is_empty() || !self.try_to_add(cx, now, &one, buffers) {
+            self.waiting.push_back(one);
+        }
+    }
+
+    fn overload(&self) -> Option<Refusal> {
+        let is_full = self.pending.len() + self.waiting.len() >= PENDING_APPENDS;
+        is_full.then_some((Code::Overloaded, [PENDING_APPENDS as u64, 0]))
     }
 
     /// Checks a batch before it is accepted, cheapest check first.
     fn check(&self, cx: &Context, bytes: &[u8]) -> Result<ClientHalf, Refusal> {
-        if let Some(refusal) = self.refusal(cx) {
+        if let Some(refusal) = self.refusal(cx).or(self.overload()) {
             return Err(refusal);
-        }
-        if self.pending.len() + self.waiting.len() >= PENDING_APPENDS {
-            return Err((Code::Overloaded, [PENDING_APPENDS as u64, 0]));
         }
         let max = cx.config.wal.max_batch_bytes;
         if bytes.len() > max {
@@ -140,12 +234,21 @@ impl Appends {
         }
     }
 
-    /// Copies the batch into the open block, or refuses it. Returns false if it has to wait.
-    fn try_append(
+    /// As `refusal`. A commit may be what lets a full log be trimmed, and a list writes nothing.
+    fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refusal> {
+        self.refusal(cx).filter(|(code, _)| match (what, code) {
+            (What::Cursor(_), Code::RetentionFull) => false,
+            (What::Cursor(order), Code::NoSpace) => order.body.operation != Operation::List,
+            _ => true,
+        })
+    }
+
+    /// Puts a request into the open block, or refuses it. Returns false if it has to wait.
+    fn try_to_add(
         &mut self,
         cx: &mut Context,
         now: Time,
-        mut append: Append,
+        one: &Waiting,
         buffers: &mut dyn Buffers,
     ) -> bool {
         // A waiting star topology goes first. Otherwise appends to a busy disk could starve it.
@@ -153,17 +256,44 @@ impl Appends {
         if topology.is_some() || cx.replica.hands_over() {
             return false;
         }
-        let (request, buffer) = (append.request, append.buffer);
-        let range = append.start..append.start + append.len;
+        match &one.what {
+            What::Batch(batch) => self.try_append(cx, now, one.asked, batch, buffers),
+            What::Cursor(order) => self.try_cursor(cx, now, one.asked, order, buffers),
+        }
+    }
+
+    fn try_append(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        mut asked: Asked,
+        batch: &Batch,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let (request, buffer) = (asked.request, batch.buffer);
+        let range = batch.start..batch.start + batch.len;
         let epoch = cx.replica.epoch();
-        match cx.log.sequence_of(&append.half, append.client_crc) {
+        let appended = |base_offset, block, epoch| {
+            Answer::Appended(AppendOk {
+                base_offset,
+                block,
+                epoch,
+            })
+        };
+        let sequence = cx.log.sequence_of(&batch.half, batch.client_crc);
+        // A retry of an accepted batch gets its first answer, although the log has grown.
+        let is_new = sequence == Sequence::Next || faults::active(Fault::ConditionBeforeRetry);
+        match sequence {
+            _ if is_new && let Some((code, detail)) = unmet(cx, batch) => {
+                cx.refuse(request, code, detail);
+            }
             Sequence::Next => match cx
                 .log
-                .append(now, epoch, buffer, range, &append.half, buffers)
+                .append(now, epoch, buffer, range, &batch.half, buffers)
             {
-                Ok(appended) => {
+                Ok(at) => {
                     cx.counters.appends += 1;
-                    self.await_level(&append, appended.base_offset, appended.block, epoch);
+                    self.await_level(asked, at.block, appended(at.base_offset, at.block, epoch));
                 }
                 Err(AppendRefusal::Full) => return false,
                 Err(_) => cx.refuse(request, Code::LogFailed, [0; 2]),
@@ -171,9 +301,10 @@ impl Appends {
             Sequence::Known(first) => {
                 cx.counters.retries += 1;
                 if faults::active(Fault::AnswerDuplicateAtOnce) {
-                    append.level = Level::Local;
+                    asked.level = Level::Local;
                 }
-                self.await_level(&append, first.base_offset, first.block, first.epoch);
+                let answer = appended(first.base_offset, first.block, first.epoch);
+                self.await_level(asked, first.block, answer);
             }
             Sequence::Gap { expected } => {
                 cx.refuse(request, Code::SequenceGap, [expected.into(), 0])
@@ -191,31 +322,68 @@ impl Appends {
         true
     }
 
-    fn await_level(&mut self, append: &Append, base_offset: Offset, block: BlockNo, epoch: Epoch) {
-        let accepted = Accepted {
-            request: append.request,
-            arrived: append.arrived,
-            answer: AppendOk {
-                base_offset,
-                block,
-                epoch,
-            },
+    fn try_cursor(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        mut asked: Asked,
+        order: &CursorOrder,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let entries = match order
+            .body
+            .name
+            .map(|name| (name, cursors::decide(cx, now, order, name)))
+        {
+            None if order.body.operation == Operation::List => Ok(cx.log.cursors().all()),
+            None => Err((Code::NoSuchCursor, [0; 2])),
+            Some((_, Err(refusal))) => Err(refusal),
+            Some((name, Ok(entry))) if entry == cx.log.cursors().get(name) => {
+                if faults::active(Fault::AnswerCommitAtOnce) {
+                    asked.level = Level::Local;
+                }
+                Ok(entry.into_iter().collect())
+            }
+            Some((name, Ok(entry))) => {
+                match cx
+                    .log
+                    .append_cursor(now, cx.replica.epoch(), name, entry, buffers)
+                {
+                    Ok(()) => Ok(entry.into_iter().collect()),
+                    Err(AppendRefusal::Full) => return false,
+                    Err(_) => {
+                        cx.refuse(asked.request, Code::LogFailed, [0; 2]);
+                        return true;
+                    }
+                }
+            }
         };
-        let connection = append.request.connection;
-        self.pending
-            .accept(accepted, connection, block, append.level, append.deadline);
+        // The answer may rest on any block so far: a retry may have found its own entry there.
+        let open = cx.log.open_block().map(|(_, header)| header.block);
+        let last = open.or(cx.log.log_end().previous()).unwrap_or_default();
+        self.await_level(asked, last, Answer::Cursors(entries));
+        true
     }
 
-    /// Moves waiting batches into the log while there is room.
+    fn await_level(&mut self, asked: Asked, block: BlockNo, answer: Answer) {
+        let accepted = Accepted {
+            request: asked.request,
+            arrived: asked.arrived,
+            answer,
+        };
+        let connection = asked.request.connection;
+        self.pending
+            .accept(accepted, connection, block, asked.level, asked.deadline);
+    }
+
+    /// Moves waiting requests into the log while there is room.
     pub fn retry(&mut self, cx: &mut Context, now: Time, buffers: &mut dyn Buffers) {
-        while let Some(first) = self.waiting.front().copied() {
-            if let Some((code, detail)) = self.refusal(cx) {
-                cx.refuse(first.request, code, detail);
-                cx.release(first.buffer);
-            } else if !self.try_append(cx, now, first, buffers) {
-                return;
+        while let Some(first) = self.waiting.pop_front() {
+            if let Some(refusal) = self.refusal_of(cx, &first.what) {
+                first.refuse(cx, refusal);
+            } else if !self.try_to_add(cx, now, &first, buffers) {
+                return self.waiting.push_front(first);
             }
-            self.waiting.pop_front();
         }
     }
 
@@ -245,13 +413,24 @@ impl Appends {
 
     /// Answers the appends that reached their level, timed out or were abandoned.
     pub fn answer(&mut self, cx: &mut Context, now: Time) {
-        while let Some((append, result)) = self.pending.poll() {
-            match result {
-                Ok(()) => {
-                    self.latency.record(now.since_us(append.arrived));
-                    cx.reply(append.request, append.answer.into(), None);
+        while let Some((accepted, result)) = self.pending.poll() {
+            match (result, accepted.answer) {
+                (Ok(()), Answer::Appended(ok)) => {
+                    self.latency.record(now.since_us(accepted.arrived));
+                    cx.reply(accepted.request, ok.into(), None);
                 }
-                Err(code) => cx.refuse(append.request, code, [0; 2]),
+                (Ok(()), Answer::Cursors(Ok(entries))) => {
+                    let ok = CursorOk {
+                        log_start: cx.log.log_start().offset,
+                        high_watermark: cx.committed_offset,
+                        entries,
+                    };
+                    cx.reply(accepted.request, ok.into(), None);
+                }
+                (Ok(()), Answer::Cursors(Err((code, detail)))) => {
+                    cx.refuse(accepted.request, code, detail);
+                }
+                (Err(code), _) => cx.refuse(accepted.request, code, [0; 2]),
             }
         }
     }
@@ -269,10 +448,10 @@ impl Appends {
     /// Drops the appends of a closed connection.
     pub fn forget(&mut self, cx: &mut Context, connection: ConnectionId) {
         self.pending.drop_connection(connection);
-        self.waiting.retain(|append| {
-            let gone = append.request.connection == connection;
+        self.waiting.retain(|one| {
+            let gone = one.asked.request.connection == connection;
             if gone {
-                cx.release(append.buffer);
+                one.release(cx);
             }
             !gone
         });
@@ -281,18 +460,17 @@ impl Appends {
     /// Ends the appends whose deadline has passed.
     pub fn on_time(&mut self, cx: &mut Context, now: Time) {
         self.pending.on_time(now);
-        self.waiting.retain(|append| {
-            let expired = append.deadline <= now;
+        self.waiting.retain(|one| {
+            let expired = one.asked.deadline <= now;
             if expired {
-                cx.refuse(append.request, Code::Overloaded, [0; 2]);
-                cx.release(append.buffer);
+                one.refuse(cx, (Code::Overloaded, [0; 2]));
             }
             !expired
         });
     }
 
     pub fn poll_timeout(&self) -> Option<Time> {
-        let deadlines = self.waiting.iter().map(|append| append.deadline);
+        let deadlines = self.waiting.iter().map(|one| one.asked.deadline);
         deadlines.chain(self.pending.poll_timeout()).min()
     }
 

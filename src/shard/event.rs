@@ -35,6 +35,19 @@ pub struct BlocksWanted {
     pub max_bytes: u32,
 }
 
+/// A client's request about cursors, with what the shell knows of the node and the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CursorOrder {
+    /// Where the answer goes.
+    pub request: Request,
+    /// What the client wants.
+    pub body: crate::wire::body::Cursor,
+    /// Whether the node is finalized with the capability `cursors`.
+    pub is_finalized: bool,
+    /// Whether the client may add, change and remove marks.
+    pub may_mark: bool,
+}
+
 /// An input from the shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -52,7 +65,11 @@ pub enum Event {
         start: usize,
         /// Its length in bytes.
         len: usize,
+        /// The offset that the batch must get, and the epoch of the record before it, or 0.
+        condition: Option<(Offset, Epoch)>,
     },
+    /// A client reads or changes cursors.
+    Cursor(Box<CursorOrder>),
     /// A client reads whole batches from the one that holds `offset` on.
     Read {
         /// Where the answer goes.

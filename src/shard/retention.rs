@@ -1,11 +1,13 @@
 //! Trims a log, and tells operators about trims by age and about clocks that disagree.
 //!
-//! A leader or a mirror trims by its own retention settings (`wal/retention.rs`). A follower trims
-//! to its leader's log start.
+//! A leader or a mirror trims by its own retention settings (`wal/retention.rs`) and by the marked
+//! cursors. A follower trims to its leader's log start.
 
 use super::{Context, Role};
+use crate::faults::{self, Fault};
 use crate::limits::TICK_AHEAD_S;
-use crate::types::Time;
+use crate::types::{BlockNo, Time};
+use crate::wal::Mark;
 use crate::wire::message::Message;
 
 const SECOND_US: u64 = 1_000_000;
@@ -14,12 +16,18 @@ const SECOND_US: u64 = 1_000_000;
 pub(super) struct Trimming {
     /// Whether this process has warned of a tick that is ahead of its clock.
     has_warned: bool,
+    /// What the marked cursors allow once the blocks below this end are committed.
+    noted: Option<(BlockNo, Mark)>,
+    committed: Option<Mark>,
 }
 
 impl Trimming {
     pub fn advance(&mut self, cx: &mut Context, now: Time) {
+        let mark = self.committed_mark(cx);
         let (to, decides) = match cx.role() {
-            Role::Leader | Role::Mirror => (cx.log.retention_point(now, cx.star.needed()), true),
+            Role::Leader | Role::Mirror => {
+                (cx.log.retention_point(now, mark, cx.star.needed()), true)
+            }
             Role::Follower => (Some(cx.replica.leader_start()), false),
             Role::Recovering | Role::Opening | Role::Failed => return,
         };
@@ -43,6 +51,31 @@ impl Trimming {
             );
             cx.notice(Message::TrimmedByAge, text);
         }
+    }
+
+    /// As leader or mirror: when the oldest segment is old enough to go.
+    pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
+        cx.log.retention_timeout(self.committed)
+    }
+
+    /// What the marked cursors allow for certain. A later entry that allows less counts at once.
+    fn committed_mark(&mut self, cx: &Context) -> Option<Mark> {
+        let decides = || matches!(cx.role(), Role::Leader | Role::Mirror);
+        let Some(newest) = cx.log.cursors().mark().filter(|_| decides()) else {
+            (self.noted, self.committed) = (None, None);
+            return None;
+        };
+        let (end, committed_end) = (cx.log.log_end(), cx.replica.high_watermark());
+        if end <= committed_end || faults::active(Fault::TrimByUncommittedCursor) {
+            self.noted = Some((committed_end, newest));
+        }
+        self.noted.take_if(|(_, mark)| mark.since != newest.since);
+        self.committed.take_if(|mark| mark.since != newest.since);
+        if let Some((_, mark)) = self.noted.take_if(|(end, _)| *end <= committed_end) {
+            self.committed = Some(mark);
+        }
+        self.noted.get_or_insert((end, newest));
+        self.committed
     }
 
     fn check_tick(&mut self, cx: &mut Context, now: Time) {

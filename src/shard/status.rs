@@ -77,6 +77,8 @@ pub struct LogStatus {
     pub damage: DamageView,
     /// Credit that this node granted the leader, and how much of it is in use.
     pub granted: Account,
+    /// The cursors, as of the last sealed block.
+    pub cursors: Vec<crate::wire::cursors::Entry>,
     /// This leader's links to its followers.
     pub links: Vec<LinkView>,
     /// Its part in a star.

@@ -70,6 +70,7 @@ fn a_node_whose_files_were_deleted_is_ill() {
 
 fn shard(role: Role) -> LogStatus {
     LogStatus {
+        cursors: Vec::new(),
         log: LogId {
             origin: OriginId(7),
             shard: ShardId(0),

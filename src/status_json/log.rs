@@ -64,6 +64,27 @@ pub struct Log {
     pub cpu_s: f64,
     /// Counters since the start.
     pub counters: LogCounters,
+    /// Its cursors, by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cursors: Vec<Cursor>,
+}
+
+/// A named read position in a log.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Cursor {
+    /// Its name.
+    pub name: String,
+    /// The next record to read.
+    pub offset: u64,
+    /// Committed records from that offset on, including missed ones.
+    pub lag: u64,
+    /// Records from that offset on that retention has removed.
+    pub missed: u64,
+    /// When the offset last changed: microseconds since the Unix epoch, by the leader's clock.
+    pub moved_us: u64,
+    /// If the cursor is marked: the age at which segments before it are trimmed.
+    pub trim_after_s: Option<u32>,
 }
 
 /// A node's role for a log.

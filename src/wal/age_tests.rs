@@ -69,7 +69,7 @@ impl Node {
     fn retain(&mut self) {
         let (now, log) = (self.clock(), &mut self.rig.log);
         log.note_committed(log.log_end());
-        if let Some(to) = log.retention_point(now, None) {
+        if let Some(to) = log.retention_point(now, None, None) {
             let age_us = self.now_us - self.appended[to.0 as usize - 1];
             assert!(age_us >= WEEK, "trimmed after {} hours", age_us / HOUR);
             assert!((WEEK..=age_us).contains(&log.expired_us(now, to).expect("by age")));

@@ -21,7 +21,7 @@ use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, BufferId, Tick, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::{LogStart, MAX_FAULTY};
+use crate::wire::checkpoint::{Checkpoint, History, LogStart, MAX_FAULTY};
 
 /// The components of one log. Each keeps its own state private.
 #[derive(Debug)]
@@ -192,6 +192,38 @@ impl Files {
     pub(super) fn hints_lag(&self) -> bool {
         let saved = self.saver.checkpoint();
         saved.scan_from < self.writer.durable_end() || saved.high_watermark < self.committed_end()
+    }
+
+    /// Saves a blank log's first checkpoint.
+    pub fn save_first(&mut self, history: History) -> SaveId {
+        let first = Checkpoint {
+            log: self.config.log,
+            members: self.config.members.clone(),
+            history,
+            boot_id: self.config.boot_id,
+            volatile: !self.config.writes_survive,
+            ..Checkpoint::default()
+        };
+        self.saver.save(|saved| *saved = first)
+    }
+
+    /// Whether a write or a background operation is queued or under way.
+    pub fn works(&self) -> bool {
+        !self.writer.is_idle() || !self.steps.is_empty() || self.disk.has_background_op()
+    }
+
+    /// Saves the checkpoint of a clean stop. Until `zero_until`, a call zeroes leftovers instead:
+    /// files without them equal those of other replicas, and older versions open them.
+    pub fn save_clean(&mut self, zero_until: Time, buffers: &mut dyn Buffers) {
+        let Files { segments, disk, .. } = self;
+        let has_time = disk.clock() < zero_until && !disk.is_full();
+        if has_time && segments.zero_before(BlockNo(u64::MAX), disk, buffers) {
+            return;
+        }
+        let has_leftovers = segments.has_leftovers();
+        self.save_hints();
+        self.saver
+            .save(|saved| (saved.clean, saved.has_leftovers) = (true, has_leftovers));
     }
 
     /// Saves the hints and the list of damage. Do not call it while a truncation erases blocks.

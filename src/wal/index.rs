@@ -321,6 +321,15 @@ impl Index {
         at.checked_sub(1).map(|at| self.epochs[at].0)
     }
 
+    /// See `Log::epoch_before`.
+    pub(super) fn epoch_before(&self, offset: Offset) -> Epoch {
+        let last = (offset > self.start.offset).then(|| Offset(offset.0 - 1));
+        let known = last.filter(|last| !self.hides(*last));
+        known
+            .and_then(|last| self.epoch_at(last))
+            .unwrap_or_default()
+    }
+
     /// Whether damage hides the epoch of the record at this offset.
     fn hides(&self, offset: Offset) -> bool {
         let mut hidden = self.hidden.iter();

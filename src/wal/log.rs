@@ -9,6 +9,7 @@
 
 use super::arrange::{ALONE_FIX, DAMAGE_FIX};
 use super::config::Config;
+use super::cursors::{Cursors, Mark};
 use super::damage::Range;
 use super::disk::{Purpose, Work};
 use super::files::Files;
@@ -28,14 +29,13 @@ use super::summary::Summaries;
 use super::truncate::Truncation;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::limits::{
-    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, MIRROR_SEGMENTS, SEGMENT_HEADER, STOP_ZERO_MS,
-};
+use crate::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, STOP_ZERO_MS};
 use crate::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time, padded};
 use crate::wire::batch::{self, ClientHalf, Kind};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::{Checkpoint, History, LogStart};
+use crate::wire::cursors::{Entry, Name};
 use crate::wire::producers::{KnownBatch, Producer};
 use crate::wire::summary::Summary;
 use crate::wire::topology::Topology;
@@ -338,17 +338,7 @@ impl Log {
     /// Writes a blank log's first checkpoint. Blocks are accepted at once, and written after it.
     pub fn create(&mut self, history: History) -> SaveId {
         assert!(self.state == State::Open && self.is_blank());
-        let config = &self.files.config;
-        let first = Checkpoint {
-            log: config.log,
-            members: config.members.clone(),
-            history,
-            boot_id: config.boot_id,
-            volatile: !config.writes_survive,
-            ..Checkpoint::default()
-        };
-        let id = self.files.saver.save(|saved| *saved = first);
-        *self.created.insert(id)
+        *self.created.insert(self.files.save_first(history))
     }
 
     /// Refuses further appends, writes what was accepted, then the checkpoint; `Stopped` follows.
@@ -369,26 +359,13 @@ impl Log {
                 self.job = Job::Scrub;
             }
         }
-        let files = &self.files;
-        let writes = self.open.is_some() || !files.writer.is_idle();
-        let works =
-            self.is_truncating() || !files.steps.is_empty() || files.disk.has_background_op();
-        if writes || works || !self.loads.is_idle() {
+        let works = self.open.is_some() || self.is_truncating() || self.files.works();
+        if works || !self.loads.is_idle() {
             return;
         }
         if !self.is_blank() && !self.checkpoint().clean {
-            // Files without leftovers equal those of other replicas, and older versions open them.
-            let Files { segments, disk, .. } = &mut self.files;
-            let has_time = disk.clock() < self.zero_until && !disk.is_full();
-            if has_time && segments.zero_before(BlockNo(u64::MAX), disk, buffers) {
-                return;
-            }
-            let has_leftovers = segments.has_leftovers();
-            self.files.save_hints();
-            self.files
-                .saver
-                .save(|saved| (saved.clean, saved.has_leftovers) = (true, has_leftovers));
-        } else if files.saver.is_idle() {
+            self.files.save_clean(self.zero_until, buffers);
+        } else if self.files.saver.is_idle() {
             self.close(State::Stopped, Output::Stopped);
         }
     }
@@ -472,6 +449,28 @@ impl Log {
         Ok(appended)
     }
 
+    /// As leader: puts a cursor's new entry, or its deletion, into the open block.
+    pub fn append_cursor(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        name: Name,
+        entry: Option<Entry>,
+        buffers: &mut dyn Buffers,
+    ) -> Result<(), AppendRefusal> {
+        let bytes = (DISK_ALIGNMENT, self.files.config.block_bytes());
+        loop {
+            self.ensure_open(now, epoch, bytes, 0, buffers)?;
+            let (open, files) = (self.open.as_mut().expect("just opened"), &mut self.files);
+            if open.add_cursor(now, name, entry, files, buffers).is_some() {
+                return Ok(());
+            }
+            if !self.seal_open(buffers) {
+                return Err(AppendRefusal::Full);
+            }
+        }
+    }
+
     /// As leader: appends and seals the block without records that opens an epoch.
     pub fn append_local(
         &mut self,
@@ -502,17 +501,12 @@ impl Log {
         topology: &Topology,
         buffers: &mut dyn Buffers,
     ) {
+        let (bytes, topology) = ((DISK_ALIGNMENT, DISK_ALIGNMENT), Some(topology));
         if self.is_ready()
             && self.seal_open(buffers)
             && self.files.writer.may_write(DISK_ALIGNMENT)
-            && let Some(open) = OpenBlock::new(
-                now,
-                epoch,
-                (DISK_ALIGNMENT, DISK_ALIGNMENT),
-                Some(topology),
-                &mut self.files,
-                buffers,
-            )
+            && let Some(open) =
+                OpenBlock::new(now, epoch, bytes, topology, &mut self.files, buffers)
         {
             open.seal(&mut self.files, buffers);
         }
@@ -749,21 +743,24 @@ impl Log {
         }
     }
 
-    /// As leader: where retention wants the log to start, for [`Log::trim`]. Unless appends lack
-    /// room, up to [`MIRROR_SEGMENTS`] more segments stay for a mirror's `needed` block.
-    pub fn retention_point(&self, now: Time, needed: Option<BlockNo>) -> Option<BlockNo> {
-        let point = retention::trim_point(now, &self.files)?;
-        let needs_room = self.is_full() || self.retention_refuses().is_some();
-        let (Some(needed), false) = (needed, needs_room) else {
-            return Some(point);
-        };
-        let earlier = |at, _| self.files.segments.before(at).map_or(at, |it| it.base());
-        Some(needed.clamp((0..MIRROR_SEGMENTS).fold(point, earlier), point))
+    /// As leader: where retention and a committed `mark` want the log to start, for [`Log::trim`].
+    /// Unless appends lack room, some segments stay for a mirror's `needed` block.
+    pub fn retention_point(
+        &self,
+        now: Time,
+        mark: Option<Mark>,
+        needed: Option<BlockNo>,
+    ) -> Option<BlockNo> {
+        let point = retention::trim_point(now, mark, &self.files)?;
+        let has_room = || !self.is_full() && self.retention_refuses().is_none();
+        let spare = |needed| retention::spare(point, needed, &self.files);
+        Some(needed.filter(|_| has_room()).map_or(point, spare))
     }
 
     /// As leader: when the oldest segment becomes too old.
-    pub fn retention_timeout(&self) -> Option<Time> {
-        self.is_ready().then(|| retention::timeout(&self.files))?
+    pub fn retention_timeout(&self, mark: Option<Mark>) -> Option<Time> {
+        self.is_ready()
+            .then(|| retention::timeout(mark, &self.files))?
     }
 
     /// The age of the newest segment below `end` that is too old to keep, if there is one.
@@ -928,11 +925,20 @@ impl Log {
         self.files.producers.sealed()
     }
 
+    /// The cursors.
+    pub fn cursors(&self) -> &Cursors {
+        &self.files.producers.cursors
+    }
+
+    /// Epoch of the record before `offset`, which is at most the open end; 0 if it is not known.
+    pub fn epoch_before(&self, offset: Offset) -> Epoch {
+        self.files.index.epoch_before(offset)
+    }
+
     /// Whether a reader's last batch, which is of `epoch` and ends at `offset`, is in this log.
     pub fn common(&self, epoch: Epoch, offset: Offset) -> Common {
-        self.files
-            .index
-            .common(epoch, offset, self.open_end_offset())
+        let end = self.open_end_offset();
+        self.files.index.common(epoch, offset, end)
     }
 
     /// End of the durable blocks.

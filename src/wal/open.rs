@@ -9,10 +9,12 @@ use super::config::Config;
 use super::files::Files;
 use super::output::{Appended, Output};
 use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER, POSITION_MAX};
 use crate::types::{BufferId, Epoch, Offset, Tick, Time, padded};
 use crate::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use crate::wire::block::{self, BatchesCrc, BlockHeader};
+use crate::wire::cursors::{Change, Entry, Name};
 use crate::wire::topology::Topology;
 use core::ops::Range;
 
@@ -86,6 +88,11 @@ impl OpenBlock {
         {
             open.add_own(now, Kind::Config, &newest.encode(), buffers);
         }
+        let cursors = &files.producers.cursors;
+        if rolls == Some(true) && !cursors.is_empty() && !faults::active(Fault::NoCursorTable) {
+            let table = Change::Table(cursors.sealed().collect());
+            open.add_own(now, Kind::Local, &table.encode(), buffers);
+        }
         Some(open)
     }
 
@@ -131,17 +138,47 @@ impl OpenBlock {
             files.disk.release([self.buffer]);
             self.buffer = from;
         } else {
-            let capacity = buffers.bytes(self.buffer).len();
-            if used + len > capacity {
-                let ample = (4 * capacity).min(files.config.block_bytes());
-                let larger = files.disk.take(padded(used + len).max(ample), buffers)?;
-                buffers.copy(self.buffer, 0..used, larger, 0);
-                files.disk.release([self.buffer]);
-                self.buffer = larger;
-            }
+            self.make_room(len, files, buffers)?;
             buffers.copy(from, range, self.buffer, used);
         }
         Some(self.finish_batch(now, Kind::Data, len, half, buffers))
+    }
+
+    /// Moves the block into a larger buffer if `len` more bytes need one. None without a buffer.
+    fn make_room(
+        &mut self,
+        len: usize,
+        files: &mut Files,
+        buffers: &mut dyn Buffers,
+    ) -> Option<()> {
+        let used = self.header.used_len as usize;
+        let capacity = buffers.bytes(self.buffer).len();
+        if used + len > capacity {
+            let ample = (4 * capacity).min(files.config.block_bytes());
+            let larger = files.disk.take(padded(used + len).max(ample), buffers)?;
+            buffers.copy(self.buffer, 0..used, larger, 0);
+            files.disk.release([self.buffer]);
+            self.buffer = larger;
+        }
+        Some(())
+    }
+
+    /// Adds a cursor's new entry, or its deletion. None if the block is full or gets no buffer.
+    pub(super) fn add_cursor(
+        &mut self,
+        now: Time,
+        name: Name,
+        entry: Option<Entry>,
+        files: &mut Files,
+        buffers: &mut dyn Buffers,
+    ) -> Option<()> {
+        let body = entry.map_or(Change::Deleted(name), Change::Entry).encode();
+        let len = BATCH_HEADER + body.len();
+        self.takes(len, 0, &files.config).then_some(())?;
+        self.make_room(len, files, buffers)?;
+        self.add_own(now, Kind::Local, &body, buffers);
+        files.producers.cursors.accept(name, entry);
+        Some(())
     }
 
     /// Adds a control batch, which has `body` but no records.

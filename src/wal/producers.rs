@@ -4,13 +4,17 @@
 //! evicts the producer with the oldest tick. A segment's first block holds a snapshot of the table.
 //! Batches of the open block are tracked separately, as that block may be dropped.
 //!
-//! The star's newest topology is kept here too: it also comes from sealed blocks, and is repeated
-//! at the start of each segment.
+//! The star's newest topology and the cursors are kept here too: they also come from sealed blocks,
+//! and are repeated at the start of each segment.
 
-use crate::limits::{BATCH_HEADER, BLOCK_HEADER, PRODUCER_BATCHES, PRODUCERS, TOPOLOGY_BYTES};
+use super::cursors::Cursors;
+use crate::limits::{
+    BATCH_HEADER, BLOCK_HEADER, PRODUCER_BATCHES, PRODUCERS, TOPOLOGY_BYTES, cursors_of,
+};
 use crate::types::{Offset, Tick};
 use crate::wire::batch::{self, ClientHalf, Kind};
 use crate::wire::block::{self, BlockHeader};
+use crate::wire::cursors::{self, Change};
 use crate::wire::producers::{self, KnownBatch, Producer};
 use crate::wire::topology::Topology;
 use std::collections::{BTreeMap, VecDeque};
@@ -52,6 +56,7 @@ pub(super) struct Producers {
     /// Bytes of a block that a snapshot may fill.
     room: usize,
     topology: Option<Topology>,
+    pub(super) cursors: Cursors,
 }
 
 impl Producers {
@@ -74,8 +79,14 @@ impl Producers {
     /// How many producers fit into a snapshot.
     fn most(&self) -> usize {
         let topologies = usize::from(self.topology.is_some());
-        let reserved = topologies * (BATCH_HEADER + TOPOLOGY_BYTES);
+        let tables = usize::from(!self.cursors.is_empty());
+        let reserved = topologies * (BATCH_HEADER + TOPOLOGY_BYTES)
+            + tables * (BATCH_HEADER + cursors::max_len(self.most_cursors()));
         (self.room.saturating_sub(reserved) / producers::max_len(1)).clamp(1, PRODUCERS)
+    }
+
+    fn most_cursors(&self) -> usize {
+        cursors_of(self.room + BLOCK_HEADER + BATCH_HEADER)
     }
 
     pub(super) fn topology(&self) -> Option<&Topology> {
@@ -96,9 +107,9 @@ impl Producers {
         }
     }
 
-    /// Whether a new segment needs no snapshot: the log has neither producers nor a topology.
+    /// Whether a new segment needs no snapshot: the log has no producer, topology or cursor.
     pub(super) fn is_empty(&self) -> bool {
-        self.sealed.is_empty() && self.topology.is_none()
+        self.sealed.is_empty() && self.topology.is_none() && self.cursors.is_empty()
     }
 
     pub(super) fn sealed(&self) -> impl Iterator<Item = &Producer> {
@@ -142,18 +153,28 @@ impl Producers {
 
     pub(super) fn drop_open(&mut self) {
         self.open.clear();
+        self.cursors.drop_open();
     }
 
     /// Updates the table with a block that was just sealed, received or read. `bytes` begins with
     /// the block's header. The caller has checked its batches.
     pub(super) fn take_in(&mut self, bytes: &[u8], header: &BlockHeader) {
-        self.open.clear();
+        self.drop_open();
+        let mut changes = Vec::new();
+        if header.first_in_segment && !self.cursors.is_empty() {
+            // A segment without a table starts with no cursors.
+            changes.push(Change::Table(Vec::new()));
+        }
         for (at, (batch, prefix)) in block::walk(bytes, header).enumerate() {
             let body = || &batch[usize::from(prefix.header_len)..prefix.total_len()];
-            if at == 0 && header.first_in_segment && prefix.kind == Kind::Local.number() {
-                if let Some(producers) = producers::decode(body()) {
+            if prefix.kind == Kind::Local.number() {
+                if at == 0
+                    && header.first_in_segment
+                    && let Some(producers) = producers::decode(body())
+                {
                     self.sealed = producers.into_iter().map(|one| (one.id, one)).collect();
                 }
+                changes.extend(Change::decode(body()));
                 continue;
             }
             if prefix.kind == Kind::Config.number()
@@ -175,6 +196,9 @@ impl Producers {
             };
             self.note(&half, known, prefix.tick);
         }
+        let most = self.most_cursors();
+        self.cursors.take_in(header.block, changes, most);
+        self.shrink_to(self.most());
     }
 
     fn note(&mut self, half: &ClientHalf, batch: KnownBatch, tick: Tick) {

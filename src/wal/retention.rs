@@ -1,4 +1,5 @@
-//! Decides which segments a leader trims, by bytes and by age. Followers trim what it trimmed.
+//! Decides which segments a leader trims, by bytes, by age and by marked cursors. Followers trim
+//! what it trimmed.
 //!
 //! Only whole, committed segments are trimmed. Each node measures a segment's age itself, from the
 //! moment when the next segment began on that node. Neither ticks nor record times count, because
@@ -9,9 +10,11 @@
 //! clock may have been behind when the segment was sealed, and may be ahead now. Errors in between
 //! cancel out. `summary.rs` carries the ages over a restart.
 
+use super::cursors::Mark;
 use super::files::Files;
 use super::segments::Segment;
 use crate::faults::{self, Fault};
+use crate::limits::MIRROR_SEGMENTS;
 use crate::types::{BlockNo, Time};
 
 /// What a log keeps.
@@ -86,13 +89,21 @@ fn due(next: &Segment, files: &Files) -> Option<Time> {
     Some(next.age_before.due(age_us))
 }
 
+/// When the segment before `next` goes: by its age, or because the marked cursors have passed it.
+fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> {
+    let mark = mark.filter(|mark| next.header.base_offset <= mark.offset);
+    let released = mark.map(|mark| next.age_before.due(mark.age_us));
+    due(next, files).into_iter().chain(released).min()
+}
+
 /// The new log start that retention calls for, or `None` if there is nothing to trim.
-pub(super) fn trim_point(now: Time, files: &Files) -> Option<BlockNo> {
+pub(super) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
     let most = files.config.retention.trim_bytes;
     let mut bytes = files.segments.bytes();
     let mut point = None;
     for (one, next) in trimmable(files) {
-        if most.is_none_or(|most| bytes <= most) && due(next, files).is_none_or(|due| due > now) {
+        let is_young = first_due(next, mark, files).is_none_or(|due| due > now);
+        if most.is_none_or(|most| bytes <= most) && is_young {
             break;
         }
         bytes -= one.len;
@@ -101,10 +112,16 @@ pub(super) fn trim_point(now: Time, files: &Files) -> Option<BlockNo> {
     point
 }
 
+/// Moves a trim `point` back by up to [`MIRROR_SEGMENTS`] segments, to keep a `needed` block.
+pub(super) fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
+    let earlier = |at, _| files.segments.before(at).map_or(at, |it| it.base());
+    needed.clamp((0..MIRROR_SEGMENTS).fold(point, earlier), point)
+}
+
 /// When the oldest segment becomes too old.
-pub(super) fn timeout(files: &Files) -> Option<Time> {
-    files.config.retention.age_us?;
-    due(trimmable(files).next()?.1, files)
+pub(super) fn timeout(mark: Option<Mark>, files: &Files) -> Option<Time> {
+    files.config.retention.age_us.or(mark.map(|it| it.age_us))?;
+    first_due(trimmable(files).next()?.1, mark, files)
 }
 
 /// The age of the newest segment below `end` that is too old, if there is one.

@@ -38,7 +38,7 @@ fn grow(rig: &mut Rig, blocks: usize) {
 
 /// Applies retention, as a leader does after every event.
 fn trim(rig: &mut Rig) {
-    if let Some(to) = rig.log.retention_point(rig.now, None) {
+    if let Some(to) = rig.log.retention_point(rig.now, None, None) {
         rig.log.trim(to);
         rig.run();
     }
@@ -123,7 +123,7 @@ fn segments_go_by_the_age_of_their_ticks() {
     assert_eq!(rig.disk.segments(), [0, 3, 6]);
     let due = rig
         .log
-        .retention_timeout()
+        .retention_timeout(None)
         .expect("the first segment grows old");
     rig.now = Time(due.0 - 1);
     trim(&mut rig);
@@ -134,7 +134,7 @@ fn segments_go_by_the_age_of_their_ticks() {
     rig.now = rig.now.plus_us(DAY_US);
     trim(&mut rig);
     assert_eq!(rig.disk.segments(), [6], "the newest stays");
-    assert_eq!(rig.log.retention_timeout(), None);
+    assert_eq!(rig.log.retention_timeout(None), None);
 }
 
 /// A clock that is wrong by a day at a restart makes no trim early or late.

@@ -46,12 +46,16 @@
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
+//! | 0x50 | AppendIf | client -> node | AppendOk, Error | one batch |
+//! | 0x51 | Cursor | client -> node | CursorOk, Error | |
+//! | 0x52 | CursorOk | node -> client | | |
 //!
 //! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
 //! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
 //! of each block. The receiver places each block at a multiple of 4096 and zeroes the padding. Log
 //! positions are block numbers unless their type is `Offset`. Every end is exclusive.
 
+use super::cursors;
 use super::disks::Member;
 use super::field::Field;
 use super::frame;
@@ -636,6 +640,47 @@ frames! {
     Reign 0x42 {
         /// The version that made the sender's cluster the primary.
         reign: Version,
+    }
+    /// Like Append, but only if the batch's first record gets `offset`.
+    AppendIf 0x50 {
+        /// Number of the lowest ack level. The leader raises it to the cluster's default.
+        level: u8,
+        /// As in Append.
+        timeout_ms: u32,
+        /// The offset that the first record must get.
+        offset: Offset,
+        /// The epoch that the record before it must have; 0 for any.
+        epoch: Epoch,
+    }
+    /// Reads or changes the cursors of the log in the frame's header.
+    Cursor 0x51 {
+        /// What to do.
+        operation: cursors::Operation,
+        /// Which cursor; none for a list.
+        name: Option<cursors::Name>,
+        /// Where to.
+        position: cursors::Position,
+        /// The next record to read, if `position` says so.
+        offset: Offset,
+        /// Epoch of the record before it; 0 lets the leader fill it in.
+        epoch: Epoch,
+        /// The reader's random id, to open and to commit.
+        holder: u64,
+        /// Whether `trim_after_s` counts.
+        marking: cursors::Marking,
+        /// The new mark; none removes it.
+        trim_after_s: Option<u32>,
+        /// As in Append.
+        timeout_ms: u32,
+    }
+    /// The cursors are as durable as records at the cluster's default ack level.
+    CursorOk 0x52 {
+        /// Offset of the log's first record.
+        log_start: Offset,
+        /// Offset after its last committed record.
+        high_watermark: Offset,
+        /// The named cursor, or all for a list; none after a deletion.
+        entries: Vec<cursors::Entry>,
     }
 }
 

@@ -38,6 +38,7 @@ fn golden_bodies() -> Vec<Body> {
         backup_bodies(),
         later_peer_bodies(),
         star_bodies(),
+        cursor_bodies(),
     ]
     .concat()
 }
@@ -143,6 +144,48 @@ fn topology() -> Topology {
         epoch: E1,
         clusters: vec![cluster(C, 0, "a:7000"), cluster(D, 1, "b:7000")],
     }
+}
+
+fn cursor_bodies() -> Vec<Body> {
+    let name = cursors::Name::new("billing").unwrap();
+    let entry = cursors::Entry {
+        name,
+        offset: OFFSET,
+        epoch: E1,
+        holder: U64,
+        moved_us: U64,
+        trim_after_s: None,
+    };
+    vec![
+        AppendIf {
+            level: 3,
+            timeout_ms: C,
+            offset: OFFSET,
+            epoch: E1,
+        }
+        .into(),
+        Cursor {
+            operation: cursors::Operation::Set,
+            name: Some(name),
+            position: cursors::Position::End,
+            offset: OFFSET,
+            epoch: E1,
+            holder: U64,
+            marking: cursors::Marking::Replace,
+            trim_after_s: Some(D),
+            timeout_ms: C,
+        }
+        .into(),
+        CursorOk {
+            log_start: Offset(1),
+            high_watermark: OFFSET,
+            entries: vec![cursors::Entry {
+                offset: Offset(2),
+                ..entry
+            }],
+        }
+        .into(),
+    ]
 }
 
 fn star_bodies() -> Vec<Body> {

@@ -255,6 +255,22 @@ codes! {
     NoMirrorRight 79 Final "the cluster lacks the right `mirror`",
         "in the access file of the refusing node, give a name mirror = true, and list the \
          cluster's id or certificates under it";
+    WrongOffset 80 Final "the log does not end at the expected offset, so nothing was appended",
+        "read the log up to its end, then decide again";
+    CursorTaken 81 Final "a newer reader holds the cursor, or it was set by hand",
+        "stop this reader, or connect again to take the cursor back";
+    NoSuchCursor 82 Final "the log has no cursor of this name",
+        "see `millrace cursor list`; a reader with that name, or `cursor set`, creates it";
+    TooManyCursors 83 Final "the log has no room for another cursor",
+        "delete one with `millrace cursor delete`; a log holds one for each KiB of \
+         log.max_block_bytes, and at most 64";
+    NotFinalized 84 Final "the cluster is not finalized with the capability `cursors`",
+        "upgrade all nodes, then run `millrace finalize --yes` once";
+    NoCursorRight 85 Final "the caller lacks the right `cursors` for this cursor",
+        "add the cursor's name to `cursors` under that name in the access file";
+    NoTrimRight 86 Final "the caller may not add, change or remove a cursor's mark for trimming",
+        "set node.admin_control = true on every node; with an access file, also set control = \
+         true under the caller's name";
 }
 
 impl Code {
@@ -278,7 +294,8 @@ impl Code {
             Code::RetentionFull => ["bytes held", "bound"],
             Code::OutOfRange => ["from", "to"],
             Code::Timeout => ["end of what may be read", "end of the log"],
-            Code::Overloaded | Code::TooManyConnections => ["at most", ""],
+            Code::Overloaded | Code::TooManyConnections | Code::TooManyCursors => ["at most", ""],
+            Code::WrongOffset => ["log end", "expected"],
             Code::UnknownLevel => ["level", ""],
             Code::WrongCore | Code::PortUnreachable => ["port", ""],
             Code::DisksUnknown => ["the lists differ for node", ""],
@@ -346,7 +363,9 @@ impl Code {
             [0, start_s] if self == Code::WrongCertificate => {
                 format!(" (by the node's clock it is not valid before Unix time {start_s})")
             }
-            _ if (Code::NoRights..=Code::NoMirrorRight).contains(&self) => {
+            _ if (Code::NoRights..=Code::NoMirrorRight).contains(&self)
+                || self == Code::NoCursorRight =>
+            {
                 let bytes = details.into_iter().flat_map(u64::to_le_bytes);
                 let name = bytes.take_while(u8::is_ascii_graphic).map(char::from);
                 let name: String = name.collect();

@@ -5,6 +5,7 @@
 //! `body.rs` for the bodies.
 
 use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaHistory};
+use super::cursors::{Marking, Operation, Position};
 use super::disks::Member;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
@@ -89,6 +90,9 @@ enum_fields! {
     Channel { Data = 1, Control = 2, Star = 3 }
     PauseReason { SlowDisk = 1, HighLoad = 2, Manual = 3 }
     ReplicaHistory { Whole = 0, Lost = 1, Blank = 2 }
+    Operation { Open = 1, Commit = 2, List = 3, Set = 4, Delete = 5 }
+    Position { Offset = 0, Start = 1, End = 2 }
+    Marking { Keep = 0, Replace = 1 }
 }
 
 impl Field for CreditLimits {

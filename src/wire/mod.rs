@@ -10,6 +10,7 @@ pub mod body;
 pub mod capability;
 pub mod checkpoint;
 pub mod code;
+pub mod cursors;
 pub mod disks;
 pub mod frame;
 pub mod message;

@@ -7,10 +7,14 @@ mod blocking;
 #[path = "../../examples/consume_tokio.rs"]
 mod consume_tokio;
 #[allow(dead_code)]
+#[path = "../../examples/key_value.rs"]
+mod key_value;
+#[allow(dead_code)]
 #[path = "../../examples/produce_tokio.rs"]
 mod produce_tokio;
 
-use crate::support::{Node, Place};
+use crate::support::{Cluster, Node, Place, succeeds, text, wait_until};
+use std::io::{BufReader, Write};
 use std::time::Duration;
 
 fn start() -> (Place, Node) {
@@ -53,4 +57,35 @@ fn the_blocking_example_reads_what_it_wrote() {
         let expected = (0..10).map(|number| format!("line {number}").into_bytes());
         assert_eq!(values, expected.collect::<Vec<_>>());
     }
+}
+
+#[test]
+fn the_key_value_store_resumes_from_its_snapshot_and_fences_its_old_writer() {
+    assert!(include_str!("../../examples/key_value.rs").lines().count() <= 80);
+    let node = Cluster::new(1).founded();
+    let (address, file) = (node.address(1), node.file("snapshot"));
+    let run = |input: &str| {
+        let mut out = Vec::new();
+        key_value::run(&address, &file, input.as_bytes(), &mut out).unwrap();
+        text(&out)
+    };
+    let writes: String = (0..1005).map(|it| format!("key {it}={it}\n")).collect();
+    assert_eq!(run(&format!("{writes}key 7\nnone\n")), "7\n\n");
+    let list = succeeds(node.command("cursor list"));
+    assert!(list.contains(" 1000 ") && list.contains("trims"), "{list}");
+
+    std::thread::scope(|scope| {
+        let (input, mut typed) = std::io::pipe().unwrap();
+        let old = scope.spawn(|| {
+            let ended = key_value::run(&address, &file, BufReader::new(input), Vec::new());
+            ended.unwrap_err().to_string()
+        });
+        writeln!(typed, "owner=old").unwrap();
+        wait_until("the write", || node.shard()["committed_offset"] == 1008);
+        assert_eq!(run("key 7\nkey 1004\nowner\nowner=new\n"), "7\n1004\nold\n");
+        writeln!(typed, "owner=old again").unwrap();
+        drop(typed);
+        assert!(old.join().unwrap().contains("expected offset"));
+    });
+    assert_eq!(run("owner\n"), "new\n");
 }

@@ -88,6 +88,12 @@ fn damaged_certificates_rules_and_tokens() {
 
 #[cfg(feature = "node")]
 #[test]
+fn records_as_gateway() {
+    play_all("gateway", fuzz::gateway::play);
+}
+
+#[cfg(feature = "node")]
+#[test]
 fn records_as_json() {
     play_all("json", fuzz::json::play);
 }

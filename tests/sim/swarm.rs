@@ -4,7 +4,7 @@
 //! checkers of `checker.rs` watch every step. A seed that ever failed becomes a test here or a
 //! scenario. Read `set/world.rs` next.
 
-use crate::runs::{long, number, run, runs_exactly, scaled, swarm};
+use crate::runs::{long, number, run, runs_exactly, scaled, swarm, swarm_with_cursors};
 use crate::scenarios::mesh;
 
 /// Seeds of a thorough run.
@@ -23,6 +23,15 @@ fn swarm_of_seeds() {
         let kept = [sum.freed, sum.resets, sum.below_start, sum.finds];
         assert!(kept.iter().all(|times| *times > 0), "never happened: {sum}");
     }
+}
+
+#[test]
+fn swarm_with_cursors_and_conditions() {
+    let seeds = number("SEEDS").unwrap_or(scaled(12, 100));
+    let sum = runs_exactly(swarm_with_cursors, "swarm_with_cursors", seeds);
+    let (answers, [met, unmet]) = (sum.cursor_answers, sum.conditions);
+    println!("{seeds} seeds: {answers} cursor answers, {met} conditions met, {unmet} not\n{sum}");
+    assert!(number("SEED").is_some() || answers.min(met).min(unmet).min(sum.freed) > 0);
 }
 
 /// A fixed leader forgets a commit in a crash. A block of it is damaged there, and trimmed on the

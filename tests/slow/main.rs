@@ -28,6 +28,7 @@ mod ordinary_user;
 mod package;
 mod pki;
 mod procedures;
+mod reach;
 mod repair;
 mod resting;
 mod rolling;

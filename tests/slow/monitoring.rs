@@ -53,6 +53,7 @@ fn the_parser_of_python_reads_the_whole_page() {
 
 /// Compares both ways. The set needs a leader and a follower: each has metrics of its own.
 fn the_manual_lists_exactly_the_metrics(set: &Cluster) {
+    add_a_cursor(set);
     let (_, reference) = MANUAL.split_once("\n## Metrics").unwrap();
     // `node/star/orders.rs` checks the last section.
     let (reference, _) = reference.split_once("\n### Star").unwrap();
@@ -73,6 +74,11 @@ fn the_manual_lists_exactly_the_metrics(set: &Cluster) {
     let (unlisted, stale) = (&served - &listed, &listed - &served);
     assert!(unlisted.is_empty(), "the manual lacks {unlisted:?}");
     assert!(stale.is_empty(), "no node serves {stale:?}");
+}
+
+fn add_a_cursor(set: &Cluster) {
+    set.finalize();
+    crate::support::succeeds(set.command("cursor set billing --from start"));
 }
 
 /// Read from the source, because a node serves some of them only while forwarding fails.
@@ -119,6 +125,7 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
     let set = led_by_node_1(3).with(task).started();
     let keyed = crate::support::feed(set.command("append --key a"), "pending\n");
     assert!(keyed.status.success(), "{keyed:?}");
+    add_a_cursor(&set);
     let nodes: Vec<String> = set.ids().map(|node| set.admin(node)).collect();
     let prometheus = Prometheus::start(&nodes);
     let board = std::fs::read_to_string(Path::new(FILES).join("grafana.json")).unwrap();
@@ -174,6 +181,10 @@ fn the_page_shows_a_node_that_is_killed_and_back() {
     browser.wait_for("Node 1 is well, and the others are connected");
     append_lines(&set, 1000);
     browser.wait_for("1,000");
+    add_a_cursor(&set);
+    browser.wait_for("billing");
+    browser.wait_for("1,000 records behind");
+    crate::support::succeeds(set.command("cursor delete billing"));
     set.kill(3);
     append_lines(&set, 500);
     // The first letter is a matter of style.

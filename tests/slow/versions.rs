@@ -30,17 +30,18 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 7] = [
+const ALL: [&str; 8] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
     "stopped_links",
     "star",
     "compact_records",
+    "cursors",
     "pulses",
 ];
 /// Those that `finalize` takes without being asked.
-const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star pulses";
+const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star cursors pulses";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -172,7 +173,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
 
     let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks disk_numbers pulses sealed_bytes \
+    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers pulses sealed_bytes \
                  star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
@@ -181,8 +182,8 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
     assert_not_finalized(
         &cluster,
-        &["node 3 lacks disk_numbers pulses sealed_bytes star stopped_links take_over"],
-        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star pulses",
+        &["node 3 lacks cursors disk_numbers pulses sealed_bytes star stopped_links take_over"],
+        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star cursors pulses",
     );
 
     let refused = finalize(&cluster, &["--yes", "--compact-records"]);
@@ -272,8 +273,8 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .ids()
             .all(|node| log(node).contains("LacksCapability"))
     });
-    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star pulses, \
-                 the refused side has: none); fix: start";
+    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star cursors \
+                 pulses, the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }

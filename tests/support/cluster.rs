@@ -230,6 +230,30 @@ impl Cluster {
         self.running.insert(node, started);
     }
 
+    pub fn back_up(&self) {
+        let to = self.file("backup");
+        super::succeeds(self.command(&format!("backup --to {}", to.display())));
+    }
+
+    /// Erases all nodes, and starts them again from the backup. For up to three nodes.
+    pub fn restore(&mut self) {
+        self.kill_all();
+        self.ids().for_each(|node| self.erase(node));
+        let words = format!("restore --from {}", self.file("backup").display());
+        super::succeeds(self.command_on(1, &words));
+        for node in self.ids() {
+            self.start_node_with(
+                node,
+                if node == 2 {
+                    "serve --new-member"
+                } else {
+                    "serve"
+                },
+            );
+        }
+        self.wait_until_led();
+    }
+
     pub fn is_running(&self, node: usize) -> bool {
         self.running.contains_key(&node)
     }

@@ -13,6 +13,7 @@
 mod cluster;
 mod command;
 pub mod copies;
+pub mod gateway;
 pub mod http;
 pub mod load;
 pub mod loadgen;

@@ -167,8 +167,13 @@ const ROWS: &[Row] = &[
         ],
     ),
     shell(
+        "gateway",
+        &["types", "limits", "wire", "client", "admin", "security"],
+    ),
+    shell(
         "cli",
         &[
+            "gateway",
             "config",
             "runtime",
             "datadir",
@@ -206,6 +211,7 @@ const ROWS: &[Row] = &[
 /// What tests and benchmarks may name. The switches of the deliberate faults are for the
 /// simulator alone.
 const ENGINE: &[&str] = &[
+    "gateway",
     "types",
     "limits",
     "buffers",
@@ -279,7 +285,7 @@ const FORBIDDEN_TEXTS: &[(&str, &str)] = &[
 
 pub(crate) const TOP_FILES: &[&str] = &["Cargo.lock", "Cargo.toml", "LICENSE", "README.md"];
 pub(crate) const TOP_FOLDERS: &[&str] = &[
-    "benches", "docs", "examples", "loadgen", "scripts", "src", "tests",
+    "benches", "clients", "docs", "examples", "loadgen", "scripts", "src", "tests",
 ];
 
 /// One breach of one rule, and how to fix it.

@@ -78,6 +78,11 @@ impl Child {
         })
     }
 
+    /// Its process id.
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
     /// Whether it has ended by itself.
     pub fn has_ended(&mut self) -> Result<bool, Failure> {
         let ended = self.process.try_wait().map_err(Failure::failed)?;

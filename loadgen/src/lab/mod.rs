@@ -13,6 +13,7 @@ pub mod catchup;
 pub mod chaos;
 pub mod child;
 pub mod cluster;
+pub mod reach;
 pub mod reconnect;
 pub mod rolling;
 pub mod space;

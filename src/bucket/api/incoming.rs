@@ -4,20 +4,19 @@
 //! connection leaves only complete records in the log. `write.rs` appends the values.
 
 use super::answer::Refusal;
+use crate::admin::room;
+pub(super) use crate::admin::room::outgoing;
 use crate::limits::{BUCKET_BODY_BYTES, BUCKET_ROOM_BYTES};
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use futures_lite::StreamExt;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 /// A request fails if nothing of its body arrives for this long. A body that moves has no deadline.
 const SILENCE: Duration = Duration::from_secs(30);
 /// How long a request waits for memory that others use.
 const WAIT: Duration = Duration::from_secs(10);
-/// Memory is counted in units of so many bytes.
-const UNIT: u64 = 1_024;
 
 /// A body that is still arriving.
 pub(super) struct Incoming {
@@ -122,54 +121,21 @@ fn broken(error: impl std::fmt::Display) -> Refusal {
 }
 
 /// The memory for values on their way in or out.
-pub(super) struct Room(Arc<Semaphore>);
+pub(super) struct Room(room::Room);
 
 impl Room {
     pub(super) fn new() -> Room {
-        Room(Arc::new(Semaphore::new(BUCKET_ROOM_BYTES / UNIT as usize)))
+        Room(room::Room::new(BUCKET_ROOM_BYTES))
     }
 
     /// Waits until `bytes` of memory are free, and reserves them.
     pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Refusal> {
-        let taken = self.0.clone().acquire_many_owned(units(bytes));
-        match timeout(WAIT, taken).await {
-            Ok(Ok(permit)) => Ok(permit),
-            _ => {
-                let text = format!(
-                    "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
-                     fix: try again or use fewer connections"
-                );
-                Err(Refusal::new(503, text))
-            }
-        }
-    }
-}
-
-fn units(bytes: u64) -> u32 {
-    let most = BUCKET_ROOM_BYTES as u64 / UNIT;
-    bytes.div_ceil(UNIT).min(most) as u32
-}
-
-/// A response body that releases its reserved memory once the client has the values.
-pub(super) fn outgoing(values: Vec<u8>, mut room: OwnedSemaphorePermit) -> Body {
-    let unused = room
-        .num_permits()
-        .saturating_sub(units(values.len() as u64) as usize);
-    drop(room.split(unused));
-    Bytes::from_owner(Outgoing {
-        values,
-        _room: room,
-    })
-    .into()
-}
-
-struct Outgoing {
-    values: Vec<u8>,
-    _room: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Outgoing {
-    fn as_ref(&self) -> &[u8] {
-        &self.values
+        timeout(WAIT, self.0.take(bytes)).await.map_err(|_| {
+            let text = format!(
+                "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
+                 fix: try again or use fewer connections"
+            );
+            Refusal::new(503, text)
+        })
     }
 }

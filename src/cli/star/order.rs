@@ -43,6 +43,19 @@ pub(super) fn warn_without_control(watch: &Watch, cluster: OriginId) -> std::io:
     })
 }
 
+/// Why cursors could be lost if `cluster` became the primary: an older leader drops their table.
+pub(super) fn risk_to_cursors(watch: &Watch, cluster: OriginId) -> Option<String> {
+    let mut logs = watch.all().flat_map(|it| &it.status.shards);
+    logs.find(|log| !log.cursors.is_empty())?;
+    let is_safe = |it: &&Seen| it.status.finalized.iter().any(|name| name == "cursors");
+    let Seen { node, address, .. } = watch.nodes(cluster).find(|it| !is_safe(it))?;
+    Some(format!(
+        "the logs have cursors, and node {node} of cluster {cluster} is not finalized with \
+         `cursors`, so an older version could lead there and drop them; fix: upgrade that cluster, \
+         and run `millrace finalize --yes --node {address}`"
+    ))
+}
+
 fn body(plan: &Plan) -> Value {
     let cluster = |it: &Planned| {
         let nodes: Vec<_> = it.nodes.iter().map(|it| (it.id.0, &it.address)).collect();

@@ -62,6 +62,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         compare(&watch, here)?;
         "without the records that it has not mirrored"
     };
+    if let Some(why) = order::risk_to_cursors(&watch, here) {
+        say(format_args!("warning: {why}"))?;
+    }
     let version = next.version;
     say(format_args!(
         "topology {version}: cluster {here} becomes the primary {effect}"

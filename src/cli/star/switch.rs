@@ -45,6 +45,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     led?;
     check_target(&mut watch, to)?;
+    if let Some(why) = order::risk_to_cursors(&watch, to) {
+        return Err(Failure::Failed(format!(
+            "cluster {to} cannot take over: {why}"
+        )));
+    }
     order::warn_without_control(&watch, to)?;
     if current.cluster(to).is_some_and(|it| it.from_now) {
         say(format_args!(

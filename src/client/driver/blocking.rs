@@ -31,8 +31,11 @@ pub use asking::Client;
 use super::addresses::{Addresses, seeds};
 use super::error::Error;
 use super::tokio as driver;
-use super::{Ack, Message, ProducerConfig, ReaderConfig};
+use super::{
+    Ack, Cursor, CursorSetting, CursorsConfig, Expect, Message, ProducerConfig, ReaderConfig,
+};
 use crate::client::{Ends, Failure, NewRecord, RecordBatch, Start};
+use crate::types::{Epoch, Offset};
 use crate::wire::body::MetadataOk;
 use background::{Background, wait, wait_until};
 use std::fmt;
@@ -178,6 +181,19 @@ impl Transaction<'_> {
     pub fn send(self) -> Result<Pending, Error> {
         wait(self.0.send()).map(Pending::new)
     }
+
+    /// Like [`commit`](Self::commit), but only if the log ends where `expect` says. Otherwise the
+    /// error's kind is `WrongOffset` or `Truncated`. The ack level is at least the cluster's
+    /// default.
+    pub fn commit_if(self, expect: Expect) -> Result<Ack, Error> {
+        wait(self.0.commit_if(expect))
+    }
+
+    /// Like [`commit_if`](Self::commit_if), without waiting. The producer must have
+    /// `stop_at_failure`: after a failed batch, another writer's records could meet this condition.
+    pub fn send_if(self, expect: Expect) -> Result<Pending, Error> {
+        wait(self.0.send_if(expect)).map(Pending::new)
+    }
 }
 
 /// Reads one shard, forward only.
@@ -223,6 +239,30 @@ impl Reader {
         wait(self.inner.next_record())
     }
 
+    /// Moves the reader's [cursor](ReaderConfig::cursor) past the records returned so far. It is
+    /// durable when this returns. If a newer reader holds the cursor, the error's kind is
+    /// `CursorTaken`.
+    pub fn commit(&self) -> Result<(), Error> {
+        wait(self.inner.commit())
+    }
+
+    /// Like [`commit`](Self::commit), but only up to `offset`. `epoch` is that of the record before
+    /// it. A cursor never moves backwards by a commit.
+    pub fn commit_at(&self, offset: Offset, epoch: Epoch) -> Result<(), Error> {
+        wait(self.inner.commit_at(offset, epoch))
+    }
+
+    /// The offset after the last record returned, and that record's epoch. Before the first record
+    /// it is the position of the reader's cursor, or none.
+    pub fn position(&self) -> Option<(Offset, Epoch)> {
+        self.inner.position()
+    }
+
+    /// From now on, waits for new records at the end of the log.
+    pub fn follow(&mut self) {
+        self.inner.follow();
+    }
+
     /// Where the log ended when the reader last reached its end. None before that, or if the node
     /// does not report it.
     pub fn ends(&self) -> Option<Ends> {
@@ -236,6 +276,61 @@ impl Reader {
 }
 
 impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
+
+/// Lists, sets and deletes cursors. A reader needs none of this: see [`ReaderConfig::cursor`].
+pub struct Cursors {
+    inner: super::Cursors,
+    _background: Background,
+}
+
+impl Cursors {
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub fn connect<A>(
+        addresses: impl Addresses<A>,
+        config: &CursorsConfig,
+    ) -> Result<Cursors, Error> {
+        let seeds = seeds(addresses)?;
+        let (inner, _background) =
+            Background::start(&seeds, super::Cursors::connect(&seeds, config))?;
+        Ok(Cursors { inner, _background })
+    }
+
+    /// The cluster's metadata.
+    pub fn cluster(&self) -> MetadataOk {
+        self.inner.cluster()
+    }
+
+    /// The cursors of a shard, by name.
+    pub fn list(&self, shard: u16) -> Result<Vec<Cursor>, Error> {
+        wait(self.inner.list(shard))
+    }
+
+    /// One cursor. If there is none of this name, the error's kind is `NotFound`.
+    pub fn get(&self, shard: u16, name: &str) -> Result<Cursor, Error> {
+        wait(self.inner.get(shard, name))
+    }
+
+    /// Creates or moves a cursor, also backwards. Its reader's next commit fails.
+    pub fn set(&self, shard: u16, name: &str, to: CursorSetting) -> Result<Cursor, Error> {
+        wait(self.inner.set(shard, name, to))
+    }
+
+    /// Deletes a cursor. If there is none of this name, the error's kind is `NotFound`.
+    pub fn delete(&self, shard: u16, name: &str) -> Result<(), Error> {
+        wait(self.inner.delete(shard, name))
+    }
+
+    /// The log start and the high watermark of a shard.
+    pub fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        wait(self.inner.offsets(shard))
+    }
+}
+
+impl fmt::Debug for Cursors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)
     }

@@ -55,7 +55,7 @@ pub enum ErrorKind {
     InvalidInput,
     /// The record, its key, a label or the transaction is too large.
     TooLarge,
-    /// The cluster has no such shard or origin.
+    /// The cluster has no such shard, origin or cursor.
     NotFound,
     /// The node requires TLS, or does not accept the token or the certificate.
     Unauthenticated,
@@ -71,8 +71,12 @@ pub enum ErrorKind {
     Damaged,
     /// The record was not sent, because an earlier one failed and `stop_at_failure` is set.
     Stopped,
-    /// The other side speaks another protocol, or another version of it.
+    /// The other side speaks another protocol or version, or its upgrade is not finalized.
     Unsupported,
+    /// The log does not end where the append's condition says. See [`Error::log_end`].
+    WrongOffset,
+    /// A newer reader holds the cursor, or the cursor was set by hand.
+    CursorTaken,
     /// Any other refusal. A later version may give it a kind of its own.
     Other,
 }
@@ -99,14 +103,16 @@ impl ErrorKind {
         match code {
             BadBatch | EmptyBatch | UnknownLevel => ErrorKind::InvalidInput,
             TooLarge => ErrorKind::TooLarge,
-            UnknownLog => ErrorKind::NotFound,
+            UnknownLog | NoSuchCursor => ErrorKind::NotFound,
+            WrongOffset => ErrorKind::WrongOffset,
+            CursorTaken => ErrorKind::CursorTaken,
             TlsRequired | WrongToken | WrongCertificate => ErrorKind::Unauthenticated,
             NoRights | NoAppendRight | NoReadRight | NoStatusRight | NoControlRight
-            | NoMirrorRight => ErrorKind::PermissionDenied,
+            | NoMirrorRight | NoCursorRight | NoTrimRight => ErrorKind::PermissionDenied,
             RetentionFull | NoSpace => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
-            Unsupported | WrongVersion => ErrorKind::Unsupported,
+            Unsupported | WrongVersion | NotFinalized => ErrorKind::Unsupported,
             _ => match code.retry() {
                 Retry::Later | Retry::Elsewhere => ErrorKind::Unavailable,
                 Retry::UnknownOutcome => ErrorKind::UnknownOutcome,
@@ -169,6 +175,18 @@ impl Error {
             Error::NoNode { .. } | Error::Io(..) => ErrorKind::Unavailable,
             Error::Protocol(..) => ErrorKind::Unsupported,
             Error::Setting(..) => ErrorKind::InvalidInput,
+        }
+    }
+
+    /// Where the log ended when a condition failed with [`ErrorKind::WrongOffset`]. Records below
+    /// that offset may not be committed yet.
+    pub fn log_end(&self) -> Option<u64> {
+        match self {
+            Error::Failed(Failure::Refused {
+                code: Some(Code::WrongOffset),
+                details,
+            }) => Some(details[0]),
+            _ => None,
         }
     }
 

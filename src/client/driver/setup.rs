@@ -49,6 +49,32 @@ pub struct Message {
     pub value: Vec<u8>,
 }
 
+/// The condition of an append: where the log must end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expect {
+    pub(super) offset: Offset,
+    pub(super) epoch: Epoch,
+}
+
+impl Expect {
+    /// The first record must get this offset.
+    pub fn offset(offset: u64) -> Expect {
+        let (offset, epoch) = (Offset(offset), Epoch(0));
+        Expect { offset, epoch }
+    }
+
+    /// The first record must follow this one. If the log has dropped it, the error is `Truncated`.
+    pub fn after(message: &Message) -> Expect {
+        Expect::offset(message.offset.0.saturating_add(1)).epoch(message.epoch)
+    }
+
+    /// The epoch that the record before the offset must have.
+    pub fn epoch(mut self, epoch: Epoch) -> Expect {
+        self.epoch = epoch;
+        self
+    }
+}
+
 /// The records of a batch, each on its own.
 pub(super) fn messages(batch: &RecordBatch) -> impl Iterator<Item = Message> {
     batch.records().map(|(offset, record)| Message {
@@ -202,8 +228,8 @@ impl ProducerConfig {
     }
 }
 
-/// A random 64-bit producer id, so a collision with another producer is very unlikely.
-fn random_id() -> u64 {
+/// A random 64-bit id, so a collision with another producer or reader is very unlikely.
+pub(super) fn random_id() -> u64 {
     let hasher = RandomState::new().build_hasher();
     hasher.finish().max(1)
 }
@@ -213,6 +239,7 @@ fn random_id() -> u64 {
 pub struct ReaderConfig {
     pub(super) options: ReaderOptions,
     pub(super) last_epoch: Epoch,
+    pub(super) cursor: Option<String>,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -223,6 +250,7 @@ impl ReaderConfig {
         ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
             last_epoch: Epoch(0),
+            cursor: None,
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
@@ -238,6 +266,13 @@ impl ReaderConfig {
     pub fn after(message: &Message) -> ReaderConfig {
         let next = message.offset.0.saturating_add(1);
         ReaderConfig::new(message.shard.0).resume(next, message.epoch)
+    }
+
+    /// Begin at the cursor of this name, and take it over from any earlier reader. A new cursor
+    /// begins where the other settings say. The cursor moves only when the reader commits.
+    pub fn cursor(mut self, name: impl Into<String>) -> ReaderConfig {
+        self.cursor = Some(name.into());
+        self
     }
 
     /// Begin at this offset.

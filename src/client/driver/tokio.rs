@@ -5,15 +5,16 @@
 //! and time enabled. `producing.rs` and `reading.rs` make all decisions.
 
 use super::addresses::{Addresses, seeds};
+use super::cursors::{Held, checked_name};
 use super::error::Error;
 use super::frames::{Frames, READ_BYTES};
 use super::setup::{Clock, check_update, messages, wall_clock_us};
 use super::socket::Socket;
-use super::{Ack, Credentials, Message, ProducerConfig, ReaderConfig, ReaderStream};
+use super::{Ack, Credentials, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream};
 use crate::client::{
     Action, Ends, Event, Failure, NewRecord, Next, Producing, Reading, RecordBatch, Session, Start,
 };
-use crate::types::{ConnectionId, Offset, ShardId, Time};
+use crate::types::{ConnectionId, Epoch, Offset, ShardId, Time};
 use crate::wire::body::MetadataOk;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -37,7 +38,7 @@ type Token = oneshot::Sender<Result<Ack, Failure>>;
 type Outgoing = (Vec<u8>, Bytes);
 
 /// What the driver needs from a session beyond `Session`: delivering outcomes after each event.
-trait Machine: Session + Send + 'static {
+pub(super) trait Machine: Session + Send + 'static {
     /// Delivers the outcomes, and notes the first failure among them.
     fn settle(&mut self, first_failure: &mut Option<Failure>);
     /// Whether no record waits for its outcome.
@@ -91,7 +92,7 @@ struct Core<S> {
     closed: bool,
 }
 
-struct Engine<S> {
+pub(super) struct Engine<S> {
     core: Mutex<Core<S>>,
     /// Signals that the session has handled an event.
     changed: Notify,
@@ -105,9 +106,18 @@ struct Engine<S> {
     runtime: Handle,
 }
 
+/// Ends a session that never got to know its cluster.
+struct Starting<S: Machine>(Option<Arc<Engine<S>>>);
+
+impl<S: Machine> Drop for Starting<S> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|engine| engine.close());
+    }
+}
+
 impl<S: Machine> Engine<S> {
     /// Starts the session and waits until it knows the cluster.
-    async fn start(
+    pub(super) async fn start(
         session: S,
         seeds: &str,
         timeout: Duration,
@@ -130,6 +140,8 @@ impl<S: Machine> Engine<S> {
             credentials: credentials.clone(),
             runtime: Handle::current(),
         });
+        // The caller may give up while this waits.
+        let mut starting = Starting(Some(Arc::clone(&engine)));
         engine.event(Event::Tick);
         tokio::spawn(Arc::clone(&engine).keep_time());
         let known = engine.until(|core| {
@@ -146,10 +158,8 @@ impl<S: Machine> Engine<S> {
                 problem: engine.lock().session.problem().to_owned(),
             })
         });
-        if let Err(error) = known {
-            engine.shut(&mut engine.lock());
-            return Err(error);
-        }
+        known?;
+        starting.0 = None;
         Ok(engine)
     }
 
@@ -158,7 +168,20 @@ impl<S: Machine> Engine<S> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn cluster(&self) -> MetadataOk {
+    /// Calls into the session, and carries out what follows.
+    pub(super) fn call<V>(self: &Arc<Self>, call: impl FnOnce(&mut S, Time) -> V) -> V {
+        let mut core = self.lock();
+        let value = call(&mut core.session, self.clock.now());
+        self.act(&mut core);
+        value
+    }
+
+    /// Ends the session and its connections.
+    pub(super) fn close(&self) {
+        self.shut(&mut self.lock());
+    }
+
+    pub(super) fn cluster(&self) -> MetadataOk {
         let cluster = self.lock().session.cluster().cloned();
         cluster.expect("connect waits for it")
     }
@@ -463,12 +486,7 @@ impl Producer {
     /// Sends all open batches now. Waits until every record sent so far has an outcome, successful
     /// or not. The producer's timeout limits the wait.
     pub async fn flush(&self) {
-        let flush = {
-            let mut core = self.engine.lock();
-            let flush = core.session.flush(self.engine.clock.now());
-            self.engine.act(&mut core);
-            flush
-        };
+        let flush = self.engine.call(Producing::flush);
         let flushed =
             |core: &mut Core<Producing<Token>>| core.session.is_flushed(flush).then_some(());
         self.engine.until(flushed).await;
@@ -539,6 +557,29 @@ impl Transaction<'_> {
     /// is full. An error means that nothing was sent: for example, the transaction is empty or does
     /// not fit one batch.
     pub async fn send(self) -> Result<Pending, Error> {
+        self.queue(None).await
+    }
+
+    /// Like [`commit`](Self::commit), but only if the log ends where `expect` says. Otherwise the
+    /// error's kind is `WrongOffset` or `Truncated`. The ack level is at least the cluster's
+    /// default.
+    pub async fn commit_if(self, expect: Expect) -> Result<Ack, Error> {
+        self.queue(Some(expect)).await?.await
+    }
+
+    /// Like [`commit_if`](Self::commit_if), without waiting. The producer must have
+    /// `stop_at_failure`: after a failed batch, another writer's records could meet this condition.
+    pub async fn send_if(self, expect: Expect) -> Result<Pending, Error> {
+        if !self.producer.engine.lock().session.stops_at_failure() {
+            let rule = "the producer must stop at the first failure";
+            let fix = "set stop_at_failure, or wait for each batch with commit_if";
+            return Err(Error::Setting("send_if", rule, fix));
+        }
+        self.queue(Some(expect)).await
+    }
+
+    pub(crate) async fn queue(self, expect: Option<Expect>) -> Result<Pending, Error> {
+        let condition = expect.map(|expect| (expect.offset, expect.epoch));
         let Transaction {
             producer,
             shard,
@@ -552,7 +593,7 @@ impl Transaction<'_> {
         let engine = &producer.engine;
         let bytes = engine.lock().session.check_transaction(shard, &records)?;
         let queued = producer.give(bytes, |session, now, token| {
-            session.push_transaction(now, shard, &records, token)
+            session.push_transaction_if(now, shard, &records, condition, token)
         });
         queued.await
     }
@@ -563,6 +604,9 @@ impl Transaction<'_> {
 pub struct Reader {
     engine: Arc<Engine<Reading>>,
     messages: VecDeque<Message>,
+    cursor: Option<Held>,
+    /// The offset after the last record that the application got, and that record's epoch.
+    returned: Option<(Offset, Epoch)>,
 }
 
 impl Reader {
@@ -573,13 +617,26 @@ impl Reader {
     ) -> Result<Reader, Error> {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
-        let session = Reading::new(seeds, config.options.clone()).after(config.last_epoch);
+        let name = config.cursor.as_deref().map(checked_name).transpose()?;
+        let session = Reading::new(seeds.clone(), config.options.clone()).after(config.last_epoch);
         let engine =
             Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
-        Ok(Reader {
+        let mut reader = Reader {
             engine,
             messages: VecDeque::new(),
-        })
+            cursor: None,
+            returned: None,
+        };
+        if let Some(name) = name {
+            let origin = config.options.origin.unwrap_or(reader.cluster().origin);
+            let (held, cursor) = Held::open(seeds, config, name, origin).await?;
+            if !held.is_at_time {
+                let session = &mut reader.engine.lock().session;
+                session.resume(cursor.offset, cursor.epoch);
+            }
+            (reader.cursor, reader.returned) = (Some(held), Some((cursor.offset, cursor.epoch)));
+        }
+        Ok(reader)
     }
 
     /// The cluster's metadata.
@@ -591,6 +648,13 @@ impl Reader {
     /// returns `None`, and a later call continues from there. Cancelling a call loses no batch. Do
     /// not mix with `next_record`, which buffers the rest of its batch.
     pub async fn next_batch(&mut self) -> Result<Option<RecordBatch>, Error> {
+        let batch = self.fetch().await?;
+        let end = batch.as_ref().map(|batch| (batch.end, batch.epoch));
+        self.returned = end.or(self.returned);
+        Ok(batch)
+    }
+
+    async fn fetch(&mut self) -> Result<Option<RecordBatch>, Error> {
         let engine = &self.engine;
         {
             let mut core = engine.lock();
@@ -615,12 +679,49 @@ impl Reader {
     #[doc(alias("next", "recv"))]
     pub async fn next_record(&mut self) -> Result<Option<Message>, Error> {
         while self.messages.is_empty() {
-            match self.next_batch().await? {
+            match self.fetch().await? {
                 Some(batch) => self.messages.extend(messages(&batch)),
                 None => return Ok(None),
             }
         }
-        Ok(self.messages.pop_front())
+        let message = self.messages.pop_front();
+        self.returned = message
+            .as_ref()
+            .map(|it| (Offset(it.offset.0 + 1), it.epoch));
+        Ok(message)
+    }
+
+    /// Moves the reader's [cursor](ReaderConfig::cursor) past the records returned so far. It is
+    /// durable when this returns. If a newer reader holds the cursor, the error's kind is
+    /// `CursorTaken`.
+    pub async fn commit(&self) -> Result<(), Error> {
+        let (offset, epoch) = self.returned.unwrap_or_default();
+        self.commit_at(offset, epoch).await
+    }
+
+    /// Like [`commit`](Self::commit), but only up to `offset`. `epoch` is that of the record before
+    /// it. A cursor never moves backwards by a commit.
+    pub async fn commit_at(&self, offset: Offset, epoch: Epoch) -> Result<(), Error> {
+        let Some(cursor) = &self.cursor else {
+            let fix = "name one with ReaderConfig::cursor";
+            return Err(Error::Setting("commit", "the reader has no cursor", fix));
+        };
+        if self.returned.is_none_or(|(end, _)| offset > end) {
+            let rule = "the reader has not returned the records before this offset";
+            return Err(Error::Setting("commit", rule, "read them first"));
+        }
+        cursor.commit(offset, epoch).await
+    }
+
+    /// The offset after the last record returned, and that record's epoch. Before the first record
+    /// it is the position of the reader's cursor, or none.
+    pub fn position(&self) -> Option<(Offset, Epoch)> {
+        self.returned
+    }
+
+    /// From now on, waits for new records at the end of the log.
+    pub fn follow(&mut self) {
+        self.engine.lock().session.follow();
     }
 
     /// The remaining records as a `Stream`.
@@ -651,6 +752,6 @@ impl fmt::Debug for Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.engine.shut(&mut self.engine.lock());
+        self.engine.close();
     }
 }

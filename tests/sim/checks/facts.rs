@@ -7,6 +7,7 @@
 
 use millrace::limits::{BATCH_HEADER, BLOCK_HEADER};
 use millrace::types::Level;
+use millrace::wire::cursors::Change;
 use millrace::wire::{batch, block, record};
 
 /// Identifies an append by client and sequence number.
@@ -67,6 +68,8 @@ pub struct BlockFacts {
     pub digest: u64,
     /// Its batches, in order.
     pub batches: Vec<BatchFacts>,
+    /// What it says about cursors. A segment's first block begins with an empty table here.
+    pub cursors: Vec<Change>,
 }
 
 /// The answer to a successful append.
@@ -140,10 +143,16 @@ pub fn block_facts(bytes: &[u8]) -> Option<BlockFacts> {
     let sound = block::check_batches(bytes, &header).is_ok()
         && block::check_padding(bytes, &header).is_ok();
     let mut batches = Vec::new();
+    let mut cursors = Vec::from_iter(header.first_in_segment.then(|| Change::Table(Vec::new())));
     let mut at = BLOCK_HEADER;
     while sound && at < header.used_len as usize {
         let found = batch_facts(&bytes[at..header.used_len as usize])?;
         let prefix = batch::read_prefix(&bytes[at..]).ok()?;
+        if prefix.record_count == 0 {
+            cursors.extend(Change::decode(
+                &bytes[at + BATCH_HEADER..at + prefix.total_len()],
+            ));
+        }
         at += prefix.total_len();
         batches.push(found);
     }
@@ -158,6 +167,7 @@ pub fn block_facts(bytes: &[u8]) -> Option<BlockFacts> {
         padded_len: header.padded_len(),
         digest: digest(whole),
         batches,
+        cursors,
     })
 }
 

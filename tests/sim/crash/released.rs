@@ -86,6 +86,7 @@ impl Node {
         let bytes = batch.finish();
         let buffer = self.buffers.put(&bytes).expect("the pool is large");
         self.tell(Event::Append {
+            condition: None,
             request: Request {
                 connection: ConnectionId(1),
                 correlation: number.into(),

@@ -90,7 +90,8 @@ pub fn seed_of<const MEMBERS: usize>(seed: u64, trace: Traced) -> Result<Report,
         0 => *rng.pick(&[3, 3, 5]),
         members => members,
     };
-    let options = Options::of_members(members, &mut rng);
+    let mut options = Options::of_members(members, &mut rng);
+    options.cursors = seed.is_multiple_of(3);
     trace
         .borrow_mut()
         .note(0, format_args!("seed {seed}: {options:?}"));

@@ -87,6 +87,26 @@ pub fn run(
 pub fn swarm(seed: u64, trace: Rc<RefCell<Trace>>) -> Result<Report, Verdict> {
     let mut rng = Rng::new(seed);
     let options = Options::of_seed(&mut rng);
+    swarm_with(seed, options, rng, trace)
+}
+
+/// The same with cursors and conditions.
+pub fn swarm_with_cursors(seed: u64, trace: Rc<RefCell<Trace>>) -> Result<Report, Verdict> {
+    let mut rng = Rng::new(seed);
+    let mut options = Options::of_seed(&mut rng);
+    options.cursors = true;
+    if seed.is_multiple_of(2) {
+        options.retention = Default::default();
+    }
+    swarm_with(seed, options, rng, trace)
+}
+
+fn swarm_with(
+    seed: u64,
+    options: Options,
+    rng: Rng,
+    trace: Rc<RefCell<Trace>>,
+) -> Result<Report, Verdict> {
     trace
         .borrow_mut()
         .note(0, format_args!("seed {seed}: {options:?}"));

@@ -26,6 +26,10 @@ pub struct Report {
     pub finds: u64,
     /// Reads below the log start, answered with the log start.
     pub below_start: u64,
+    /// Requests about cursors that succeeded.
+    pub cursor_answers: u64,
+    /// Conditions that were met, and those that were not.
+    pub conditions: [u64; 2],
     /// Files freed.
     pub freed: u64,
     /// Log resets.
@@ -121,6 +125,9 @@ impl Report {
         self.finds += other.finds;
         self.below_start += other.below_start;
         self.freed += other.freed;
+        self.cursor_answers += other.cursor_answers;
+        self.conditions[0] += other.conditions[0];
+        self.conditions[1] += other.conditions[1];
         self.resets += other.resets;
         self.events += other.events;
         self.virtual_us += other.virtual_us;

@@ -38,6 +38,8 @@ pub struct Chaos {
     pub promoted: Vec<(u32, usize)>,
     /// The last of them has succeeded or is cancelled by this time.
     pub handover_until_us: u64,
+    /// No disk operation hangs beyond this time.
+    pub hung_until_us: u64,
     /// The original disks of machines that currently run with a disk of another set.
     pub own_disks: BTreeMap<usize, Kept>,
 }
@@ -106,6 +108,7 @@ impl Chaos {
             active: false,
             promoted: Vec::new(),
             handover_until_us: 0,
+            hung_until_us: 0,
             own_disks: BTreeMap::new(),
         }
     }
@@ -370,6 +373,8 @@ impl World {
         let options = self.nodes[node].disk.options_mut();
         options.slow = Chance::percent(100);
         options.slow_us = lasting;
+        let latest_us = self.now_us + 2_000_000 + lasting;
+        self.chaos.hung_until_us = self.chaos.hung_until_us.max(latest_us);
         self.disk_sound_later(node, 2_000_000);
     }
 

@@ -12,7 +12,7 @@ use super::reader::Copy;
 use crate::checks::facts::{BatchId, client_digest, value_of};
 use crate::parts::rng::Rng;
 use millrace::limits::BATCH_HEADER;
-use millrace::types::{ConnectionId, Level, ReadLevel};
+use millrace::types::{ConnectionId, Epoch, Level, Offset, ReadLevel};
 use millrace::wire::record::{BatchBuilder, Record};
 use std::collections::BTreeMap;
 
@@ -30,7 +30,11 @@ pub enum ClientRequest {
         level: Level,
         /// Answer `Unknown` after this timeout.
         timeout_ms: u32,
+        /// The offset that it must get, and the epoch before it.
+        condition: Option<(Offset, Epoch)>,
     },
+    /// Read or change cursors.
+    Cursor(millrace::wire::body::Cursor),
     /// Find the first batch with a record at or after a timestamp.
     Find {
         /// The timestamp to search for.
@@ -63,6 +67,8 @@ pub enum Waiting {
         /// Whether its bytes were changed on the way.
         flipped: bool,
     },
+    /// The answer to a request about cursors.
+    Cursor,
     /// The answer to a search by time.
     Find {
         /// The timestamp to search for.

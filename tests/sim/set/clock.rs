@@ -44,7 +44,9 @@ impl Ages {
     pub fn check(&mut self, now_us: u64, status: &LogStatus) -> Checked {
         let decides = matches!(status.role, Role::Opening | Role::Leader | Role::Mirror);
         let ends = [status.log_start, status.high_watermark, status.log_end];
-        self.check_ends(now_us, decides, ends.map(|it| it.0))
+        // `world_cursors.rs` checks the trims of a log with marks.
+        let has_marks = status.cursors.iter().any(|it| it.trim_after_s.is_some());
+        self.check_ends(now_us, decides && !has_marks, ends.map(|it| it.0))
     }
 
     fn check_ends(&mut self, now_us: u64, decides: bool, ends: [u64; 3]) -> Checked {

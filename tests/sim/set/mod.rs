@@ -16,5 +16,6 @@ pub mod rot;
 pub mod world;
 
 mod world_client;
+mod world_cursors;
 mod world_node;
 mod world_producer;

@@ -106,6 +106,8 @@ pub struct Options {
     pub electing: bool,
     /// Whether the nodes send pulses, so that the log rests whenever it is idle.
     pub pulses: bool,
+    /// Whether clients use cursors and conditions.
+    pub cursors: bool,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -162,6 +164,7 @@ impl Options {
             leader: 0,
             electing: false,
             pulses: false,
+            cursors: false,
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,
@@ -244,6 +247,11 @@ impl Options {
             options.client_every_us = 300_000;
         }
         options
+    }
+
+    /// Whether cursors get marks. Nothing else trims the log then, so every trim can be judged.
+    pub fn marks_cursors(&self) -> bool {
+        self.cursors && self.retention == Retention::default()
     }
 
     fn draw_sizes(&mut self, rng: &mut Rng) {

@@ -44,6 +44,7 @@ impl World {
         self.probe()?;
         self.wait_for("all lags to reach 0 again", World::at_rest)?;
         self.check_producers()?;
+        self.check_cursor_tables()?;
         self.readers_at_end()?;
         self.check_logs()?;
         self.check_credit()?;
@@ -216,6 +217,8 @@ impl World {
 
     /// A clean stop gives every buffer back.
     pub fn stop_all(&mut self) -> Checked {
+        // A node whose disk hangs gives up on a clean stop.
+        self.run_until(self.now_us.max(self.chaos.hung_until_us))?;
         for node in 0..self.nodes.len() {
             let counters = self.observe(node)?.counters;
             self.report.blocks_cut += counters.blocks_cut;

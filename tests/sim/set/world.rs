@@ -11,13 +11,15 @@ use super::client::{Client, ClientRequest, Waiting};
 use super::node::{Arrival, Node, node_id};
 use super::options::Options;
 use crate::checks::checker::Checker;
+use crate::checks::facts::BatchId;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::network::{NetEvent, Network};
 use crate::parts::rng::Rng;
 use crate::runs::report::Report;
 use crate::runs::trace::Trace;
 use millrace::shard::Event;
-use millrace::types::{ConnectionId, Ticket};
+use millrace::types::{ConnectionId, Epoch, Offset, Ticket};
+use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::{Body, Channel};
 use millrace::wire::capability::Capabilities;
 use std::cell::RefCell;
@@ -65,6 +67,10 @@ pub struct World {
     pub refusals: BTreeMap<u16, u64>,
     /// Heartbeats that the logs have sent.
     pub pings: u64,
+    /// The cursors of the committed log.
+    pub cursors: super::world_cursors::Model,
+    /// The appends that have a condition: offset and epoch, and how their producer numbered them.
+    pub conditions: BTreeMap<BatchId, ((Offset, Epoch), ClientHalf)>,
     agenda: BTreeMap<(u64, u64), Task>,
     agenda_next: u64,
 }
@@ -153,6 +159,8 @@ impl World {
             acks_by: vec![0; members],
             refusals: BTreeMap::new(),
             pings: 0,
+            cursors: Default::default(),
+            conditions: BTreeMap::new(),
             agenda: BTreeMap::new(),
             agenda_next: 0,
             options,

@@ -54,7 +54,9 @@ impl World {
         }
         let room = self.retry(client);
         if self.clients_active && self.clients[client].waiting.len() < self.options.client_window {
+            let asks = self.options.cursors && self.clients[client].rng.below(4) == 0;
             match self.clients[client].rng.below(10) {
+                _ if asks => self.ask_about_cursor(client),
                 0..=6 if room => {
                     let level = self.clients[client].level();
                     self.append(client, level, false);
@@ -137,6 +139,7 @@ impl World {
             retried: at.producer.is_some(),
         };
         self.checker.append_sent(id, sent);
+        self.draw_condition(client, id, &batch);
         self.send_append(client, id, batch, level, sound);
     }
 
@@ -162,11 +165,15 @@ impl World {
         if flipped {
             self.report.count("append_flip", 1);
         }
+        let condition = self.conditions.get(&id).map(|(condition, _)| *condition);
         let request = ClientRequest::Append {
             batch,
             level,
             timeout_ms,
+            condition,
         };
+        // The leader must raise the level by itself.
+        let level = condition.map_or(level, |_| Level::Quorum);
         let waiting = Waiting::Append { id, level, flipped };
         self.request(client, request, waiting, timeout_ms);
     }
@@ -286,6 +293,7 @@ impl World {
                 batch,
                 level,
                 timeout_ms,
+                condition,
             } => {
                 let process = self.nodes[node].process.as_mut().expect("it runs");
                 let Some(buffer) = process.buffers.put(batch) else {
@@ -300,8 +308,10 @@ impl World {
                     buffer,
                     start: 0,
                     len: batch.len(),
+                    condition: *condition,
                 }
             }
+            ClientRequest::Cursor(body) => cursor_event(to, body),
             ClientRequest::Read {
                 offset,
                 max_bytes,
@@ -334,7 +344,9 @@ impl World {
         match waiting {
             Waiting::Append { id, level, flipped } => {
                 self.append_answered(node, id, level, flipped, &body)?;
+                self.check_condition(node, id, &body)?;
             }
+            Waiting::Cursor => self.cursor_answered(node, &body)?,
             Waiting::Find {
                 timestamp,
                 committed,
@@ -532,6 +544,15 @@ impl World {
             _ => {}
         }
     }
+}
+
+fn cursor_event(request: Request, body: &millrace::wire::body::Cursor) -> Event {
+    Event::Cursor(Box::new(millrace::shard::CursorOrder {
+        request,
+        body: body.clone(),
+        is_finalized: true,
+        may_mark: true,
+    }))
 }
 
 /// Whether a code says that the batch is not in the log and never will be.

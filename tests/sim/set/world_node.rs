@@ -388,6 +388,7 @@ impl World {
         let told = &mut self.process(node).told_committed;
         *told = marks.high_watermark.max(*told);
         self.check_matched(node, &status)?;
+        self.check_cursors(node, &status)?;
         Ok(status)
     }
 

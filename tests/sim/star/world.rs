@@ -750,6 +750,7 @@ impl World {
         producer.due_us = self.now_us + RETRY_US;
         let batch = producer.batch();
         let event = Event::Append {
+            condition: None,
             request: Request {
                 connection: ConnectionId(CLIENTS + client as u64),
                 correlation: producer.attempt,

@@ -68,7 +68,7 @@ pub fn batch(records: usize) -> Vec<u8> {
 /// A frame for `log`, with a batch as payload if its type carries one.
 pub fn frame_of(body: &Body, log: LogId) -> Sample {
     let payload = match body {
-        Body::Append(_) => batch(1),
+        Body::Append(_) | Body::AppendIf(_) => batch(1),
         _ => Vec::new(),
     };
     let mut bytes = body.encode(NUMBER, log, payload.len());
@@ -167,7 +167,8 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
     Some(match body {
         Body::Hello(_) if first => Owed::EndOfPeer,
         Body::Metadata(_) => Owed::Answer("MetadataOk"),
-        Body::Append(_) => Owed::Answer("AppendOk"),
+        Body::Append(_) | Body::AppendIf(_) => Owed::Answer("AppendOk"),
+        Body::Cursor(_) => Owed::Answer("CursorOk"),
         Body::Read(_) => Owed::Answer("ReadOk"),
         Body::Find(_) => Owed::Answer("FindOk"),
         Body::Status(_) => Owed::Answer("StatusOk"),
@@ -192,6 +193,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Stopped(_)
         | Body::Pulse(_)
         | Body::Rest(_)
+        | Body::CursorOk(_)
         | Body::Watch(_)
         | Body::Report(_)
         | Body::Reign(_)

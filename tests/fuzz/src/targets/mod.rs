@@ -14,6 +14,8 @@ pub mod files;
 pub mod forward;
 pub mod frame;
 #[cfg(feature = "node")]
+pub mod gateway;
+#[cfg(feature = "node")]
 pub mod json;
 pub mod peer;
 #[cfg(feature = "node")]

@@ -368,6 +368,7 @@ impl Life {
         let levels = [Level::Local, Level::Leader, Level::Quorum];
         let buffer = self.buffers.put(&bytes).expect("the budget is large");
         self.tell(Event::Append {
+            condition: None,
             request,
             level: levels[usize::from(choice % 3)],
             timeout_ms,

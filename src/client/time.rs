@@ -12,7 +12,7 @@ const SECONDS_OF_CLOCKS: std::ops::RangeInclusive<u64> = 1_000_000_000..=4_102_4
 
 /// Microseconds since the Unix epoch of `2026-12-24T18:00:00Z`, `2026-12-24`, `1798135200s`,
 /// `1798135200000ms`, `1798135200000000us` or `1798135200000000`.
-pub(super) fn time_us(text: &str) -> Result<u64, String> {
+pub fn time_us(text: &str) -> Result<u64, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
     let scale = match unit {

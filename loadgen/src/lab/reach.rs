@@ -1,0 +1,257 @@
+//! `loadgen reach`: measures the gateway against the Rust client, and what cursors cost a load.
+//!
+//! In both, two sides take short turns on one cluster, so a slow moment of the machine hits both.
+//! Read `bench/paired.rs` for the statistics.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use millrace::client::NewRecord;
+use millrace::client::driver::blocking::{Cursors, Producer};
+use millrace::client::driver::{CursorSetting, CursorsConfig, ProducerConfig};
+use millrace::types::whole;
+
+use super::bench::paired::Ratio;
+use super::child::Child;
+use super::cluster::{Cluster, Setup};
+use super::{Load, Paths, go_on, median, rest, say, without_credentials, write_json};
+use crate::Failure;
+use crate::nodes::Process;
+use crate::run::catch_signals;
+
+/// The least share of the Rust client's rate that the gateway must reach.
+const GATEWAY_LEAST: f64 = 0.5;
+/// The most CPU seconds that the gateway may use for a million records.
+const CPU_MOST_S: f64 = 0.6;
+/// The least share of its rate that a load must keep beside the cursors.
+const CURSORS_LEAST: f64 = 0.97;
+const SHARDS: u16 = 3;
+/// Threads that each wait for their request.
+const SENDERS: u16 = 6;
+const RECORDS: usize = 1000;
+const VALUE: [u8; 100] = [b'x'; 100];
+/// Cursors, and commits a second.
+const CURSORS: u16 = 64;
+const TURN: Duration = Duration::from_millis(500);
+/// New nodes prepare their files first, and retention begins to trim.
+const WARMUP: Duration = Duration::from_secs(6);
+
+/// Flags of `reach`.
+#[derive(Args, Clone, Debug)]
+pub struct ReachArgs {
+    #[command(flatten)]
+    paths: Paths,
+    /// Pairs of turns in each of the two measurements, of 1 s each
+    #[arg(long, default_value_t = 60, value_parser = whole(6_u32, 1_000))]
+    pairs: u32,
+    /// Where to write all figures
+    #[arg(long)]
+    json: Option<PathBuf>,
+}
+
+/// Runs it; whether the goals are met.
+pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
+    let paths = args.paths.checked()?;
+    catch_signals();
+    let settings = ["log.retention=fifo", "log.retention_bytes=268435456"];
+    let setup = Setup {
+        shards: Some(SHARDS),
+        is_compact: true,
+        settings: settings.map(str::to_owned).to_vec(),
+        ..Setup::default()
+    };
+    let base_port = setup.free_base_port()?;
+    let cluster = Cluster::up(&paths, &setup, base_port)?;
+    let (gateway, cpu_s) = gateway(&cluster, &format!("127.0.0.1:{base_port}"), args.pairs)?;
+    let http = report(
+        ["Rust transactions", "through the gateway"],
+        &gateway,
+        GATEWAY_LEAST,
+    );
+    say(&format!(
+        "gateway's CPU seconds a million records: {cpu_s:.2}, goal at most {CPU_MOST_S}"
+    ));
+    let cursors = cursors(&cluster, args.pairs)?;
+    let beside = report(
+        ["loadgen alone", "beside 64 cursors"],
+        &cursors,
+        CURSORS_LEAST,
+    );
+    let holds = http && beside && cpu_s <= CPU_MOST_S;
+    say(if holds {
+        "verdict: holds"
+    } else {
+        "verdict: DOES NOT HOLD"
+    });
+    if let Some(path) = &args.json {
+        let all = serde_json::json!({ "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors });
+        write_json(path, &all)?;
+    }
+    Ok(holds)
+}
+
+/// Records a second of the control and of the other side, in each pair of turns.
+type Rates = Vec<[f64; 2]>;
+
+fn in_turns(
+    pairs: u32,
+    mut turn: impl FnMut(usize) -> Result<f64, Failure>,
+) -> Result<Rates, Failure> {
+    let pair = |number: usize| {
+        let mut rates = [0.0; 2];
+        for side in [number % 2, 1 - number % 2] {
+            go_on()?;
+            rates[side] = turn(side)?;
+        }
+        Ok(rates)
+    };
+    (0..pairs as usize).map(pair).collect()
+}
+
+/// Whether the second side reaches this share of the first.
+fn report(names: [&str; 2], rates: &Rates, least: f64) -> bool {
+    for (side, name) in names.iter().enumerate() {
+        let rate = median(&rates.iter().map(|it| it[side]).collect::<Vec<_>>());
+        say(&format!("{name}: {rate:.0} records/s"));
+    }
+    let ratio = Ratio::of(&rates.iter().map(|it| it[1] / it[0]).collect::<Vec<_>>());
+    say(&format!(
+        "ratio {:.3} ({}), goal at least {least}",
+        ratio.estimate,
+        ratio.range()
+    ));
+    ratio.estimate >= least
+}
+
+/// Runs `work` on so many threads, and adds up what they return.
+fn on_threads(
+    count: u16,
+    work: impl Fn(u16) -> Result<usize, Failure> + Sync,
+) -> Result<usize, Failure> {
+    thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = (0..count).map(|it| scope.spawn(move || work(it))).collect();
+        threads
+            .into_iter()
+            .map(|it| it.join().expect("a panic ends it"))
+            .sum()
+    })
+}
+
+/// The rates, and the gateway's CPU seconds for a million records.
+fn gateway(cluster: &Cluster, address: &str, pairs: u32) -> Result<(Rates, f64), Failure> {
+    let mut command = Command::new(cluster.paths().bin.join("millrace"));
+    command.args([
+        "gateway",
+        "--listen",
+        address,
+        "--node",
+        &cluster.seeds().join(","),
+    ]);
+    without_credentials(&mut command);
+    let process = Child::start(&mut command, cluster.dir(), "gateway", Duration::ZERO)?;
+    let producer = Producer::connect(cluster.seeds(), &ProducerConfig::new());
+    let producer = producer.map_err(Failure::failed)?;
+    let body = [&VALUE[..], b"\n"].concat().repeat(RECORDS);
+    let send = |side: usize, sender: u16, until: Instant| {
+        let (shard, mut records) = (sender % SHARDS, 0);
+        let stream = (side == 1).then(|| TcpStream::connect(address)).transpose();
+        let mut stream = stream.map_err(Failure::failed)?.map(BufReader::new);
+        while Instant::now() < until {
+            if let Some(stream) = &mut stream {
+                post(stream, shard, &body).map_err(Failure::failed)?;
+            } else {
+                let mut transaction = producer.transaction(shard);
+                (0..RECORDS).for_each(|_| transaction.push(NewRecord::new(&VALUE[..])));
+                transaction.commit().map_err(Failure::failed)?;
+            }
+            records += RECORDS;
+        }
+        Ok(records)
+    };
+    let until = Instant::now() + WARMUP;
+    on_threads(SENDERS, |sender| send(0, sender, until))?;
+    let mut posted = 0;
+    let rates = in_turns(pairs, |side| {
+        let began = Instant::now();
+        let records = on_threads(SENDERS, |sender| send(side, sender, began + TURN))?;
+        posted += side * records;
+        Ok(records as f64 / began.elapsed().as_secs_f64())
+    })?;
+    let cpu_s = Process::read(process.pid()).map_err(Failure::failed)?.cpu_s;
+    Ok((rates, cpu_s / posted as f64 * 1e6))
+}
+
+/// Fails unless all lines of the body are acknowledged.
+fn post(stream: &mut BufReader<TcpStream>, shard: u16, body: &[u8]) -> io::Result<()> {
+    let len = body.len();
+    let head = format!(
+        "POST /v1/shards/{shard} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len}\r\n\r\n"
+    );
+    stream
+        .get_mut()
+        .write_all(&[head.as_bytes(), body].concat())?;
+    // The body of every answer is one line of JSON.
+    let mut lines = stream.by_ref().lines();
+    let answer = lines.find(|line| !line.as_ref().is_ok_and(|it| !it.starts_with('{')));
+    match answer.transpose()?.unwrap_or_default() {
+        answer
+            if answer.starts_with("{\"shard\"") && answer.ends_with(&format!(":{RECORDS}}}")) =>
+        {
+            Ok(())
+        }
+        answer => Err(io::Error::other(format!("the gateway answers `{answer}`"))),
+    }
+}
+
+/// The rates of one full load. In every other turn the cursors move to the end, evenly spread.
+fn cursors(cluster: &Cluster, pairs: u32) -> Result<Rates, Failure> {
+    let cursors = Cursors::connect(cluster.seeds(), &CursorsConfig::new());
+    let cursors = cursors.map_err(Failure::failed)?;
+    let load = Load {
+        record_bytes: VALUE.len() as u64,
+        batch_records: 100,
+        rate: "max".to_owned(),
+        connections: 16,
+        warmup_s: 0.0,
+        seconds: 2.0 * f64::from(pairs) + 60.0,
+        more: Vec::new(),
+    };
+    let mut running = load.start(cluster)?;
+    rest(WARMUP)?;
+    let committed = || {
+        let ends =
+            (0..SHARDS).map(|shard| Ok(cursors.offsets(shard).map_err(Failure::failed)?.end));
+        Ok::<_, Failure>((ends.sum::<Result<u64, Failure>>()?, Instant::now()))
+    };
+    let mut half = 0;
+    let rates = in_turns(pairs, |side| {
+        let (before, began) = committed()?;
+        half = (half + side as u16) % 2;
+        on_threads(CURSORS / 2, |thread| {
+            thread::sleep(TURN * thread.into() / u32::from(CURSORS / 2));
+            let number = 2 * thread + half;
+            if side == 1 {
+                let name = format!("reader-{number}");
+                cursors
+                    .set(number % SHARDS, &name, CursorSetting::end())
+                    .map_err(Failure::failed)?;
+            }
+            Ok(0)
+        })?;
+        let (after, ended) = committed()?;
+        Ok((after - before) as f64 / (ended - began).as_secs_f64())
+    })?;
+    match running.has_ended()? {
+        true => Err(running
+            .finish()
+            .err()
+            .unwrap_or_else(|| Failure::failed("the load ended early"))),
+        false => Ok(rates),
+    }
+}

@@ -1,0 +1,306 @@
+//! `millrace cursor`: lists, sets and deletes cursors. Also commits for `read --cursor`.
+
+use super::credentials::credentials;
+use super::nodes::Nodes;
+use super::read::{Position, position};
+use super::table::{age, aligned};
+use super::{Failure, MS_MOST, say};
+use clap::{Args, Subcommand};
+use millrace::client::driver::blocking::{Cursors, Reader};
+use millrace::client::driver::{Cursor, CursorSetting, CursorsConfig, ErrorKind};
+use millrace::client::time::time_us;
+use millrace::types::{Epoch, Offset, whole};
+use millrace::wire::cursors::Name;
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime};
+
+/// Time between two commits of `read --cursor`.
+pub(super) const COMMIT_EVERY: Duration = Duration::from_secs(1);
+
+/// Arguments of `cursor`.
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show the cursors, and how many records each has still to read.
+    List(List),
+    /// Create or move a cursor. Its reader's next commit fails.
+    Set(Set),
+    /// Delete a cursor.
+    Delete(One),
+}
+
+#[derive(Args, Debug)]
+struct Place {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// In a mesh, the id of the node at which the records were appended.
+    #[arg(long, value_parser = whole(0, u32::MAX))]
+    origin: Option<u32>,
+    /// Timeout for connecting and for each request, milliseconds.
+    #[arg(long, default_value_t = 10_000, value_parser = whole(1, MS_MOST))]
+    timeout_ms: u64,
+}
+
+#[derive(Args, Debug)]
+struct List {
+    #[command(flatten)]
+    place: Place,
+    /// Only this shard; default: all that the caller may read.
+    #[arg(long, value_parser = whole(0, u16::MAX))]
+    shard: Option<u16>,
+}
+
+#[derive(Args, Debug)]
+struct One {
+    /// The cursor's name: up to 64 letters, digits, _ and -.
+    #[arg(value_parser = name)]
+    name: String,
+    #[command(flatten)]
+    place: Place,
+    /// The shard.
+    #[arg(long, default_value_t = 0, value_parser = whole(0, u16::MAX))]
+    shard: u16,
+}
+
+#[derive(Args, Debug)]
+struct Set {
+    #[command(flatten)]
+    one: One,
+    /// The next record to read: an offset, `start`, `end`, or -N (N records before the end).
+    #[arg(long, allow_negative_numbers = true, value_parser = position)]
+    #[arg(required_unless_present = "from_time")]
+    from: Option<Position>,
+    /// The first batch with a record at or after this time, as for `read`.
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
+    from_time: Option<u64>,
+    /// Mark the cursor: DELETE segments that every marked cursor has passed, once they have this
+    /// age, such as 0s, 30m, 1h or 7d. The mark stays when the cursor moves. Needs
+    /// node.admin_control.
+    #[arg(long, value_name = "AGE", value_parser = duration)]
+    trim_after: Option<Duration>,
+    /// Remove the cursor's mark.
+    #[arg(long, conflicts_with = "trim_after")]
+    no_trim: bool,
+}
+
+/// A cursor's name as a flag gives it.
+pub(super) fn name(text: &str) -> Result<String, &'static str> {
+    Name::new(text)
+        .map(|name| name.to_string())
+        .ok_or(Name::RULE)
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        text.strip_suffix(unit)?
+            .parse::<u32>()
+            .ok()?
+            .checked_mul(seconds)
+    });
+    let rule = "must be a whole number with s, m, h or d, such as 1h, and below 136 years";
+    Ok(Duration::from_secs(seconds.ok_or(rule)?.into()))
+}
+
+impl Place {
+    /// Connects, and refuses a shard or an origin that the cluster does not have.
+    fn connect(&self, origin: Option<u32>, shard: Option<u16>) -> Result<Cursors, Failure> {
+        let patience = Duration::from_millis(self.timeout_ms);
+        let config = CursorsConfig::new().credentials(credentials());
+        let config = config.timeout(patience).connect_timeout(patience);
+        let config = origin.into_iter().fold(config, CursorsConfig::origin);
+        let cursors = match (Cursors::connect(&self.nodes.addresses, &config), origin) {
+            (Err(error), Some(origin)) if error.kind() == ErrorKind::NotFound => {
+                return Err(Failure::Input(format!(
+                    "--origin {origin}: the cluster has no such logs; fix: name a node of the \
+                     mesh, or leave it out in a set"
+                )));
+            }
+            (connected, _) => connected?,
+        };
+        let shards = cursors.cluster().leaders.len();
+        match shard.filter(|shard| usize::from(*shard) >= shards) {
+            Some(shard) => Err(Failure::Input(format!(
+                "--shard {shard}: must be below {shards}; fix: choose another one"
+            ))),
+            None => Ok(cursors),
+        }
+    }
+}
+
+impl One {
+    fn connect(&self) -> Result<Cursors, Failure> {
+        let cursors = self.place.connect(self.place.origin, Some(self.shard))?;
+        let is_unclear = self.place.origin.is_none() && self.place.nodes.addresses.len() > 1;
+        if is_unclear && cursors.cluster().origins.len() > 1 {
+            let text = "every node of a mesh has its own logs; fix: name one with --origin";
+            return Err(Failure::Input(text.to_owned()));
+        }
+        Ok(cursors)
+    }
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    match &arguments.action {
+        Action::List(arguments) => list(arguments)?,
+        Action::Set(arguments) => set(arguments)?,
+        Action::Delete(one) => {
+            one.connect()?.delete(one.shard, &one.name)?;
+            say(format_args!(
+                "cursor {} of shard {} is deleted",
+                one.name, one.shard
+            ))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn set(arguments: &Set) -> Result<(), Failure> {
+    let (one, cursors) = (&arguments.one, arguments.one.connect()?);
+    let mut setting = match (arguments.from, arguments.from_time) {
+        (_, Some(time_us)) => CursorSetting::time_us(time_us),
+        (Some(Position::Offset(offset)), _) => CursorSetting::offset(offset),
+        (Some(Position::BeforeEnd(0)), _) => CursorSetting::end(),
+        (Some(Position::BeforeEnd(records)), _) => {
+            let held = cursors.offsets(one.shard)?;
+            CursorSetting::offset(held.end.saturating_sub(records).max(held.start))
+        }
+        (Some(Position::Start) | None, _) => CursorSetting::start(),
+    };
+    if arguments.no_trim {
+        setting = setting.no_trim();
+    }
+    let setting = arguments
+        .trim_after
+        .into_iter()
+        .fold(setting, CursorSetting::trim_after);
+    let cursor = cursors.set(one.shard, &one.name, setting)?;
+    let trims = cursor.trim_after.map(|after| {
+        format!(
+            "; it lets earlier segments be deleted at an age of {}",
+            span(after)
+        )
+    });
+    Ok(say(format_args!(
+        "cursor {} of shard {} is at offset {}{}",
+        one.name,
+        one.shard,
+        cursor.offset,
+        trims.unwrap_or_default()
+    ))?)
+}
+
+fn span(duration: Duration) -> String {
+    match duration.as_secs() {
+        0 => "0 s".to_owned(),
+        seconds => age(seconds * 1000),
+    }
+}
+
+fn list(arguments: &List) -> Result<(), Failure> {
+    let (place, shard) = (&arguments.place, arguments.shard);
+    let cluster = place.connect(place.origin, shard)?.cluster();
+    let is_mesh = cluster.origins.len() > 1;
+    let origins = cluster.origins.iter().map(|origin| origin.0);
+    let shards = shard.map_or(0..cluster.leaders.len() as u16, |it| it..it + 1);
+    let (mut found, mut is_allowed, mut denied) = (Vec::new(), false, None);
+    for origin in origins.filter(|it| place.origin.is_none_or(|named| named == *it)) {
+        let cursors = place.connect(Some(origin), None)?;
+        for shard in shards.clone() {
+            match cursors.list(shard) {
+                Ok(all) => found.extend(all.into_iter().map(|it| (origin, it))),
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    denied = Some(error);
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            }
+            is_allowed = true;
+        }
+    }
+    match denied {
+        Some(error) if !is_allowed => return Err(error.into()),
+        Some(_) => eprintln!("millrace: shards that the caller may not read are left out"),
+        None => {}
+    }
+    found.sort_by(|(_, one), (_, two)| one.name.cmp(&two.name));
+    let titles = [
+        "name",
+        if is_mesh { "log" } else { "shard" },
+        "offset",
+        "lag",
+        "moved",
+        "",
+    ];
+    let mut lines = vec![titles.map(str::to_owned).to_vec()];
+    lines.extend(
+        found
+            .iter()
+            .map(|(origin, it)| row(is_mesh.then_some(*origin), it)),
+    );
+    Ok(aligned(&lines)?)
+}
+
+fn row(origin: Option<u32>, cursor: &Cursor) -> Vec<String> {
+    let moved = SystemTime::UNIX_EPOCH + Duration::from_micros(cursor.moved_us);
+    let missed = (cursor.missed > 0).then(|| format!("missed {} records", cursor.missed));
+    let trims = cursor
+        .trim_after
+        .map(|it| format!("trims after {}", span(it)));
+    let origin = origin.map(|origin| format!("{origin}-"));
+    vec![
+        cursor.name.clone(),
+        format!("{}{}", origin.unwrap_or_default(), cursor.shard),
+        cursor.offset.to_string(),
+        cursor.lag.to_string(),
+        format!("{} ago", span(moved.elapsed().unwrap_or_default())),
+        missed
+            .into_iter()
+            .chain(trims)
+            .collect::<Vec<_>>()
+            .join(", "),
+    ]
+}
+
+/// The commits of `read --cursor`. Without a cursor there are none.
+pub(super) struct Commits {
+    has_cursor: bool,
+    /// The end of the printed records, if it is not committed yet.
+    printed: Option<(Offset, Epoch)>,
+    last: Instant,
+}
+
+impl Commits {
+    pub(super) fn new(has_cursor: bool) -> Commits {
+        Commits {
+            has_cursor,
+            printed: None,
+            last: Instant::now(),
+        }
+    }
+
+    /// The records before `end` are in the output's buffer.
+    pub(super) fn note(&mut self, end: Offset, epoch: Epoch) {
+        self.printed = self.has_cursor.then_some((end, epoch));
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.printed.is_some() && self.last.elapsed() >= COMMIT_EVERY
+    }
+
+    /// Flushes the output, and then commits what it held.
+    pub(super) fn commit(&mut self, reader: &Reader, out: &mut impl Write) -> Result<(), Failure> {
+        out.flush()?;
+        if let Some((end, epoch)) = self.printed.take() {
+            reader.commit_at(end, epoch)?;
+            self.last = Instant::now();
+        }
+        Ok(())
+    }
+}

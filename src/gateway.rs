@@ -1,0 +1,210 @@
+//! The gateway: append, read and follow over HTTP.
+//!
+//! It is an ordinary client with one identity and no state, and runs on one thread. It connects
+//! when the first request needs it, so it starts and answers 503 while the cluster is down.
+//!
+//! `routes.rs` has the table of requests and admits them. `append.rs` and `read.rs` carry them out.
+//! `body.rs` and `query.rs` parse what clients send, and `refusal.rs` turns errors into answers.
+
+mod append;
+pub mod body;
+mod metrics;
+pub mod query;
+mod read;
+mod refusal;
+mod routes;
+
+use crate::admin::listen::{self, Limits};
+use crate::admin::room::Room;
+use crate::client::Codec;
+use crate::client::driver::tokio::Producer;
+use crate::client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig};
+use crate::limits;
+use crate::types::Level;
+use axum::Router;
+use metrics::Metrics;
+pub use refusal::Refusal;
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
+use tokio::time::{Instant, timeout};
+
+/// A connection is closed after this much silence, unless its client waits for the gateway.
+const IDLE: Duration = Duration::from_secs(60);
+/// How long `/healthz` waits for a node, and how long its answer is reused.
+const HEALTH: Duration = Duration::from_secs(1);
+/// Batches that are built at one time. A record takes several times its size until it is encoded.
+const BUILDERS: usize = 2;
+
+/// How a gateway reaches its cluster, and whom it serves.
+#[derive(Debug)]
+pub struct Settings {
+    /// Client addresses of nodes.
+    pub nodes: Vec<String>,
+    /// Who the gateway is to the nodes.
+    pub credentials: Credentials,
+    /// The ack level; none for the cluster's default.
+    pub level: Option<Level>,
+    /// How batches are compressed.
+    pub codec: Codec,
+    /// How long one batch or one read may take.
+    pub timeout: Duration,
+    /// What HTTP clients must send as their token, if anything.
+    pub token: Option<String>,
+}
+
+/// What all requests share.
+struct Gateway {
+    settings: Settings,
+    clients: OnceCell<Clients>,
+    /// The last look at the nodes.
+    health: Mutex<Option<(Instant, Result<(), Refusal>)>>,
+    bodies: Room,
+    answers: Room,
+    builders: Semaphore,
+    reads: Arc<Semaphore>,
+    /// Counts the appends that name neither shard nor key.
+    turn: AtomicUsize,
+    stopping: watch::Receiver<bool>,
+    metrics: Metrics,
+}
+
+struct Clients {
+    producer: Producer,
+    cursors: Cursors,
+    shards: usize,
+    /// In a mesh, the gateway appends to and reads the logs of one node.
+    origin: u32,
+    max_batch_bytes: usize,
+    max_batch_records: usize,
+}
+
+/// Serves a port until `stopping` turns true. Then ends the reads that follow, and returns once the
+/// other requests are answered.
+pub fn serve(
+    port: TcpListener,
+    settings: Settings,
+    stopping: watch::Receiver<bool>,
+) -> io::Result<()> {
+    port.set_nonblocking(true)?;
+    let patience = settings.timeout;
+    let gateway = Arc::new(Gateway {
+        settings,
+        clients: OnceCell::new(),
+        health: Mutex::default(),
+        bodies: Room::new(limits::GATEWAY_ROOM_BYTES),
+        answers: Room::new(limits::GATEWAY_ROOM_BYTES),
+        builders: Semaphore::new(BUILDERS),
+        reads: Arc::new(Semaphore::new(limits::GATEWAY_READS)),
+        turn: AtomicUsize::new(0),
+        stopping,
+        metrics: Metrics::new(),
+    });
+    let limits = Limits {
+        connections: limits::GATEWAY_CONNECTIONS,
+        timeout: IDLE,
+        traffic_renews: true,
+    };
+    let router = Router::new().fallback(routes::handle);
+    let router = router.with_state(gateway.clone());
+    let serving = listen::serve_plain(port, limits, router, gateway.stopped());
+    let overdue = async {
+        gateway.stopped().await;
+        tokio::time::sleep(patience).await;
+        tracing::warn!("stopping although some clients have not finished their requests");
+        Ok(())
+    };
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().build()?;
+    runtime.block_on(futures_lite::future::or(serving, overdue))
+}
+
+impl Gateway {
+    /// Ends when the gateway begins to stop.
+    fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        let mut stopping = self.stopping.clone();
+        async move { _ = stopping.wait_for(|stops| *stops).await }
+    }
+
+    async fn clients(&self) -> Result<&Clients, Refusal> {
+        if let Some(clients) = self.clients.get() {
+            return Ok(clients);
+        }
+        // Requests take turns to connect. One that only waited says no more than this.
+        let connecting = self.clients.get_or_try_init(|| self.connect());
+        let connected = timeout(self.settings.timeout + HEALTH, connecting).await;
+        connected.unwrap_or_else(|_| {
+            let nodes = self.settings.nodes.join(", ");
+            Err(Refusal::unavailable(format!(
+                "no node of {nodes} answers; fix: check that the nodes run"
+            )))
+        })
+    }
+
+    async fn connect(&self) -> Result<Clients, Refusal> {
+        let settings = &self.settings;
+        let mut config = ProducerConfig::new()
+            .credentials(settings.credentials.clone())
+            .codec(settings.codec)
+            .timeout(settings.timeout)
+            .connect_timeout(settings.timeout);
+        if let Some(level) = settings.level {
+            config = config.level(level);
+        }
+        let producer = Producer::connect(&settings.nodes, &config).await?;
+        let cluster = producer.cluster();
+        let config = self.cursors_config().origin(cluster.origin.0);
+        Ok(Clients {
+            cursors: Cursors::connect(&settings.nodes, &config).await?,
+            producer,
+            shards: cluster.leaders.len(),
+            origin: cluster.origin.0,
+            max_batch_bytes: cluster.max_batch_bytes as usize,
+            max_batch_records: cluster.max_batch_records as usize,
+        })
+    }
+
+    fn cursors_config(&self) -> CursorsConfig {
+        CursorsConfig::new()
+            .credentials(self.settings.credentials.clone())
+            .timeout(self.settings.timeout)
+            .connect_timeout(self.settings.timeout)
+    }
+
+    fn reader_config(&self, clients: &Clients, shard: u16) -> ReaderConfig {
+        ReaderConfig::new(shard)
+            .origin(clients.origin)
+            .credentials(self.settings.credentials.clone())
+            .max_bytes(limits::GATEWAY_FETCH_BYTES)
+            .timeout(self.settings.timeout)
+            .connect_timeout(self.settings.timeout)
+    }
+
+    /// Whether a node answers now.
+    async fn health(&self) -> Result<(), Refusal> {
+        let mut last = self.health.lock().await;
+        if let Some((_, found)) = last.as_ref().filter(|(at, _)| at.elapsed() < HEALTH) {
+            return found.clone();
+        }
+        let config = self.cursors_config().connect_timeout(HEALTH);
+        let found = Cursors::connect(&self.settings.nodes, &config).await;
+        let found = found.map_err(|error| Refusal::unavailable(error.to_string()));
+        last.insert((Instant::now(), found.map(drop))).1.clone()
+    }
+}
+
+impl Clients {
+    /// The shard that a path names.
+    fn shard(&self, text: &str) -> Result<u16, Refusal> {
+        let shard = query::whole(text).filter(|shard| *shard < self.shards as u64);
+        shard.map(|shard| shard as u16).ok_or_else(|| {
+            let last = self.shards - 1;
+            Refusal::not_found(format!(
+                "the cluster has no such shard; fix: name one from 0 to {last}"
+            ))
+        })
+    }
+}

@@ -1,0 +1,201 @@
+//! Cursors as frames and logs hold them. A *cursor* is a name with the next offset to read.
+//!
+//! ```text
+//! entry    name string, offset u64, epoch u32, holder u64, moved_us u64, trim_after_s option(u32)
+//!
+//! "MRCE" version u8, entry          a cursor's whole new entry
+//! "MRCD" version u8, name string    a cursor is deleted
+//! "MRCT" version u8, list(entry)    all cursors, ascending by name, at the start of a segment
+//! ```
+//!
+//! Each of the three is the body of a batch of kind `local`, whose CRCs cover it. Fields are
+//! encoded as in frames (`field.rs`). `wal/cursors.rs` keeps the table.
+
+use super::body::BodyError;
+use super::bytes::position_fits;
+use super::field::Field;
+use crate::limits::{CURSOR_NAME_BYTES, CURSORS};
+use crate::types::{Epoch, Offset};
+use core::fmt;
+
+const ENTRY: [u8; 4] = *b"MRCE";
+const DELETED: [u8; 4] = *b"MRCD";
+const TABLE: [u8; 4] = *b"MRCT";
+const VERSION: u8 = 1;
+
+/// Maximum bytes of a table with this many entries.
+pub const fn max_len(entries: usize) -> usize {
+    7 + entries * (CURSOR_NAME_BYTES + 35)
+}
+
+/// The name of a cursor: 1 to 64 letters, digits, `_` and `-`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name([u8; CURSOR_NAME_BYTES]);
+
+impl Name {
+    /// The rule, as the end of a sentence about a name.
+    pub const RULE: &str = "must have 1 to 64 letters, digits, _ and -";
+
+    /// None if the text breaks the rule.
+    pub fn new(text: &str) -> Option<Name> {
+        let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+        let mut bytes = [0; CURSOR_NAME_BYTES];
+        bytes
+            .get_mut(..text.len())?
+            .copy_from_slice(text.as_bytes());
+        (!text.is_empty() && text.bytes().all(is_good)).then_some(Name(bytes))
+    }
+
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        let text = str::from_utf8(&self.0).expect("a name is ASCII");
+        text.trim_end_matches('\0')
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl fmt::Debug for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.as_str().fmt(f)
+    }
+}
+
+impl Field for Name {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.as_str().to_owned().put(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Name, BodyError> {
+        Name::new(&String::take(from)?).ok_or(BodyError)
+    }
+}
+
+/// One cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Its name.
+    pub name: Name,
+    /// The next record to read.
+    pub offset: Offset,
+    /// Epoch of the record before it; 0 if that is not known.
+    pub epoch: Epoch,
+    /// The random id of the reader that may commit; 0 for none.
+    pub holder: u64,
+    /// When the offset last changed, by the leader's clock: microseconds since the Unix epoch.
+    pub moved_us: u64,
+    /// If the cursor is *marked*: the age at which segments before it are trimmed.
+    pub trim_after_s: Option<u32>,
+}
+
+impl Field for Entry {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.name.put(out);
+        self.offset.put(out);
+        self.epoch.put(out);
+        self.holder.put(out);
+        self.moved_us.put(out);
+        self.trim_after_s.put(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Entry, BodyError> {
+        let entry = Entry {
+            name: Field::take(from)?,
+            offset: Field::take(from)?,
+            epoch: Field::take(from)?,
+            holder: Field::take(from)?,
+            moved_us: Field::take(from)?,
+            trim_after_s: Field::take(from)?,
+        };
+        let fits = position_fits(entry.offset.0);
+        fits.then_some(entry).ok_or(BodyError)
+    }
+}
+
+/// What one batch says about a log's cursors.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A cursor is created or changed.
+    Entry(Entry),
+    /// A cursor is deleted.
+    Deleted(Name),
+    /// These are all cursors.
+    Table(Vec<Entry>),
+}
+
+impl Change {
+    /// The body of its batch.
+    pub fn encode(&self) -> Vec<u8> {
+        fn with(magic: [u8; 4], field: &impl Field) -> Vec<u8> {
+            let mut out = magic.to_vec();
+            out.push(VERSION);
+            field.put(&mut out);
+            out
+        }
+        match self {
+            Change::Entry(entry) => with(ENTRY, entry),
+            Change::Deleted(name) => with(DELETED, name),
+            Change::Table(entries) => with(TABLE, entries),
+        }
+    }
+
+    /// None if the body is about something else, or of another version.
+    pub fn decode(body: &[u8]) -> Option<Change> {
+        let (magic, rest) = body.split_first_chunk()?;
+        let from = &mut rest.strip_prefix(&[VERSION])?;
+        let change = match *magic {
+            ENTRY => Change::Entry(Field::take(from).ok()?),
+            DELETED => Change::Deleted(Field::take(from).ok()?),
+            TABLE if body.len() <= max_len(CURSORS) => {
+                let entries: Vec<Entry> = Field::take(from).ok()?;
+                let is_sorted = entries.is_sorted_by(|one, next| one.name < next.name);
+                is_sorted.then_some(Change::Table(entries))?
+            }
+            _ => return None,
+        };
+        from.is_empty().then_some(change)
+    }
+}
+
+/// What a `Cursor` frame asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Gives the cursor to a reader. The position counts only if the cursor is new.
+    Open,
+    /// Moves the cursor forward, if the reader still holds it.
+    Commit,
+    /// Returns all cursors.
+    List,
+    /// Creates or moves the cursor, and takes it away from its reader.
+    Set,
+    /// Deletes the cursor.
+    Delete,
+}
+
+/// The position that a `Cursor` frame names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// The frame's offset.
+    Offset,
+    /// The log start.
+    Start,
+    /// The high watermark.
+    End,
+}
+
+/// What `Operation::Set` does with the cursor's mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Marking {
+    /// The mark stays as it is.
+    Keep,
+    /// The cursor gets the frame's `trim_after_s`.
+    Replace,
+}
+
+#[cfg(test)]
+#[path = "cursors_tests.rs"]
+mod tests;

@@ -1,0 +1,54 @@
+//! What the gateway gets from HTTP clients: a query, and a body in each format, packed or not.
+
+use millrace::client::NewRecord;
+use millrace::gateway::Refusal;
+use millrace::gateway::body::{Collector, Format, Records, position};
+use millrace::gateway::query::Query;
+use millrace::wire::cursors::Change;
+
+const BATCH_BYTES: usize = 1024;
+
+/// The input is a body, and its first line a query. It is also a stored cursor.
+pub fn play(bytes: &[u8]) {
+    let line = bytes
+        .split(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or_default();
+    match Query::parse(&String::from_utf8_lossy(line), &["key", "label", "count"]) {
+        Ok(query) => query
+            .number("count", 9)
+            .map_or_else(names_a_fix, |it| assert!(it < Some(10))),
+        Err(refusal) => names_a_fix(refusal),
+    }
+    position(bytes).map_or_else(names_a_fix, drop);
+    let unpack = |piece: usize| {
+        let mut collector = Collector::new(true);
+        bytes.chunks(piece).try_for_each(|it| collector.push(it))?;
+        collector.finish()
+    };
+    let unpacked = unpack(7);
+    assert!(unpacked.as_ref().ok() == unpack(4096).as_ref().ok());
+    unpacked.map_or_else(names_a_fix, |body| {
+        records(&body[..body.len().min(1 << 16)])
+    });
+    records(bytes);
+    assert!(Change::decode(bytes).is_none_or(|change| change.encode() == bytes));
+}
+
+fn records(body: &[u8]) {
+    let template = NewRecord::default().key("key");
+    for format in [Format::Lines, Format::Json, Format::Value] {
+        let all = Records::new(body, format, &template, BATCH_BYTES);
+        for record in all.map_err(names_a_fix).into_iter().flatten() {
+            record.map_or_else(names_a_fix, |record| {
+                assert!(record.encoded_len() < BATCH_BYTES && !record.key.is_empty());
+                assert!(format != Format::Lines || !record.value.contains(&b'\n'));
+                assert!(format != Format::Value || record.value == body);
+            });
+        }
+    }
+}
+
+fn names_a_fix(refusal: Refusal) {
+    assert!(matches!(refusal.status, 400 | 413) && refusal.message.contains("; fix: "));
+}

@@ -1,0 +1,382 @@
+//! The gateway as a real process: appends, reads, cursors, errors and who may ask.
+
+use crate::support::gateway::{Gateway, Http, gzip};
+use crate::support::{Cluster, PATIENCE, fails, text, wait_until};
+use serde_json::json;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+
+const SHARD: &str = "/v1/shards/0";
+
+/// One node with two shards and batches of 64 KiB.
+fn start(settings: &str) -> (Cluster, Gateway) {
+    let node = Cluster::of_star(1, 1, 2).with(settings).founded();
+    let gateway = Gateway::start(&node);
+    (node, gateway)
+}
+
+fn numbered(count: usize) -> String {
+    (0..count).map(|it| format!("{it:099}\n")).collect()
+}
+
+/// All values of shard 0, page by page.
+fn all_lines(http: &Http) -> String {
+    let (mut lines, mut from) = (String::new(), "from=start".to_owned());
+    loop {
+        let page = http.get(&format!("{SHARD}?format=lines&{from}"));
+        let header = |name| page.headers[name].to_str().unwrap();
+        from = format!(
+            "from={}&epoch={}",
+            header("millrace-next"),
+            header("millrace-epoch")
+        );
+        assert!(page.body.len() < 1100 << 10);
+        match page.ok() {
+            page if page.is_empty() => return lines,
+            page => lines += &page,
+        }
+    }
+}
+
+/// Sends the head of a request, and nothing else.
+fn begin(http: &Http, request: &str, headers: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(&http.address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = format!("{request} HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n");
+    stream.write_all(head.as_bytes()).unwrap();
+    stream
+}
+
+#[track_caller]
+fn read_until(stream: &mut TcpStream, words: &str) -> String {
+    let (mut got, mut byte) = (Vec::new(), [0]);
+    while !got.ends_with(words.as_bytes()) {
+        let count = stream.read(&mut byte).unwrap_or(0);
+        assert_eq!(count, 1, "no `{words}` in {}", text(&got));
+        got.push(byte[0]);
+    }
+    text(&got)
+}
+
+#[test]
+fn records_come_back_with_their_keys_labels_and_bytes() {
+    let (
+        _node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    let answer = http.post(SHARD, "1\n2\n3\n").ok();
+    assert_eq!(
+        answer,
+        "{\"shard\":0,\"first\":0,\"end\":3,\"records\":3}\n"
+    );
+    let path = format!("{SHARD}?format=value&key=a%20b&label=unit=C");
+    http.post(&path, b"\xff\n\0").ok();
+    let last = http.get(&format!("{SHARD}?from=-1")).ok();
+    // What a read prints can be appended.
+    http.post(&format!("{SHARD}?format=json"), &last).ok();
+    for record in http.get(&format!("{SHARD}?from=3")).records() {
+        assert_eq!(record["value_base64"], "/woA");
+        assert_eq!(
+            (&record["key"], &record["labels"]),
+            (&json!("a b"), &json!([["unit", "C"]]))
+        );
+    }
+    assert_eq!(
+        http.get(&format!("{SHARD}?from=1&count=2&format=lines"))
+            .ok(),
+        "2\n3\n"
+    );
+    assert_eq!(
+        http.get(&format!("{SHARD}?from_time=2020-01-01"))
+            .records()
+            .len(),
+        5
+    );
+    let none = http.get(&format!("{SHARD}?from_time=2200-01-01"));
+    assert_eq!(
+        (none.headers["millrace-next"].as_bytes(), &none.body[..]),
+        (&b"5"[..], "")
+    );
+    let shards = json!([{"shard": 0, "start": 0, "end": 5}, {"shard": 1, "start": 0, "end": 0}]);
+    assert_eq!(http.get("/v1/shards").json(200), shards);
+    let shard_of = |path| http.post(path, "x").json(200)["shard"].clone();
+    assert_ne!(shard_of("/v1/records"), shard_of("/v1/records"));
+    for _ in 0..2 {
+        assert_eq!(
+            shard_of("/v1/records?key=sensor-1"),
+            crc32fast::hash(b"sensor-1") % 2
+        );
+    }
+    assert_eq!(http.metric("appended_records_total"), 9);
+    assert_eq!(http.get("/healthz").ok(), "ok\n");
+}
+
+#[test]
+fn bodies_as_people_send_them_give_the_same_records() {
+    let (
+        _node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    for body in ["a\nb\n", "a\nb", "a\r\nb\r\n", "\u{feff}a\r\nb", "a\rb\r"] {
+        http.post(SHARD, body).ok();
+    }
+    let packed = [("content-encoding", "gzip")];
+    http.send("POST", SHARD, &packed, &gzip(b"a\nb\n")).ok();
+    let post = format!("POST {SHARD}");
+    let mut chunked = begin(&http, &post, "transfer-encoding: chunked\r\n");
+    chunked
+        .write_all(b"1\r\na\r\n3\r\n\nb\n\r\n0\r\n\r\n")
+        .unwrap();
+    read_until(&mut chunked, "\"records\":2}");
+    let mut asking = begin(
+        &http,
+        &post,
+        "content-length: 4\r\nexpect: 100-continue\r\n",
+    );
+    read_until(&mut asking, "100 Continue\r\n\r\n");
+    asking.write_all(b"a\nb\n").unwrap();
+    read_until(&mut asking, "\"records\":2}");
+    assert_eq!(all_lines(&http), "a\nb\n".repeat(8));
+}
+
+#[test]
+fn a_bad_request_names_its_cause_and_appends_nothing() {
+    let (
+        _node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    let too_long = format!("a\n{}\n", "x".repeat(70_000));
+    let cases: [(&str, &[u8], u16, &str); 9] = [
+        ("0", b"", 400, "no records"),
+        ("0", &gzip(b"a\n"), 400, "Content-Encoding"),
+        ("0", b"\xff\xfea\0\n\0", 400, "UTF-16"),
+        (
+            "0?format=json",
+            b"{\"value\":\"a\"}\n{\"value\":",
+            400,
+            "line 2",
+        ),
+        (
+            "0?format=json",
+            b"{\"value\":\"a\",\"shard\":1}",
+            400,
+            "shard 1",
+        ),
+        ("0?if_ofset=0", b"a", 400, "if_ofset"),
+        ("0?if_offset=", b"a", 400, "if_offset"),
+        ("0", too_long.as_bytes(), 413, "line 2"),
+        ("2", b"a", 404, "0 to 1"),
+    ];
+    for (rest, body, status, words) in cases {
+        let reply = http.post(&format!("/v1/shards/{rest}"), body);
+        assert_eq!(reply.refused(status, words)["outcome"], "failed");
+    }
+    let (packed, cut) = ([("content-encoding", "gzip")], gzip(b"a\nb\n"));
+    http.send("POST", SHARD, &packed, &cut[..cut.len() - 1])
+        .refused(400, "gzip");
+    let mut broken = begin(&http, &format!("POST {SHARD}"), "content-length: 10\r\n");
+    broken.write_all(b"a\nb\n").unwrap();
+    broken.shutdown(Shutdown::Write).unwrap();
+    broken.read_to_end(&mut Vec::new()).unwrap();
+    let error = http.get(&format!("{SHARD}?from=1")).refused(416, "0 to 0");
+    assert_eq!((&error["start"], &error["end"]), (&json!(0), &json!(0)));
+    http.send("DELETE", SHARD, &[], b"")
+        .refused(405, "POST, GET");
+    assert_eq!(http.post(SHARD, "first").json(200)["first"], 0);
+}
+
+#[test]
+fn body_larger_than_a_batch_is_split() {
+    let (
+        _node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    let body = numbered(25_000);
+    http.post(&format!("{SHARD}?if_offset=0"), &body)
+        .refused(413, "one batch");
+    let answer = json!({"shard": 0, "first": 0, "end": 25_000, "records": 25_000});
+    assert_eq!(http.post(SHARD, &body).json(200), answer);
+    assert!(all_lines(&http) == body);
+}
+
+#[test]
+fn temporary_failure_is_never_4xx() {
+    let full = "log = { retention = 'hard', retention_bytes = 2097152 }";
+    let mut set = Cluster::of_star(1, 3, 2).with(full);
+    let Gateway {
+        http,
+        process: _process,
+    } = Gateway::with(&set, "--timeout-ms 1500");
+    let fails_for_now = |path| {
+        let reply = http.post(path, "a");
+        assert_eq!(reply.headers["retry-after"], "1");
+        reply.refused(503, "")
+    };
+    assert_eq!(fails_for_now(SHARD)["outcome"], "failed");
+    http.get(SHARD).refused(503, "");
+    http.get("/healthz").refused(503, "");
+    set.start_all();
+    wait_until("the gateway appends", || {
+        http.post("/v1/shards/1", "a").status == 200
+    });
+    set.wait_until_led();
+
+    let body = numbered(30_000);
+    let error = http.post(SHARD, &body).refused(503, "");
+    assert_eq!(
+        (&error["error"], &error["outcome"]),
+        (&json!("log_full"), &json!("partial"))
+    );
+    assert!(all_lines(&http) == body[..error["records"].as_u64().unwrap() as usize * 100]);
+
+    let leader = set.leader(1);
+    set.ids()
+        .filter(|it| *it != leader)
+        .for_each(|it| set.kill(it));
+    fails_for_now("/v1/shards/1");
+}
+
+#[test]
+fn oversized_body_blocks_no_other_request() {
+    let (
+        _node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    let post = format!("POST {SHARD}");
+    // Together they announce more than all bodies may have, and then they stall.
+    let stalled = [0; 6].map(|_| begin(&http, &post, "content-length: 16777216\r\n"));
+    let mut oversized = [0; 6].map(|_| begin(&http, &post, "content-length: 999999999\r\n"));
+    for stream in &mut oversized {
+        assert!(read_until(stream, "fix: ").starts_with("HTTP/1.1 413"));
+    }
+    http.post(SHARD, vec![b'\n'; (16 << 20) + 1])
+        .refused(413, "16777216");
+    assert_eq!(http.post(SHARD, numbered(1000)).json(200)["first"], 0);
+    drop(stalled);
+}
+
+#[test]
+fn a_follow_gets_new_records_and_ends_with_an_error_when_it_fails() {
+    let (mut node, _) = start("");
+    let Gateway { http, process } = Gateway::with(&node, "--timeout-ms 1500");
+    http.post(SHARD, "old").ok();
+    let follow = || {
+        let mut stream = begin(&http, &format!("GET {SHARD}?from=end&follow=true"), "");
+        assert!(read_until(&mut stream, "\r\n\r\n").starts_with("HTTP/1.1 200"));
+        http.post(SHARD, "new").ok();
+        assert!(!read_until(&mut stream, "\"new\"}\n").contains("old"));
+        stream
+    };
+    let assert_aborted = |mut stream: TcpStream| {
+        let mut rest = Vec::new();
+        let ended = stream.read_to_end(&mut rest).map_err(|it| it.kind());
+        assert!(
+            matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)),
+            "{ended:?}"
+        );
+        assert!(!rest.ends_with(b"0\r\n\r\n"));
+    };
+    drop(follow());
+    wait_until("the read ends with its client", || {
+        http.metric("reads_open") == 0
+    });
+    let mut waiting = begin(&http, &format!("GET {SHARD}?from=2&wait_s=60"), "");
+    let stream = follow();
+    read_until(&mut waiting, "\"new\"}\n");
+    node.kill(1);
+    assert_aborted(stream);
+    node.start_node(1);
+    wait_until("the node is back", || http.post(SHARD, "a").status == 200);
+    let stream = follow();
+    assert!(process.stop().success());
+    assert_aborted(stream);
+}
+
+#[test]
+fn conditions_and_cursors_work_over_http() {
+    let (
+        _node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    http.post(&format!("{SHARD}?if_offset=0"), "a\nb").ok();
+    let error = http
+        .post(&format!("{SHARD}?if_offset=0"), "a\nb")
+        .refused(409, "");
+    assert_eq!(
+        (&error["error"], &error["offset"]),
+        (&json!("wrong_offset"), &json!(2))
+    );
+    let epoch = http.get(SHARD).records()[1]["epoch"].clone();
+    http.post(&format!("{SHARD}?if_offset=2&if_epoch={epoch}"), "c")
+        .ok();
+
+    let (cursor, read) = (
+        format!("{SHARD}/cursors/billing"),
+        format!("{SHARD}?cursor=billing"),
+    );
+    http.get(&cursor).refused(404, "cursor");
+    http.get(&read).refused(404, "cursor");
+    let put = |body: &str| http.send("PUT", &cursor, &[], body.as_bytes());
+    put(r#"{"offset":4}"#).refused(416, "");
+    put("3").refused(400, "JSON");
+    let position = json!({"offset": 2, "epoch": epoch});
+    assert_eq!(put(r#"{"offset":2}"#).json(200), position);
+    assert_eq!(http.get(&format!("{read}&format=lines")).ok(), "c\n");
+    assert_eq!(http.get(&cursor).json(200), position);
+    http.get(&format!("{SHARD}/cursors/a.b"))
+        .refused(400, "letters");
+}
+
+#[test]
+fn web_pages_and_callers_without_the_token_are_refused() {
+    let (
+        node,
+        Gateway {
+            http,
+            process: _process,
+        },
+    ) = start("");
+    let post = |http: &Http, header| http.send("POST", SHARD, &[header], b"a");
+    post(&http, ("origin", "https://example.com")).refused(403, "web page");
+    post(&http, ("host", "example.com")).refused(403, "web page");
+    fails(
+        node.command("gateway --listen 0.0.0.0:0"),
+        &["--listen-token-file"],
+    );
+    fails(
+        node.command(&format!("gateway --listen {}", http.address)),
+        &["free port"],
+    );
+
+    std::fs::write(node.file("token"), "\u{feff}a-long-token\r\n").unwrap();
+    let flag = format!("--listen-token-file {}", node.file("token").display());
+    let Gateway {
+        http,
+        process: _process,
+    } = Gateway::with(&node, &flag);
+    http.get(SHARD).refused(401, "Bearer");
+    post(&http, ("authorization", "Bearer another")).refused(401, "wrong");
+    assert_eq!(
+        post(&http, ("authorization", "Bearer a-long-token")).json(200)["first"],
+        0
+    );
+    http.get("/healthz").ok();
+}

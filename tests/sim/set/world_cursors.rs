@@ -1,0 +1,227 @@
+//! Cursors and conditions in a run: what clients ask for, and a model of what is committed.
+//!
+//! The model folds the entries of committed blocks, and ignores the tables. Each table must equal
+//! it, each acknowledged entry must have been in it, and no log is trimmed beyond its marks.
+
+use super::client::{ClientRequest, Waiting};
+use super::world::World;
+use crate::checks::facts::{BatchId, BlockFacts};
+use crate::checks::verdict::{Checked, Name, ensure};
+use millrace::shard::LogStatus;
+use millrace::types::{Epoch, Offset};
+use millrace::wire::batch;
+use millrace::wire::body::{Body, Cursor};
+use millrace::wire::code::Code;
+use millrace::wire::cursors::{self, Change, Entry, Marking, Operation, Position};
+use std::collections::BTreeMap;
+
+/// More than the smallest blocks have room for.
+const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+
+/// The cursors of the committed log.
+#[derive(Debug, Default)]
+pub struct Model {
+    /// Blocks below this one are folded in.
+    end: u64,
+    table: BTreeMap<cursors::Name, Entry>,
+    /// Every entry that the table has had.
+    past: Vec<Entry>,
+    /// The furthest that the marks have ever allowed a trim.
+    released: u64,
+}
+
+impl Model {
+    fn take_in(&mut self, block: &BlockFacts) -> Checked {
+        let is_table = |change: &&Change| matches!(change, Change::Table(_));
+        if let Some(Change::Table(table)) = block.cursors.iter().rfind(is_table) {
+            ensure(
+                table.iter().eq(self.table.values()),
+                Name::AckedLost,
+                || {
+                    format!(
+                        "block {} has the cursors {table:?}, not {:?}",
+                        block.block, self.table
+                    )
+                },
+            )?;
+        }
+        for change in &block.cursors {
+            match change {
+                Change::Table(_) => {}
+                Change::Deleted(name) => _ = self.table.remove(name),
+                Change::Entry(entry) => {
+                    let before = self.table.insert(entry.name, *entry);
+                    let is_commit = |it: &Entry| it.holder == entry.holder && it.holder != 0;
+                    let least = before.filter(is_commit).map_or(0, |it| it.offset.0);
+                    let is_inside = (least..=block.end_offset).contains(&entry.offset.0);
+                    ensure(is_inside, Name::WatermarkWentBack, || {
+                        format!("block {} has {entry:?} after {before:?}", block.block)
+                    })?;
+                    self.past.push(*entry);
+                }
+            }
+        }
+        let marked = self.table.values().filter(|it| it.trim_after_s.is_some());
+        self.released = self
+            .released
+            .max(marked.map(|it| it.offset.0).min().unwrap_or(0));
+        Ok(())
+    }
+}
+
+impl World {
+    /// Sends a request about a cursor. A third repeat the last one, as after a lost answer.
+    pub fn ask_about_cursor(&mut self, client: usize) {
+        let (committed, marks) = (
+            self.checker.committed_offset(),
+            self.options.marks_cursors(),
+        );
+        let at = &mut self.clients[client];
+        let (rng, copy) = (&mut at.rng, &at.copy);
+        let (offset, epoch) = match rng.below(4) {
+            0 => (copy.end(), copy.last_epoch()),
+            1 => (rng.below(committed + 9), 0),
+            _ => (committed, 0),
+        };
+        let operation = match rng.below(20) {
+            0 => Operation::Delete,
+            1 => Operation::List,
+            2..6 => Operation::Set,
+            6..9 => Operation::Open,
+            _ => Operation::Commit,
+        };
+        let name = if rng.below(4) == 0 {
+            *rng.pick(&NAMES)
+        } else {
+            NAMES[client % 2]
+        };
+        let is_set = operation == Operation::Set;
+        let position = [
+            Position::Offset,
+            Position::Offset,
+            Position::Start,
+            Position::End,
+        ];
+        let new = Cursor {
+            operation,
+            name: cursors::Name::new(name).filter(|_| operation != Operation::List),
+            position: if is_set {
+                *rng.pick(&position)
+            } else {
+                Position::Offset
+            },
+            offset: Offset(offset),
+            epoch: Epoch(epoch),
+            holder: client as u64 + 1,
+            marking: if marks && rng.flip() {
+                Marking::Replace
+            } else {
+                Marking::Keep
+            },
+            trim_after_s: (name == NAMES[0] || rng.below(8) == 0).then_some(0),
+            timeout_ms: *rng.pick(&[20, 200, 2_000]),
+        };
+        for _ in 0..=u64::from(rng.below(3) == 0) {
+            let request = ClientRequest::Cursor(new.clone());
+            self.request(client, request, Waiting::Cursor, new.timeout_ms);
+        }
+    }
+
+    /// Compares a node's log start with the committed marks. Call it after its high watermark.
+    pub fn check_cursors(&mut self, node: usize, status: &LogStatus) -> Checked {
+        while let Some(block) = self.checker.committed_block(self.cursors.end) {
+            self.cursors.take_in(block)?;
+            self.cursors.end += 1;
+        }
+        let (start, released) = (status.log_start_offset.0, self.cursors.released);
+        ensure(
+            !self.options.marks_cursors() || start <= released,
+            Name::TrimmedEarly,
+            || format!("node {node} starts at {start}; committed cursors allow {released}"),
+        )
+    }
+
+    /// A node answers a request about cursors.
+    pub fn cursor_answered(&mut self, node: usize, body: &Body) -> Checked {
+        self.observe(node)?;
+        let Body::CursorOk(ok) = body else {
+            return ensure(matches!(body, Body::Error(_)), Name::Stuck, || {
+                format!("node {node} answers a cursor request with {body:?}")
+            });
+        };
+        self.report.cursor_answers += 1;
+        let mut entries = ok.entries.iter();
+        let unknown = entries.find(|it| !self.cursors.past.iter().rev().any(|past| past == *it));
+        ensure(unknown.is_none(), Name::AckedBeforeDurable, || {
+            format!("node {node} acknowledges {unknown:?}, which is not committed")
+        })
+    }
+
+    /// Checks that every node's table is that of the committed log.
+    pub fn check_cursor_tables(&mut self) -> Checked {
+        for node in 0..self.nodes.len() {
+            let table = self.observe(node)?.cursors;
+            ensure(
+                table.iter().eq(self.cursors.table.values()),
+                Name::AckedLost,
+                || {
+                    format!(
+                        "node {node} has the cursors {table:?}, not {:?}",
+                        self.cursors.table
+                    )
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Perhaps gives a producer's only unacknowledged batch a condition, which all its attempts
+    /// carry. It names the end of the leader's log, and now and then a stale epoch.
+    pub fn draw_condition(&mut self, client: usize, id: BatchId, bytes: &[u8]) {
+        let leader = &self.nodes[self.leader()];
+        let at = &mut self.clients[client];
+        let is_alone = at.producer.as_ref().is_some_and(|it| it.unacked.len() == 1);
+        let Some(process) = leader.process.as_ref().filter(|_| is_alone) else {
+            return;
+        };
+        if self.options.cursors && self.clients_active && at.rng.flip() {
+            let status = process.shard.status(leader.time(self.now_us));
+            let epoch = *at.rng.pick(&[0, 0, at.copy.last_epoch()]);
+            let condition = (status.durable_offset, Epoch(epoch));
+            self.conditions
+                .insert(id, (condition, batch::client_half(bytes)));
+        }
+    }
+
+    /// A node answers an append. One with a condition gets its offset, or is not in that log.
+    pub fn check_condition(&mut self, node: usize, id: BatchId, body: &Body) -> Checked {
+        let Some(&((offset, _), half)) = self.conditions.get(&id) else {
+            return Ok(());
+        };
+        match body {
+            Body::AppendOk(ok) => {
+                self.report.conditions[0] += 1;
+                ensure(ok.base_offset == offset, Name::Reordered, || {
+                    format!("node {node} answers {ok:?} to {id:?}, which expects {offset}")
+                })
+            }
+            Body::Error(error) if is_unmet(error.code) => {
+                self.report.conditions[1] += 1;
+                let producers = self.process(node).shard.producers();
+                let own = producers
+                    .iter()
+                    .filter(|it| (it.id, it.epoch) == (half.producer_id, half.producer_epoch));
+                let mut batches = own.flat_map(|it| &it.batches);
+                let is_in = batches.any(|it| it.base_sequence == half.base_sequence);
+                ensure(!is_in, Name::RefusedAppended, || {
+                    format!("node {node} holds {id:?}, and says that its condition failed")
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn is_unmet(code: u16) -> bool {
+    [Code::WrongOffset.number(), Code::Truncated.number()].contains(&code)
+}

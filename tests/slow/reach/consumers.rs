@@ -1,0 +1,106 @@
+//! Consumers with a cursor: one that is killed again and again, and one that empties a queue.
+
+use super::star_of_sets;
+use crate::support::{Cluster, assert_appended, die_with_us, feed, succeeds, wait_until};
+use millrace::blocking::{Cursors, Reader};
+use millrace::{CursorsConfig, ErrorKind, NewRecord, ReaderConfig};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+#[test]
+fn a_reader_that_is_killed_ten_times_repeats_only_uncommitted_records() {
+    const RECORDS: u64 = 1_000_000;
+    let [primary, secondary] = star_of_sets();
+    let input: String = (0..RECORDS).map(|it| format!("{it:020}\n")).collect();
+    assert_appended(&feed(primary.command("append"), input));
+    let cursors = Cursors::connect(primary.addresses(), &CursorsConfig::new()).unwrap();
+    let (mut committed, mut repeated) = (0, 0);
+    for kill in 1..=10 {
+        let mut command = primary.command("read --cursor billing --follow");
+        die_with_us(command.stdout(Stdio::piped()));
+        let mut child = command.spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut printed = committed;
+        // A slow consumer, so that commits fall between its records. The last line may be cut.
+        for line in lines.map(Result::unwrap).filter(|it| it.len() == 20) {
+            assert_eq!(line.parse(), Ok(printed));
+            printed += 1;
+            if printed % 1000 == 0 {
+                std::thread::sleep(Duration::from_millis(15));
+            }
+            if printed == kill * 90_000 - 40_000 && kill == 5 {
+                primary.switch_to(&secondary);
+            }
+            if printed == kill * 90_000 {
+                child.kill().unwrap();
+            }
+        }
+        assert_eq!(child.wait().unwrap().code(), None, "it ended by itself");
+        // A commit of the dead reader may still be under way, until another one takes the cursor.
+        let config = ReaderConfig::new(0).cursor("billing");
+        drop(Reader::connect(primary.addresses(), &config).unwrap());
+        let now = cursors.get(0, "billing").unwrap().offset.0;
+        assert!((committed..=printed).contains(&now));
+        (committed, repeated) = (now, repeated + printed - now);
+    }
+    println!("{repeated} records came again");
+    assert!(committed > RECORDS / 2);
+    let rest = succeeds(secondary.command("read --cursor billing"));
+    assert!(
+        rest.lines()
+            .map(|it| it.parse::<u64>().unwrap())
+            .eq(committed..RECORDS)
+    );
+}
+
+#[test]
+fn a_gigabyte_passes_through_a_queue_of_32_mib() {
+    const RECORDS: u64 = 100_000;
+    let limit = "log = { retention = 'hard', retention_bytes = 33554432 }";
+    let mut set = Cluster::new(3).shards(1).with(limit).founded();
+    succeeds(set.command("cursor set queue --from start --trim-after 0s"));
+    let value = |number: u64| number.to_le_bytes().repeat(1250);
+    let (producer, (full, is_full)) = (set.producer(), std::sync::mpsc::channel());
+    let producing = std::thread::spawn(move || {
+        for first in (0..RECORDS).step_by(50) {
+            wait_until("the queue has room", || {
+                let mut transaction = producer.transaction(0);
+                (first..first + 50).for_each(|it| transaction.push(NewRecord::new(value(it))));
+                let error = transaction.commit().err();
+                error
+                    .inspect(|it| {
+                        assert_eq!(it.kind(), ErrorKind::LogFull, "{it}");
+                        full.send(()).unwrap();
+                    })
+                    .is_none()
+            });
+        }
+    });
+    is_full.recv().unwrap();
+    let config = ReaderConfig::new(0).cursor("queue").follow();
+    let mut reader = Reader::connect(set.addresses(), &config).unwrap();
+    for number in 0..RECORDS {
+        assert!(reader.next_record().unwrap().unwrap().value == value(number));
+        if number % 400 == 399 {
+            reader.commit().unwrap();
+        }
+    }
+    producing.join().unwrap();
+    println!(
+        "the producer was refused {} times",
+        1 + is_full.try_iter().count()
+    );
+    set.wait_until_equal();
+    wait_until("all nodes have trimmed the same segments", || {
+        let starts = set.ids().map(|node| set.logs(node)[0]["log_start"].clone());
+        starts
+            .collect::<Vec<_>>()
+            .windows(2)
+            .all(|it| it[0] == it[1])
+    });
+    set.kill_all();
+    let [one, two, three] = [1, 2, 3].map(|node| set.segments(node, "7-0"));
+    assert!((1..=3).contains(&one.len()), "{:?}", one.keys());
+    assert!(one == two && one == three);
+}
