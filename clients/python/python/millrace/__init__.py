@@ -1,0 +1,62 @@
+"""The Python client of millrace, a replicated log.
+
+`Producer` appends records, `Reader` reads one shard, and `Cursors` manages named read positions.
+Their calls block. `millrace.aio` has the same classes for asyncio.
+"""
+
+from . import aio
+from ._blocking import Cursors, Pending, Producer, Reader, Transaction
+from ._errors import (
+    Closed,
+    CursorTaken,
+    Damaged,
+    Error,
+    Failed,
+    InvalidInput,
+    LogFull,
+    NotFound,
+    OutOfRange,
+    PermissionDenied,
+    Stopped,
+    TooLarge,
+    Truncated,
+    Unauthenticated,
+    Unavailable,
+    UnknownOutcome,
+    Unsupported,
+    WrongOffset,
+)
+from ._native import VERSION, Ack, Credentials, Cursor, Record
+
+__version__ = VERSION
+
+__all__ = [
+    "Ack",
+    "Closed",
+    "Credentials",
+    "Cursor",
+    "CursorTaken",
+    "Cursors",
+    "Damaged",
+    "Error",
+    "Failed",
+    "InvalidInput",
+    "LogFull",
+    "NotFound",
+    "OutOfRange",
+    "Pending",
+    "PermissionDenied",
+    "Producer",
+    "Reader",
+    "Record",
+    "Stopped",
+    "TooLarge",
+    "Transaction",
+    "Truncated",
+    "Unauthenticated",
+    "Unavailable",
+    "UnknownOutcome",
+    "Unsupported",
+    "WrongOffset",
+    "aio",
+]

@@ -1,0 +1,174 @@
+"""What the blocking classes and those for asyncio share: settings, and calls that never wait."""
+
+from collections.abc import Mapping
+from typing import Literal
+
+from . import _native as native
+from ._errors import InvalidInput
+from ._native import Credentials
+
+Data = bytes | bytearray | memoryview | str
+Labels = Mapping[str, Data] | Mapping[bytes, Data]
+Nodes = str | list[str] | tuple[str, ...]
+
+# How long a `with` block waits for its client after Ctrl-C or a cancellation, in seconds.
+INTERRUPTED_CLOSE_TIMEOUT = 1.0
+
+
+def check_timeout(timeout: float) -> None:
+    if not isinstance(timeout, int | float):
+        raise TypeError(f"timeout: got {type(timeout).__name__}; fix: pass seconds, as a float")
+    if not timeout >= 0:
+        raise InvalidInput(f"timeout: {timeout} is out of range; fix: pass 0 or more seconds")
+
+
+def timed_out(timeout: float | None) -> TimeoutError:
+    return TimeoutError(f"no result within {timeout} s; fix: call again, or pass a longer timeout")
+
+
+class Client:
+    _native: native.Producer | native.Reader | native.Cursors
+
+    shards: int
+    """The cluster's number of shards. It is set once the client is connected."""
+
+    def _created(self) -> None:
+        """The blocking classes connect here."""
+
+
+class Producer(Client):
+    _native: native.Producer
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        *,
+        level: Literal["local", "leader", "quorum"] | None = None,
+        codec: Literal["none", "zstd", "auto"] | None = None,
+        linger: float | None = None,
+        max_batch_records: int | None = None,
+        max_batch_bytes: int | None = None,
+        max_in_flight: int | None = None,
+        max_held_bytes: int | None = None,
+        stop_at_failure: bool = False,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        """`nodes` is "host:port,host:port" or a list. Times are seconds; None is the default."""
+        self._native = native.Producer(
+            nodes,
+            level=level,
+            codec=codec,
+            linger=linger,
+            max_batch_records=max_batch_records,
+            max_batch_bytes=max_batch_bytes,
+            max_in_flight=max_in_flight,
+            max_held_bytes=max_held_bytes,
+            stop_at_failure=stop_at_failure,
+            timeout=timeout,
+            connect_timeout=connect_timeout,
+            credentials=credentials,
+        )
+        self._created()
+
+
+class Pending:
+    __slots__ = ("_outcome",)
+
+    # Set by the creator: a call of `__init__` would add a tenth to the cost of a send.
+    _outcome: native.Outcome
+
+    def done(self) -> bool:
+        """Whether the outcome has arrived."""
+        return self._outcome.done()
+
+
+class Transaction:
+    def __init__(self, producer: native.Producer, shard: int) -> None:
+        self._producer = producer
+        self._draft = native.Draft(shard)
+
+    def push(
+        self,
+        value: Data,
+        *,
+        key: Data | None = None,
+        labels: Labels | None = None,
+        timestamp_us: int | None = None,
+    ) -> None:
+        """Adds a record. The limits of a batch are checked when the transaction is sent."""
+        self._draft.push(value, key, labels, timestamp_us)
+
+
+class Reader(Client):
+    _native: native.Reader
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        shard: int,
+        *,
+        offset: int | None = None,
+        epoch: int | None = None,
+        time_us: int | None = None,
+        cursor: str | None = None,
+        follow: bool = False,
+        level: Literal["committed", "local"] | None = None,
+        node: int | None = None,
+        origin: int | None = None,
+        max_bytes: int | None = None,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        """Starts at `cursor` if that exists, else at `offset`, `time_us` or the oldest record.
+
+        `epoch` is that of the record before `offset`. If the log has dropped that record, reading
+        raises `Truncated`. With `follow`, the reader waits at the end of the log.
+        """
+        self._native = native.Reader(
+            nodes,
+            shard,
+            offset=offset,
+            epoch=epoch,
+            time_us=time_us,
+            cursor=cursor,
+            follow=follow,
+            level=level,
+            node=node,
+            origin=origin,
+            max_bytes=max_bytes,
+            timeout=timeout,
+            connect_timeout=connect_timeout,
+            credentials=credentials,
+        )
+        self._created()
+
+    @property
+    def position(self) -> int | None:
+        """The offset after the last record returned. Before that, the cursor's offset or None."""
+        return self._native.position()
+
+
+class Cursors(Client):
+    _native: native.Cursors
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        *,
+        origin: int | None = None,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        """In a mesh, `origin` is the node whose logs are meant."""
+        self._native = native.Cursors(
+            nodes,
+            origin=origin,
+            timeout=timeout,
+            connect_timeout=connect_timeout,
+            credentials=credentials,
+        )
+        self._created()

@@ -1,0 +1,199 @@
+"""The blocking classes. Several threads may share a client."""
+
+import contextlib
+import math
+import time
+from typing import TYPE_CHECKING, Literal, TypeVar, overload
+
+from . import _base
+from ._base import Data, Labels
+from ._errors import Error
+from ._native import Ack, Call, Cursor, Outcome, Record
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+
+# Python runs signal handlers only between two waits. In seconds.
+_SIGNALS_EVERY = 0.1
+
+
+@overload
+def _wait(step: Call[T], timeout: float | None = None) -> T: ...
+@overload
+def _wait(step: T | Call[T], timeout: float | None = None) -> T: ...
+def _wait(step: T | Call[T], timeout: float | None = None) -> T:
+    """Waits for a native call. An interrupt or a timeout cancels the call."""
+    if not isinstance(step, Call):
+        return step
+    call = step
+    try:
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        while isinstance(step := call.wait(min(_SIGNALS_EVERY, deadline - time.monotonic())), Call):
+            if time.monotonic() >= deadline:
+                raise _base.timed_out(timeout)
+        return step
+    finally:
+        call.cancel()
+
+
+class _Client(_base.Client):
+    def _created(self) -> None:
+        self.shards = _wait(self._native.connect())
+
+    def close(self) -> None:
+        """Closes the connections.
+
+        A producer first waits for all outcomes, and raises the first failure that nobody has seen.
+        A reader does not commit.
+        """
+        _wait(self._native.close())
+
+    def __enter__(self) -> "Self":
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, KeyboardInterrupt):
+            with contextlib.suppress(Error, TimeoutError):
+                _wait(self._native.close(), _base.INTERRUPTED_CLOSE_TIMEOUT)
+        else:
+            self.close()
+
+
+class Pending(_base.Pending):
+    """The future outcome of a record or a transaction. Dropping it does not cancel the append."""
+
+    __slots__ = ()
+
+    def result(self, timeout: float | None = None) -> Ack:
+        """Waits for the ack, or raises the failure. After `TimeoutError`, the append goes on."""
+        if timeout is not None:
+            _base.check_timeout(timeout)
+        return _wait(self._outcome.get(), timeout)
+
+
+class Transaction(_base.Transaction):
+    """Records that are appended to one shard: all or none, once, at consecutive offsets."""
+
+    def commit(self, *, if_offset: int | None = None, if_epoch: int | None = None) -> Ack:
+        """Sends the records, empties the transaction, and waits for the first record's ack.
+
+        With `if_offset`, the first record must get that offset, or `WrongOffset` is raised. With
+        `if_epoch`, the record before it must have that epoch, or `Truncated` is raised.
+        """
+        outcome = _wait(self._producer.send_draft(self._draft, if_offset, if_epoch, True))
+        return _wait(outcome.get())
+
+    def send(self, *, if_offset: int | None = None, if_epoch: int | None = None) -> Pending:
+        """Like `commit`, without waiting. A condition needs a producer with `stop_at_failure`."""
+        step = self._producer.send_draft(self._draft, if_offset, if_epoch, False)
+        pending = Pending()
+        pending._outcome = _wait(step)
+        return pending
+
+
+class Producer(_base.Producer, _Client):
+    """Appends records. The records of a shard reach the log in the order of `send`, each once.
+
+    Use `with`, or call `close`: records that are still queued when the process exits are lost.
+    """
+
+    def send(
+        self,
+        value: Data,
+        *,
+        key: Data | None = None,
+        labels: Labels | None = None,
+        timestamp_us: int | None = None,
+        shard: int | None = None,
+    ) -> Pending:
+        """Queues a record. Waits only while the producer holds `max_held_bytes`.
+
+        Without `shard`, the key chooses the shard. Without either, batches go to the shards in
+        turn. A str is encoded as UTF-8.
+        """
+        step = self._native.send(value, key, labels, timestamp_us, shard)
+        pending = Pending()
+        pending._outcome = step if type(step) is Outcome else _wait(step)
+        return pending
+
+    def transaction(self, shard: int) -> Transaction:
+        """Starts a transaction. Nothing is sent before its `commit` or `send`."""
+        return Transaction(self._native, shard)
+
+    def flush(self) -> None:
+        """Waits until every record sent so far has an outcome. It reports no failure."""
+        _wait(self._native.flush())
+
+
+class Reader(_base.Reader, _Client):
+    """An iterator over the records of one shard. An interrupted read loses no record."""
+
+    def __iter__(self) -> "Reader":
+        return self
+
+    def __next__(self) -> Record:
+        while True:
+            # Unlike a call, `for` lets no signal handler run between taking and returning.
+            for record in self._native:
+                return record
+            if not _wait(self._native.fetch()):
+                raise StopIteration
+
+    def read(self, timeout: float | None = None) -> Record | None:
+        """The next record, or None at the end of the log. Raises `TimeoutError` after `timeout`."""
+        if timeout is not None:
+            _base.check_timeout(timeout)
+        while True:
+            for record in self._native:
+                return record
+            if not _wait(self._native.fetch(), timeout):
+                return None
+
+    def commit(self, record: Record | None = None) -> None:
+        """Moves the cursor past the records returned so far, or only past `record`."""
+        _wait(self._native.commit(record))
+
+    def seek(self, offset: int | None = None, *, time_us: int | None = None) -> None:
+        """Continues at `offset`, at `time_us`, or else at the oldest record."""
+        _wait(self._native.seek(offset, time_us))
+
+
+class Cursors(_base.Cursors, _Client):
+    """Lists, sets and deletes cursors. A reader needs none of this: it takes `cursor=`."""
+
+    def list(self, shard: int) -> list[Cursor]:
+        """The cursors of a shard, by name."""
+        return _wait(self._native.list(shard))
+
+    def get(self, shard: int, name: str) -> Cursor:
+        """One cursor. Raises `NotFound` if there is none of this name."""
+        return _wait(self._native.get(shard, name))
+
+    def set(
+        self,
+        shard: int,
+        name: str,
+        offset: int | Literal["start", "end"] | None = None,
+        *,
+        epoch: int | None = None,
+        time_us: int | None = None,
+        trim_after: float | None = None,
+        no_trim: bool = False,
+    ) -> Cursor:
+        """Creates or moves a cursor, also backwards. Its reader's next commit fails.
+
+        `trim_after` marks the cursor: a segment is DELETED once every marked cursor has passed it
+        and it has reached the longest of their ages, in seconds. `no_trim` removes the mark.
+        """
+        to = {"offset": offset, "epoch": epoch, "time_us": time_us}
+        return _wait(self._native.set(shard, name, **to, trim_after=trim_after, no_trim=no_trim))
+
+    def delete(self, shard: int, name: str) -> None:
+        """Deletes a cursor. Raises `NotFound` if there is none of this name."""
+        _wait(self._native.delete(shard, name))
+
+    def offsets(self, shard: int) -> range:
+        """The offsets from the log start to the high watermark."""
+        return range(*_wait(self._native.offsets(shard)))

@@ -1,0 +1,264 @@
+"""The client for asyncio. Connect with `async with`, or await `connect`.
+
+Several tasks may share a client. The background thread wakes an event loop through a socket pair,
+so it never enters the interpreter.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import time
+import weakref
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from . import _base
+from ._base import Data, Labels
+from ._errors import Error
+from ._native import Ack, Bell, Call, Cursor, Outcome, Record
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+__all__ = ["Cursors", "Pending", "Producer", "Reader", "Transaction"]
+
+T = TypeVar("T")
+
+# Sends and reads rarely have to wait. They still let other tasks run this often, in seconds.
+_SHARE_LOOP_EVERY = 0.005
+# Reading the clock for every record would slow a producer down.
+_SENDS_PER_CHECK = 64
+
+
+class _Waiters:
+    """The tasks of one event loop that wait for native calls."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.bell = Bell()
+        self.tokens = itertools.count()
+        self.futures: dict[int, asyncio.Future[None]] = {}
+        loop.add_reader(self.bell.fileno(), self._ring)
+
+    def _ring(self) -> None:
+        for token in self.bell.drain():
+            if (future := self.futures.get(token)) is not None:
+                _wake(future)
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+_waiters = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters]()
+
+
+async def _wait(step: T | Call[T], timeout: float | None = None) -> T:
+    """Waits for a native call. A cancellation or a timeout cancels the call."""
+    if not isinstance(step, Call):
+        return step
+    call = step
+    loop = asyncio.get_running_loop()
+    waiters = _waiters.get(loop) or _waiters.setdefault(loop, _Waiters(loop))
+    token = next(waiters.tokens)
+    future = waiters.futures[token] = loop.create_future()
+    timer = None if timeout is None else loop.call_later(timeout, _wake, future)
+    try:
+        if isinstance(step := call.poll(waiters.bell, token), Call):
+            # The bell rings only when the call has ended.
+            await future
+            step = call.poll(waiters.bell, token)
+        if isinstance(step, Call):
+            raise _base.timed_out(timeout)
+        return step
+    finally:
+        call.cancel()
+        del waiters.futures[token]
+        if timer is not None:
+            timer.cancel()
+
+
+class _Client(_base.Client):
+    _shared_loop_at = 0.0
+
+    async def connect(self) -> "Self":
+        """Connects, and returns this client."""
+        self.shards = await _wait(self._native.connect())
+        return self
+
+    async def close(self) -> None:
+        """Closes the connections.
+
+        A producer first waits for all outcomes, and raises the first failure that nobody has seen.
+        A reader does not commit.
+        """
+        await _wait(self._native.close())
+
+    async def __aenter__(self) -> "Self":
+        return await self.connect()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
+            with contextlib.suppress(Error, TimeoutError):
+                await _wait(self._native.close(), _base.INTERRUPTED_CLOSE_TIMEOUT)
+        else:
+            await self.close()
+
+    async def _share_loop(self) -> None:
+        if time.monotonic() - self._shared_loop_at > _SHARE_LOOP_EVERY:
+            await asyncio.sleep(0)
+            self._shared_loop_at = time.monotonic()
+
+
+class Pending(_base.Pending):
+    """The future outcome of a record or a transaction. Await it for the ack.
+
+    Dropping it, or cancelling the wait, does not cancel the append.
+    """
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[Any, None, Ack]:
+        return self.result().__await__()
+
+    async def result(self, timeout: float | None = None) -> Ack:
+        """Waits for the ack, or raises the failure. After `TimeoutError`, the append goes on."""
+        if timeout is not None:
+            _base.check_timeout(timeout)
+        return await _wait(self._outcome.get(), timeout)
+
+
+class Transaction(_base.Transaction):
+    """Records that are appended to one shard: all or none, once, at consecutive offsets."""
+
+    async def commit(self, *, if_offset: int | None = None, if_epoch: int | None = None) -> Ack:
+        """Sends the records, empties the transaction, and waits for the first record's ack.
+
+        With `if_offset`, the first record must get that offset, or `WrongOffset` is raised. With
+        `if_epoch`, the record before it must have that epoch, or `Truncated` is raised.
+        """
+        outcome = await _wait(self._producer.send_draft(self._draft, if_offset, if_epoch, True))
+        return await _wait(outcome.get())
+
+    async def send(self, *, if_offset: int | None = None, if_epoch: int | None = None) -> Pending:
+        """Like `commit`, without waiting. A condition needs a producer with `stop_at_failure`."""
+        step = self._producer.send_draft(self._draft, if_offset, if_epoch, False)
+        pending = Pending()
+        pending._outcome = await _wait(step)
+        return pending
+
+
+class Producer(_base.Producer, _Client):
+    """Appends records. The records of a shard reach the log in the order of `send`, each once.
+
+    Use `async with`, or await `close`: records that are still queued at exit are lost.
+    """
+
+    _sends_left = _SENDS_PER_CHECK
+
+    async def send(
+        self,
+        value: Data,
+        *,
+        key: Data | None = None,
+        labels: Labels | None = None,
+        timestamp_us: int | None = None,
+        shard: int | None = None,
+    ) -> Pending:
+        """Queues a record. Waits only while the producer holds `max_held_bytes`.
+
+        Without `shard`, the key chooses the shard. Without either, batches go to the shards in
+        turn. A str is encoded as UTF-8. If this call is cancelled, the record may be queued.
+        """
+        step = self._native.send(value, key, labels, timestamp_us, shard)
+        pending = Pending()
+        pending._outcome = step if type(step) is Outcome else await _wait(step)
+        self._sends_left -= 1
+        if not self._sends_left:
+            self._sends_left = _SENDS_PER_CHECK
+            await self._share_loop()
+        return pending
+
+    def transaction(self, shard: int) -> Transaction:
+        """Starts a transaction. Nothing is sent before its `commit` or `send`."""
+        return Transaction(self._native, shard)
+
+    async def flush(self) -> None:
+        """Waits until every record sent so far has an outcome. It reports no failure."""
+        await _wait(self._native.flush())
+
+
+class Reader(_base.Reader, _Client):
+    """An iterator over the records of one shard. A cancelled read loses no record."""
+
+    def __aiter__(self) -> "Reader":
+        return self
+
+    async def __anext__(self) -> Record:
+        while True:
+            # Nothing may suspend between taking a record and returning it.
+            for record in self._native:
+                return record
+            await self._share_loop()
+            if not await _wait(self._native.fetch()):
+                raise StopAsyncIteration
+
+    async def read(self, timeout: float | None = None) -> Record | None:
+        """The next record, or None at the end of the log. Raises `TimeoutError` after `timeout`."""
+        if timeout is not None:
+            _base.check_timeout(timeout)
+        while True:
+            for record in self._native:
+                return record
+            await self._share_loop()
+            if not await _wait(self._native.fetch(), timeout):
+                return None
+
+    async def commit(self, record: Record | None = None) -> None:
+        """Moves the cursor past the records returned so far, or only past `record`."""
+        await _wait(self._native.commit(record))
+
+    async def seek(self, offset: int | None = None, *, time_us: int | None = None) -> None:
+        """Continues at `offset`, at `time_us`, or else at the oldest record."""
+        await _wait(self._native.seek(offset, time_us))
+
+
+class Cursors(_base.Cursors, _Client):
+    """Lists, sets and deletes cursors. A reader needs none of this: it takes `cursor=`."""
+
+    async def list(self, shard: int) -> list[Cursor]:
+        """The cursors of a shard, by name."""
+        return await _wait(self._native.list(shard))
+
+    async def get(self, shard: int, name: str) -> Cursor:
+        """One cursor. Raises `NotFound` if there is none of this name."""
+        return await _wait(self._native.get(shard, name))
+
+    async def set(
+        self,
+        shard: int,
+        name: str,
+        offset: int | Literal["start", "end"] | None = None,
+        *,
+        epoch: int | None = None,
+        time_us: int | None = None,
+        trim_after: float | None = None,
+        no_trim: bool = False,
+    ) -> Cursor:
+        """Creates or moves a cursor, also backwards. Its reader's next commit fails.
+
+        `trim_after` marks the cursor: a segment is DELETED once every marked cursor has passed it
+        and it has reached the longest of their ages, in seconds. `no_trim` removes the mark.
+        """
+        to = {"offset": offset, "epoch": epoch, "time_us": time_us}
+        return await _wait(
+            self._native.set(shard, name, **to, trim_after=trim_after, no_trim=no_trim)
+        )
+
+    async def delete(self, shard: int, name: str) -> None:
+        """Deletes a cursor. Raises `NotFound` if there is none of this name."""
+        await _wait(self._native.delete(shard, name))
+
+    async def offsets(self, shard: int) -> range:
+        """The offsets from the log start to the high watermark."""
+        return range(*await _wait(self._native.offsets(shard)))

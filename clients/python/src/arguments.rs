@@ -1,0 +1,197 @@
+//! Converts arguments from Python. Each error names the argument, the rule and the fix.
+
+use crate::problem::{Problem, invalid};
+use millrace::{NewRecord, ShardId};
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyByteArray, PyBytes, PyDict, PyInt, PyMapping, PyMemoryView, PyString};
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub type Any<'py> = Bound<'py, PyAny>;
+
+/// Longer durations could overflow the client's clock.
+const SECONDS_MAX: f64 = 1e9;
+
+fn wrong_type(name: &str, value: &Any<'_>, wanted: &str) -> PyErr {
+    match value.get_type().name() {
+        Ok(found) => PyTypeError::new_err(format!("{name}: got {found}; fix: pass {wanted}")),
+        Err(error) => error,
+    }
+}
+
+/// An unsigned integer.
+pub fn number<T: TryFrom<u64>>(name: &str, value: &Any<'_>) -> PyResult<T> {
+    let number = value.extract::<u64>().ok();
+    if value.is_instance_of::<PyBool>() || number.is_none() && !value.is_instance_of::<PyInt>() {
+        return Err(wrong_type(name, value, "an int"));
+    }
+    number.and_then(|it| it.try_into().ok()).ok_or_else(|| {
+        let most = u64::MAX >> (64 - 8 * size_of::<T>());
+        let (rule, fix) = (
+            format!("{value} is out of range"),
+            format!("pass 0 to {most}"),
+        );
+        invalid(name, &rule, &fix).into()
+    })
+}
+
+pub fn optional<T: TryFrom<u64>>(name: &str, value: Option<&Any<'_>>) -> PyResult<Option<T>> {
+    value.map(|value| number(name, value)).transpose()
+}
+
+pub fn text(name: &str, value: &Any<'_>) -> PyResult<String> {
+    value
+        .extract()
+        .map_err(|_| wrong_type(name, value, "a str"))
+}
+
+fn bytes(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
+    if let Ok(bytes) = value.cast::<PyBytes>() {
+        Ok(bytes.as_bytes().to_vec())
+    } else if let Ok(text) = value.cast::<PyString>() {
+        Ok(text.to_str()?.into())
+    } else if let Ok(array) = value.cast::<PyByteArray>() {
+        Ok(array.to_vec())
+    } else if value.is_instance_of::<PyMemoryView>() {
+        bytes(name, &value.call_method0("tobytes")?)
+    } else {
+        let wanted = "bytes, bytearray, memoryview or str";
+        Err(wrong_type(name, value, wanted))
+    }
+}
+
+pub fn new_record(
+    value: &Any<'_>,
+    key: Option<&Any<'_>>,
+    labels: Option<&Any<'_>>,
+    timestamp_us: Option<&Any<'_>>,
+    shard: Option<&Any<'_>>,
+) -> PyResult<NewRecord> {
+    let mut record = NewRecord::new(bytes("value", value)?);
+    record.shard = optional("shard", shard)?.map(ShardId);
+    record.timestamp_us = optional("timestamp_us", timestamp_us)?;
+    if let Some(key) = key {
+        record.key = bytes("key", key)?;
+    }
+    if let Some(labels) = labels {
+        let mapping = labels.cast::<PyMapping>();
+        let mapping = mapping.map_err(|_| wrong_type("labels", labels, "a dict"))?;
+        for item in mapping.items()? {
+            let (name, value): (Any<'_>, Any<'_>) = item.extract()?;
+            record = record.label(bytes("label name", &name)?, bytes("label value", &value)?);
+        }
+    }
+    Ok(record)
+}
+
+pub fn addresses(nodes: &Any<'_>) -> PyResult<Vec<String>> {
+    let list = match nodes.extract::<String>() {
+        Ok(list) => Ok(vec![list]),
+        Err(_) => nodes.extract(),
+    };
+    list.map_err(|_| wrong_type("nodes", nodes, "\"host:port,host:port\" or a list of str"))
+}
+
+/// Keyword arguments. `None` stands for the Rust client's default.
+pub struct Settings<'a, 'py>(pub Option<&'a Bound<'py, PyDict>>);
+
+impl<'py> Settings<'_, 'py> {
+    pub fn get(&self, name: &str) -> Option<Any<'py>> {
+        let value = self.0?.get_item(name).ok()??;
+        (!value.is_none()).then_some(value)
+    }
+
+    pub fn is_set(&self, name: &str) -> PyResult<bool> {
+        self.get(name).map_or(Ok(false), |value| value.is_truthy())
+    }
+
+    pub fn number<T: TryFrom<u64>>(&self, name: &str) -> PyResult<Option<T>> {
+        optional(name, self.get(name).as_ref())
+    }
+
+    pub fn seconds(&self, name: &str) -> PyResult<Option<Duration>> {
+        let Some(value) = self.get(name) else {
+            return Ok(None);
+        };
+        let seconds = value.extract::<f64>();
+        let seconds = seconds.map_err(|_| wrong_type(name, &value, "seconds, as a float"))?;
+        if !(0.0..=SECONDS_MAX).contains(&seconds) {
+            let fix = format!("pass 0 to {SECONDS_MAX} seconds");
+            return Err(invalid(name, &format!("{value} is out of range"), &fix).into());
+        }
+        Ok(Some(Duration::from_secs_f64(seconds)))
+    }
+
+    pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> PyResult<Option<T>> {
+        let Some(value) = self.get(name) else {
+            return Ok(None);
+        };
+        let word = text(name, &value)?;
+        if let Some((_, choice)) = choices.iter().find(|(known, _)| *known == word) {
+            return Ok(Some(*choice));
+        }
+        let known: Vec<_> = choices.iter().map(|(known, _)| known).collect();
+        let fix = format!("pass one of {known:?}");
+        Err(invalid(name, &format!("{word:?} is not known"), &fix).into())
+    }
+
+    pub fn credentials(&self) -> PyResult<millrace::Credentials> {
+        let Some(value) = self.get("credentials") else {
+            return Ok(millrace::Credentials::default());
+        };
+        match value.cast::<Credentials>() {
+            Ok(credentials) => Ok(credentials.get().0.clone()),
+            Err(_) => Err(wrong_type("credentials", &value, "a millrace.Credentials")),
+        }
+    }
+}
+
+/// Calls a builder method if there is a value for it.
+pub trait With: Sized {
+    fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => set(self, value),
+            None => self,
+        }
+    }
+}
+
+impl<T> With for T {}
+
+/// TLS, and who the client is.
+///
+/// `ca_file` switches TLS on. `cert_file` and `key_file` add a client certificate. These PEM files
+/// are read again for each connection. `token` or `token_file` adds a token of `millrace token new`.
+#[pyclass(frozen, module = "millrace")]
+pub struct Credentials(millrace::Credentials);
+
+#[pymethods]
+impl Credentials {
+    #[new]
+    #[pyo3(signature = (*, ca_file=None, cert_file=None, key_file=None, token=None, token_file=None))]
+    fn new(
+        ca_file: Option<PathBuf>,
+        cert_file: Option<PathBuf>,
+        key_file: Option<PathBuf>,
+        token: Option<&str>,
+        token_file: Option<PathBuf>,
+    ) -> Result<Credentials, Problem> {
+        let tls = match (ca_file, cert_file, key_file) {
+            (None, None, None) => Ok(millrace::Credentials::default()),
+            (Some(ca), None, None) => millrace::Credentials::tls(ca),
+            (Some(ca), Some(cert), Some(key)) => millrace::Credentials::mutual_tls(ca, cert, key),
+            _ => {
+                let rule = "a client certificate needs ca_file, cert_file and key_file";
+                return Err(invalid("credentials", rule, "pass all three"));
+            }
+        };
+        let credentials = match (token, token_file) {
+            (None, None) => tls,
+            (Some(token), None) => tls.and_then(|tls| tls.token(token)),
+            (None, Some(file)) => tls.and_then(|tls| tls.token_file(file)),
+            _ => return Err(invalid("token", "token_file is set too", "pass only one")),
+        };
+        Ok(Credentials(credentials.map_err(millrace::Error::from)?))
+    }
+}

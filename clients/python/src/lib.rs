@@ -1,0 +1,28 @@
+//! The extension module `millrace._native`: millrace's tokio client, as Python objects.
+//!
+//! No Rust thread ever enters the interpreter, and no future holds a Python object. A method that
+//! cannot finish at once returns a `Call`, and the Python code of the package waits for it. Read
+//! `call.rs` first.
+
+mod arguments;
+mod call;
+mod cursors;
+mod problem;
+mod process;
+mod producer;
+mod reader;
+
+#[pyo3::pymodule(gil_used = true)]
+mod _native {
+    #[pymodule_export]
+    use crate::{
+        arguments::Credentials,
+        call::{Bell, Call},
+        cursors::{Cursor, Cursors},
+        producer::{Ack, Draft, Outcome, Producer},
+        reader::{Reader, Record},
+    };
+
+    #[pymodule_export]
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+}

@@ -1,0 +1,95 @@
+//! Errors as plain Rust values, and their conversion to the exceptions of `_errors.py`.
+
+use millrace::{Error, ErrorKind, Failure};
+use pyo3::prelude::*;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+#[derive(Clone)]
+pub enum Problem {
+    Client(Arc<Reported>),
+    Invalid(String),
+    Closed(&'static str),
+}
+
+/// An error of the Rust client.
+pub struct Reported {
+    error: Error,
+    was_raised: AtomicBool,
+}
+
+impl Problem {
+    /// Whether Python has got this problem, or a clone of it, as an exception.
+    pub fn was_raised(&self) -> bool {
+        matches!(self, Problem::Client(it) if it.was_raised.load(Ordering::Relaxed))
+    }
+
+    fn exception(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let errors = py.import("millrace._errors")?;
+        let reported = match self {
+            Problem::Invalid(text) => return errors.call_method1("InvalidInput", (text,)),
+            Problem::Closed(text) => return errors.call_method1("Closed", (text,)),
+            Problem::Client(reported) => reported,
+        };
+        reported.was_raised.store(true, Ordering::Relaxed);
+        let error = &reported.error;
+        let exception = errors.call_method1(class_of(error.kind()), (error.to_string(),))?;
+        if let Some(log_end) = error.log_end() {
+            exception.setattr("log_end", log_end)?;
+        }
+        match error {
+            Error::Failed(Failure::OutOfRange { start, end, .. }) => {
+                exception.setattr("start", start)?;
+                exception.setattr("end", end)?;
+            }
+            Error::Failed(Failure::Truncated { last_common }) => {
+                exception.setattr("offset", last_common)?;
+            }
+            _ => {}
+        }
+        Ok(exception)
+    }
+}
+
+fn class_of(kind: ErrorKind) -> &'static str {
+    match kind {
+        ErrorKind::Unavailable => "Unavailable",
+        ErrorKind::UnknownOutcome => "UnknownOutcome",
+        ErrorKind::InvalidInput => "InvalidInput",
+        ErrorKind::TooLarge => "TooLarge",
+        ErrorKind::NotFound => "NotFound",
+        ErrorKind::Unauthenticated => "Unauthenticated",
+        ErrorKind::PermissionDenied => "PermissionDenied",
+        ErrorKind::LogFull => "LogFull",
+        ErrorKind::OutOfRange => "OutOfRange",
+        ErrorKind::Truncated => "Truncated",
+        ErrorKind::Damaged => "Damaged",
+        ErrorKind::Stopped => "Stopped",
+        ErrorKind::Unsupported => "Unsupported",
+        ErrorKind::WrongOffset => "WrongOffset",
+        ErrorKind::CursorTaken => "CursorTaken",
+        _ => "Failed",
+    }
+}
+
+/// Bad input, in the form that the Rust client uses too.
+pub fn invalid(name: &str, rule: &str, fix: &str) -> Problem {
+    Problem::Invalid(format!("{name}: {rule}; fix: {fix}"))
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let was_raised = AtomicBool::new(false);
+        Problem::Client(Arc::new(Reported { error, was_raised }))
+    }
+}
+
+/// Futures return a `Problem`, so only a thread of Python gets here.
+impl From<Problem> for PyErr {
+    fn from(problem: Problem) -> PyErr {
+        Python::attach(|py| match problem.exception(py) {
+            Ok(exception) => PyErr::from_value(exception),
+            Err(error) => error,
+        })
+    }
+}

@@ -1,0 +1,311 @@
+//! The reader, and the records that it returns.
+//!
+//! `fetch` only fills an inbox, and `__next__` takes a record out without waiting. So a cancelled
+//! read loses no record. The inbox notes the last record taken, and `commit` goes no further.
+
+use crate::arguments::{Any, Settings, With, addresses, number, optional, text};
+use crate::call::{Step, spawn, start};
+use crate::problem::{Problem, invalid};
+use crate::process::{Local, Stage, lock};
+use millrace::{Epoch, Failure, Message, Offset, ReadLevel, ReaderConfig, RecordBatch, Start};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use tokio::sync::{Mutex, MutexGuard, Notify};
+
+/// One record as read.
+#[pyclass(frozen, module = "millrace")]
+pub struct Record {
+    #[pyo3(get)]
+    shard: u16,
+    #[pyo3(get)]
+    offset: u64,
+    /// Epoch of the leader that accepted the record.
+    #[pyo3(get)]
+    epoch: u32,
+    /// Record time, microseconds since the Unix epoch.
+    #[pyo3(get)]
+    timestamp_us: u64,
+    /// Whether this only changes the labels of the earlier record with the same key and time.
+    #[pyo3(get)]
+    is_update: bool,
+    #[pyo3(get)]
+    value: Py<PyBytes>,
+    key: Vec<u8>,
+    labels: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+#[pymethods]
+impl Record {
+    /// Empty if the record has no key.
+    #[getter]
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    #[getter]
+    fn labels<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let labels = PyDict::new(py);
+        for (name, value) in &self.labels {
+            labels.set_item(name, value)?;
+        }
+        Ok(labels)
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> String {
+        let Record { shard, offset, .. } = self;
+        let (key, value) = (PyBytes::new(py, &self.key), self.value.bind(py));
+        format!("Record(shard={shard}, offset={offset}, key={key:?}, value={value:?})")
+    }
+}
+
+#[derive(Default)]
+struct Inbox {
+    /// The rest of one batch.
+    messages: VecDeque<Message>,
+    is_update: bool,
+    /// The offset after the last record that Python got, and that record's epoch.
+    position: Option<(Offset, Epoch)>,
+}
+
+impl Inbox {
+    fn fill(&mut self, batch: &RecordBatch) {
+        self.is_update = batch.is_update();
+        let messages = batch.records().map(|(offset, record)| Message {
+            shard: batch.shard,
+            offset,
+            epoch: batch.epoch,
+            timestamp_us: record.timestamp,
+            key: record.key.to_vec(),
+            labels: Vec::from_iter(record.labels().map(|(name, it)| (name.into(), it.into()))),
+            value: record.value.to_vec(),
+        });
+        self.messages.extend(messages);
+    }
+}
+
+struct Shared {
+    stage: Mutex<Stage<millrace::Reader>>,
+    inbox: std::sync::Mutex<Inbox>,
+    /// Admits one fetch at a time.
+    fetching: Mutex<()>,
+    /// Asks the fetch to release `stage`.
+    interrupt: Notify,
+}
+
+impl Shared {
+    /// Locks the reader, also while a fetch waits at the end of the log.
+    async fn borrow(&self) -> MutexGuard<'_, Stage<millrace::Reader>> {
+        let mut stage = pin!(self.stage.lock());
+        // Queue for the lock first, so that the fetch cannot get it back before this call.
+        poll_fn(|context| {
+            let stage = stage.as_mut().poll(context);
+            if stage.is_pending() {
+                self.interrupt.notify_one();
+            }
+            stage
+        })
+        .await
+    }
+
+    async fn fetch(&self) -> Result<bool, Problem> {
+        let _fetching = self.fetching.lock().await;
+        while lock(&self.inbox).messages.is_empty() {
+            let mut stage = self.stage.lock().await;
+            let mut next = pin!(stage.client()?.next_batch());
+            let mut interrupt = pin!(self.interrupt.notified());
+            let next = poll_fn(|context| match next.as_mut().poll(context) {
+                Poll::Ready(next) => Poll::Ready(Some(next)),
+                Poll::Pending => interrupt.as_mut().poll(context).map(|()| None),
+            });
+            match next.await.transpose()? {
+                Some(Some(batch)) => lock(&self.inbox).fill(&batch),
+                Some(None) => return Ok(false),
+                None => {}
+            }
+        }
+        Ok(true)
+    }
+}
+
+#[pyclass(frozen, module = "millrace._native")]
+pub struct Reader {
+    nodes: Vec<String>,
+    config: ReaderConfig,
+    shard: u16,
+    has_cursor: bool,
+    shared: Local<Arc<Shared>>,
+}
+
+#[pymethods]
+impl Reader {
+    #[new]
+    #[pyo3(signature = (nodes, shard, **settings))]
+    fn new(
+        nodes: &Any<'_>,
+        shard: &Any<'_>,
+        settings: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Reader> {
+        let (shard, settings) = (number("shard", shard)?, Settings(settings));
+        Ok(Reader {
+            nodes: addresses(nodes)?,
+            config: config(shard, &settings)?,
+            shard,
+            has_cursor: settings.get("cursor").is_some(),
+            shared: Local::new(Arc::new(Shared {
+                stage: Mutex::new(Stage::New),
+                inbox: Default::default(),
+                fetching: Mutex::new(()),
+                interrupt: Notify::new(),
+            })),
+        })
+    }
+
+    /// Returns the number of shards.
+    fn connect(&self, py: Python<'_>) -> Step {
+        let (shared, nodes, config) = (self.shared()?, self.nodes.clone(), self.config.clone());
+        let shard = self.shard;
+        spawn(py, async move {
+            let connect = async {
+                let reader = millrace::Reader::connect(nodes, &config).await?;
+                let shards = reader.cluster().leaders.len();
+                // The first read would wait for this shard's leader until its timeout.
+                if usize::from(shard) >= shards {
+                    return Err(Failure::NoSuchShard { shard, shards }.into());
+                }
+                lock(&shared.inbox).position = reader.position();
+                Ok(reader)
+            };
+            let mut stage = shared.borrow().await;
+            Ok(stage.connect(connect).await?.cluster().leaders.len())
+        })
+    }
+
+    /// Waits until the inbox has a record. Returns false at the end of the log.
+    fn fetch(&self, py: Python<'_>) -> Step {
+        let shared = self.shared()?;
+        start(py, async move { shared.fetch().await })
+    }
+
+    fn __iter__(this: Py<Self>) -> Py<Self> {
+        this
+    }
+
+    /// The next record of the inbox.
+    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Record>> {
+        let mut inbox = lock(&self.shared.get()?.inbox);
+        let Some(message) = inbox.messages.pop_front() else {
+            return Ok(None);
+        };
+        inbox.position = Some((Offset(message.offset.0 + 1), message.epoch));
+        Ok(Some(Record {
+            shard: message.shard.0,
+            offset: message.offset.0,
+            epoch: message.epoch.0,
+            timestamp_us: message.timestamp_us,
+            is_update: inbox.is_update,
+            value: PyBytes::new(py, &message.value).unbind(),
+            key: message.key,
+            labels: message.labels,
+        }))
+    }
+
+    fn position(&self) -> PyResult<Option<u64>> {
+        let position = lock(&self.shared.get()?.inbox).position;
+        Ok(position.map(|(offset, _)| offset.0))
+    }
+
+    fn commit(&self, py: Python<'_>, record: Option<&Record>) -> Step {
+        if !self.has_cursor {
+            let fix = "create it with cursor=\"name\"";
+            return Err(invalid("commit", "the reader has no cursor", fix).into());
+        }
+        let shared = self.shared()?;
+        let mut position = lock(&shared.inbox).position;
+        if let Some(record) = record {
+            if record.shard != self.shard || position.is_none_or(|(end, _)| record.offset >= end.0)
+            {
+                let rule = "the reader has not returned this record";
+                return Err(invalid("commit", rule, "pass one of its own records").into());
+            }
+            position = Some((Offset(record.offset + 1), Epoch(record.epoch)));
+        }
+        start(py, async move {
+            let mut stage = shared.borrow().await;
+            let reader = stage.client()?;
+            if let Some((offset, epoch)) = position {
+                reader.commit_at(offset, epoch).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn seek(&self, py: Python<'_>, offset: Option<&Any<'_>>, time_us: Option<&Any<'_>>) -> Step {
+        let to = start_of(optional("offset", offset)?, optional("time_us", time_us)?)?;
+        let shared = self.shared()?;
+        start(py, async move {
+            let mut stage = shared.borrow().await;
+            stage.client()?.seek(to);
+            *lock(&shared.inbox) = Inbox::default();
+            Ok(())
+        })
+    }
+
+    fn close(&self, py: Python<'_>) -> Step {
+        let Ok(shared) = self.shared() else {
+            return Ok(py.None());
+        };
+        start(py, async move {
+            *shared.borrow().await = Stage::Closed;
+            lock(&shared.inbox).messages.clear();
+            Ok(())
+        })
+    }
+}
+
+impl Reader {
+    fn shared(&self) -> Result<Arc<Shared>, Problem> {
+        self.shared.get().cloned()
+    }
+}
+
+fn start_of(offset: Option<u64>, time_us: Option<u64>) -> Result<Start, Problem> {
+    match (offset, time_us) {
+        (None, None) => Ok(Start::First),
+        (Some(offset), None) => Ok(Start::Offset(Offset(offset))),
+        (None, Some(time_us)) => Ok(Start::Time(time_us)),
+        _ => Err(invalid("offset", "time_us is set too", "pass only one")),
+    }
+}
+
+fn config(shard: u16, settings: &Settings<'_, '_>) -> PyResult<ReaderConfig> {
+    use ReaderConfig as C;
+    let levels = [
+        ("committed", ReadLevel::Committed),
+        ("local", ReadLevel::Local),
+    ];
+    let cursor = settings.get("cursor").map(|name| text("cursor", &name));
+    let mut config = C::new(shard)
+        .credentials(settings.credentials()?)
+        .with(cursor.transpose()?, C::cursor)
+        .with(settings.choice("level", &levels)?, C::level)
+        .with(settings.number("node")?, C::at_node)
+        .with(settings.number("origin")?, C::origin)
+        .with(settings.number("max_bytes")?, C::max_bytes)
+        .with(settings.seconds("timeout")?, C::timeout)
+        .with(settings.seconds("connect_timeout")?, C::connect_timeout);
+    if settings.is_set("follow")? {
+        config = config.follow();
+    }
+    let start = start_of(settings.number("offset")?, settings.number("time_us")?)?;
+    match (start, settings.number("epoch")?) {
+        (Start::Offset(offset), epoch) => Ok(config.resume(offset.0, Epoch(epoch.unwrap_or(0)))),
+        (_, Some(_)) => Err(invalid("epoch", "it needs offset", "pass both").into()),
+        (Start::Time(time_us), None) => Ok(config.from_time_us(time_us)),
+        (Start::First, None) => Ok(config),
+    }
+}

@@ -1,0 +1,168 @@
+"""Starts real nodes, and lets one test body drive both interfaces."""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import itertools
+import os
+import random
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import millrace
+import pytest
+
+# A node refuses variables with this prefix that it does not know.
+ENVIRONMENT = {name: it for name, it in os.environ.items() if not name.startswith("MILLRACE_")}
+SHARDS = 64
+
+
+def program() -> str:
+    if "MILLRACE_BIN" not in os.environ:
+        pytest.exit("MILLRACE_BIN is not set; fix: set it to the path of the program millrace", 2)
+    return os.environ["MILLRACE_BIN"]
+
+
+def run(*command: str | Path) -> str:
+    """Runs a command that must succeed and print nothing to standard error."""
+    done = subprocess.run(
+        command, env=ENVIRONMENT, capture_output=True, text=True, timeout=30, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+    return done.stdout
+
+
+def python(source: str, *arguments: str) -> str:
+    return run(sys.executable, "-c", source, *arguments)
+
+
+def free_address() -> str:
+    """An unused port below those that the kernel gives to outgoing connections."""
+    while True:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", random.randrange(20_000, 32_000)))
+            return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+class Node:
+    """A cluster of one node."""
+
+    def __init__(self, folder: Path, *settings: str) -> None:
+        self.address = free_address()
+        self.output = folder / "node.log"
+        command = [program(), "serve", "--node-id", "1", "--cluster-id", "1"]
+        command += ["--data-dir", str(folder / "data"), "--nodes", f"1={self.address}"]
+        for setting in ("log.segment_bytes=4194304", *settings):
+            command += ["--set", setting]
+        with self.output.open("w") as output:
+            self.process = subprocess.Popen(command, env=ENVIRONMENT, stdout=output, stderr=output)
+
+    def retry(self, *arguments: str | Path) -> None:
+        """Repeats a command of millrace until the node is ready for it."""
+        command = [program(), *arguments, "--node", self.address]
+        deadline = time.monotonic() + 30
+        while True:
+            done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, check=False)
+            if done.returncode == 0:
+                return
+            assert self.process.poll() is None, self.output.read_text()
+            assert time.monotonic() < deadline, done
+            time.sleep(0.05)
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """The node keeps its connections, but answers nothing."""
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitpid(self.process.pid, os.WUNTRACED)
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+@pytest.fixture(scope="session")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    admin = (f"node.admin={free_address()}", "node.admin_control=true")
+    folder = tmp_path_factory.mktemp("node")
+    with contextlib.closing(Node(folder, f"cluster.shards={SHARDS}", *admin)) as node:
+        node.retry("finalize", "--yes")
+        yield node
+
+
+@pytest.fixture
+def nodes(node: Node) -> str:
+    return node.address
+
+
+_unused_shards = itertools.count(2)
+
+
+@pytest.fixture
+def shard() -> int:
+    """An empty shard. Shards 0 and 1 are shared."""
+    return next(_unused_shards)
+
+
+class Driven:
+    """Makes an object of `millrace.aio` look like its blocking twin."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, inner: Any) -> None:
+        self._loop, self._inner = loop, inner
+
+    def _call(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+        result = method(*arguments, **keywords)
+        if inspect.iscoroutine(result):
+            result = self._loop.run_until_complete(result)
+        return Driven(self._loop, result) if type(result).__module__ == "millrace.aio" else result
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._inner, name)
+        return functools.partial(self._call, found) if callable(found) else found
+
+    def __enter__(self) -> Any:
+        return self._call(self._inner.__aenter__)
+
+    def __exit__(self, *error: object) -> None:
+        self._call(self._inner.__aexit__, *error)
+
+    def __iter__(self) -> "Driven":
+        return self
+
+    def __next__(self) -> Any:
+        try:
+            return self._call(self._inner.__anext__)
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def api(request: pytest.FixtureRequest) -> Iterator[Any]:
+    """Has `Producer`, `Reader` and `Cursors` of one interface."""
+    if request.param == "blocking":
+        yield millrace
+        return
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        yield Driven(loop, millrace.aio)
+
+
+def fill(nodes: str, shard: int, count: int) -> None:
+    """Appends the numbers below `count`."""
+    with millrace.Producer(nodes) as producer:
+        for number in range(count):
+            producer.send(str(number), shard=shard)
+
+
+def values(nodes: str, shard: int) -> list[bytes]:
+    with millrace.Reader(nodes, shard) as reader:
+        return [record.value for record in reader]
