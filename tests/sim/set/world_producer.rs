@@ -96,6 +96,10 @@ impl World {
                         format!("node {node}: {error:?}, and {last:?} is committed")
                     })?;
                     copy.truncate(error.detail);
+                    if error.detail_two == 0 {
+                        // The log starts there, so no earlier record could be compared.
+                        copy.begin_at(error.detail);
+                    }
                     self.report.truncated_reads += 1;
                 }
             }
