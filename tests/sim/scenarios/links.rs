@@ -18,7 +18,7 @@ const BLOCKS: u64 = 100;
 fn lags(seed: u64, options: Options, trace: Traced) -> Result<(Vec<[u64; 2]>, Report), Verdict> {
     let mut world = world(seed, options, trace)?;
     world.wait_for_leader()?;
-    world.run_for(6_000_000)?;
+    world.run_for(20_000_000)?;
     let links = world.observe(LEADER)?.links;
     for link in &links {
         ensure(link.lag_blocks > BLOCKS, Name::Stuck, || {

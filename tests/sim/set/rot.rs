@@ -161,6 +161,8 @@ impl World {
         if self.options.members == 1 {
             return Ok(());
         }
+        // A late election may add a block that is still on its way when the scrub ends.
+        let committed = self.checker.committed_end();
         for pass in 0..2 {
             let before = self.scrubs()?;
             for node in 0..self.nodes.len() {
@@ -179,7 +181,6 @@ impl World {
                     format!("node {node}: the pass after the repairs finds {found}")
                 })?;
                 // If a leader lost its tail, unrepaired damage may remain past its log end.
-                let committed = self.checker.committed_end();
                 let at = &mut self.nodes[node];
                 let end = Image::scan(&at.disk, &Rot::default()).end();
                 ensure(end >= committed, Name::BytesDiffer, || {
