@@ -216,12 +216,15 @@ fn a_file_system_that_is_filled_twice_loses_nothing_and_comes_back() {
     }
     // A stop would begin an epoch at the others, and so a block.
     set.kill_all();
-    let first = set.segments(1, "7-0");
-    assert!(first.len() > 2, "the log has rolled");
-    assert!(
-        set.segments(2, "7-0") == first && set.segments(3, "7-0") == first,
-        "replicas differ"
-    );
+    // After a kill, the newest segment may end with the leftovers of a reused file.
+    let sealed = |node| {
+        let mut all = set.segments(node, "7-0");
+        all.pop_last();
+        all
+    };
+    let first = sealed(1);
+    assert!(first.len() > 1, "the log has rolled");
+    assert!(sealed(2) == first && sealed(3) == first, "replicas differ");
     println!("{} records acknowledged", acked.by_offset.len());
 }
 

@@ -367,7 +367,7 @@ fn compact_records_are_switched_on_only_by_name() {
     cluster.start_all();
     cluster.wait_until_led();
     // A plain request does not take it back.
-    assert!(http(&cluster, 1, "POST /finalize").contains("compact_records before"));
+    assert!(http(&cluster, 1, "POST /finalize").contains("was finalized with"));
     tells(&cluster, &["--yes"], "compact_records is on: ");
     add(&cluster, "zstd");
     add(&cluster, "none");

@@ -58,6 +58,12 @@ fn is_announced(disk: &Disk) -> bool {
     checkpoint::read(pages.page(0)).unwrap().has_leftovers
 }
 
+/// Fails with a line that `scripts/mutants` takes for a checker's verdict.
+#[track_caller]
+fn require(holds: bool, verdict: &str) {
+    assert!(holds, "\nverdict: {verdict}");
+}
+
 /// A log of large blocks that has reused several files.
 fn reusing(seed: u64) -> Rig {
     let mut rig = small(seed);
@@ -105,6 +111,22 @@ fn no_crash_keeps_leftovers_or_takes_them_for_blocks() {
     assert!(!leftovers(&rig.disk).contains(&true) && !is_announced(&rig.disk));
 }
 
+/// Small blocks fill a file to its end, and large ones do not.
+#[test]
+fn a_sealed_segment_has_no_leftovers() {
+    let mut rig = small(2);
+    for body_len in [[SMALL; 80], [LARGE; 80]].concat() {
+        append(&mut rig, body_len);
+        let mut sealed = leftovers(&rig.disk).into_iter().rev().skip(1);
+        require(
+            sealed.all(|has_any| !has_any),
+            "bytes_differ a sealed segment has leftovers",
+        );
+        keep_little(&mut rig);
+    }
+    assert!(rig.disk.reuses() >= 5);
+}
+
 #[test]
 fn a_record_that_looks_like_a_later_block_is_never_left_over() {
     let forged = BlockHeader {
@@ -128,7 +150,10 @@ fn a_record_that_looks_like_a_later_block_is_never_left_over() {
         append(&mut rig, SMALL);
         let mut again = restart(&rig, rig.disk.kill(&mut Rng::new(4)));
         let recovered = again.recovered.clone().unwrap();
-        assert_eq!((recovered.torn, recovered.damage.len()), (None, 0));
+        require(
+            recovered.torn.is_none() && recovered.damage.is_empty(),
+            "leftover_counted a record was taken for a torn or damaged block",
+        );
         read_all(&mut again);
     }
 }
@@ -144,7 +169,10 @@ fn a_leftover_header_hides_no_block_of_a_torn_tail() {
         if rig.disk.in_flight().len() == 2 {
             let outcomes = [Outcome::Not, Outcome::Whole];
             let again = restart(&rig, rig.disk.crash_with(&outcomes, &mut Rng::new(6)));
-            assert!(again.recovered.unwrap().torn.is_some(), "it is not seen");
+            require(
+                again.recovered.unwrap().torn.is_some(),
+                "leftover_counted a leftover hides a block of a torn tail",
+            );
             tried += 1;
         }
         rig.drain();
