@@ -34,7 +34,8 @@ fn a_stopped_follower_gets_the_very_bytes_that_were_written() {
     append(&producer, 80);
     set.node(3).signal(libc::SIGCONT);
     set.wait_until_equal();
-    assert_eq!(counter(&set, 3, "crc_failures"), 0);
+    let damaged = counter(&set, 3, "crc_failures");
+    assert!(damaged == 0, "\nverdict: bytes_differ in {damaged} frames");
     assert!(counter(&set, 1, "zero_copy_sends_copied") >= 50);
     let [mut one, three] = [1, 3].map(|node| set.segments(node, "7-0"));
     one.pop_last();
