@@ -27,13 +27,13 @@ mod http;
 pub(crate) mod listen;
 mod metrics;
 mod page;
+mod resize;
 pub(crate) mod room;
 mod secured;
 mod star;
 
 use crate::config::{Config, ConfigError, open_port};
 use crate::status::Board;
-use crate::types::NodeId;
 use caller::Names;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -43,7 +43,6 @@ use std::sync::Arc;
 pub struct Admin {
     listener: TcpListener,
     control: bool,
-    peers: Vec<NodeId>,
     names: Names,
 }
 
@@ -53,11 +52,9 @@ pub fn bind(config: &Config) -> Result<Option<Admin>, ConfigError> {
         return Ok(None);
     };
     let listener = open_port("node.admin", address)?;
-    let members = config.cluster.members().into_iter();
     Ok(Some(Admin {
         listener,
         control: config.node.admin_control,
-        peers: members.filter(|node| *node != config.node.id).collect(),
         names: Names::of(config),
     }))
 }

@@ -10,7 +10,6 @@ mod cluster;
 mod committed;
 mod credentials;
 mod cursor;
-mod details;
 mod diverge;
 mod entry;
 mod finalize;
@@ -26,6 +25,7 @@ mod problems;
 mod promote;
 mod read;
 mod replace;
+mod resize;
 mod restore;
 mod salvage;
 mod scrub;
@@ -34,6 +34,7 @@ mod status;
 mod table;
 mod texts;
 mod token;
+mod toml_file;
 
 use clap::{Args, Parser, Subcommand};
 use millrace::admin;
@@ -85,6 +86,8 @@ enum Command {
     Finalize(finalize::Arguments),
     /// Replace a node's lost disk with a blank one. Run it on the new machine.
     Replace(replace::Arguments),
+    /// Add and remove nodes, and set the number of copies, while the cluster runs.
+    Resize(resize::Arguments),
     /// Show where the logs of two nodes differ, and choose which blocks to keep.
     Diverge(diverge::Arguments),
     /// Show the damage on a node's disk, or start a scrub or a repair.
@@ -159,8 +162,10 @@ struct Serve {
     config: ConfigArguments,
     /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
     /// without a checkpoint, accept the records on disk as the complete log.
-    #[arg(long)]
-    new_member: bool,
+    /// In a resized cluster, name the shards: --new-member=0,3.
+    #[arg(long, value_name = "SHARDS", num_args = 0.., require_equals = true)]
+    #[arg(value_delimiter = ',')]
+    new_member: Option<Vec<u16>>,
 }
 
 impl ConfigArguments {
@@ -290,6 +295,7 @@ pub fn run() -> ExitCode {
         Command::Star(arguments) => star::run(&arguments),
         Command::Finalize(arguments) => finalize::run(&arguments),
         Command::Replace(arguments) => replace::run(&arguments),
+        Command::Resize(arguments) => resize::run(&arguments),
         Command::Diverge(arguments) => diverge::run(&arguments),
         Command::Scrub(arguments) => scrub::run(&arguments),
         Command::Salvage(arguments) => salvage::run(&arguments),
@@ -320,7 +326,8 @@ fn ended(done: Result<ExitCode, Failure>) -> ExitCode {
 
 fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     let options = ServeOptions {
-        new_member: arguments.new_member,
+        new_member: arguments.new_member.is_some(),
+        new_shards: arguments.new_member.clone().unwrap_or_default(),
     };
     let config = arguments.config.load()?;
     let signals = runtime::Signals::catch()?;

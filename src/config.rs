@@ -16,6 +16,7 @@ mod keys;
 mod layers;
 mod paths;
 pub mod presets;
+mod resize;
 mod security;
 mod source;
 mod star;
@@ -106,6 +107,12 @@ pub struct Cluster {
     pub shards: u16,
     /// Whether leaders are elected instead of fixed. Requires a set of at least three nodes.
     pub election: bool,
+    /// Whether it can never be resized: a mesh, or a set with `cluster.election = false`.
+    pub is_fixed: bool,
+    /// Whether this node gets its node list and its rosters from a resized cluster.
+    pub join: bool,
+    /// Copies of each shard in a new cluster, which then counts as resized from its first start.
+    pub copies: Option<u8>,
     /// Minimum election timeout, milliseconds. The maximum is twice this value.
     pub election_timeout_ms: u64,
     /// Its nodes, by ascending id.
@@ -142,6 +149,8 @@ pub struct NodeEntry {
     pub id: NodeId,
     /// Host and base port.
     pub address: String,
+    /// Its rack, with `cluster.copies`; else empty.
+    pub rack: String,
 }
 
 /// `[cores]`.
@@ -355,6 +364,16 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Cluster {
+    /// The copies with which this node founds a resized cluster, unless it has a list already.
+    pub fn first_copies(&self) -> Option<u8> {
+        self.copies.filter(|_| !self.join && self.nodes.len() > 1)
+    }
+
+    /// Whether the node takes no part in any log until it has the list of a resized cluster.
+    pub fn needs_list(&self) -> bool {
+        self.join || self.first_copies().is_some()
+    }
+
     /// The configured leader of a log; with elections, only the preferred leader. A set assigns
     /// shards round robin by ascending node id. In a mesh the log's origin leads.
     pub fn leader(&self, log: LogId) -> NodeId {
@@ -408,14 +427,16 @@ impl Cluster {
 
 impl Config {
     /// CRC over the settings that all nodes must share: origin, kind, shards, limits, election
-    /// mode and node ids. It omits addresses, because two nodes may reach a third by different
-    /// routes.
+    /// mode, node ids, racks and copies. It omits addresses, because two nodes may reach a third by
+    /// different routes.
     pub fn fingerprint(&self) -> u32 {
         let mut hasher = self.hash_of_logs();
         hasher.update(&[u8::from(self.cluster.election)]);
         for entry in &self.cluster.nodes {
             hasher.update(&entry.id.0.to_le_bytes());
+            hasher.update(entry.rack.as_bytes());
         }
+        hasher.update(self.cluster.copies.as_slice());
         hasher.finalize()
     }
 

@@ -87,6 +87,38 @@ pub enum Fault {
     TrimByUncommittedCursor,
     /// After a restore, open the epoch that follows the backup's last one.
     RestoreReusesEpoch,
+    /// Go from copying to the new voters without a joint step.
+    SkipJoint,
+    /// Answer a candidate whose roster has a lower stamp.
+    VoteForOlderRoster,
+    /// Take a roster for settled before a majority has saved it.
+    SettleWithoutSave,
+    /// Take a roster for settled before a majority holds the blocks before it.
+    SettleWithoutBlocks,
+    /// Count a saved roster of a voter that has promised a later epoch.
+    CountLaterPromise,
+    /// Continue an inherited move without writing its roster under the leader's own epoch.
+    ChangeWithoutStamp,
+    /// In the joint step, commit with the former voters alone.
+    CommitInOneHalf,
+    /// Delete a former voter's copy in the leaving step.
+    DeleteEarly,
+    /// Begin the joint step without a learner that has not saved the roster.
+    LearnerWithoutRoster,
+    /// Regain a lost history without saving the leader's roster.
+    WholeWithoutRoster,
+    /// Count a learner's acks towards a majority.
+    LearnerCounts,
+    /// In a resized cluster, found a log without asking all listed nodes.
+    FoundAmongVoters,
+    /// Answer reads on a node that does not hold the log.
+    IdleReadsEmpty,
+    /// In a resized cluster, take a missing roster from the configuration.
+    RosterFromConfiguration,
+    /// Delete a copy by a roster that is older than its last block.
+    DeleteByOldRoster,
+    /// In the joint step, truncate a damaged block that only one half lacks.
+    NeverCommittedInOneHalf,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -96,7 +128,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 40] = [
+    pub const ALL: [(Fault, &'static str); 56] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -137,6 +169,25 @@ impl Fault {
         (Fault::AnswerCommitAtOnce, "answer_commit_at_once"),
         (Fault::TrimByUncommittedCursor, "trim_by_uncommitted_cursor"),
         (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
+        (Fault::SkipJoint, "skip_joint"),
+        (Fault::VoteForOlderRoster, "vote_for_older_roster"),
+        (Fault::SettleWithoutSave, "settle_without_save"),
+        (Fault::SettleWithoutBlocks, "settle_without_blocks"),
+        (Fault::CountLaterPromise, "count_later_promise"),
+        (Fault::ChangeWithoutStamp, "change_without_stamp"),
+        (Fault::CommitInOneHalf, "commit_in_one_half"),
+        (Fault::DeleteEarly, "delete_early"),
+        (Fault::LearnerWithoutRoster, "learner_without_roster"),
+        (Fault::WholeWithoutRoster, "whole_without_roster"),
+        (Fault::LearnerCounts, "learner_counts"),
+        (Fault::FoundAmongVoters, "found_among_voters"),
+        (Fault::IdleReadsEmpty, "idle_reads_empty"),
+        (Fault::RosterFromConfiguration, "roster_from_configuration"),
+        (Fault::DeleteByOldRoster, "delete_by_old_roster"),
+        (
+            Fault::NeverCommittedInOneHalf,
+            "never_committed_in_one_half",
+        ),
     ];
 }
 

@@ -113,6 +113,9 @@ pub mod faults;
 pub mod link;
 #[cfg(feature = "engine")]
 #[cfg_attr(not(internals), doc(hidden))]
+pub mod placement;
+#[cfg(feature = "engine")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod replica;
 #[cfg(feature = "engine")]
 #[cfg_attr(not(internals), doc(hidden))]

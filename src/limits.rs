@@ -537,3 +537,9 @@ pub const GATEWAY_READS: usize = 256;
 pub const GATEWAY_FETCH_BYTES: u32 = 128 << 10;
 /// Connections of the gateway. At this limit, a new one replaces the one that was idle longest.
 pub const GATEWAY_CONNECTIONS: usize = 1024;
+
+/// Bytes of a rack's name.
+pub const RACK_NAME_BYTES: usize = 32;
+/// Node ids that a cluster can remove in its life. Each stays in the node list, which must fit into
+/// a frame.
+pub const REMOVED_NODES: usize = 1000;

@@ -18,12 +18,14 @@ mod fresh_epoch;
 mod handover;
 mod leader;
 mod member;
+mod moves;
 mod opening;
 mod output;
 mod pausing;
 mod pending;
 mod promises;
 mod repair;
+mod roster;
 mod state;
 mod view;
 
@@ -34,6 +36,7 @@ pub use follower::PAUSED_THERE;
 pub use fresh_epoch::fresh_epoch;
 pub use leader::empty_run;
 pub use member::link_view;
+pub use moves::Obstacle;
 pub use output::{Following, Output, Promise, Role, SaveToken, ServeFetch, Verdict, with_run};
 pub use pending::Pending;
 pub use repair::{Damaged, RepairResult};
@@ -46,11 +49,13 @@ use crate::wire::body::{Body, Channel, Error, Fetch, PauseReason, ReplicaHistory
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::roster::{Group, Listed, Roster};
 use admit::Run;
 use follower::Follower;
 use leader::Leader;
 use opening::Phase;
 use repair::Repairs;
+use roster::Change;
 use state::State;
 
 /// One log's part in the protocol on this node.
@@ -83,12 +88,29 @@ impl Replica {
         }
     }
 
+    /// Recovery found this roster. Call it before [`Replica::started`].
+    pub fn recovered_roster(&mut self, saved: Option<Roster>, log: &dyn LogView) {
+        let (config, is_saved) = (self.state.config(), saved.is_some());
+        let first = Roster::first(&config.members, config.log.shard);
+        let listed = config.listed.clone();
+        let rosters = self.state.rosters_mut();
+        let listed = rosters.take_listed().or(listed);
+        rosters.start(saved.or(first), is_saved);
+        listed.into_iter().for_each(|it| rosters.list(it));
+        if rosters.is_resized() {
+            self.follow_roster(log);
+        }
+    }
+
     /// Recovery found this promise and high watermark. A log without a checkpoint is `Blank`.
     pub fn started(&mut self, now: Time, promise: Promise, committed: BlockNo, log: &dyn LogView) {
         let state = &mut self.state;
         state.set_time(now);
         state.start(promise, committed.min(log.durable_end()));
-        if state.config().new_member && promise.history == ReplicaHistory::Blank {
+        if state.config().new_member && state.rosters().is_resized() {
+            let at = now.plus_us(2 * state.config().retry_backoff_us + state.config().gather_us);
+            state.rosters_mut().adopt_from(at);
+        } else if state.config().new_member && promise.history == ReplicaHistory::Blank {
             state.save_whole();
         } else if state.config().new_member && state.is_alone_and_lost() {
             let end = log.log_end();
@@ -102,6 +124,7 @@ impl Replica {
         }
         self.leader.await_turn(state);
         self.follower.started(state, log);
+        self.tell_roster();
     }
 
     /// This leader sealed a block, which `log` already shows.
@@ -121,12 +144,18 @@ impl Replica {
         self.look(now);
         let state = &mut self.state;
         let was_whole = state.is_whole();
-        if state.saved(token) {
-            let became_whole = !was_whole && state.is_whole();
-            self.leader.saved(state);
-            self.follower.saved(became_whole, state, log);
-            self.leader.check_other_leader(state);
+        let Some(is_new_roster) = state.saved(token) else {
+            return;
+        };
+        if is_new_roster {
+            self.follow_roster(log);
         }
+        self.tell_roster();
+        let state = &mut self.state;
+        let became_whole = !was_whole && state.is_whole();
+        self.leader.saved(state);
+        self.follower.saved(became_whole, state, log);
+        self.leader.check_other_leader(state);
     }
 
     /// A truncation has ended, or damage that prevented one is repaired.
@@ -178,6 +207,9 @@ impl Replica {
     pub fn poll(&mut self, now: Time, log: &dyn LogView) -> Option<Output> {
         self.state.set_time(now);
         let output = self.state.pop().or_else(|| {
+            if self.state.rosters().is_resized() {
+                self.advance_roster(log);
+            }
             self.leader.advance(&mut self.state, log);
             self.state.pop()
         });
@@ -198,6 +230,7 @@ impl Replica {
             self.leader.due(self.follower.rests(), &self.state),
             self.follower.due(&self.state),
             self.repairs.due(),
+            self.state.rosters().due(self.state.now()),
         ];
         times.into_iter().flatten().min()
     }
@@ -207,6 +240,7 @@ impl Replica {
 impl Replica {
     /// A peer announced its capabilities. Call it before each [`Replica::peer_up`].
     pub fn peer_can(&mut self, peer: NodeId, capabilities: Capabilities) {
+        self.state.rosters_mut().peer_can(peer, capabilities);
         if let Some(member) = self.leader.member_mut(peer) {
             member.set_capabilities(capabilities);
         }
@@ -223,11 +257,15 @@ impl Replica {
     ) {
         let state = &mut self.state;
         state.set_time(now);
-        if peer == state.config().node || !state.config().members.contains(&peer) {
+        let config = state.config();
+        let is_resized = config.listed.is_some() || state.rosters().is_resized();
+        if peer == config.node || !is_resized && !config.is_voter(peer) {
             return state.close(connection, Code::WrongNode);
         }
         match channel {
             Channel::Control => {
+                state.rosters_mut().control_up(peer, connection);
+                roster::tell(connection, state);
                 self.follower.control_up(peer, connection);
                 self.leader.control_up(peer, connection, state);
             }
@@ -241,6 +279,7 @@ impl Replica {
     pub fn peer_down(&mut self, now: Time, connection: ConnectionId) {
         self.state.set_time(now);
         let peer = self.follower.peer_of(connection);
+        self.state.rosters_mut().connection_down(connection);
         self.repairs.connection_down(connection);
         self.follower.connection_down(connection);
         self.leader.connection_down(connection, &self.state);
@@ -289,6 +328,14 @@ impl Replica {
         let state = &mut self.state;
         let peer = self.follower.peer_of(connection);
         let dialed = self.leader.link_on(connection).is_some();
+        if let Body::Roster(body) = body
+            && (dialed || peer.is_some())
+        {
+            let stamp = body.saved.as_ref().map(|it| it.stamp);
+            self.follower
+                .on_stamp(connection, stamp.unwrap_or_default());
+            return state.rosters_mut().on_roster(connection, body);
+        }
         if let (Body::Where(request), Some(peer)) = (body, peer) {
             self.leader.defer_to(peer, request, state, log);
             if !self.leader.on_rival(peer, request, state) {
@@ -379,6 +426,99 @@ impl Replica {
     pub fn payload_left(&mut self, connection: ConnectionId, bytes: usize) {
         if let Some(link) = self.leader.link_on(connection) {
             link.payload_left(bytes);
+        }
+    }
+}
+
+// Rosters.
+impl Replica {
+    /// The cluster is resized, and has these nodes.
+    pub fn list(&mut self, listed: Listed, log: &dyn LogView) {
+        let was_resized = self.state.rosters().is_resized();
+        self.state.rosters_mut().list(listed);
+        if !was_resized && self.state.is_started() {
+            // A log with a roster keeps its voters, and its leader.
+            if self.roster().is_none() {
+                self.follow_roster(log);
+            }
+            self.tell_roster();
+        }
+    }
+
+    /// Begins or redirects a move. Returns false unless this node leads a log of a resized cluster.
+    pub fn move_to(&mut self, target: Group) -> bool {
+        let holders = self.roster().map(Roster::holders).unwrap_or_default();
+        let more = target.nodes.iter().filter(|it| !holders.contains(it));
+        let fits = target.is_sound() && holders.len() + more.count() <= crate::limits::MAX_NODES;
+        let can = fits && self.leader.is_open() && self.state.rosters().is_resized();
+        if can {
+            self.leader.moves_mut().want(target);
+        }
+        can
+    }
+
+    /// An [`Output::Delete`] is done, if one was under way.
+    pub fn deleted(&mut self) {
+        self.state.rosters_mut().deleted();
+    }
+
+    /// The roster that counts; none unless the cluster is resized and this node knows one.
+    pub fn roster(&self) -> Option<&Roster> {
+        let rosters = self.state.rosters();
+        rosters.current().filter(|_| rosters.is_resized())
+    }
+
+    /// The nodes of a resized cluster.
+    pub fn listed(&self) -> Option<&[NodeId]> {
+        self.state.rosters().listed()
+    }
+
+    /// Whether this node takes no part in the log of its resized cluster.
+    pub fn is_idle(&self) -> bool {
+        self.state.is_idle()
+    }
+
+    /// What this leader's move waits for.
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        self.leader
+            .is_open()
+            .then(|| self.leader.moves().obstacle())?
+    }
+
+    fn advance_roster(&mut self, log: &dyn LogView) {
+        match roster::advance(self.leader.phase(), &mut self.state, log) {
+            Change::None => {}
+            Change::FirstRoster => self.follow_roster(log),
+            Change::Deletion => {
+                self.follower.forget_leaders(&mut self.state);
+                self.repairs = Repairs::default();
+            }
+        }
+        self.follower.answer_requests(&mut self.state, log);
+    }
+
+    fn follow_roster(&mut self, log: &dyn LogView) {
+        let state = &mut self.state;
+        state.follow_roster();
+        if state.is_idle() {
+            self.follower.unfollow(Code::NotLeader, state);
+        }
+        self.leader.follow_roster(state, log);
+    }
+
+    /// Sends this node's roster and promise to every peer.
+    fn tell_roster(&mut self) {
+        if !self.state.rosters().is_resized() {
+            return;
+        }
+        let links = self.leader.links_mut().filter_map(|link| link.connection());
+        let others = self
+            .state
+            .rosters()
+            .controls()
+            .chain(self.follower.followed());
+        for connection in Vec::from_iter(links.chain(others.map(|(_, it)| it))) {
+            roster::tell(connection, &mut self.state);
         }
     }
 }
@@ -475,7 +615,7 @@ impl Replica {
     pub fn set_membership(&mut self, membership: Option<Membership>) {
         let state = &mut self.state;
         if state.set_membership(membership) && state.is_running() {
-            self.follower.change_reign(state);
+            self.follower.forget_leaders(state);
             self.leader.step_down("the star has another primary", state);
             state.restart_election();
         }
@@ -516,8 +656,18 @@ impl Replica {
 
     /// Marks the history as complete. Call it only when no forgotten vote or ack can matter.
     pub fn restore_history(&mut self) {
-        if !self.state.is_whole() && !self.state.is_saving() {
-            self.state.save_whole();
+        let state = &mut self.state;
+        // A lost disk has forgotten its rosters too.
+        let is_informed = state.rosters().is_informed(state.config().node) && !state.is_idle();
+        if !state.is_whole() && !state.is_saving() && is_informed {
+            state.save_whole();
+        }
+    }
+
+    /// Sends the roster to a peer again, if the cluster is resized.
+    pub fn repeat_roster(&mut self, peer: NodeId) {
+        if let (Some(connection), _) = self.state.rosters().peer(peer) {
+            roster::tell(connection, &mut self.state);
         }
     }
 
@@ -605,6 +755,7 @@ impl Replica {
         match self.leader.phase() {
             _ if self.state.has_failed() => Role::Failed,
             _ if !self.state.is_started() => Role::Starting,
+            _ if self.state.is_idle() => Role::Idle,
             Phase::Open => Role::Leader,
             Phase::Idle | Phase::Gathering if !self.leads() => Role::Follower,
             _ => Role::Opening,
@@ -612,7 +763,7 @@ impl Replica {
     }
 
     fn is_follower(&self) -> bool {
-        !self.leads() && self.state.membership().is_some()
+        !self.leads() && self.state.membership().is_some() && !self.state.is_idle()
     }
 
     fn leads(&self) -> bool {
@@ -636,6 +787,9 @@ impl Replica {
 
     /// The open epoch of this node, or of a leader that it heard within `rpc_timeout`.
     pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
+        if self.state.is_idle() {
+            return self.state.watched().map(|(_, epoch)| epoch);
+        }
         let own = self.leader.is_open().then_some(self.leader.epoch());
         own.or(self.follower.epoch_known_open(now, &self.state))
     }

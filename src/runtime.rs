@@ -14,7 +14,6 @@ mod connection;
 mod dial;
 mod disk;
 mod driver;
-mod duplicate_ids;
 mod executor;
 mod handoff;
 mod handshake;
@@ -29,6 +28,7 @@ pub mod preflight;
 mod reader;
 mod refusals;
 pub mod replace;
+mod resize;
 mod resources;
 mod seats;
 pub mod secret;
@@ -56,6 +56,7 @@ use crate::security::Security;
 use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use crate::types::LogId;
 use crate::wire::capability::Capabilities;
+use crate::wire::code::Code;
 use executor::Prepared;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use members::Members;
@@ -88,10 +89,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Options that only the command line sets.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ServeOptions {
     /// This node's disk is blank because it is new, not because it was lost.
     pub new_member: bool,
+    /// In a resized cluster, that holds only for these shards.
+    pub new_shards: Vec<u16>,
 }
 
 /// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
@@ -126,7 +129,11 @@ pub fn serve(
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     let finalized = identity::check(&config, true)?;
+    if identity::standing(&config).is_ok_and(|it| it.membership.has_removed(it.node)) {
+        return Ok(removed());
+    }
     preflight::stored_members(&config)?;
+    options.check(&config)?;
     filesystem::warn_if_in_memory(&config.node.data_dir);
     secret::warn_if_missing(&config, &addresses);
     let sockets: Result<Vec<Socket>, ConfigError> =
@@ -154,6 +161,39 @@ pub fn serve(
     start_admin(node.clone())?;
     let ended = start_executors(&node, &pinned, logs, sockets)?;
     wait(&node, signals, &ended, before_stop)
+}
+
+impl ServeOptions {
+    fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        let shards = &self.new_shards;
+        let (rule, fix) = match (
+            self.new_member,
+            identity::is_resized(config),
+            shards.is_empty(),
+        ) {
+            (true, true, true) => (
+                "in a resized cluster, it could make an empty copy of a shard that is intact",
+                "name the shards that lost their majority, as in --new-member=0,3",
+            ),
+            (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
+            _ if shards.iter().any(|it| *it >= config.cluster.shards) => {
+                ("the cluster has no such shard", "see `millrace status`")
+            }
+            _ => return Ok(()),
+        };
+        Err(ConfigError::new(
+            "--new-member",
+            format!("{shards:?}"),
+            rule,
+            fix,
+        ))
+    }
+}
+
+/// The end of a node that its cluster has removed.
+fn removed() -> ExitCode {
+    tracing::info!("{}", Code::Removed.explain([0, 0]));
+    ExitCode::SUCCESS
 }
 
 fn thread_refused(error: std::io::Error) -> ConfigError {
@@ -216,9 +256,8 @@ fn prepare_node(
         .is_on()
         .then(|| threads(&Blocking::for_handshakes));
     Ok(Arc::new(Node {
-        fingerprint: config.fingerprint(),
+        members: Members::new(&config, finalized, security.clone()),
         security,
-        members: Members::new(&config, finalized),
         lock,
         spares: Arc::new(spares),
         blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
@@ -237,7 +276,8 @@ fn prepare_node(
         core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
         cores_stopped: AtomicUsize::new(0),
         boot_id: kernel::boot_id(config.log.dsync),
-        new_member: options.new_member,
+        options,
+        catch_up_bytes_per_s: AtomicU64::new(config.link.catch_up_bytes_per_s),
         cpus,
         connections,
         config,
@@ -347,6 +387,10 @@ fn wait(
             POLL_INTERVAL
         }) {
             break signal;
+        }
+        if node.members.has_removed(node.config.node.id) {
+            removed();
+            break "none";
         }
         // An executor ends before a signal only if it could not start.
         if let Ok(Err(error)) = ended.try_recv() {

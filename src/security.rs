@@ -47,6 +47,8 @@ pub struct Security {
     /// Grows with each change of the rules.
     version: AtomicU64,
     /// The warnings of the last look at the files.
+    /// The addresses of the cluster's nodes.
+    members: Mutex<Vec<String>>,
     warnings: Mutex<Vec<String>>,
     /// By name and right. Names come from the access file, so a caller cannot add any.
     denials: Mutex<BTreeMap<(String, &'static str), u64>>,
@@ -71,6 +73,14 @@ impl Security {
             keys: tls.is_on().then(keys).transpose()?,
             rules: config.access_file.as_deref().map(rules).transpose()?,
             version: AtomicU64::new(0),
+            members: Mutex::new(
+                config
+                    .cluster
+                    .nodes
+                    .iter()
+                    .map(|it| it.address.clone())
+                    .collect(),
+            ),
             warnings: Mutex::default(),
             denials: Mutex::default(),
             failed_handshakes: AtomicU64::new(0),
@@ -188,10 +198,20 @@ impl Security {
         self.tls().node_ca_file.is_some()
     }
 
-    /// Whether the other side has the certificate of a node that the configuration lists.
+    /// Whether the other side has the certificate of one of the cluster's nodes.
     pub fn is_member(&self, session: &Session) -> bool {
-        let mut nodes = self.config.cluster.nodes.iter();
-        nodes.any(|node| session.is_node_at(&node.address))
+        lock(&self.members).iter().any(|it| session.is_node_at(it))
+    }
+
+    /// The nodes of a resized cluster have these addresses from now on.
+    pub fn set_members(&self, addresses: Vec<String>) {
+        *lock(&self.members) = addresses;
+    }
+
+    /// Whether another node could prove who it is, where that is needed.
+    pub fn admits_nodes(&self) -> bool {
+        let needs_proof = self.rules.is_some() || self.tls().mode == TlsMode::Require;
+        !needs_proof || self.secrets.is_some() || self.tls().proves_nodes()
     }
 
     /// Whether the other side may go on as a node, and prove the secret if there is one. `address`

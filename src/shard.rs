@@ -21,6 +21,7 @@ mod reads;
 mod repair;
 pub mod restored;
 mod retention;
+mod runs;
 pub mod status;
 mod view;
 
@@ -35,12 +36,13 @@ pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
 use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, SaveId, State};
-use crate::wire::block::{self, BlockHeader};
+use crate::wire::block::BlockHeader;
 use crate::wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaHistory};
 use crate::wire::checkpoint::{History, LogStart};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::producers::Producer;
+use crate::wire::roster::{Listed, Roster};
 use crate::wire::summary::Summary;
 use crate::wire::topology::Version;
 use appends::Appends;
@@ -51,7 +53,8 @@ use loading::{Loading, Purpose};
 use reads::Reads;
 use repair::Repair;
 use retention::Trimming;
-pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Role};
+use runs::{block_parts, rewrite_headers, sound_blocks, spoil_padding};
+pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role};
 use std::collections::VecDeque;
 use view::View;
 
@@ -66,6 +69,8 @@ pub struct ReplicatedLog {
     disk: DiskWatch,
     /// Checkpoint writes in flight, each with the token that `replica` waits for.
     saves: VecDeque<(SaveId, SaveToken)>,
+    /// The roster for the replica's next save.
+    roster_to_save: Option<Box<Roster>>,
     /// The star's checkpoint writes in flight.
     star_saves: VecDeque<SaveId>,
     /// The reason for the latest truncation, for its log line.
@@ -101,6 +106,7 @@ impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
     pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
         config.wal.repairs = config.wal.members.len() > 1;
+        (config.wal.node, config.wal.is_resized) = (config.node, config.listed.is_some());
         ReplicatedLog {
             reads: Reads::new(config.wal.answer_bytes),
             cx: Context {
@@ -119,6 +125,7 @@ impl ReplicatedLog {
             trimming: Trimming::default(),
             disk: DiskWatch::default(),
             saves: VecDeque::new(),
+            roster_to_save: None,
             star_saves: VecDeque::new(),
             truncation_reason: String::new(),
             opening: None,
@@ -218,8 +225,8 @@ impl ReplicatedLog {
 
     /// The epoch in which the leader accepts appends, as far as this node knows.
     pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
-        let serves = matches!(self.role(), Role::Leader | Role::Follower) && !self.cx.stopping;
-        serves.then(|| self.cx.replica.epoch_known_open(now))?
+        let knows = matches!(self.role(), Role::Leader | Role::Follower | Role::Idle);
+        (knows && !self.cx.stopping).then(|| self.cx.replica.epoch_known_open(now))?
     }
 
     /// Two high watermarks: the one that the leader last reported, and this node's own.
@@ -243,7 +250,7 @@ impl ReplicatedLog {
 
     /// Whether this node scrubs the log: it is open, and other members can supply repairs.
     pub fn can_scrub(&self) -> bool {
-        self.cx.config.wal.repairs && self.failed.is_empty()
+        self.cx.log.repairs() && self.failed.is_empty() && self.role() != Role::Idle
     }
 
     /// The state of the log, for operators.
@@ -289,6 +296,8 @@ impl ReplicatedLog {
             granted: replica.granted(),
             cursors: log.cursors().sealed().collect(),
             links: replica.links(now, &view),
+            roster: replica.roster().cloned(),
+            obstacle: replica.obstacle(),
             star: self.cx.star.status(now, replica, &view),
         }
     }
@@ -326,7 +335,7 @@ impl ReplicatedLog {
                 peer,
                 connection,
                 dialed,
-            } => cx.star.peer_up(peer, connection, dialed),
+            } => cx.star.peer_up(peer, connection, dialed, &mut cx.replica),
             Event::StarDialFailed { peer, why } => cx.star.dial_failed(peer, why),
             Event::NodeView(view) => cx.star.set_node_view(view),
             Event::DialFailed { peer, why } => cx.replica.dial_failed(now, peer, why),
@@ -353,11 +362,11 @@ impl ReplicatedLog {
             }
             Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
+            Event::Listed(listed) => cx.list(listed),
+            Event::Move(target) => _ = cx.replica.move_to(target),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {
-                if read {
-                    cx.log.scrub(now);
-                }
+                _ = read && cx.log.scrub(now);
                 cx.replica.repair_now();
             }
             Event::MemoryShort { bytes } => cx.log.relieve(bytes),
@@ -463,16 +472,19 @@ impl ReplicatedLog {
             Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());
+                cx.replica.deleted();
                 cx.replica.truncated();
             }
             Output::Loaded { request, result } => self.on_loaded(now, request, result, buffers),
             Output::Found { request, result } => match (cx.loads.end(request), result) {
-                (Some(Purpose::Find(client)), Ok(found)) => {
+                (Some(Purpose::Find(client)), Ok(found)) if cx.role() != Role::Idle => {
                     let offset = found.unwrap_or(cx.committed_offset);
                     cx.reply(client, FindOk { offset }.into(), None);
                 }
-                (Some(purpose), Err(error)) => self.on_load_error(now, purpose, error),
-                _ => {}
+                (Some(purpose), result) => {
+                    self.on_load_error(now, purpose, result.err().unwrap_or(ReadError::NotHeld));
+                }
+                (None, _) => {}
             },
             Output::Release(buffer) => cx.release(buffer),
             Output::Stopped => self.on_stopped(now),
@@ -487,6 +499,8 @@ impl ReplicatedLog {
             Output::SendRun(run) => self.load_run(now, run, buffers),
             Output::ServeFetch(fetch) => self.load_fetch(fetch),
             Output::Save { token, promise } => self.save(token, promise),
+            Output::SaveRoster(roster) => self.roster_to_save = Some(roster),
+            Output::Delete => self.delete(),
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
                 self.open_epoch(now, buffers);
@@ -529,6 +543,21 @@ impl ReplicatedLog {
         }
     }
 
+    /// Deletes this node's copy. A former leader's last records may be on no other node.
+    fn delete(&mut self) {
+        let cx = &mut self.cx;
+        let mut text = Message::CopyDeleted.meaning().to_owned();
+        let (from, end) = (cx.committed_offset, cx.log.end_offset());
+        if from < end {
+            // The checker in `chaos/history.rs` parses the range of records.
+            text += &format!(", records {from} to {end}: this node has not seen them committed");
+        }
+        cx.notice(Message::CopyDeleted, text);
+        cx.log.delete();
+        cx.committed_offset = Offset(0);
+        self.appends.committed(BlockNo(0));
+    }
+
     /// Writes the replica's vote to the checkpoint. The first save creates a blank log's files.
     fn save(&mut self, token: SaveToken, promise: Promise) {
         let history = match promise.history {
@@ -546,6 +575,9 @@ impl ReplicatedLog {
             checkpoint.promised = promise.epoch;
             checkpoint.vote = promise.leader;
             checkpoint.history = history;
+            if let Some(roster) = self.roster_to_save.take() {
+                checkpoint.set_roster(*roster);
+            }
         });
         self.saves.push_back((id, token));
     }
@@ -730,6 +762,9 @@ impl ReplicatedLog {
         let is_for_readers = matches!(purpose, Purpose::Read(_) | Purpose::Ahead(_));
         reads.recheck_room();
         match (purpose, &mut result) {
+            (purpose @ (Purpose::Read(_) | Purpose::Blocks(_)), _) if cx.role() == Role::Idle => {
+                self.on_load_error(now, purpose, ReadError::NotHeld);
+            }
             (Purpose::Read(read), Ok(loaded)) => reads.on_loaded(cx, now, (read, loaded), buffers),
             // If this load met damage, so will the reader that gets there.
             (Purpose::Ahead(_), _) => {}
@@ -757,16 +792,21 @@ impl ReplicatedLog {
     /// Tells the client or peer that its load failed, then reports any damage.
     fn on_load_error(&mut self, now: Time, purpose: Purpose, error: ReadError) {
         let cx = &mut self.cx;
-        let repairable = matches!(error, ReadError::Corrupt { .. }) && cx.config.wal.repairs;
+        let repairable = matches!(error, ReadError::Corrupt { .. }) && cx.log.repairs();
         let code = match error {
             _ if repairable => Code::BlocksDamaged,
             ReadError::NotHeld => Code::NotReady,
             ReadError::Corrupt { .. } | ReadError::Disk(_) => Code::LogFailed,
         };
+        // If the log has moved away during the load, its ends may already be 0.
+        let (refusal, detail) = match cx.role() {
+            Role::Idle => cx.redirect(),
+            _ => (code, [0; 2]),
+        };
         match purpose {
-            Purpose::Read(read) => cx.refuse(read.request, code, [0; 2]),
-            Purpose::Blocks(wanted) => cx.refuse(wanted.request, code, [0; 2]),
-            Purpose::Find(request) => cx.refuse(request, code, [0; 2]),
+            Purpose::Read(read) => cx.refuse(read.request, refusal, detail),
+            Purpose::Blocks(wanted) => cx.refuse(wanted.request, refusal, detail),
+            Purpose::Find(request) => cx.refuse(request, refusal, detail),
             Purpose::Ahead(_) => {}
             Purpose::Run(run) if repairable => {
                 cx.replica.run_damaged(now, run.connection);
@@ -793,6 +833,7 @@ impl ReplicatedLog {
         let cx = &mut self.cx;
         let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
         let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));
+        cx.replica.recovered_roster(saved.roster(), &view);
         cx.star.look(now);
         cx.star.started(topology, joined, &mut cx.replica, &view);
         cx.replica
@@ -802,7 +843,8 @@ impl ReplicatedLog {
 
         let cx = &mut self.cx;
         Repair::on_recovered(cx, recovered);
-        if recovered.history == ReplicaHistory::Lost && cx.config.wal.members.len() > 1 {
+        if recovered.history == ReplicaHistory::Lost && cx.log.repairs() && cx.role() != Role::Idle
+        {
             let text = Message::MemoryLost.meaning().to_owned();
             cx.notice(Message::MemoryLost, text);
         }
@@ -887,8 +929,22 @@ impl Context {
                 replica::Role::Leader => Role::Leader,
                 replica::Role::Follower if self.star.is_mirror() => Role::Mirror,
                 replica::Role::Follower => Role::Follower,
+                replica::Role::Idle => Role::Idle,
                 replica::Role::Failed => Role::Failed,
             },
+        }
+    }
+
+    fn list(&mut self, listed: Listed) {
+        self.replica.list(listed, &View(&self.log));
+        self.log.set_resized();
+    }
+
+    /// Sends a client on to the leader or a mirror, or asks it to wait for one.
+    fn redirect(&self) -> Refusal {
+        match self.replica.leader().or(self.star.holder(&self.replica)) {
+            Some(leader) => (Code::NotLeader, [u64::from(leader.0), 0]),
+            None => (Code::NotReady, [0; 2]),
         }
     }
 
@@ -938,52 +994,5 @@ impl Context {
         let text = stripped.unwrap_or(text);
         let notice = Notice { message, log, text };
         self.actions.push_back(Action::Log(notice));
-    }
-}
-
-/// One payload part for each loaded block, without its padding.
-fn block_parts(loaded: &Loaded) -> impl Iterator<Item = Part> {
-    loaded.blocks.iter().map(|(header, start)| Part {
-        buffer: loaded.buffer,
-        start: *start,
-        len: header.used_len as usize,
-    })
-}
-
-/// The headers of the blocks in a payload; `None` if a block is damaged or incomplete.
-fn sound_blocks(bytes: &[u8]) -> Option<Vec<BlockHeader>> {
-    let mut headers = Vec::new();
-    let mut at = 0;
-    while at < bytes.len() {
-        let header = block::read_header(&bytes[at..]).ok()?;
-        let block = bytes.get(at..at + header.padded_len())?;
-        if !faults::active(Fault::SkipCrc) {
-            block::check_batches(block, &header).ok()?;
-            block::check_padding(block, &header).ok()?;
-        }
-        at += header.padded_len();
-        headers.push(header);
-    }
-    Some(headers)
-}
-
-/// The deliberate fault `re_encode`: writes other bytes than were received.
-fn spoil_padding(bytes: &mut [u8], headers: &[BlockHeader]) {
-    let mut at = 0;
-    for header in headers {
-        let used = header.used_len as usize;
-        if used < header.padded_len() {
-            bytes[at + used] ^= 1;
-        }
-        at += header.padded_len();
-    }
-}
-
-/// The deliberate fault `re_encode_on_catch_up`: sends other bytes than were written.
-fn rewrite_headers(loaded: &mut Loaded, buffers: &mut dyn Buffers) {
-    let bytes = buffers.bytes_mut(loaded.buffer);
-    for (header, start) in &mut loaded.blocks {
-        header.committed_end = header.block;
-        header.header_crc = block::write_header(&mut bytes[*start..], header);
     }
 }

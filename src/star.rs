@@ -8,6 +8,8 @@
 //! This file adopts new topologies, changes the log's role and handles *orders* (an operator's
 //! changes). Read `star/standing.rs` first: it defines member, mirror, reign and branch. Then read
 //! `star/feeds.rs` and `star/mirror.rs` for the flow of blocks.
+//!
+//! In a resized cluster, an idle log only watches and reports. It neither takes nor feeds blocks.
 
 pub mod change;
 
@@ -46,6 +48,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub struct Star {
     config: Config,
+    /// Its `members` are all nodes of this cluster, whichever of them hold the log.
     set: replica::Config,
     standing: Standing,
     node: NodeView,
@@ -114,6 +117,7 @@ impl Star {
         self.standing = Standing::new(&self.config, known, joined);
         (self.running, self.settled_at, self.state.1) = (true, self.now, self.now);
         replica.set_membership(self.standing.membership(log));
+        self.follow_list(replica);
         if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
             self.asks_until = self.now.plus_us(STAR_START_MS * 1000);
             self.watch(log);
@@ -138,7 +142,18 @@ impl Star {
     }
 
     /// A star connection is open.
-    pub fn peer_up(&mut self, peer: Peer, connection: ConnectionId, dialed: bool) {
+    pub fn peer_up(
+        &mut self,
+        peer: Peer,
+        connection: ConnectionId,
+        dialed: bool,
+        replica: &mut Replica,
+    ) {
+        if dialed && peer.cluster == self.config.cluster {
+            // The peer may have restarted. Mirrors send nothing else on their control connection,
+            // so this is what shows a dead one.
+            replica.repeat_roster(peer.node);
+        }
         if !self.running {
             self.out.close(connection, Code::NotReady);
         } else if dialed {
@@ -198,6 +213,7 @@ impl Star {
                 if peer.cluster == self.config.cluster && self.sources.is_empty() {
                     // A node of this cluster is in a star that this log does not know yet. Ask the
                     // cluster's nodes for the topology.
+                    self.follow_list(replica);
                     self.watch(log);
                 }
                 self.feeds
@@ -259,7 +275,7 @@ impl Star {
     ) -> Verdict {
         self.sources.heard(self.now, connection);
         let mut result = Err(Code::WrongDirection);
-        if self.is_intake(connection) {
+        if self.is_intake(connection) && !replica.is_idle() {
             let keeps_records = !self.standing.is_on_branch(replica.high_watermark(), log);
             let place = match self.standing.trimmed_fork(log) {
                 Some(at) => Place::Diverged(at),
@@ -336,9 +352,16 @@ impl Star {
 impl Star {
     fn advance(&mut self, replica: &mut Replica, log: &dyn LogView) {
         let now = self.now;
+        if replica.is_idle() {
+            self.end_intake(Code::NoSource);
+            self.mirror.forget();
+        }
         self.mirror.advance(now, replica, log, &mut self.out);
+        let is_new_list = self.follow_list(replica);
         self.learn_locally(replica, log);
-        if self.asks_join != self.needs_join() && !self.sources.is_empty() {
+        let watches = !self.sources.is_empty() || self.standing.known().is_some();
+        if is_new_list && watches || self.asks_join != self.needs_join() && !self.sources.is_empty()
+        {
             self.watch(log);
         }
         let correction = self.follow_addresses(replica, log);
@@ -369,11 +392,18 @@ impl Star {
         self.feeds
             .report(now, &report, standing.known(), &self.set, &mut self.out);
         let share = |cluster| standing.share(cluster, report.committed_end, report.sound);
+        let share = |cluster| share(cluster).filter(|_| !replica.is_idle());
         self.feeds.send(now, share, &self.set, log, &mut self.out);
     }
 
-    /// Orders the topology change for nodes that have moved, if this log takes orders now. Returns
-    /// the correction for this node's reports; see `addresses.rs`.
+    /// Takes over the nodes of a resized cluster. Returns whether they have changed.
+    fn follow_list(&mut self, replica: &Replica) -> bool {
+        let changed = replica.listed().filter(|it| *it != self.set.members);
+        changed.map(|it| self.set.members = it.to_vec()).is_some()
+    }
+
+    /// Orders the topology change for nodes that have moved, come or gone, if this log takes orders
+    /// now. Returns the correction for this node's reports; see `addresses.rs`.
     fn follow_addresses(&mut self, replica: &Replica, log: &dyn LogView) -> Option<Topology> {
         let known = self.standing.known();
         let known = known.filter(|_| self.set.log.shard == ShardId(0))?;
@@ -384,7 +414,8 @@ impl Star {
             let reports = reports.filter(|it| it.cluster != here && it.reign == known.reign);
             let is_due = reports.clone().any(|it| it.topology.is_some());
             let reported = is_due.then(|| addresses::reported(known, reports));
-            if let Some(mut next) = correction.clone().or(reported.flatten()) {
+            let resized = addresses::resized(known, here, &self.node.neighbours, replica.listed());
+            if let Some(mut next) = correction.clone().or(reported.flatten()).or(resized) {
                 next.version = next.version.next();
                 self.ordered = Some(next);
             }
@@ -403,7 +434,7 @@ impl Star {
 
     /// Learns from the log's own blocks, and from the other logs of this node.
     fn learn_locally(&mut self, replica: &mut Replica, log: &dyn LogView) {
-        if let Some(logged) = log.topology() {
+        if let Some(logged) = log.topology().filter(|_| !replica.is_idle()) {
             if self.standing.knows(logged) && logged.block < log.durable_end() {
                 // The block holds the known topology, so it is committed. Do not wait for a
                 // heartbeat to say so: the leader that committed it may never send another.
@@ -529,7 +560,8 @@ impl Star {
     fn advance_mirror(&mut self, replica: &mut Replica, log: &dyn LogView) {
         // This node may have forgotten votes and acks. They matter only while some node of this
         // cluster is a member, so the history counts as complete once all of them are mirrors.
-        let is_between_reigns = self.fellow_mirrors.len() + 1 == self.set.members.len()
+        let is_mirror = |it: &NodeId| *it == self.set.node || self.fellow_mirrors.contains(it);
+        let is_between_reigns = self.set.members.iter().all(is_mirror)
             && (!self.standing.is_primary() || self.standing.is_levelling());
         if is_between_reigns && self.standing.known().is_some() {
             replica.restore_history();
@@ -541,6 +573,9 @@ impl Star {
             self.standing.join();
             (self.asks_until, self.contact_at) = (self.now, self.now);
             return self.save();
+        }
+        if replica.is_idle() {
+            return;
         }
         let choice = self.choice(replica, log);
         let best = choice
@@ -556,7 +591,7 @@ impl Star {
     }
 
     fn update_state(&mut self, replica: &Replica, log: &dyn LogView) {
-        if !self.is_mirror() {
+        if !self.is_mirror() || replica.is_idle() {
             self.state = (MirrorState::NoSource, self.now);
             return;
         }
@@ -597,6 +632,11 @@ impl Star {
             .seen()
             .filter(|it| it.peer.cluster == self.config.cluster);
         let mut informed = own.filter(|it| it.report.reign == reign);
+        if replica.is_idle() {
+            // Blocks that it still has may differ from the primary's. As a mirror it keeps them.
+            let is_bare = replica.roster().is_some() && log.log_end() == BlockNo(0);
+            return is_bare && informed.any(|it| it.report.member);
+        }
         if self.standing.is_levelling() {
             let count = 1 + informed.count();
             let enough = count == nodes || 2 * count > nodes && !self.is_patient();
@@ -626,7 +666,8 @@ impl Star {
     fn is_sound(&self, replica: &Replica, log: &dyn LogView) -> bool {
         let committed = replica.high_watermark();
         let verified = self.is_mirror() && self.mirror.verified_end() >= committed;
-        self.standing.is_sound(verified, committed, log) && self.mirror.diverged_at().is_none()
+        let may_be = self.mirror.diverged_at().is_none() && !replica.is_idle();
+        may_be && self.standing.is_sound(verified, committed, log)
     }
 
     fn share(
@@ -635,15 +676,20 @@ impl Star {
         replica: &Replica,
         log: &dyn LogView,
     ) -> Option<core::ops::Range<BlockNo>> {
-        self.standing.share(
-            cluster,
-            replica.high_watermark(),
-            self.is_sound(replica, log),
-        )
+        let sound = self.is_sound(replica, log);
+        let share = self
+            .standing
+            .share(cluster, replica.high_watermark(), sound);
+        share.filter(|_| !replica.is_idle())
     }
 
     fn report(&self, replica: &Replica, log: &dyn LogView) -> Report {
-        let (committed_end, leads) = (replica.high_watermark(), replica.role() == Role::Leader);
+        let leads = replica.role() == Role::Leader;
+        // An idle log offers no blocks, even if it still has some.
+        let (log_start, committed_end) = match replica.is_idle() {
+            true => (BlockNo(0), BlockNo(0)),
+            false => (log.log_start(), replica.high_watermark()),
+        };
         let fed = if self.is_mirror() {
             self.state.0 == MirrorState::Replicating
         } else {
@@ -656,10 +702,10 @@ impl Star {
             leads: if leads { replica.epoch() } else { Epoch(0) },
             member: !self.is_mirror(),
             sound: self.is_sound(replica, log),
-            fed,
+            fed: fed && !replica.is_idle(),
             level: self.mirror.is_level(),
-            log_start: log.log_start(),
-            start_offset: log.end_offset_of(log.log_start()).unwrap_or_default(),
+            log_start,
+            start_offset: log.end_offset_of(log_start).unwrap_or_default(),
             committed_end,
             committed_offset: log.end_offset_of(committed_end).unwrap_or_default(),
             bytes: log.bytes_written(),
@@ -701,7 +747,8 @@ impl Star {
         }
         let next = change::next(known, self.config.cluster, order)?;
         let own = next.cluster(self.config.cluster).ok_or(Refusal::NoStar)?;
-        if !own.nodes.iter().map(|it| &it.id).eq(&self.set.members) {
+        let nodes = replica.listed().unwrap_or(&self.set.members);
+        if !own.nodes.iter().map(|it| &it.id).eq(nodes) {
             return Err(Refusal::BadNodes(own.id));
         }
         if !leads {
@@ -787,6 +834,19 @@ impl Star {
         !self.standing.is_member()
     }
 
+    /// For a log that is idle and a mirror: a connected node that holds it, if possible a fed one.
+    pub fn holder(&self, replica: &Replica) -> Option<NodeId> {
+        let roster = replica
+            .roster()
+            .filter(|_| replica.is_idle() && self.is_mirror())?;
+        let holders = self
+            .sources
+            .seen()
+            .filter(|it| it.peer.cluster == self.config.cluster && roster.voters.has(it.peer.node));
+        let best = holders.max_by_key(|it| (it.report.fed, it.peer.node == roster.voters.leader));
+        best.map(|it| it.peer.node)
+    }
+
     /// The nodes from which this mirror may fetch its damaged blocks.
     pub fn repair_sources(&self) -> Vec<(NodeId, ConnectionId)> {
         let branch = self.standing.version().branch();
@@ -810,14 +870,19 @@ impl Star {
             Some((code, details)) => code.explain(details),
             None => String::new(),
         };
+        let known = self.standing.known();
+        let held = match replica.is_idle() {
+            true => known.filter(|it| it.is_written()).map(|it| it.version),
+            false => Some(self.standing.held(replica.high_watermark(), log)),
+        };
+        let mirrors = self.is_mirror() && !replica.is_idle();
         Status {
-            topology: self.standing.known().cloned(),
-            held: self.standing.held(replica.high_watermark(), log),
+            topology: known.cloned(),
+            held: held.unwrap_or_default(),
+            holder: self.holder(replica),
             can_vote: replica.promise().history == ReplicaHistory::Whole,
             refuses,
-            mirror: self
-                .is_mirror()
-                .then(|| self.mirror_view(now, replica, log)),
+            mirror: mirrors.then(|| self.mirror_view(now, replica, log)),
             feeds: self.feeds.views(now, log),
         }
     }

@@ -21,6 +21,8 @@ use crate::security::Security;
 use crate::star::change;
 use crate::status_json::{self, Status};
 use crate::types::{Buckets, LogId, NodeId, ShardId};
+use crate::wire::node_list::Change;
+use crate::wire::roster::Group;
 use crate::wire::topology::Version;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -47,6 +49,9 @@ pub trait Board: Send + Sync {
     /// Makes this node's capabilities mandatory for its peers; of the opt-in ones only those
     /// `named`. Returns the result, or the error and its fix. Writes to the disk.
     fn finalize(&self, named: Capabilities) -> Result<String, String>;
+
+    /// Changes the node list. Returns the result, or the error and its fix. Writes to the disk.
+    fn change_list(&self, change: &Change) -> Result<String, String>;
 
     /// The bucket's published status, and its queue of orders.
     fn bucket(&self) -> &BucketDesk;
@@ -143,8 +148,10 @@ pub struct LinkUsage {
 }
 
 /// What an operator wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
+    /// Moves those of these shards that the node leads.
+    Move(Arc<BTreeMap<ShardId, Group>>),
     /// Pauses (`true`) or resumes the links with a node.
     Pause {
         /// The other node.

@@ -10,6 +10,7 @@
 mod bucket;
 mod link;
 mod log;
+mod resize;
 mod security;
 mod star;
 
@@ -19,6 +20,7 @@ pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Following, Granted, Log, LogCounters, Role,
     ScrubPass,
 };
+pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
 
@@ -74,6 +76,9 @@ pub struct Status {
     pub settings: Option<Settings>,
     /// TLS and access rules; `None` if its version has neither.
     pub security: Option<Security>,
+    /// The node list, and whether the cluster can be resized.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resize: Option<Resize>,
     /// Its bucket, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
@@ -98,6 +103,9 @@ pub struct Member {
     pub disk: Option<String>,
     /// How often its disk was replaced, if known.
     pub replaced: Option<u32>,
+    /// Its rack, if `millrace resize` has given it one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
 }
 
 /// A node's HTTP port.

@@ -201,3 +201,9 @@ impl ReadLevel {
 pub fn padded(bytes: usize) -> usize {
     bytes.div_ceil(crate::limits::DISK_ALIGNMENT) * crate::limits::DISK_ALIGNMENT
 }
+
+/// Whether `text` can name a rack. It is printed in tables and pages.
+pub fn is_rack(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    text.len() <= crate::limits::RACK_NAME_BYTES && text.bytes().all(is_plain)
+}

@@ -19,6 +19,7 @@ mod damage;
 mod disk;
 mod files;
 mod index;
+mod job;
 mod loads;
 mod open;
 mod producers;

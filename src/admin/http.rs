@@ -6,6 +6,7 @@
 
 use super::caller::Names;
 use super::listen::{self, Limits};
+use super::resize;
 use super::{Admin, bucket, gate, metrics, page, star};
 use crate::security::Need;
 use crate::status::{Board, Order, Role, Wish, health};
@@ -43,7 +44,6 @@ const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 pub(super) struct Desk {
     pub(super) board: Arc<dyn Board>,
     pub(super) control: bool,
-    peers: Arc<[NodeId]>,
     names: Arc<Names>,
 }
 
@@ -53,7 +53,6 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
     let desk = Desk {
         board,
         control: admin.control,
-        peers: admin.peers.into(),
         names: admin.names.into(),
     };
     let orders = Router::new()
@@ -63,6 +62,8 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .route("/scrub/{action}", post(scrub))
         .route("/finalize", post(finalize))
         .route("/finalize/compact-records", post(finalize_compact))
+        .route("/resize/nodes", post(resize::nodes))
+        .route("/resize/moves", post(resize::moves))
         .route("/star/apply", post(star::apply))
         .route("/star/switch/{cluster}", post(star::switch))
         .route("/star/force", post(star::force))
@@ -156,8 +157,9 @@ async fn nothing() -> Response {
     let text = "no such page; there are /, /livez, /readyz, /healthz, /status, /metrics and, by \
                 POST, /links/PEER/pause, /links/PEER/resume, /shards/SHARD/promote/NODE, \
                 /catch-up/BYTES, /scrub/now, /scrub/repair, /finalize, \
-                /finalize/compact-records, /star/apply, /star/switch/CLUSTER, /star/force and, \
-                for the tasks of a bucket, /forward/TASK/ORDER";
+                /finalize/compact-records, /resize/nodes, /resize/moves, /star/apply, \
+                /star/switch/CLUSTER, /star/force and, for the tasks of a bucket, \
+                /forward/TASK/ORDER";
     refuse(StatusCode::NOT_FOUND, text.to_owned())
 }
 
@@ -171,9 +173,12 @@ async fn order(State(desk): State<Desk>, Path((peer, action)): Path<(String, Str
     if !desk.control {
         return refuse(StatusCode::FORBIDDEN, ONLY_SHOWS.to_owned());
     }
-    let known: Vec<String> = desk.peers.iter().map(NodeId::to_string).collect();
+    let status = desk.board.snapshot().status;
+    let ids = status.members.iter().map(|member| NodeId(member.node));
+    let peers: Vec<NodeId> = ids.filter(|node| node.0 != status.node).collect();
+    let known: Vec<String> = peers.iter().map(NodeId::to_string).collect();
     let found = peer.parse().map(NodeId).ok();
-    let Some(node) = found.filter(|node| desk.peers.contains(node)) else {
+    let Some(node) = found.filter(|node| peers.contains(node)) else {
         let known = match known.is_empty() {
             true => "it is a cluster by itself".to_owned(),
             false => format!("its peers are {}", known.join(", ")),
@@ -232,8 +237,8 @@ async fn promote(
         Ok(_) => conflict(match desk.board.why_no_hand_over(to) {
             Some(why) => format!("shard {shard} cannot be handed over: {why}"),
             None => format!(
-                "node {to} cannot take shard {shard} over now; fix: name a follower that is \
-                 replicating and has caught up, in a set that elects its leaders"
+                "node {to} cannot take shard {shard} over now; fix: name a follower that \
+                 holds it and has caught up, in a set that elects its leaders"
             ),
         }),
     }
@@ -280,7 +285,7 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
     match give(&desk, Wish::Scrub { read }).await {
         Err(text) => refuse(StatusCode::SERVICE_UNAVAILABLE, text.to_owned()),
         Ok(logs) if logs.is_empty() => {
-            let text = "no log of this node is scrubbed: none is open, or no other node holds \
+            let text = "no log of this node is scrubbed: none is open here, or no other node holds \
                         them; fix: see `millrace status`";
             refuse(StatusCode::CONFLICT, text.to_owned())
         }
@@ -316,11 +321,14 @@ fn finalize_with(desk: &Desk, named: Capabilities) -> Response {
 
 /// Sends the order to every core. Returns each log that the order applies to, and whether the order
 /// changed anything there.
-async fn give(desk: &Desk, wish: Wish) -> Result<Vec<(LogId, bool)>, &'static str> {
+pub(super) async fn give(desk: &Desk, wish: Wish) -> Result<Vec<(LogId, bool)>, &'static str> {
     let mut answers = Vec::new();
     for mailbox in desk.board.mailboxes() {
         let (answer, told) = oneshot::channel();
-        let order = Order { wish, answer };
+        let order = Order {
+            wish: wish.clone(),
+            answer,
+        };
         if !mailbox.leave(order) {
             return Err("too many orders are queued; try again");
         }

@@ -475,6 +475,7 @@ fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
         (Role::Leader, "leader"),
         (Role::Follower, "follower"),
         (Role::Mirror, "mirror"),
+        (Role::Idle, "idle"),
         (Role::Failed, "failed"),
     ];
     let rows = look.shards.iter().flat_map(|shard| {

@@ -218,7 +218,29 @@ impl Cluster {
             );
         }
         aligned(&lines)?;
+        self.print_moves()?;
         self.print_cursors(title)
+    }
+
+    fn print_moves(&self) -> io::Result<()> {
+        let led = |log| self.replica(self.leader(log)?, log);
+        let moves = self.logs().into_iter().filter_map(led);
+        let lines =
+            moves.filter_map(|log| Some(format!("shard {}: {}", log.shard, progress(log)?)));
+        match Vec::from_iter(lines) {
+            lines if lines.is_empty() => Ok(()),
+            lines => super::say(format_args!("\n{}", lines.join("\n"))),
+        }
+    }
+
+    /// The groups of nodes of which a log needs a majority each, as far as any node knows.
+    pub(super) fn voters(&self, log: LogId) -> Vec<Vec<u32>> {
+        let members = self.leader(log).into_iter().chain(&self.members);
+        let mut rosters = members.filter_map(|it| self.replica(it, log)?.roster.as_ref());
+        match rosters.next() {
+            Some(roster) => roster.voters().into_iter().map(Vec::from).collect(),
+            None => vec![self.members.iter().map(|it| it.id).collect()],
+        }
     }
 
     /// Each cursor with its log, as the log's leader has it, or else its furthest mirror.
@@ -256,7 +278,8 @@ impl Cluster {
     /// The state of a node's replica of a log, in a word or two.
     fn state(&self, log: LogId, member: &Member) -> String {
         if let Err(why) = &member.status {
-            return in_short(why);
+            let votes = self.voters(log).iter().any(|it| it.contains(&member.id));
+            return if votes { in_short(why) } else { "-".to_owned() };
         }
         let Some(replica) = self.replica(member, log) else {
             return "-".to_owned();
@@ -271,6 +294,7 @@ impl Cluster {
             }
             Role::Mirror => mirroring(replica),
             Role::Failed => "closed".to_owned(),
+            Role::Idle => "-".to_owned(),
             Role::Follower => match self.link(log, member) {
                 None => "follower".to_owned(),
                 Some(link) => following(link),
@@ -278,6 +302,34 @@ impl Cluster {
             role => role.to_string(),
         }
     }
+}
+
+/// Follows the id of a node whose configuration lists it alone, although it has peers.
+pub(super) const JOIN_FIX: &str = "would found a second cluster if it lost its disk; fix: in its \
+    configuration, list all nodes in [[cluster.nodes]], and set cluster.join = true";
+
+pub(super) fn joined(ids: &[u32], between: &str) -> String {
+    Vec::from_iter(ids.iter().map(u32::to_string)).join(between)
+}
+
+/// A log's move and how far it has come, as its leader has it; none without a move.
+pub(super) fn progress(log: &Log) -> Option<String> {
+    let roster = log.roster.as_ref().filter(|it| !it.is_stable())?;
+    let (from, to) = (joined(&roster.from, ","), joined(&roster.to, ","));
+    let mut line = match roster.waits_for.as_str() {
+        "" => format!("{from} -> {to}  {}", cell(&roster.step)),
+        why if why.starts_with(&roster.step) => format!("{from} -> {to}  {}", cell(why)),
+        why => format!("{from} -> {to}  {}: {}", cell(&roster.step), cell(why)),
+    };
+    let (left, all) = (roster.bytes_left, log.damage.bytes.max(roster.bytes_left));
+    if left > 0 && !roster.waits_for.ends_with("answer") {
+        line += &format!(
+            ", {} %, {} MiB left",
+            (all - left) * 100 / all,
+            left.div_ceil(1 << 20)
+        );
+    }
+    Some(line)
 }
 
 /// The role of a node's cluster in its star; none without a star.

@@ -3,7 +3,7 @@
 //! The input is the status of all nodes (`cluster.rs`). A problem that several logs share takes one
 //! line.
 
-use super::cluster::{Cluster, LogId, Member, is_behind};
+use super::cluster::{Cluster, JOIN_FIX, LogId, Member, is_behind};
 use super::nodes::is_refusal;
 use super::table::cell;
 use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
@@ -128,6 +128,12 @@ fn node_problems(found: &mut Problems, member: &Member, status: &Status) {
     if status.stopping {
         found.add(format!("node {} is stopping", member.id));
     }
+    if status.resize.as_ref().is_some_and(|it| it.needs_join) {
+        let (id, shards) = (member.id, status.shards.len());
+        found.add(format!(
+            "node {id} {JOIN_FIX} and cluster.shards = {shards}"
+        ));
+    }
     if status.counters.disk_nearly_full {
         found.add(format!(
             "the disk of node {} is nearly full: free space, or bound the logs with log.retention",
@@ -230,7 +236,7 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: LogId) {
         let link = cluster.link(log, follower);
         link.is_some_and(|link| !matches!(link.status, LinkState::Disconnected | LinkState::Paused))
     };
-    let (nodes, there) = (cluster.members.len(), 1 + followers().filter(takes).count());
+    let (there, nodes) = weakest(cluster, log, |it| it.id == leader.id || takes(&it));
     let needed = nodes / 2 + 1;
     if cluster.is_set && there < needed {
         found.add_log(
@@ -271,6 +277,8 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: LogId) {
             LinkState::Disconnected => {
                 format!("node {from} has no connection to node {to}: {cause}")
             }
+            // A learner is behind by nature. The line about its move shows how far.
+            _ if !cluster.voters(log).iter().any(|it| it.contains(&to)) => continue,
             _ if is_behind(link) => format!(
                 "node {to} lacks records that node {from} has; it is catching up, see the table"
             ),
@@ -278,6 +286,18 @@ fn leadership(found: &mut Problems, cluster: &Cluster, log: LogId) {
         };
         found.add_log(name.clone(), text);
     }
+}
+
+/// How many of a log's voters count, and their number. In a joint step, the half that falls short.
+fn weakest(cluster: &Cluster, log: LogId, counts: impl Fn(&Member) -> bool) -> (usize, usize) {
+    let tally = |voters: Vec<u32>| {
+        let members = cluster.members.iter().filter(|it| voters.contains(&it.id));
+        (members.filter(|it| counts(it)).count(), voters.len())
+    };
+    let halves = cluster.voters(log).into_iter().map(tally);
+    halves
+        .min_by_key(|(there, nodes)| 2 * there > *nodes)
+        .unwrap_or_default()
 }
 
 /// Why a log has no leader. `None` if it has a leader that cannot be queried.
@@ -314,13 +334,21 @@ fn no_leader(cluster: &Cluster, log: LogId) -> Option<String> {
     {
         return None;
     }
-    let (nodes, there) = (cluster.members.len(), cluster.answering().count());
+    let (there, nodes) = weakest(cluster, log, |it| it.status.is_ok());
     let needed = nodes / 2 + 1;
     Some(if there < needed {
         format!(
             "no leader, so appends fail: {there} of {nodes} nodes answer, {needed} must run and \
              reach each other; start the others"
         )
+    } else if cluster
+        .answering()
+        .any(|(_, it)| it.shards.iter().any(|it| it.role == Role::Idle))
+    {
+        "no leader, so appends fail; if this persists, read the nodes' log lines: all nodes of a \
+         new cluster need the same cluster.copies, a restore must run on each, and a shard that \
+         lost most of its copies needs --new-member=SHARD"
+            .to_owned()
     } else {
         "no leader, so appends fail; an election takes a few seconds: if this persists, read the \
          nodes' log lines (after a restore, one new node must be started with --new-member)"

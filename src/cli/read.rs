@@ -179,7 +179,7 @@ fn config(arguments: &Arguments) -> ReaderConfig {
         .timeout(patience)
         .connect_timeout(patience);
     if arguments.nodes.addresses.len() == 1 {
-        config = config.at_seed();
+        config = config.at_seed_or_leader();
     }
     if let Some(origin) = arguments.origin {
         config = config.origin(origin);

@@ -128,6 +128,7 @@ fn incomplete(log: Option<&Log>, end: Option<&u64>) -> Option<String> {
     };
     let cause = log.following.as_ref().map_or("", |it| &it.cause);
     match log.role {
+        Role::Idle if log.roster.is_some() => None,
         _ if log.high_watermark < *end => Some(format!("{} of {end} blocks", log.high_watermark)),
         Role::Leader | Role::Mirror => None,
         Role::Follower => (!cause.is_empty()).then(|| cause.to_owned()),

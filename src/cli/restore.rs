@@ -1,4 +1,4 @@
-//! `millrace restore`: creates the data directory of a new cluster's first node from a backup.
+//! `millrace restore`: creates the data directory of a new cluster's node from a backup.
 
 use super::backup::{damaged, print, print_age};
 use super::{ConfigArguments, Failure, say};
@@ -48,7 +48,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     // How many blank nodes may vote at once: enough for a majority with the restored node, but too
     // few to elect a leader with an empty log among themselves.
     let new = nodes / 2;
-    if nodes > 1 && (config.cluster.kind == Kind::Mesh || makes_secondary(&config)) {
+    if config.cluster.first_copies().is_some() {
+        say(format_args!(
+            "restore each other node from the same backup, unchanged; then start them all"
+        ))?;
+    } else if nodes > 1 && (config.cluster.kind == Kind::Mesh || makes_secondary(&config)) {
         say(format_args!("then start the other nodes, blank"))?;
     } else if nodes > 1 {
         say(format_args!(

@@ -86,7 +86,7 @@ impl Stopped {
 
     /// Whether other nodes hold the log too.
     pub(super) fn has_peers(&self) -> bool {
-        self.config.cluster.nodes.len() > 1
+        salvage::has_peers(&self.config, &self.directory)
     }
 
     fn failed(&self, error: &std::io::Error) -> Failure {

@@ -91,7 +91,8 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
             for shard in &shards {
                 say(format_args!("{}", line(shard)))?;
             }
-            let is_unchecked = |log: &Log| !log.failed.is_empty() || *now && !log.damage.scrubbed;
+            let is_skipped = |log: &Log| !log.damage.scrubbed && log.role != Role::Idle;
+            let is_unchecked = |log: &Log| !log.failed.is_empty() || *now && is_skipped(log);
             return Ok(open || shards.iter().any(is_unchecked));
         }
         std::thread::sleep(LOOK);
@@ -142,6 +143,8 @@ fn line(log: &Log) -> String {
         parts.push(format!("closed: {}", log.failed));
     } else if log.role == Role::Recovering {
         parts.push("not scrubbed yet: the node is starting".to_owned());
+    } else if log.role == Role::Idle {
+        parts.push("this node holds no copy".to_owned());
     } else if !damage.scrubbed {
         let text =
             "not scrubbed: no other node holds it (`millrace salvage` checks a stopped node)";

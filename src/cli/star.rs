@@ -16,6 +16,8 @@ mod show;
 mod switch;
 mod watch;
 
+pub(super) use watch::decode;
+
 use super::{Failure, say};
 use clap::{Args, Subcommand};
 use millrace::star::change::Refusal;

@@ -5,11 +5,13 @@
 //! nodes' status without checking it for problems. Problems in other clusters of a star are only
 //! warnings: a script that restarts this cluster must not wait for them.
 
+mod details;
+
 use super::cluster::Cluster;
 use super::nodes::{Nodes, status, status_text};
 use super::problems::{problems, warnings};
 use super::star::problems::of_other_clusters;
-use super::{Failure, details, say};
+use super::{Failure, say};
 use clap::Args;
 use millrace::types::whole;
 use std::io::IsTerminal;

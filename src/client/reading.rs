@@ -52,6 +52,8 @@ pub enum At {
     Node(NodeId),
     /// The first node that answered at one of the session's seed addresses.
     Seed,
+    /// As `Seed`, but the leader if that node does not hold the shard.
+    SeedOrLeader,
 }
 
 /// Settings of a reader.
@@ -174,7 +176,7 @@ impl Reading {
         assert!(!seeds.is_empty(), "no node to ask");
         let moves = match options.at {
             At::Leader => Moves::WhenGone,
-            At::Node(_) | At::Seed => Moves::Never,
+            At::Node(_) | At::Seed | At::SeedOrLeader => Moves::Never,
         };
         let mut reading = Reading {
             hub: Hub::new(seeds, moves),
@@ -301,7 +303,7 @@ impl Reading {
         let node = match self.options.at {
             At::Leader => self.hub.routes.leader(self.options.shard),
             At::Node(node) => Some(node),
-            At::Seed => self.node,
+            At::Seed | At::SeedOrLeader => self.node,
         };
         let shard = self.options.shard;
         let Some(node) = node else {
@@ -310,7 +312,7 @@ impl Reading {
         };
         let connection = match self.options.at {
             At::Leader => self.hub.leader_connection(now, node, shard),
-            At::Node(_) | At::Seed => self.hub.connection(now, node, shard),
+            At::Node(_) | At::Seed | At::SeedOrLeader => self.hub.connection(now, node, shard),
         };
         let Some(connection) = connection else {
             return;
@@ -470,6 +472,9 @@ impl Reading {
             (code @ Some(Code::NoSource), _) if self.options.at != At::Leader => {
                 let details = refusal.details;
                 self.fail(Failure::Refused { code, details });
+            }
+            (Some(Code::NotLeader), _) if self.options.at == At::SeedOrLeader => {
+                self.options.at = At::Leader;
             }
             (_, Retry::Elsewhere) if self.tries == 0 => self.tries = 1,
             (code, Retry::Final) => self.fail(Failure::Refused {

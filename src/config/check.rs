@@ -17,8 +17,9 @@ use std::path::PathBuf;
 pub(super) type Checked<T> = Result<T, ConfigError>;
 
 pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Config> {
-    let mut cluster = cluster(&document.cluster)?;
+    let mut cluster = cluster(&document.cluster, document.node.data_dir.as_deref())?;
     let star = super::star::check(&document.star, &mut cluster)?;
+    super::resize::check(&document.cluster, &mut cluster)?;
     let node = node(&document.node, &cluster)?;
     let cores = cores(&document.cores)?;
     let log = log(&document.log, &document.link)?;
@@ -87,7 +88,7 @@ pub(super) fn missing(key: &str, fix: &str) -> ConfigError {
     ConfigError::new(key, "(not set)", "is needed and has no default", fix)
 }
 
-fn cluster(file: &file::Cluster) -> Checked<Cluster> {
+fn cluster(file: &file::Cluster, data_dir: Option<&str>) -> Checked<Cluster> {
     let id = file.id.as_ref().ok_or_else(|| {
         missing(
             "cluster.id",
@@ -98,7 +99,7 @@ fn cluster(file: &file::Cluster) -> Checked<Cluster> {
     let kind = kind(file.kind.as_deref())?;
     let nodes = nodes(&file.nodes)?;
     let default = match kind {
-        Kind::Set => nodes.len() as u64,
+        Kind::Set => super::resize::stored_shards(data_dir).unwrap_or(nodes.len() as u64),
         Kind::Mesh => 1,
     };
     let most = limits::MAX_SHARDS as u64;
@@ -117,6 +118,9 @@ fn cluster(file: &file::Cluster) -> Checked<Cluster> {
         kind,
         shards: shards as u16,
         election,
+        is_fixed: kind == Kind::Mesh || file.election == Some(false),
+        join: file.join.unwrap_or(false),
+        copies: None,
         election_timeout_ms: timeout_ms,
         nodes,
         secret_files: secret_files(file.secret_file.as_ref())?,
@@ -192,7 +196,7 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
         let id = NodeId(number(&key, &entry.id, 1, u64::from(u32::MAX))? as u32);
         let key_address = format!("cluster.nodes[{index}].address");
         split_address(&key_address, &entry.address)?;
-        if let Some((other, _)) = found.insert(id, (index, entry.address.clone())) {
+        if let Some((other, _)) = found.insert(id, (index, entry)) {
             let keys = format!("cluster.nodes[{other}].id and {key}");
             let rule = "two nodes have the same id";
             return Err(ConfigError::new(
@@ -203,10 +207,12 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
             ));
         }
     }
-    let entries = found.into_iter();
-    Ok(entries
-        .map(|(id, (_, address))| NodeEntry { id, address })
-        .collect())
+    let checked = |(id, (_, entry)): (_, (_, &file::NodeEntry))| NodeEntry {
+        id,
+        address: entry.address.clone(),
+        rack: entry.rack.clone().unwrap_or_default(),
+    };
+    Ok(found.into_iter().map(checked).collect())
 }
 
 /// Host and port of `host:port`.

@@ -121,6 +121,8 @@ pub(super) struct Cluster {
     pub(super) id: Option<Whole>,
     pub(super) kind: Option<String>,
     pub(super) shards: Option<Whole>,
+    pub(super) copies: Option<Whole>,
+    pub(super) join: Option<bool>,
     pub(super) election: Option<bool>,
     pub(super) election_timeout_ms: Option<Whole>,
     pub(super) secret_file: Option<Paths>,
@@ -132,6 +134,7 @@ pub(super) struct Cluster {
 pub(super) struct NodeEntry {
     pub(super) id: Whole,
     pub(super) address: String,
+    pub(super) rack: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

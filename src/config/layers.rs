@@ -236,9 +236,11 @@ impl Layers {
             }
         };
         let entries = config.map_or(&[][..], |config| &config.cluster.nodes);
-        let finished = entries
-            .iter()
-            .map(|entry| format!("{{ id = {}, address = {:?} }}", entry.id, entry.address));
+        let finished = entries.iter().map(|entry| {
+            let rack = (!entry.rack.is_empty()).then(|| format!(", rack = {:?}", entry.rack));
+            let (id, rack) = (entry.id, rack.unwrap_or_default());
+            format!("{{ id = {id}, address = {:?}{rack} }}", entry.address)
+        });
         let raw = lookup(&self.table, NODES).map_or("none".to_owned(), toml::Value::to_string);
         let raw = config.is_none().then_some(raw);
         let nodes = finished.chain(raw).map(|text| Value {

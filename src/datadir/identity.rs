@@ -136,6 +136,12 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
             error
         })?;
     }
+    if stored.is_none()
+        && config.cluster.first_copies().is_some()
+        && !members::path(config).exists()
+    {
+        capabilities = Capability::Resize.into();
+    }
     check_origin(config)?;
     check_join(config)?;
     // Write members.toml first. If a crash left only node.toml, this blank directory would look
@@ -296,7 +302,7 @@ fn check_join(config: &Config) -> Result<(), ConfigError> {
 
 /// Returns the disk's number. Creates `members.toml` for a disk without one if `write` is set.
 fn check_members(config: &Config, write: bool) -> Result<Option<u64>, ConfigError> {
-    let is_alone = config.cluster.nodes.len() == 1;
+    let is_alone = config.cluster.nodes.len() == 1 && !config.cluster.join;
     let made = || -> io::Result<Option<u64>> {
         let Some(mut standing) = find_standing(config)? else {
             if !write {
@@ -348,6 +354,11 @@ pub(crate) fn random() -> io::Result<u64> {
 /// What `members.toml` says. If that file is damaged or gone, the list is lost.
 pub(crate) fn standing(config: &Config) -> io::Result<Standing> {
     find_standing(config)?.ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+/// Whether the node belongs to a resized cluster, or waits to join or found one.
+pub fn is_resized(config: &Config) -> bool {
+    config.cluster.needs_list() || standing(config).is_ok_and(|it| it.membership.is_resized())
 }
 
 /// `None` if the disk needs a number.

@@ -10,6 +10,7 @@ use crate::atomic_file;
 use crate::config::Config;
 use crate::types::NodeId;
 use crate::wire::disks::{Member, Membership, Proof, Standing};
+use crate::wire::node_list::{Place, Shape};
 use crate::wire::sealed::{self, Contents};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -17,6 +18,8 @@ use std::{fs, io};
 
 /// Version of the file.
 const FORMAT: u32 = 1;
+/// The version once the cluster is resized. Releases that cannot resize refuse it.
+const RESIZED_FORMAT: u32 = 2;
 
 /// How releases without checksums began this file and `node.toml`.
 pub(super) const OLD_START: &str = "format = ";
@@ -33,6 +36,46 @@ struct Members {
     cluster: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     members: Vec<Row>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resized: Option<Resized>,
+}
+
+/// See `wire/node_list.rs`.
+#[derive(Debug, Deserialize, Serialize)]
+struct Resized {
+    version: (u32, u32),
+    copies: u8,
+    removed: Vec<u32>,
+    /// Node, address and rack.
+    places: Vec<(u32, String, String)>,
+}
+
+impl From<Resized> for Shape {
+    fn from(found: Resized) -> Shape {
+        let place = |(node, address, rack)| (NodeId(node), Place { address, rack });
+        Shape {
+            version: (found.version.0, NodeId(found.version.1)),
+            copies: found.copies,
+            places: found.places.into_iter().map(place).collect(),
+            removed: found.removed.into_iter().map(NodeId).collect(),
+        }
+    }
+}
+
+impl From<Shape> for Resized {
+    fn from(shape: Shape) -> Resized {
+        let place = |(node, it): (NodeId, Place)| (node.0, it.address, it.rack);
+        Resized {
+            version: (shape.version.0, shape.version.1.0),
+            copies: shape.copies,
+            removed: shape.removed.iter().map(|node| node.0).collect(),
+            places: shape.places.into_iter().map(place).collect(),
+        }
+    }
+}
+
+fn format_of(is_resized: bool) -> u32 {
+    if is_resized { RESIZED_FORMAT } else { FORMAT }
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -102,13 +145,14 @@ fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
         "" => 0,
         text => number(text)?,
     };
-    (found.format == FORMAT).then_some(Standing {
+    (found.format == format_of(found.resized.is_some())).then_some(Standing {
         node,
         disk: number(&found.disk)?,
         is_new: found.new,
         membership: Membership {
             cluster,
             members: members?,
+            shape: found.resized.map(Shape::from),
         },
         proof,
     })
@@ -123,7 +167,7 @@ fn text_of(standing: &Standing) -> String {
         address: member.address.clone(),
     };
     let members = Members {
-        format: FORMAT,
+        format: format_of(membership.is_resized()),
         disk: format!("{:016x}", standing.disk),
         new: standing.is_new,
         cluster: match membership.cluster {
@@ -131,6 +175,7 @@ fn text_of(standing: &Standing) -> String {
             cluster => format!("{cluster:016x}"),
         },
         members: membership.members.iter().map(row).collect(),
+        resized: membership.shape.clone().map(Resized::from),
     };
     toml::to_string(&members).expect("numbers and strings are valid TOML")
 }

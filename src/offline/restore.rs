@@ -7,6 +7,8 @@
 //! A backup from a star (a primary cluster and its secondaries) contains the star's topology, and
 //! that star may still be running with newer records. So the restored cluster never becomes its
 //! primary: it either follows as a secondary or leaves the star.
+//!
+//! With `cluster.copies`, every node is restored, and copies only the logs that it holds.
 
 use super::backup::{Backup, Held, LastRun, Scan, two_copies};
 use super::scan::Damage;
@@ -17,6 +19,8 @@ use crate::datadir::identity;
 use crate::shard::restored::{self, Restored};
 use crate::star::change::Planned;
 use crate::types::{LogId, Time};
+use crate::wire::checkpoint::LogStart;
+use crate::wire::roster::Listed;
 use crate::wire::topology::{Node, Topology, Version};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -66,10 +70,15 @@ pub fn shortfalls(backup: &Backup) -> Result<Vec<String>, RestoreError> {
     Ok(found)
 }
 
-/// Restores a backup into the configured data directory. Returns what each log holds.
+/// Restores a backup into the configured data directory. Returns what each copied log holds.
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
     let logs = backup.logs()?;
     check_same_logs(&logs, config)?;
+    if config.cluster.join {
+        let rule = "a restore founds a new cluster";
+        let fix = "remove it; cluster.copies spreads the shards over the nodes";
+        return Err(ConfigError::new("cluster.join", true, rule, fix).into());
+    }
     let directory = &config.node.data_dir;
     let was_there = directory.exists();
     check_empty(directory)?;
@@ -94,11 +103,32 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     let identity = directory.join("node.toml");
     atomic_file::write(&identity, UNFINISHED.as_bytes())?;
     clear(directory)?;
-    let mut all = Vec::new();
+    let (cluster, mut all) = (&config.cluster, Vec::new());
+    let nodes = cluster.nodes.iter().map(|it| (it.id, it.rack.as_str()));
+    let copies = cluster.first_copies().map_or(nodes.len(), usize::from);
+    let listed = Listed::new(nodes, copies);
     for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
-        let scan = backup.scan(*log, true)?.map_err(RestoreError::Damaged)?;
-        copy(&scan, &directory.join(log.to_string()), config, topology)?;
-        all.push(scan.held);
+        let mut restored = Restored {
+            log: *log,
+            roster: listed.first_roster(log.shard).expect("a cluster has nodes"),
+            start: LogStart::default(),
+            end: LogStart::default(),
+            topology,
+            is_mirror: makes_secondary(config),
+        };
+        let folder = directory.join(log.to_string());
+        create_directory(&folder)?;
+        let checkpoint = if restored.roster.voters.has(config.node.id) {
+            let scan = backup.scan(*log, true)?.map_err(RestoreError::Damaged)?;
+            copy(&scan, &folder)?;
+            (restored.start, restored.end) = (scan.held.start, scan.held.end);
+            all.push(scan.held);
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            restored.checkpoint(Time(now.as_micros() as u64))
+        } else {
+            restored.idle_checkpoint()
+        };
+        atomic_file::write(&folder.join("checkpoint"), &two_copies(&checkpoint))?;
     }
     sync_directory(directory)?;
     fs::remove_file(&identity)?;
@@ -171,14 +201,8 @@ fn standalone_topology(config: &Config, after: Version) -> Result<Topology, Conf
     })
 }
 
-/// Copies a log's blocks, and writes a checkpoint that marks them all as committed.
-fn copy(
-    scan: &Scan,
-    directory: &Path,
-    config: &Config,
-    topology: Option<Topology>,
-) -> io::Result<()> {
-    create_directory(directory)?;
+/// Copies a log's blocks.
+fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
     let whole = scan.segments.iter().enumerate();
     for (at, one) in whole.take(scan.stop.at + 1) {
         let len = match at == scan.stop.at {
@@ -194,20 +218,7 @@ fn copy(
         io::copy(&mut File::open(&one.path)?.take(len), &mut copied)?;
         copied.sync_all()?;
     }
-    let Held {
-        log, start, end, ..
-    } = scan.held;
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let restored = Restored {
-        log,
-        members: config.cluster.members(),
-        start,
-        end,
-        topology,
-        is_mirror: makes_secondary(config),
-    };
-    let known = restored.checkpoint(Time(now.as_micros() as u64));
-    atomic_file::write(&directory.join("checkpoint"), &two_copies(&known))
+    Ok(())
 }
 
 /// Checks that the backup has exactly the configured logs. A log cannot be renamed, because each

@@ -65,6 +65,18 @@ pub struct GivenUp {
     pub end: BlockNo,
 }
 
+/// Whether a node other than this one votes for the log in `directory`. Without a roster, a node of
+/// a resized cluster must assume so.
+pub fn has_peers(config: &crate::config::Config, directory: &Path) -> bool {
+    let is_resized = crate::datadir::identity::is_resized(config);
+    match read_checkpoint(directory).ok().flatten() {
+        Some(known) if is_resized || known.roster.is_some() => {
+            known.has_other_voter(config.node.id)
+        }
+        _ => is_resized || config.cluster.nodes.len() > 1,
+    }
+}
+
 /// Checks every block of a log. `members` are used if the checkpoint is lost.
 pub fn survey(directory: &Path, log: LogId, members: Vec<NodeId>) -> io::Result<Survey> {
     let known = read_checkpoint(directory)?;

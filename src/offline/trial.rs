@@ -6,6 +6,7 @@
 use super::salvage::read_checkpoint;
 use super::scan::{dry_run, segments};
 use crate::config::{Config, ConfigError};
+use crate::datadir::identity;
 use crate::types::LogId;
 use crate::wal;
 use crate::wire::body::ReplicaHistory;
@@ -17,7 +18,8 @@ use std::path::Path;
 /// each kind of log that is not whole.
 pub fn recover(config: &Config, boot_id: [u8; 16]) -> Result<Vec<String>, ConfigError> {
     let (mut blank, mut lost) = (Vec::new(), Vec::new());
-    let is_alone = config.cluster.nodes.len() == 1;
+    let is_resized = identity::is_resized(config);
+    let is_alone = config.cluster.nodes.len() == 1 && !is_resized;
     for log in config.cluster.logs() {
         let directory = config.node.data_dir.join(log.to_string());
         let refused = |rule: String, fix: &str| {
@@ -39,6 +41,7 @@ pub fn recover(config: &Config, boot_id: [u8; 16]) -> Result<Vec<String>, Config
                 let message = Message::CheckpointLost;
                 return Err(refused(message.meaning().to_owned(), message.fix()));
             }
+            ReplicaHistory::Lost if is_elsewhere(config, &directory) => {}
             ReplicaHistory::Lost => lost.push(log),
         }
     }
@@ -78,6 +81,8 @@ fn history(
         boot_id,
         writes_survive: config.log.dsync,
         repairs: config.cluster.nodes.len() > 1,
+        node: config.node.id,
+        is_resized: identity::is_resized(config),
         ..wal::Config::with_defaults(log, config.cluster.members())
     };
     Ok(dry_run(directory, settings)?.map(|recovered| recovered.history))
@@ -87,4 +92,10 @@ fn history(
 fn is_in_star(config: &Config, directory: &Path) -> bool {
     let known = read_checkpoint(directory).ok().flatten();
     !config.star.join.is_empty() || known.is_some_and(|known| known.topology.is_some())
+}
+
+/// Whether the log's roster leaves this node out.
+fn is_elsewhere(config: &Config, directory: &Path) -> bool {
+    let known = read_checkpoint(directory).ok().flatten();
+    known.is_some_and(|it| it.roster.is_some() && !it.members.contains(&config.node.id))
 }

@@ -8,11 +8,15 @@
 //! * If it loses its majority, it does not step down (it has no lease) and still accepts appends.
 //! * It gets votes even if its log is behind. So it waits up to `gather_us` for all members to
 //!   answer, and copies the most up-to-date voter's log before it opens the epoch.
+//!
+//! In a resized cluster the roster (`roster.rs`) replaces the configured members. During the joint
+//! step of a move, every majority needs both of its *halves*.
 
 use crate::faults::{Fault, active};
 use crate::limits;
 use crate::types::{BlockNo, Epoch, LogId, NodeId};
 use crate::wire::body::CreditLimits;
+use crate::wire::roster::{Listed, Roster, Step};
 use crate::wire::topology::Version;
 
 /// Settings of a replica. Times in microseconds.
@@ -26,8 +30,12 @@ pub struct Config {
     pub leader: NodeId,
     /// Whether the other members are candidates too. Needs a set of at least three.
     pub electing: bool,
-    /// Members of the set, this node among them.
+    /// The voters of the log.
     pub members: Vec<NodeId>,
+    /// The two groups of `members` in a joint step.
+    pub halves: Option<[Vec<NodeId>; 2]>,
+    /// The nodes of the cluster, if it is resized.
+    pub listed: Option<Listed>,
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
     /// Whether the log belongs to a mesh: only its origin leads, and no replica truncates it.
@@ -61,8 +69,29 @@ pub struct Config {
 }
 
 impl Config {
-    pub(super) fn is_candidate(&self, member: NodeId) -> bool {
-        self.electing || member == self.leader
+    /// Replaces voters and preferred leader. Without a roster, no node votes or leads.
+    pub(super) fn follow(&mut self, roster: Option<&Roster>) {
+        (self.members, self.halves) = (Vec::new(), None);
+        (self.leader, self.electing) = (NodeId(0), true);
+        match roster.map(|it| (it, &it.step)) {
+            Some((roster, Step::Joint(target))) => {
+                self.halves = Some([roster.voters.nodes.clone(), target.nodes.clone()]);
+                (self.members, self.leader) = (roster.holders(), target.leader);
+            }
+            Some((Roster { voters, .. }, _)) => {
+                self.members.clone_from(&voters.nodes);
+                (self.leader, self.electing) = (voters.leader, voters.elects());
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.members.contains(&node)
+    }
+
+    pub(super) fn is_candidate(&self, node: NodeId) -> bool {
+        node == self.leader || self.electing && self.is_voter(node)
     }
 
     /// Whether a candidate may get a vote. Electing a sole candidate that is behind is safe: it
@@ -82,30 +111,62 @@ impl Config {
         self.heartbeat_us * u64::from(crate::limits::HEARTBEATS_TO_COMPARE)
     }
 
-    pub(super) fn majority(&self) -> usize {
-        self.members.len() / 2 + 1
+    fn halves(&self) -> &[Vec<NodeId>] {
+        let single = core::slice::from_ref(&self.members);
+        self.halves.as_ref().map_or(single, |halves| halves)
     }
 
-    /// How many other members form a quorum when one member has lost its history. That many overlap
-    /// every earlier majority in at least one member besides the one with the loss.
-    pub(super) fn majority_of_others(&self) -> usize {
-        self.members.len() + 1 - self.majority()
+    /// For each half: how many of its voters fulfil `counts`, and its size.
+    fn tally(&self, counts: impl Fn(NodeId) -> bool) -> impl Iterator<Item = (usize, usize)> {
+        let count = move |half: &[NodeId]| half.iter().filter(|node| counts(**node)).count();
+        let halves = self.halves().iter();
+        halves.map(move |half| (count(half), half.len()))
     }
 
-    /// The highest value reached by a majority that includes this node. Absent members count as 0.
+    /// Whether the voters that fulfil `counts` are a majority.
+    pub(super) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.tally(counts).all(|(count, size)| 2 * count > size)
+    }
+
+    /// Whether every majority of each half contains a voter that fulfils `counts`. That many form a
+    /// quorum when another voter has lost its history.
+    pub(super) fn meets_every_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.tally(counts).all(|(count, size)| 2 * count >= size)
+    }
+
+    /// Whether the voters that fulfil `holds` could have committed a block. One half may have done
+    /// that alone, before the joint step or after it.
+    pub(super) fn could_commit(&self, holds: impl Fn(NodeId) -> bool) -> bool {
+        match active(Fault::NeverCommittedInOneHalf) {
+            true => self.has_majority(holds),
+            false => self.tally(holds).any(|(count, size)| 2 * count > size),
+        }
+    }
+
+    /// The highest value reached by this node and by a majority. Absent voters count as 0.
     pub(super) fn reached_by_majority<T: Copy + Default + Ord>(
         &self,
         own: T,
-        others: impl Iterator<Item = T>,
+        others: impl Iterator<Item = (NodeId, T)> + Clone,
     ) -> T {
-        // This runs for every event, so it must not allocate.
-        let mut values = [T::default(); limits::MAX_NODES];
-        let values = &mut values[..self.members.len()];
-        for (slot, value) in values.iter_mut().zip(others.chain([own])) {
-            *slot = value;
-        }
-        values.sort_unstable();
-        values[values.len() - self.majority()].min(own)
+        let reached = |half: &Vec<NodeId>| {
+            // This runs for every event, so it must not allocate.
+            let mut values = [T::default(); limits::MAX_NODES];
+            let values = &mut values[..half.len()];
+            let all = [(self.node, own)].into_iter().chain(others.clone());
+            let voters = all.filter(|it| half.contains(&it.0) || active(Fault::LearnerCounts));
+            for (_, value) in voters {
+                if let Some(least) = values.iter_mut().min() {
+                    *least = value.max(*least);
+                }
+            }
+            values.sort_unstable();
+            let middle = half.len().saturating_sub(1) / 2;
+            values.get(middle).copied().unwrap_or_default()
+        };
+        let counted = if active(Fault::CommitInOneHalf) { 1 } else { 2 };
+        let halves = self.halves().iter().take(counted);
+        halves.map(reached).fold(own, T::min)
     }
 }
 

@@ -11,7 +11,7 @@ use super::admit::{self, Place, Run};
 use super::member::{STOPPED_BY_OPERATOR, STOPPED_DIVERGED};
 use super::pausing::Pausing;
 use super::promises::Request;
-use super::{Config, Following, LogView, State, Verdict, repair};
+use super::{Config, Following, LogView, State, Verdict, repair, roster};
 use crate::faults::{Fault, active};
 use crate::link::credit::{Account, NOTHING, Receiver};
 use crate::link::{Cause, LinkStatus, Pace, Pulses, Refused};
@@ -23,6 +23,7 @@ use crate::wire::body::{
 };
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::roster::Stamp;
 use crate::wire::topology::Version;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,6 +37,8 @@ pub struct Follower {
     control: BTreeMap<NodeId, ConnectionId>,
     /// The reign (see `Membership`) that the peer announced on each data connection, if any.
     reigns: BTreeMap<ConnectionId, Version>,
+    /// The stamp of the roster that the peer last sent on each data connection, if any.
+    stamps: BTreeMap<ConnectionId, Stamp>,
     /// Requests that wait for recovery or for a save.
     requests: VecDeque<Request>,
     /// The connection on which `epoch` was promised. Only this connection has credit.
@@ -359,6 +362,7 @@ impl Follower {
                     peer,
                     body: body.clone(),
                     reign: self.reigns.get(&connection).copied().unwrap_or_default(),
+                    stamp: self.stamps.get(&connection).copied().unwrap_or_default(),
                 };
                 if self.admit_request(&request, state, log) {
                     self.requests.retain(|older| older.connection != connection);
@@ -376,6 +380,10 @@ impl Follower {
                     }
                 }
             }
+            Body::Ping(ping) if state.is_idle() => {
+                let now = state.now();
+                state.rosters_mut().watch(now, peer, ping);
+            }
             Body::Ping(ping) if may_lead && state.is_started() => {
                 self.rest.take_if(|rest| rest.control == connection);
                 let pong = self.on_ping(peer, ping, state, log);
@@ -387,9 +395,18 @@ impl Follower {
             Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
             Body::Rest(rest) if rest.epoch == self.epoch => self.on_rest(connection, state),
             Body::Ping(_) | Body::Sealed(_) | Body::Stopped(_) | Body::Rest(_) => {}
+            // A late answer from a former member.
+            Body::Pong(_) if state.rosters().is_resized() => {}
             _ => return false,
         }
         true
+    }
+
+    /// The peer sent its roster on this connection.
+    pub fn on_stamp(&mut self, connection: ConnectionId, stamp: Stamp) {
+        if self.data.values().any(|data| *data == connection) {
+            self.stamps.insert(connection, stamp);
+        }
     }
 
     /// Returns whether the request may be granted, and refuses it if not.
@@ -397,17 +414,15 @@ impl Follower {
         let Err(code) = request.check(state, log) else {
             return true;
         };
+        roster::tell(request.connection, state);
         let nack = state.nack(code, BlockNo(0), log.log_end());
         self.refuse(request.connection, nack, state, log);
         false
     }
 
     /// Answers requests in order, until one needs a save.
-    fn answer_requests(&mut self, state: &mut State, log: &dyn LogView) {
-        while state.is_started()
-            && !state.is_saving()
-            && let Some(request) = self.requests.pop_front()
-        {
+    pub fn answer_requests(&mut self, state: &mut State, log: &dyn LogView) {
+        while let Some(request) = self.requests.pop_front_if(|it| !it.must_wait(state)) {
             // The promise or the log may have changed while the request waited.
             if !self.admit_request(&request, state, log) {
                 continue;
@@ -419,6 +434,7 @@ impl Follower {
             if request.body.epoch.0 > 0 {
                 self.follow(&request, state);
             }
+            roster::tell(request.connection, state);
             let position = request.answer(self.limits_of(request.connection), state, log);
             state.send(request.connection, position);
             if self.follows(request.connection) && self.pause().is_some() {
@@ -460,6 +476,10 @@ impl Follower {
             self.unfollow(Code::NotLeader, state);
         }
         self.answer_requests(state, log);
+        if state.rosters().is_resized() && state.promise().epoch > self.epoch {
+            // The answer waits for a roster, but the promise already fences the former leader.
+            self.unfollow(Code::NotLeader, state);
+        }
         self.regain_history(state, log);
         if became_whole {
             self.ack(state, log);
@@ -627,8 +647,9 @@ impl Follower {
         self.answer_requests(state, log);
     }
 
-    /// The replica joined or left the star's primary set. Forgets what earlier leaders reported.
-    pub fn change_reign(&mut self, state: &mut State) {
+    /// The replica joined or left the star's primary set, or deletes its copy. Forgets what earlier
+    /// leaders reported.
+    pub fn forget_leaders(&mut self, state: &mut State) {
         self.unfollow(Code::NotLeader, state);
         self.forget_from(state.high_watermark());
         (self.leader, self.heard_at) = (Reported::default(), state.now());
@@ -699,6 +720,7 @@ impl Follower {
     pub fn connection_down(&mut self, connection: ConnectionId) {
         self.data.retain(|_, known| *known != connection);
         self.reigns.remove(&connection);
+        self.stamps.remove(&connection);
         self.control.retain(|_, known| *known != connection);
         self.requests.retain(|it| it.connection != connection);
         self.rest.take_if(|rest| rest.control == connection);

@@ -8,12 +8,13 @@
 //! disk is full, and before it stops. A leader whose disk hangs or fails cannot commit its last
 //! blocks, so it skips the wait and sends `TakeOver` at once.
 
-use super::member::Member;
+use super::member::{Member, has};
 use super::{LogView, State};
 use crate::types::{BlockNo, Epoch, NodeId, Time};
 use crate::wire::body::TakeOver;
 use crate::wire::capability::Capability;
 use crate::wire::message::Message;
+use crate::wire::roster::Group;
 use std::collections::BTreeMap;
 
 /// Blocks that a member may lack and still count as caught up.
@@ -140,6 +141,25 @@ impl Handover {
         }
     }
 
+    /// Begins a hand-over to a node that may lead `group`, if one is ready.
+    pub fn seek_among(
+        &mut self,
+        group: &Group,
+        members: &[Member],
+        state: &mut State,
+        log: &dyn LogView,
+    ) {
+        let has_waited = |m: &Member| {
+            let recent = |at: &Time| state.now().since_us(*at) < state.config().election_timeout_us;
+            !self.declined_at.get(&m.id()).is_some_and(recent)
+        };
+        let able = members.iter().filter(|m| group.may_lead(m.id()));
+        let able = able.filter(|m| self.can_begin(m, state, log) && has_waited(m));
+        if let Some(best) = able.max_by_key(|m| (m.id() == group.leader, m.link().matched())) {
+            self.begin(best.id(), state);
+        }
+    }
+
     /// Begins a hand-over before this node stops, if the other members form a majority.
     pub fn before_stop(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
         if self.attempt.is_some() || !can_replace_leader(members.iter(), self.epoch, state) {
@@ -179,13 +199,14 @@ impl Handover {
 
 /// Whether these members can elect a leader without the leader of `epoch`.
 pub fn can_replace_leader<'a>(
-    members: impl Iterator<Item = &'a Member>,
+    members: impl Iterator<Item = &'a Member> + Clone,
     epoch: Epoch,
     state: &State,
 ) -> bool {
     let timeout_us = state.config().election_timeout_us;
     let alive = members.filter(|member| state.now().since_us(member.confirmed_at()) < timeout_us);
-    alive.filter(|m| could_lead(m, epoch, state)).count() >= state.config().majority()
+    let able = alive.filter(|m| could_lead(m, epoch, state));
+    state.config().has_majority(|node| has(able.clone(), node))
 }
 
 fn could_lead(member: &Member, epoch: Epoch, state: &State) -> bool {
@@ -193,6 +214,6 @@ fn could_lead(member: &Member, epoch: Epoch, state: &State) -> bool {
     follows && member.counts(epoch) && state.config().is_candidate(member.id())
 }
 
-fn is_near_end(block: BlockNo, log: &dyn LogView) -> bool {
+pub fn is_near_end(block: BlockNo, log: &dyn LogView) -> bool {
     block.0 + CAUGHT_UP_BLOCKS >= log.log_end().0
 }

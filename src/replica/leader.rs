@@ -10,7 +10,8 @@
 use super::admit::{self, Hints, Run};
 use super::election::turn;
 use super::handover::{Handover, can_replace_leader};
-use super::member::{Member, Stage};
+use super::member::{Member, Stage, has};
+use super::moves::Moves;
 use super::opening::{Opening, Phase};
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
@@ -23,6 +24,7 @@ use crate::wire::body::{
 };
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::roster::Roster;
 use std::collections::VecDeque;
 
 /// The leader's part of a replica. It is idle while the node follows.
@@ -32,6 +34,9 @@ pub struct Leader {
     members: Vec<Member>,
     opening: Opening,
     handover: Handover,
+    moves: Moves,
+    /// When the nodes that do not hold the log get their next heartbeat.
+    tell_idle_at: Time,
     /// First block of the open epoch.
     epoch_block: BlockNo,
     /// Credit cost and last append time of the newest blocks sealed here, from `recent_first` on.
@@ -67,7 +72,8 @@ impl Leader {
         if self.phase() == Phase::Appending && header.epoch == epoch {
             self.epoch_block = header.block;
             self.opening.opened();
-            self.handover = Handover::new(epoch);
+            (self.handover, self.moves) = (Handover::new(epoch), Moves::new(epoch));
+            self.tell_idle_at = state.now();
             let text = format!("this node leads epoch {epoch}");
             state.notice(Message::EpochOpened, text);
         }
@@ -101,6 +107,24 @@ impl Leader {
         }
         if self.is_open() {
             self.handover.advance(&self.members, state, log);
+        }
+        if self.is_open() && state.rosters().is_resized() {
+            let parts = (&self.members[..], &mut self.handover);
+            self.moves.advance(parts, state, log);
+            self.tell_idle(state, log);
+        }
+    }
+
+    /// Tells the nodes without a copy who leads, so that they can direct clients.
+    fn tell_idle(&mut self, state: &mut State, log: &dyn LogView) {
+        if state.now() < self.tell_idle_at {
+            return;
+        }
+        self.tell_idle_at = state.now().next_period(state.config().rest_us());
+        let controls = state.rosters().controls();
+        let idle: Vec<_> = controls.filter(|it| self.member(it.0).is_none()).collect();
+        for (_, connection) in idle {
+            state.send(connection, self.ping(state, log));
         }
     }
 
@@ -223,7 +247,8 @@ impl Leader {
     fn report_slow_commit(&self, state: &mut State) {
         let voters = self.members.iter().filter(|m| m.counts(self.epoch()));
         let getting = voters.filter(|m| m.is_getting(state.high_watermark(), state));
-        if 1 + getting.count() >= state.config().majority() {
+        let config = state.config();
+        if config.has_majority(|node| node == config.node || has(getting.clone(), node)) {
             state.push(Output::CommitNears);
         }
     }
@@ -244,8 +269,8 @@ impl Leader {
         let own = log.durable_end();
         let voters = self.members.iter().filter(|m| m.counts(self.epoch()));
         let ends = voters.map(|member| match member.stage() {
-            Stage::Down if active(Fault::StaleMajority) => own,
-            _ => member.link().matched(),
+            Stage::Down if active(Fault::StaleMajority) => (member.id(), own),
+            _ => (member.id(), member.link().matched()),
         });
         let end = state.config().reached_by_majority(own, ends);
         // Blocks of earlier epochs commit only with a block of this epoch (Raft, section 5.4.2).
@@ -263,6 +288,9 @@ impl Leader {
             return self.on_vote_refused(index, code, nack.promised, state);
         }
         let member = &mut self.members[index];
+        if code == Code::StaleRoster {
+            return member.fail(code, state);
+        }
         if member.stage() == Stage::Down
             || self.opening.on_nack(member, nack, state, log)
             || code == Code::NoSpace && self.handover.declined(member.id(), state)
@@ -301,6 +329,20 @@ impl Leader {
         }
     }
 
+    fn ping(&self, state: &State, log: &dyn LogView) -> Ping {
+        Ping {
+            epoch: if self.is_open() {
+                self.epoch()
+            } else {
+                Epoch(0)
+            },
+            committed_end: state.high_watermark(),
+            log_start: log.log_start(),
+            log_end: log.log_end(),
+            sent_at_us: state.now().0,
+        }
+    }
+
     fn heartbeat(&mut self, state: &mut State, log: &dyn LogView) {
         let has_rested = self.rest.is_some();
         self.rest = self.may_rest(state, log).then(|| log.log_start());
@@ -314,13 +356,7 @@ impl Leader {
         }
         let epoch = self.epoch();
         state.hear(state.config().node, epoch);
-        let ping = Ping {
-            epoch: if self.is_open() { epoch } else { Epoch(0) },
-            committed_end: state.high_watermark(),
-            log_start: log.log_start(),
-            log_end: log.log_end(),
-            sent_at_us: state.now().0,
-        };
+        let ping = self.ping(state, log);
         for member in &mut self.members {
             member.heartbeat(&ping, self.sealed_bytes, state);
             if self.rest.is_some() {
@@ -338,6 +374,7 @@ impl Leader {
         let (epoch, end) = (self.epoch(), log.log_end());
         let is_calm = self.is_open() && self.handover.is_calm() && !self.disk_hangs;
         is_calm
+            && (self.moves.is_done() || !state.rosters().is_resized())
             && state.high_watermark() == end
             && self.members.iter().all(|it| it.may_rest(epoch, end))
             && !self.members.is_empty()
@@ -392,6 +429,46 @@ impl Leader {
         leader
     }
 
+    /// Acts on a new roster. Unless it is this leader's own, the leadership or candidacy ends.
+    pub fn follow_roster(&mut self, state: &mut State, log: &dyn LogView) {
+        let (config, roster) = (state.config(), state.rosters().current());
+        let mut peers = roster.map(Roster::holders).unwrap_or_default();
+        peers.retain(|peer| {
+            let gets_blocks = roster.is_some_and(|it| it.replicates_to(*peer));
+            gets_blocks && *peer != config.node && config.is_candidate(config.node)
+        });
+        for mut gone in self.members.extract_if(.., |it| !peers.contains(&it.id())) {
+            gone.reset(state);
+        }
+        peers.retain(|peer| self.member(*peer).is_none());
+        for peer in peers {
+            let (mut member, (control, can)) = (Member::new(peer), state.rosters().peer(peer));
+            member.set_capabilities(can);
+            control
+                .into_iter()
+                .for_each(|it| member.control_up(it, state));
+            self.members.push(member);
+        }
+        self.members.sort_by_key(Member::id);
+        if self.is_open() && state.rosters().stamp().epoch == self.epoch() {
+            self.moves.adopted(log);
+            (self.heartbeat_at, self.tell_idle_at) = (state.now(), state.now());
+            self.commit(state, log);
+        } else if self.phase() == Phase::Idle {
+            self.await_turn(state);
+        } else {
+            self.reopen("the log has a newer roster", state);
+        }
+    }
+
+    pub fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    pub fn moves_mut(&mut self) -> &mut Moves {
+        &mut self.moves
+    }
+
     pub fn members(&self) -> &[Member] {
         &self.members
     }
@@ -441,6 +518,7 @@ impl Leader {
     }
 
     pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId, state: &mut State) {
+        self.tell_idle_at = state.now();
         if let Some(member) = self.member_mut(peer) {
             member.control_up(connection, state);
             // The peer should learn of this leader at once.
@@ -634,7 +712,8 @@ impl Leader {
                 self.members[index].on_vote_refused(epoch);
                 let gone = state.election().gone(state.now());
                 let may_vote = |m: &&Member| !m.has_refused(epoch) && Some(m.id()) != gone;
-                if 1 + self.members.iter().filter(may_vote).count() < config.majority() {
+                let willing = self.members.iter().filter(may_vote);
+                if !config.has_majority(|it| it == config.node || has(willing.clone(), it)) {
                     self.step_down("a majority refused its vote", state);
                 }
             }
@@ -710,6 +789,7 @@ impl Leader {
         let why = format!("block {block} is damaged, and no reachable member has a copy");
         let mut successors = self.repair_sources();
         successors.retain(|(peer, _)| state.config().is_candidate(*peer));
+        let is_successor = |node| successors.iter().any(|(peer, _)| *peer == node);
         if self
             .opening
             .was_never_committed(block, &self.members, state)
@@ -718,7 +798,7 @@ impl Leader {
             if self.is_open() {
                 self.reopen(&why, state);
             }
-        } else if successors.len() >= state.config().majority() {
+        } else if state.config().has_majority(is_successor) {
             self.step_down(&why, state);
         }
     }

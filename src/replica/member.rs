@@ -5,7 +5,7 @@
 //! [`Member`] owns that handshake and the heartbeats. The flow of blocks belongs to its [`Link`].
 
 use super::admit::{self, Hints};
-use super::{LogView, State};
+use super::{LogView, State, roster};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, LinkView, Mode, Pulses};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
@@ -224,6 +224,7 @@ impl Member {
             _ => Stage::Promising,
         };
         self.link.await_answer(Some(state.now()));
+        roster::tell(connection, state);
         state.send(connection, request);
     }
 
@@ -415,4 +416,9 @@ fn shared_end(position: &Position, log: &dyn LogView) -> Result<BlockNo, BlockNo
         Some((_, crc)) if comparable && crc != position.last_crc => Err(last),
         _ => Ok(position.durable_end),
     }
+}
+
+/// Whether `node` is one of `members`.
+pub fn has<'a>(mut members: impl Iterator<Item = &'a Member>, node: NodeId) -> bool {
+    members.any(|member| member.id() == node)
 }

@@ -11,7 +11,7 @@
 
 use super::admit::Run;
 use super::copying::{Copying, Progress};
-use super::member::{Member, Stage};
+use super::member::{Member, Stage, has};
 use super::{LogView, Output, Promise, State, Verdict, fresh_epoch};
 use crate::limits::MAX_NODES;
 use crate::link::Backoff;
@@ -145,7 +145,7 @@ impl Opening {
             Phase::Voting => self.since,
             _ => {
                 let voters = members.iter().filter(|member| member.counts(self.epoch));
-                let confirmed = voters.map(Member::lease_from);
+                let confirmed = voters.map(|member| (member.id(), member.lease_from()));
                 self.since
                     .max(config.reached_by_majority(state.now(), confirmed))
             }
@@ -194,6 +194,8 @@ impl Opening {
         match self.phase {
             Phase::Idle | Phase::Gathering | Phase::Saving => false,
             Phase::Voting if member.has_refused(self.epoch) => false,
+            _ if self.phase != Phase::Open && !state.config().is_voter(member.id()) => false,
+            Phase::Open if member.is_whole() => true,
             _ if self.founding || may_vote(member, state) => true,
             // The member lost its history, so it may have forgotten a vote for a newer leader. A
             // deposed leader must not catch it up. To rule that out, enough other members must
@@ -201,7 +203,8 @@ impl Opening {
             Phase::Open => {
                 let others = members.iter().filter(|other| other.counts(self.epoch));
                 let confirmed = others.filter(|other| other.confirmed_at() >= member.known_at());
-                1 + confirmed.count() >= state.config().majority_of_others()
+                let config = state.config();
+                config.meets_every_majority(|it| it == config.node || has(confirmed.clone(), it))
             }
             _ => false,
         }
@@ -251,15 +254,18 @@ impl Opening {
     }
 
     fn count_positions(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
-        if state.is_saving() || state.now() < self.not_before {
+        if state.is_saving() || state.rosters().is_busy() || state.now() < self.not_before {
             return;
         }
-        let known = members.iter().filter(|m| m.stage() == Stage::Known);
+        let (config, rosters) = (state.config(), state.rosters());
+        let is_known = |m: &&Member| m.stage() == Stage::Known && config.is_voter(m.id());
+        let known = members.iter().filter(is_known);
         let answered = known.clone().count();
-        let voters = known.filter(|m| self.would_vote(m, state, log)).count();
-        let all = answered == members.len();
-        self.founding = all && is_new_log(members, state, log);
-        if self.founding || is_enough(voters, state) && (all || !self.waits_for_all(state)) {
+        let voters = known.filter(|m| self.would_vote(m, state, log));
+        let (is_enough, voters) = (is_enough(voters.clone(), state), voters.count());
+        let all = answered + 1 == config.members.len();
+        self.founding = all && is_new_log(members, state, log) && rosters.may_found(config.node);
+        if self.founding || is_enough && (all || !self.waits_for_all(state)) {
             self.choose_epoch(members, state, log);
         } else if (all || self.has_waited(state)) && self.waits_for.is_empty() {
             let (message, text) = explain_wait(members, answered, voters, state);
@@ -288,6 +294,7 @@ impl Opening {
         let highest = positions
             .flat_map(|position| [position.promised, position.last_epoch])
             .chain([state.promise().epoch, log.last_epoch()])
+            .chain([state.rosters().stamp().epoch])
             .chain(after_lost_votes(members, state, log))
             .fold(self.highest, Epoch::max);
         let (history, step) = if state.is_whole() || self.founding {
@@ -328,7 +335,8 @@ impl Opening {
             stage => stage == Stage::Promising,
         });
         let voters = members.iter().enumerate().filter(|(_, m)| voted(m));
-        if !is_enough(voters.clone().count(), state) || undecided && self.waits_for_all(state) {
+        let is_enough = is_enough(voters.clone().map(|(_, member)| member), state);
+        if !is_enough || undecided && self.waits_for_all(state) {
             return;
         }
         let sources = voters.filter(|(_, member)| member.link().diverged_at().is_none());
@@ -457,8 +465,8 @@ impl Opening {
                 && member.link().matched() <= block
                 && member.position().is_some_and(|at| at.next <= block)
         };
-        let holders = 1 + members.iter().filter(|member| !lacks(member)).count();
-        !state.config().mesh && holders < state.config().majority()
+        let may_hold = |node| !has(members.iter().filter(|member| lacks(member)), node);
+        !state.config().mesh && !state.config().could_commit(may_hold)
     }
 }
 
@@ -467,7 +475,9 @@ impl Opening {
 /// set of two if the candidate is whole: the candidate was part of every earlier majority.
 fn may_vote(member: &Member, state: &State) -> bool {
     let config = state.config();
-    member.is_whole() || config.mesh || config.members.len() == 2 && state.is_whole()
+    let is_pair = config.members.len() == 2 && !config.electing;
+    config.is_voter(member.id())
+        && (member.is_whole() || config.mesh || is_pair && state.is_whole())
 }
 
 /// The epochs to skip if a voter was declared complete with `--new-member`, although the log has
@@ -486,16 +496,17 @@ fn after_lost_votes(members: &[Member], state: &State, log: &dyn LogView) -> Opt
     (is_adopted && last > Epoch(0)).then(|| fresh_epoch(last, state.now()))
 }
 
-/// Whether this many votes of other members open an epoch.
-fn is_enough(votes: usize, state: &State) -> bool {
+/// Whether the votes of these other members open an epoch.
+fn is_enough<'a>(voters: impl Iterator<Item = &'a Member> + Clone, state: &State) -> bool {
     let config = state.config();
+    let votes = |node| has(voters.clone(), node);
     match (config.mesh, state.is_whole()) {
         // No other node ever writes a mesh log.
         (true, true) => true,
         // Any member may hold what this node lost.
-        (true, false) => votes + 1 == config.members.len(),
-        (false, true) => votes + 1 >= config.majority(),
-        (false, false) => votes >= config.majority_of_others(),
+        (true, false) => voters.clone().count() + 1 == config.members.len(),
+        (false, true) => config.has_majority(|node| node == config.node || votes(node)),
+        (false, false) => config.meets_every_majority(votes),
     }
 }
 
@@ -525,17 +536,27 @@ fn explain_wait(
             start this node once with --new-member to accept the records on disk";
         return (Message::CheckpointLost, text.to_owned());
     }
+    if state.is_alone_and_lost() && state.rosters().is_resized() {
+        let text = format!(
+            "cannot open an epoch: the only copy has lost its disk or its checkpoint, so records \
+             may be missing; fix: restore the log's directory from a copy, or start this node once \
+             with --new-member={} to accept the records on disk as the complete log",
+            state.config().log.shard
+        );
+        return (Message::CheckpointLost, text);
+    }
     if state.is_alone_and_lost() {
         let text = "cannot open an epoch: the checkpoint is lost, so records may be missing; \
             fix: restore the log's directory from a copy, or start this node once with \
             --new-member to accept the records on disk as the complete log";
         return (Message::CheckpointLost, text.to_owned());
     }
+    let others = state.config().members.len() - 1;
     let blank = |at: &Position| at.history == ReplicaHistory::Blank;
     let detail = if state.config().mesh {
         "all must answer, because any of them may hold earlier records of this node; if it never \
          wrote any, start this node with --new-member"
-    } else if answered < members.len() {
+    } else if answered < others {
         "fix: start the other nodes, or repair the network to them"
     } else if is_in_star && !members.iter().any(Member::is_whole) {
         "most nodes of this primary have lost their data; fix: stop them all, and run `millrace \
@@ -551,9 +572,8 @@ fn explain_wait(
          lost data\" in the manual"
     };
     let text = format!(
-        "cannot open an epoch yet: {answered} of {} other members answered and {voters} can vote \
-         for this node; {detail}",
-        members.len()
+        "cannot open an epoch yet: {answered} of {others} other members answered and {voters} can \
+         vote for this node; {detail}"
     );
     (Message::EpochWaits, text)
 }

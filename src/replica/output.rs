@@ -10,6 +10,7 @@ use crate::wire::body::{Body, FetchOk, ReplicaHistory, Replicate};
 use crate::wire::checkpoint::LogStart;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::roster::Roster;
 
 /// What the checkpoint must remember for the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +49,10 @@ pub enum Output {
         /// What to remember.
         promise: Promise,
     },
+    /// Put this roster into the checkpoint, together with the [`Output::Save`] that follows.
+    SaveRoster(Box<Roster>),
+    /// Delete all blocks and start again at block 0, then call `deleted`.
+    Delete,
     /// Append the empty block that opens `epoch` before any other block, then call `sealed` as
     /// usual. All blocks sealed from now on carry this epoch.
     AppendEpoch {
@@ -159,6 +164,8 @@ pub enum Role {
     Leader,
     /// This node follows a leader, or waits for one.
     Follower,
+    /// This node does not hold the log.
+    Idle,
     /// The log met a disk error.
     Failed,
 }

@@ -9,6 +9,7 @@ use crate::faults::{Fault, active};
 use crate::types::{BlockNo, ConnectionId, NodeId};
 use crate::wire::body::{CreditLimits, Position, ReplicaHistory, Where};
 use crate::wire::code::Code;
+use crate::wire::roster::Stamp;
 use crate::wire::topology::Version;
 
 /// A request for this replica's position (epoch 0) or promise.
@@ -18,15 +19,30 @@ pub struct Request {
     pub peer: NodeId,
     pub body: Where,
     pub reign: Version,
+    /// The stamp of the sender's roster.
+    pub stamp: Stamp,
 }
 
 impl Request {
+    /// Whether the answer must wait for recovery, a save or a deletion.
+    pub fn must_wait(&self, state: &State) -> bool {
+        let is_busy = state.rosters().is_busy() && !forgets_roster(state);
+        !state.is_started() || state.is_saving() || is_busy
+    }
+
     /// Allows one vote per epoch, for a candidate that is electable (Raft, section 5.4.1).
     pub fn check(&self, state: &State, log: &dyn LogView) -> Result<(), Code> {
         if state.has_failed() {
             return Err(Code::LogFailed);
         }
-        if !state.config().is_candidate(self.peer) {
+        let rosters = state.rosters();
+        if rosters.is_resized() && self.must_wait(state) {
+            return Ok(());
+        }
+        if self.stamp < rosters.stamp() && !active(Fault::VoteForOlderRoster) {
+            return Err(Code::StaleRoster);
+        }
+        if !state.config().is_candidate(self.peer) || state.is_idle() {
             return Err(Code::WrongNode);
         }
         if state.is_started() && state.membership().map(|it| it.reign) != Some(self.reign) {
@@ -89,4 +105,11 @@ impl Request {
             limits,
         }
     }
+}
+
+/// The deliberate fault `whole_without_roster`.
+pub fn forgets_roster(state: &State) -> bool {
+    active(Fault::WholeWithoutRoster)
+        && !state.is_whole()
+        && state.config().is_voter(state.config().node)
 }

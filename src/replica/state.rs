@@ -1,14 +1,16 @@
-//! What all parts of a replica share: settings, time, promise, high watermark and outputs.
+//! What all parts of a replica share: settings, time, promise, roster, high watermark and outputs.
 //!
-//! A promise counts only once it is on disk, and one save runs at a time. Neither the time nor the
-//! high watermark ever moves back.
+//! A promise or a roster counts only once it is on disk, and one save runs at a time. The time
+//! never moves back, nor does the high watermark of a copy.
 
 use super::election::{Election, Heard};
+use super::roster::Rosters;
 use super::{Config, Membership, Output, Promise, SaveToken};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::roster::Roster;
 use std::collections::VecDeque;
 
 #[derive(Debug)]
@@ -16,7 +18,8 @@ pub struct State {
     config: Config,
     now: Time,
     promise: Promise,
-    saving: Option<(SaveToken, Promise)>,
+    rosters: Rosters,
+    saving: Option<(SaveToken, Promise, Option<Roster>)>,
     next_token: u64,
     high_watermark: BlockNo,
     started: bool,
@@ -37,6 +40,7 @@ impl State {
                 leader: None,
                 history: ReplicaHistory::Blank,
             },
+            rosters: Rosters::default(),
             saving: None,
             next_token: 0,
             high_watermark: BlockNo(0),
@@ -87,8 +91,27 @@ impl State {
 
     /// Forgets all leaders. The preferred leader starts an election at once.
     pub fn restart_election(&mut self) {
+        self.rosters.forget_leader();
         self.election = Election::new(&self.config);
         self.election.start(self.now, self.promise, &self.config);
+    }
+
+    pub fn rosters(&self) -> &Rosters {
+        &self.rosters
+    }
+
+    pub fn rosters_mut(&mut self) -> &mut Rosters {
+        &mut self.rosters
+    }
+
+    /// Lets the roster replace the configured voters.
+    pub fn follow_roster(&mut self) {
+        self.config.follow(self.rosters.current());
+    }
+
+    /// Whether this node takes no part in the log of its resized cluster.
+    pub fn is_idle(&self) -> bool {
+        self.started && self.rosters.is_resized() && self.rosters.is_idle(self.config.node)
     }
 
     pub fn config(&self) -> &Config {
@@ -134,9 +157,17 @@ impl State {
 
     /// The sole candidate, even without a heartbeat; else another node recently heard as leader.
     pub fn known_leader(&self) -> Option<NodeId> {
-        let heard = self.heard_leader().map(|heard| heard.node);
+        let heard = match self.is_idle() {
+            true => self.watched().map(|(leader, _)| leader),
+            false => self.heard_leader().map(|heard| heard.node),
+        };
         let sole_candidate = (!self.config.electing).then_some(self.config.leader);
         self.membership.and(sole_candidate.or(heard))
+    }
+
+    /// The leader of an idle log, and its open epoch. Such a log gets heartbeats only rarely.
+    pub fn watched(&self) -> Option<(NodeId, Epoch)> {
+        self.rosters.watched(self.now, 2 * self.config.rest_us())
     }
 
     /// The promise on disk.
@@ -151,13 +182,20 @@ impl State {
 
     /// Whether this replica lost its history and has no other member to catch up from.
     pub fn is_alone_and_lost(&self) -> bool {
-        self.config.members.len() == 1 && self.promise.history == ReplicaHistory::Lost
+        self.config.members == [self.config.node] && self.promise.history == ReplicaHistory::Lost
     }
 
     /// Marks the history as lost. Unlike a promise, the mark takes effect before it is saved.
     pub fn lose_history(&mut self) {
         self.promise.history = ReplicaHistory::Lost;
         self.save(self.promise);
+    }
+
+    /// Deletes the log's blocks. Only then does the high watermark go back.
+    pub fn lose_copy(&mut self) {
+        self.lose_history();
+        self.high_watermark = BlockNo(0);
+        self.push(Output::Delete);
     }
 
     /// Saves that the history is whole.
@@ -174,20 +212,37 @@ impl State {
 
     /// Saves `promise`, which counts after [`State::saved`].
     pub fn save(&mut self, promise: Promise) {
+        self.save_both(promise, None);
+    }
+
+    /// Saves `roster`, which counts after [`State::saved`]. A blank log has then lost its history.
+    pub fn save_roster(&mut self, roster: Roster) {
+        let mut promise = self.promise;
+        if promise.history == ReplicaHistory::Blank {
+            promise.history = ReplicaHistory::Lost;
+        }
+        self.save_both(promise, Some(roster));
+    }
+
+    fn save_both(&mut self, promise: Promise, roster: Option<Roster>) {
         assert!(self.saving.is_none(), "one save at a time");
         let token = SaveToken(self.next_token);
         self.next_token += 1;
-        self.saving = Some((token, promise));
+        let current = self.rosters.current().filter(|_| self.rosters.is_resized());
+        if let Some(roster) = roster.as_ref().or(current) {
+            self.push(Output::SaveRoster(Box::new(roster.clone())));
+        }
+        self.saving = Some((token, promise, roster));
         self.push(Output::Save { token, promise });
     }
 
-    /// A save is on disk. Returns false for a stale token.
-    pub fn saved(&mut self, token: SaveToken) -> bool {
-        let Some((_, promise)) = self.saving.take_if(|(saving, _)| *saving == token) else {
-            return false;
-        };
+    /// A save is on disk. Returns whether it had a new roster; none for a stale token.
+    pub fn saved(&mut self, token: SaveToken) -> Option<bool> {
+        let (_, promise, roster) = self.saving.take_if(|(saving, ..)| *saving == token)?;
+        let is_new = roster.is_some();
         self.promise = promise;
-        true
+        self.rosters.saved(roster);
+        Some(is_new)
     }
 
     pub fn high_watermark(&self) -> BlockNo {

@@ -109,6 +109,8 @@ pub fn config(node: u32, members: u32) -> Config {
         leader: NodeId(1),
         electing: false,
         members: (1..=members).map(NodeId).collect(),
+        halves: None,
+        listed: None,
         new_member: false,
         mesh: false,
         initial_credit: CreditLimits {
@@ -398,6 +400,7 @@ impl Net {
         let now = self.now;
         let it = self.nodes.get_mut(&id).expect("a node");
         match output {
+            Output::SaveRoster(_) | Output::Delete => unreachable!("the simulator has rosters"),
             Output::Send { connection, body } => self.send(id, connection, body, Vec::new()),
             Output::SendRun(run) => {
                 let mut taken: Vec<BlockHeader> = Vec::new();

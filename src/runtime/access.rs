@@ -13,7 +13,7 @@ use crate::security::{Need, Pass, member};
 use crate::shard::status::Refused;
 use crate::transport::TOKEN_CORRELATION;
 use crate::types::{LogId, OriginId};
-use crate::wire::body::{Body, Hello};
+use crate::wire::body::{Body, Channel, Hello};
 use crate::wire::code::Code;
 use crate::wire::frame::FrameHeader;
 
@@ -102,7 +102,9 @@ pub(super) fn allows(core: &Core, connection: &Connection, need: Need, of: &Fram
 
 /// Checks how a dialing node has connected, before the secret is proved.
 pub(super) fn check_node(core: &Core, connection: &Connection, hello: &Hello) -> Result<(), Code> {
-    let is_member = hello.cluster == core.node.config.cluster.id;
+    // The address of a removed node is forgotten. It only gets the list, and its own is ignored.
+    let is_removed = hello.channel != Channel::Star && core.node.members.has_removed(hello.node);
+    let is_member = hello.cluster == core.node.config.cluster.id && !is_removed;
     // No certificate names the empty address of an unknown member.
     let address = is_member.then(|| core.node.address(hello.node).unwrap_or_default());
     let security = &core.node.security;

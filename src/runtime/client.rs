@@ -28,7 +28,7 @@ use crate::wire::capability::Capability;
 use crate::wire::code::Code;
 use crate::wire::cursors::Operation;
 use crate::wire::frame::FrameHeader;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -429,17 +429,20 @@ fn star(core: &Core) -> StarOk {
     StarOk { topology }
 }
 
-/// The logs that mirror another cluster. Omits a log that is still a mirror although this cluster
-/// has become the primary, because that log is about to get a leader.
-fn secondary_logs(core: &Core) -> BTreeSet<LogId> {
-    let here = core.node.config.cluster.id;
-    let is_secondary = |status: &&LogStatus| {
+/// The logs that mirror another cluster, each with a node that holds it. Omits a log that is still
+/// a mirror although this cluster has become the primary, because it is about to get a leader.
+fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
+    let Config { cluster, node, .. } = &core.node.config;
+    let holder = |status: &LogStatus| {
         let topology = status.star.topology.as_ref();
-        status.role == Role::Mirror && topology.is_none_or(|it| it.primary != here)
+        let is_secondary = topology.is_none_or(|it| it.primary != cluster.id);
+        let own = (status.role == Role::Mirror).then_some(node.id);
+        let holder = own.or(status.star.holder).filter(|_| is_secondary)?;
+        Some((status.log, holder))
     };
-    let mut logs = BTreeSet::new();
+    let mut logs = BTreeMap::new();
     for published in core.node.published.iter().map(Slot::read) {
-        logs.extend(published.iter().filter(is_secondary).map(|it| it.log));
+        logs.extend(published.iter().filter_map(holder));
     }
     logs
 }
@@ -453,15 +456,11 @@ fn metadata(core: &Core) -> MetadataOk {
         log,
         ..
     } = &core.node.config;
-    let address = |entry: &crate::config::NodeEntry| NodeAddress {
-        node: entry.id,
-        address: core.node.address(entry.id).unwrap_or_default(),
+    let address = |id: NodeId| NodeAddress {
+        node: id,
+        address: core.node.address(id).unwrap_or_default(),
         // Clients must ask each node for its own core count.
-        cores: if entry.id == node.id {
-            cores.count as u16
-        } else {
-            0
-        },
+        cores: if id == node.id { cores.count as u16 } else { 0 },
     };
     let origin = cluster.origin_of(node.id);
     let shards = (0..cluster.shards).map(ShardId);
@@ -470,14 +469,16 @@ fn metadata(core: &Core) -> MetadataOk {
     let epoch = |log: &LogId| open.get(log).copied().unwrap_or_default();
     let mut known = core.leaders();
     // A secondary cluster has no leaders, but clients wait until a leader is named. So this node
-    // names itself. Readers then read here, and a producer without star support gets `NotPrimary`
-    // at once.
-    for log in secondary_logs(core) {
+    // names a holder, if possible itself. Readers then read there, and a producer without star
+    // support gets `NotPrimary` at once.
+    for (log, holder) in secondary_logs(core) {
         if !open.contains_key(&log) {
-            known.insert(log, node.id);
+            known.insert(log, holder);
         }
     }
-    let placed = |log: &LogId| match cluster.election {
+    let (config, members) = (&core.node.config, &core.node.members);
+    let has_rosters = members.listed(config).is_some();
+    let placed = |log: &LogId| match cluster.election || has_rosters {
         true => NodeId(0),
         false => cluster.leader(*log),
     };
@@ -493,7 +494,7 @@ fn metadata(core: &Core) -> MetadataOk {
         default_level: default_level.number(),
         max_batch_bytes: log.max_batch_bytes as u32,
         max_batch_records: log.max_block_records,
-        nodes: cluster.nodes.iter().map(address).collect(),
+        nodes: members.nodes(config).into_iter().map(address).collect(),
         leaders: logs.iter().map(leader).collect(),
         epochs: logs.iter().map(epoch).collect(),
         origin,

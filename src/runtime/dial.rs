@@ -25,7 +25,7 @@ use crate::shard::status::Refused;
 use crate::star::Peer;
 use crate::types::{LogId, NodeId};
 use crate::wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
-use crate::wire::capability::Capabilities;
+use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -107,7 +107,7 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
     let log = core.logs()[local];
     let (mut port, mut why) = (None, None);
     for _ in 0..=REDIRECTIONS {
-        match dial(&core, node, name.clone(), channel, log, port).await {
+        match dial(&core, hello(&core, node, channel), name.clone(), log, port).await {
             Ok(mut dialed) => {
                 let Target::Star(peer, _) = target else {
                     return run(&core, dialed, node, channel, vec![local]).await;
@@ -159,9 +159,10 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
     let longest = Duration::from_millis(core.node.config.link.retry_backoff_ms);
     let mut backoff = FIRST_BACKOFF.min(longest);
     let log = no_log(&core);
-    while peer_core == 0 || !peer::shared_logs(&core, peer.count.get(), peer_core).is_empty() {
+    let shares = || !peer::shared_logs(&core, peer.count.get(), peer_core).is_empty();
+    while !core.node.members.has_removed(node) && (peer_core == 0 || shares()) {
         let port = base_port(&core, node).and_then(|port| port.checked_add(peer_core as u16));
-        match dial(&core, node, None, Channel::Control, log, port).await {
+        match dial(&core, hello(&core, node, Channel::Control), None, log, port).await {
             Ok(dialed) => {
                 backoff = FIRST_BACKOFF.min(longest);
                 core.refusals.clear(Stage::Dialing, node, None);
@@ -195,6 +196,30 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
     peer.dialed.borrow_mut().remove(&peer_core);
 }
 
+/// The task that dials a lower id while that node does not dial this one, only to compare lists. A
+/// node that was removed while it slept would never learn of it otherwise.
+pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
+    let (config, members) = (&core.node.config, &core.node.members);
+    while !members.has_removed(node) && !config.cluster.is_fixed {
+        sleep(2 * Duration::from_millis(config.link.retry_backoff_ms)).await;
+        let may_resize = config.cluster.join || members.finalized().has(Capability::Resize);
+        if !may_resize || members.is_connected(node) {
+            continue;
+        }
+        // No core has this index, so the connection carries no log.
+        let own = Hello {
+            core: u16::MAX,
+            ..hello(&core, node, Channel::Control)
+        };
+        if let Ok(mut dialed) = dial(&core, own, None, no_log(&core), None).await {
+            let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+            let peer = (node, members.announced(node));
+            let _ = super::meeting::agree(&core, connection, reader, peer, true).await;
+            super::server::end(&core, connection, reader, Ok(())).await;
+        }
+    }
+}
+
 /// Hands the frames of an open connection to its shards until it ends.
 async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, logs: Vec<usize>) {
     let Dialed {
@@ -210,14 +235,14 @@ async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, lo
 /// connection error, because the refusal is more informative.
 async fn dial(
     core: &Rc<Core>,
-    node: NodeId,
+    hello: Hello,
     name: Option<String>,
-    channel: Channel,
     log: LogId,
     port: Option<u16>,
 ) -> Result<Dialed, Refusal> {
+    let (node, channel) = (hello.target, hello.channel);
     let name = name.or_else(|| core.node.address(node));
-    let name = name.expect("a dialed node is configured");
+    let name = name.ok_or(Refusal::Here((Code::NotJoined, [0, 0])))?;
     let addresses = names::addresses(&name).await.map_err(|error| {
         tracing::debug!(%node, %name, %error, "no address");
         Refusal::Here((Code::NameUnknown, [0, 0]))
@@ -228,15 +253,7 @@ async fn dial(
         if let Some(port) = port {
             address.set_port(port);
         }
-        match dial_address(
-            core,
-            hello(core, node, channel),
-            log,
-            &name,
-            (address, share),
-        )
-        .await
-        {
+        match dial_address(core, hello.clone(), log, &name, (address, share)).await {
             Err(Refusal::Io(error)) => {
                 tracing::debug!(%node, %address, %error, "no connection");
                 if matches!(refusal, Refusal::Io(_)) && channel != Channel::Star {

@@ -6,18 +6,19 @@
 //! status and applies operators' requests. No `RefCell` is borrowed across an await. An append goes
 //! on to `shard.rs`.
 
+mod duplicate_ids;
+
 use super::connection::zero_copy::{self, Sends};
 use super::connection::{Connection, Kind, Recipient};
 use super::dial::Target;
 use super::disk::{Disk, Outcome};
-use super::duplicate_ids::DuplicateIds;
 use super::handoff::{self, Handoffs};
 use super::memory::{self, LogBuffers, Memory};
 use super::node::Node;
 use super::refusals::{Refusals, Stage};
-use super::resources;
 use super::seats::Seats;
 use super::usage::Usage;
+use super::{resize, resources};
 use crate::limits;
 use crate::reactor::blocking::Blocking;
 use crate::reactor::buffers::Pool;
@@ -37,6 +38,7 @@ use crate::wire::code::Code;
 use crate::wire::message::{Message, Severity};
 use crate::wire::summary::Summary;
 use crate::wire::topology::Version;
+use duplicate_ids::DuplicateIds;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -70,6 +72,7 @@ pub(super) struct Core {
     /// The index of each in `logs`.
     places: BTreeMap<LogId, usize>,
     pub(super) seats: Seats,
+    pub(super) followed: resize::Followed,
     pub(super) zero_copy: Sends,
     pub(super) pulses: RefCell<Pulses>,
     /// The control connections that may carry pulses.
@@ -136,7 +139,7 @@ impl Core {
             standing: (Role::Recovering, None),
             stopped: false,
         };
-        let nodes = node.config.cluster.nodes.len();
+        let nodes = node.members.nodes(&node.config).len();
         let core = Core {
             index,
             pool: RefCell::new(Pool::new(node.core_bytes)),
@@ -153,6 +156,7 @@ impl Core {
             timers: RefCell::default(),
             has_news: Cell::new(false),
             seats: Seats::default(),
+            followed: resize::Followed::default(),
             zero_copy: Sends::default(),
             pulses: RefCell::new(Pulses::new(limits::HEARTBEAT_MS * 1000)),
             controls: RefCell::default(),
@@ -218,6 +222,10 @@ impl Core {
     /// Whether a log could be handed over to `to` now; none if it is not led here.
     fn can_hand_over(&self, log: usize, to: NodeId) -> Option<bool> {
         self.shards.borrow()[log].shard.can_promote(to)
+    }
+
+    fn leads(&self, log: usize) -> bool {
+        self.shards.borrow()[log].shard.role() == Role::Leader
     }
 
     /// Starts a change of the star.
@@ -549,7 +557,17 @@ impl Core {
                     Wish::Promote { to, .. } => {
                         (self.can_hand_over(index, to), Event::Promote { to })
                     }
+                    Wish::Move(ref targets) => match targets.get(&log.shard) {
+                        Some(to) if resize::are_listed(&self.node, to) && self.leads(index) => {
+                            done.push((*log, true));
+                            self.deliver(index, Event::Move(to.clone()));
+                            continue;
+                        }
+                        _ => continue,
+                    },
                     Wish::CatchUp { bytes_per_s } => {
+                        let all = &self.node.catch_up_bytes_per_s;
+                        all.store(bytes_per_s, std::sync::atomic::Ordering::Relaxed);
                         let bytes_per_s = self.node.rate_limit_per_log(bytes_per_s);
                         (Some(true), Event::CatchUp { bytes_per_s })
                     }
@@ -580,7 +598,7 @@ impl Core {
         log: Option<LogId>,
         code: Code,
     ) -> bool {
-        let known = self.node.config.cluster.address(node).is_some();
+        let known = self.node.address(node).is_some();
         let here = log.is_none_or(|log| self.local(log).is_some());
         let is_new = !known || !here || self.refusals.record(stage, node, log, code);
         is_new && self.may_log_remote_error()

@@ -9,7 +9,7 @@ use super::disk::Disk;
 use super::driver::Core;
 use super::node::Node;
 use super::preflight::{self, refused_address};
-use super::{handoff, memory, server, summaries};
+use super::{handoff, memory, resize, server, summaries};
 use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::datadir::summaries::read as read_summary;
@@ -125,7 +125,7 @@ fn build(
 
 /// The settings of one of a core's `logs` logs.
 fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
-    let config = &node.config;
+    let (config, shards) = (&node.config, &node.options.new_shards);
     let place = usize::from(log.shard.0) / config.cores.count;
     let link = LinkConfig {
         initial_credit: config.link.initial_credit,
@@ -167,7 +167,8 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         mesh: config.cluster.kind == Kind::Mesh,
         wal,
         link,
-        new_member: node.new_member,
+        new_member: node.options.new_member && (shards.is_empty() || shards.contains(&log.shard.0)),
+        listed: node.members.listed(config),
         star: crate::star::Config {
             cluster: config.cluster.id,
             join: config.star.join.clone(),
@@ -193,13 +194,7 @@ fn start_tasks(core: &Rc<Core>) {
     handoff::start(core);
     spawn(server::watch(core.clone()));
     spawn(dial::dial_for_shards(core.clone()));
-    let config = &core.node.config;
-    let peers = config.cluster.members().into_iter();
-    // Only the node with the lower id dials, so two cores share one control connection. With two
-    // connections, each side could pick a different one as current and miss the other's heartbeats.
-    for node in peers.filter(|node| *node > config.node.id) {
-        spawn(dial::control(core.clone(), node, 0, Rc::default()));
-    }
+    resize::follow_list(core);
 }
 
 /// Opens the port.

@@ -16,7 +16,7 @@ use crate::types::NodeId;
 use crate::wire::body::{Body, Disks};
 use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
-use crate::wire::disks::{Member, Membership, Outcome, Proof};
+use crate::wire::disks::{Member, Membership, Outcome, Proof, Standing};
 use std::io;
 use std::rc::Rc;
 
@@ -42,10 +42,7 @@ pub(super) async fn agree(
         for _ in 0..ROUNDS {
             let changes = members.changes();
             let standing = members.standing();
-            connection.send_body(standing.says(), 0, no_log(core));
-            let Body::Disks(said) = trust::next(reader).await? else {
-                return Err(Code::WrongDirection.into());
-            };
+            let said = exchange(core, connection, reader, &standing).await?;
             if standing.is_lost() {
                 write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
                 if members.standing().is_lost() {
@@ -71,6 +68,7 @@ pub(super) async fn agree(
                         // A full disk must not part the nodes. The next connection tries again.
                         let _ = write(core, confirm).await;
                     }
+                    adopt_finalized(core, &said).await?;
                     agreed = Some(changes);
                     break;
                 }
@@ -86,8 +84,41 @@ pub(super) async fn agree(
         if agreed.is_none() {
             return Err(Code::NotReady.into());
         }
+    } else if members.listed(&core.node.config).is_some() {
+        return Err(Code::NotJoined.into());
     }
     Ok(agreed)
+}
+
+/// Sends this node's list, and returns the peer's.
+async fn exchange(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    standing: &Standing,
+) -> Result<Disks, HandshakeError> {
+    let mut own = standing.says();
+    own.resized.finalized = core.node.members.finalized().bits();
+    connection.send_body(own, 0, no_log(core));
+    let Body::Disks(said) = trust::next(reader).await? else {
+        return Err(Code::WrongDirection.into());
+    };
+    let is_resized = standing.membership.is_resized() || said.resized.shape.is_some();
+    let cluster = &core.node.config.cluster;
+    // The nodes of a new cluster meet before any of them has a list.
+    let may_found = !cluster.join && said.cluster == 0;
+    if cluster.needs_list() && !is_resized && !may_found {
+        return Err(Code::NotJoined.into());
+    }
+    Ok(said)
+}
+
+async fn adopt_finalized(core: &Rc<Core>, said: &Disks) -> io::Result<()> {
+    let theirs = Capabilities::from_bits(said.resized.finalized & Capabilities::HERE.bits());
+    if theirs.without(core.node.members.finalized()).is_empty() {
+        return Ok(());
+    }
+    write(core, move |it| it.members.adopt(&it.config, theirs)).await
 }
 
 /// Records durably that this node's disk is no longer blank.
@@ -121,7 +152,8 @@ pub(super) async fn create_first_list(
         .first_member_list(&core.node.config, replaced)
     {
         let found = write(core, move |node| {
-            let list = Membership::found(identity::random()?, entries);
+            let mut list = Membership::found(identity::random()?, entries);
+            list.shape = super::resize::first_shape(&node.config);
             node.members
                 .learn(&node.config, &Membership::default(), list)
         });

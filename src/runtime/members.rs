@@ -8,6 +8,7 @@
 
 use crate::config::Config;
 use crate::datadir::{identity, members};
+use crate::security::Security;
 use crate::shard::status::Refused;
 use crate::status_json;
 use crate::types::NodeId;
@@ -16,7 +17,8 @@ use crate::wire::capability::{Capabilities, Capability};
 use crate::wire::code::Code;
 use crate::wire::disks::{Member as Entry, Membership, Proof, Standing};
 use crate::wire::message::Message;
-use std::collections::BTreeMap;
+use crate::wire::roster::Listed;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,7 +29,9 @@ const ANNOUNCED: u64 = 1;
 /// The other nodes.
 #[derive(Debug)]
 pub(super) struct Members {
-    others: BTreeMap<NodeId, Member>,
+    /// Each gets its entry when it is first asked about.
+    others: Mutex<BTreeMap<NodeId, Arc<Member>>>,
+    security: Arc<Security>,
     /// The finalized capabilities, as recorded in `node.toml`.
     finalized: AtomicU64,
     /// Capabilities required of peers. Equals `finalized`, but is raised before the file is
@@ -65,6 +69,10 @@ fn log_changes(standing: &Standing, after: &Membership) {
             tracing::warn!(id = id.name(), "{}; fix: {}", id.meaning(), id.fix());
         }
     }
+    if after.is_resized() && after.shape != before.shape {
+        let ids = Vec::from_iter(after.members.iter().map(|it| it.node.0));
+        tracing::info!(?ids, "the cluster has a new list of nodes");
+    }
     for member in &after.members {
         let Some(entry) = before.of(member.node).filter(|former| *former != member) else {
             continue;
@@ -92,13 +100,11 @@ fn log_changes(standing: &Standing, after: &Membership) {
 }
 
 /// Counts one connection with a node until it is dropped.
-pub(super) struct Connected<'a>(Option<&'a Member>);
+pub(super) struct Connected(Arc<Member>);
 
-impl Drop for Connected<'_> {
+impl Drop for Connected {
     fn drop(&mut self) {
-        if let Some(member) = self.0 {
-            member.connections.fetch_sub(1, Ordering::SeqCst);
-        }
+        self.0.connections.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -110,20 +116,82 @@ impl Member {
 }
 
 impl Members {
-    pub(super) fn new(config: &Config, finalized: Capabilities) -> Members {
-        let nodes = config.cluster.nodes.iter().map(|node| node.id);
-        let others = nodes.filter(|node| *node != config.node.id);
+    pub(super) fn new(
+        config: &Config,
+        finalized: Capabilities,
+        security: Arc<Security>,
+    ) -> Members {
         let standing = identity::standing(config).expect("it was read at the start");
         if standing.is_lost() {
             tracing::warn!("{}", identity::lost_list(config));
         }
-        Members {
-            others: others.map(|node| (node, Member::default())).collect(),
+        let members = Members {
+            others: Mutex::default(),
+            security,
             finalized: AtomicU64::new(finalized.bits()),
             required: AtomicU64::new(finalized.bits()),
             standing: Mutex::new(Arc::new(standing)),
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
+        };
+        members.tell_security(config);
+        members
+    }
+
+    fn other(&self, node: NodeId) -> Arc<Member> {
+        lock(&self.others).entry(node).or_default().clone()
+    }
+
+    /// The cluster's nodes, ascending.
+    pub(super) fn nodes(&self, config: &Config) -> Vec<NodeId> {
+        match &self.standing().membership.shape {
+            Some(shape) => shape.places.keys().copied().collect(),
+            None => config.cluster.members(),
+        }
+    }
+
+    /// The nodes of a resized cluster. Empty while this node waits to join or found one.
+    pub(super) fn listed(&self, config: &Config) -> Option<Listed> {
+        let Some(shape) = &self.standing().membership.shape else {
+            return config.cluster.needs_list().then(Listed::default);
+        };
+        let nodes = shape.places.iter().map(|(id, it)| (*id, it.rack.as_str()));
+        Some(Listed::new(nodes, shape.copies.into()))
+    }
+
+    /// The nodes whose lists this one believes: those that its list or its configuration names.
+    pub(super) fn known(&self, config: &Config) -> BTreeSet<NodeId> {
+        let all = self
+            .nodes(config)
+            .into_iter()
+            .chain(config.cluster.members());
+        all.filter(|node| !self.has_removed(*node)).collect()
+    }
+
+    pub(super) fn has_removed(&self, node: NodeId) -> bool {
+        self.standing().membership.has_removed(node)
+    }
+
+    pub(super) fn is_connected(&self, node: NodeId) -> bool {
+        self.other(node).connections.load(Ordering::SeqCst) > 0
+    }
+
+    /// The fingerprint for a Hello. One that has a list leaves the node ids to that list.
+    pub(super) fn fingerprint(&self, config: &Config) -> u32 {
+        let standing = self.standing();
+        let has_list = !standing.membership.is_none() || standing.is_lost();
+        let may_resize = self.finalized().has(Capability::Resize) && !config.cluster.is_fixed;
+        match config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
+            true => config.star_fingerprint(),
+            false => config.fingerprint(),
+        }
+    }
+
+    fn tell_security(&self, config: &Config) {
+        if self.standing().membership.is_resized() {
+            let known = self.known(config).into_iter();
+            let addresses = known.filter_map(|node| self.address(config, node));
+            self.security.set_members(addresses.collect());
         }
     }
 
@@ -132,16 +200,21 @@ impl Members {
         lock(&self.standing).clone()
     }
 
-    /// A node's address: from the latest `millrace replace`, else from the configuration.
-    pub(super) fn address(&self, config: &Config, node: NodeId) -> String {
-        let standing = self.standing();
-        let recorded = standing
-            .membership
-            .of(node)
-            .map(|entry| entry.address.as_str());
-        let recorded = recorded.filter(|address| !address.is_empty());
-        let address = recorded.or_else(|| config.cluster.address(node));
-        address.unwrap_or_default().to_owned()
+    /// A node's address: from the latest `millrace replace`, else from the configuration, else from
+    /// `millrace resize`. None for a node that is removed or unknown.
+    pub(super) fn address(&self, config: &Config, node: NodeId) -> Option<String> {
+        let list = &self.standing().membership;
+        let replaced = list.of(node).map(|entry| entry.address.as_str());
+        let place = list.shape.as_ref().and_then(|it| it.places.get(&node));
+        let configured = config
+            .cluster
+            .address(node)
+            .filter(|_| !list.has_removed(node));
+        let all = [replaced, configured, place.map(|it| it.address.as_str())];
+        all.into_iter()
+            .flatten()
+            .find(|it| !it.is_empty())
+            .map(str::to_owned)
     }
 
     /// How often the list of members has changed since the start.
@@ -151,9 +224,7 @@ impl Members {
 
     /// A node said which disk it has.
     pub(super) fn note_disk(&self, node: NodeId, disk: u64) {
-        if let Some(member) = self.others.get(&node) {
-            member.disk.store(disk, Ordering::SeqCst);
-        }
+        self.other(node).disk.store(disk, Ordering::SeqCst);
     }
 
     /// Updates `members.toml` on disk. Does nothing if `change` returns `None`.
@@ -171,6 +242,7 @@ impl Members {
         let is_other = after.membership != before.membership;
         *lock(&self.standing) = Arc::new(after);
         if is_other {
+            self.tell_security(config);
             self.changes.fetch_add(1, Ordering::SeqCst);
         }
         Ok(())
@@ -234,8 +306,10 @@ impl Members {
         replaced: Option<Entry>,
     ) -> Option<Vec<Entry>> {
         let standing = self.standing();
-        let is_first = self.others.keys().all(|other| *other > config.node.id);
-        if !is_first || !standing.membership.is_none() || self.others.is_empty() {
+        let nodes = config.cluster.members();
+        let (first, others) = nodes.split_first()?;
+        let may_found = *first == config.node.id && !config.cluster.join;
+        if !may_found || !standing.membership.is_none() || others.is_empty() {
             return None;
         }
         let entry = |node, disk| Entry {
@@ -245,13 +319,13 @@ impl Members {
             address: String::new(),
         };
         let mut entries = vec![entry(standing.node, standing.disk)];
-        for (node, member) in &self.others {
+        for node in others {
             if let Some(entry) = replaced.as_ref().filter(|entry| entry.node == *node) {
                 entries.push(entry.clone());
                 continue;
             }
-            let disk = member.disk.load(Ordering::SeqCst);
-            if disk == 0 || member.connections.load(Ordering::SeqCst) == 0 {
+            let disk = self.other(*node).disk.load(Ordering::SeqCst);
+            if disk == 0 || !self.is_connected(*node) {
                 return None;
             }
             entries.push(entry(*node, disk));
@@ -263,11 +337,8 @@ impl Members {
     pub(super) fn check(&self, node: NodeId, said: Capabilities) -> Result<(), Refused> {
         // Store before checking. `finalize` does the same, so if both run at once, at least one
         // sees the other's update.
-        if let Some(member) = self.others.get(&node) {
-            member
-                .announced
-                .store(said.bits() | ANNOUNCED, Ordering::SeqCst);
-        }
+        let announced = &self.other(node).announced;
+        announced.store(said.bits() | ANNOUNCED, Ordering::SeqCst);
         let required = Capabilities::from_bits(self.required.load(Ordering::SeqCst));
         match required.without(said).is_empty() {
             true => Ok(()),
@@ -277,16 +348,13 @@ impl Members {
 
     /// The capabilities that a node last announced. Empty if it has announced none.
     pub(super) fn announced(&self, node: NodeId) -> Capabilities {
-        let member = self.others.get(&node);
-        member.and_then(Member::capabilities).unwrap_or_default()
+        self.other(node).capabilities().unwrap_or_default()
     }
 
     /// Counts a connection with a node as open until the returned guard is dropped.
-    pub(super) fn connected(&self, node: NodeId) -> Connected<'_> {
-        let member = self.others.get(&node);
-        if let Some(member) = member {
-            member.connections.fetch_add(1, Ordering::SeqCst);
-        }
+    pub(super) fn connected(&self, node: NodeId) -> Connected {
+        let member = self.other(node);
+        member.connections.fetch_add(1, Ordering::SeqCst);
         Connected(member)
     }
 
@@ -297,7 +365,7 @@ impl Members {
 
     /// Why the version of node `to` prevents a leadership handover; `None` if it does not.
     pub(super) fn why_no_hand_over(&self, to: NodeId) -> Option<String> {
-        let said = self.others.get(&to)?.capabilities()?;
+        let said = lock(&self.others).get(&to)?.capabilities()?;
         let needed = Capability::TakeOver;
         (!said.has(needed)).then(|| {
             let (name, since) = (needed.name(), needed.since());
@@ -308,9 +376,21 @@ impl Members {
         })
     }
 
+    /// Finalizes what a peer of a resized cluster has finalized. Otherwise a new node would switch
+    /// features off when it leads. Writes to the disk.
+    pub(super) fn adopt(&self, config: &Config, theirs: Capabilities) -> io::Result<()> {
+        let _writing = lock(&self.writing);
+        let all = self.finalized().with(theirs);
+        identity::finalize(config, all)?;
+        self.required.fetch_or(all.bits(), Ordering::SeqCst);
+        self.finalized.store(all.bits(), Ordering::SeqCst);
+        Ok(())
+    }
+
     /// Finalizes this node's capabilities, on this node; of the opt-in ones only those `named`.
     /// Returns the outcome or the reason for refusing.
     pub(super) fn finalize(&self, config: &Config, named: Capabilities) -> Result<String, String> {
+        let _writing = lock(&self.writing);
         let (node, before) = (config.node.id, self.finalized());
         let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
         let all = before.with(usual).with(named);
@@ -319,7 +399,7 @@ impl Members {
             return Ok(format!("node {node} was finalized with {names} before"));
         }
         self.required.store(all.bits(), Ordering::SeqCst);
-        let written = self.all_have(all).and_then(|()| {
+        let written = self.all_have(config, all).and_then(|()| {
             let written = identity::finalize(config, all);
             written.map_err(|error| {
                 let file = config.node.data_dir.join("node.toml");
@@ -346,10 +426,14 @@ impl Members {
     }
 
     /// Checks that all other nodes are connected and have these capabilities.
-    fn all_have(&self, all: Capabilities) -> Result<(), String> {
-        for (node, member) in &self.others {
-            let lacks = all.without(member.capabilities().unwrap_or_default());
-            if member.connections.load(Ordering::SeqCst) == 0 {
+    fn all_have(&self, config: &Config, all: Capabilities) -> Result<(), String> {
+        for node in self
+            .nodes(config)
+            .into_iter()
+            .filter(|it| *it != config.node.id)
+        {
+            let lacks = all.without(self.announced(node));
+            if !self.is_connected(node) {
                 return Err(format!(
                     "it is not connected to node {node}; fix: start that node, or repair the \
                      network between the two nodes, and try again"
@@ -365,27 +449,28 @@ impl Members {
         Ok(())
     }
 
-    /// The address, connection state and announced capabilities of each configured node.
+    /// The address, connection state and announced capabilities of each node.
     pub(super) fn status(&self, config: &Config) -> Vec<status_json::Member> {
         let standing = self.standing();
         let row = |node: NodeId| {
             let entry = standing.membership.of(node);
-            let other = self.others.get(&node);
-            let said = match other {
-                Some(member) => member.capabilities(),
-                None => Some(Capabilities::HERE),
+            let is_own = node == config.node.id;
+            let said = match is_own {
+                true => Some(Capabilities::HERE),
+                false => self.other(node).capabilities(),
             };
-            let connected = |member: &Member| member.connections.load(Ordering::SeqCst) > 0;
+            let shape = standing.membership.shape.as_ref();
+            let rack = shape.and_then(|it| Some(it.places.get(&node)?.rack.clone()));
             status_json::Member {
                 node: node.0,
-                address: self.address(config, node),
-                connected: other.is_none_or(connected),
+                address: self.address(config, node).unwrap_or_default(),
+                rack: rack.filter(|it| !it.is_empty()),
+                connected: is_own || self.is_connected(node),
                 capabilities: said.map(Capabilities::names),
                 disk: entry.map(|entry| format!("{:016x}", entry.disk)),
                 replaced: entry.map(|entry| entry.generation),
             }
         };
-        let nodes = config.cluster.nodes.iter();
-        nodes.map(|node| row(node.id)).collect()
+        self.nodes(config).into_iter().map(row).collect()
     }
 }

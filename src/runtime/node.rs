@@ -15,6 +15,7 @@ use crate::shard::LogStatus;
 use crate::status::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
 use crate::types::NodeId;
 use crate::wire::capability::Capabilities;
+use crate::wire::node_list::Change;
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -24,7 +25,6 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) config: Config,
-    pub(super) fingerprint: u32,
     /// TLS, the secret and the access rules.
     pub(super) security: Arc<Security>,
     /// The peers' capabilities and the cluster's finalized capabilities.
@@ -60,8 +60,9 @@ pub(super) struct Node {
     pub(super) cores_stopped: AtomicUsize,
     /// Boot id of the running kernel.
     pub(super) boot_id: [u8; 16],
-    /// Set by `--new-member`: the disk is blank because the node is new, not because data was lost.
-    pub(super) new_member: bool,
+    pub(super) options: super::ServeOptions,
+    /// The catch-up rate of all logs together; 0 for no limit.
+    pub(super) catch_up_bytes_per_s: AtomicU64,
     /// Every CPU that the process may use.
     pub(super) cpus: Vec<usize>,
     /// The connection limits of each core.
@@ -88,10 +89,9 @@ pub(super) struct Counters {
 }
 
 impl Node {
-    /// A node's address: from the latest `millrace replace`, else from the configuration.
+    /// See [`Members::address`].
     pub(super) fn address(&self, node: NodeId) -> Option<String> {
-        self.config.cluster.address(node)?;
-        Some(self.members.address(&self.config, node))
+        self.members.address(&self.config, node)
     }
 
     /// One log's share of a node-wide rate limit. 0 means unlimited.
@@ -124,6 +124,10 @@ impl Board for Node {
 
     fn finalize(&self, named: Capabilities) -> Result<String, String> {
         self.members.finalize(&self.config, named)
+    }
+
+    fn change_list(&self, change: &Change) -> Result<String, String> {
+        super::resize::change_list(self, change)
     }
 
     fn why_no_hand_over(&self, to: NodeId) -> Option<String> {

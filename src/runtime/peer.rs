@@ -156,16 +156,19 @@ fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
     if here != there {
         return Err((Code::WrongCluster, [u64::from(here), u64::from(there)]));
     }
-    let known = config.cluster.address(hello.node).is_some();
+    // A removed node must get the list that tells it so.
+    let known =
+        core.node.address(hello.node).is_some() || core.node.members.has_removed(hello.node);
+    let leaves_ids = !config.cluster.is_fixed && hello.fingerprint == config.star_fingerprint();
+    if !known && leaves_ids && hello.target == config.node.id {
+        return Err((Code::NotJoined, [0; 2]));
+    }
     if hello.target != config.node.id || hello.node == config.node.id || !known {
         let nodes = [u64::from(config.node.id.0), u64::from(hello.target.0)];
         return Err((Code::WrongNode, nodes));
     }
-    if hello.fingerprint != core.node.fingerprint {
-        let prints = [
-            u64::from(core.node.fingerprint),
-            u64::from(hello.fingerprint),
-        ];
+    if hello.fingerprint != config.fingerprint() && !leaves_ids {
+        let prints = [config.fingerprint(), hello.fingerprint].map(u64::from);
         return Err((Code::WrongFingerprint, prints));
     }
     Ok(())
@@ -257,6 +260,7 @@ async fn take_frames(
     connection.agreed.set(agreed);
     let _connected = core.node.members.connected(node);
     meeting::create_first_list(core, None).await?;
+    super::resize::follow_list(core);
     let knows_pulses = core.node.members.announced(node).has(Capability::Pulses);
     if channel == Channel::Control && knows_pulses && !logs.is_empty() {
         core.controls.borrow_mut().push(connection.clone());
@@ -517,6 +521,7 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
         // Both sides of a control connection may lead logs. If there is no control connection,
         // heartbeats use the data connection.
         (_, Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_)) => true,
+        (_, Body::Roster(_)) => true,
         (Channel::Control, Body::Pulse(_) | Body::Rest(_)) => true,
         // Either side may ask the other one for blocks that are damaged in its own log.
         (Channel::Data, Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_)) => true,
@@ -549,7 +554,7 @@ pub(super) fn hello(core: &Core, target: NodeId, channel: Channel) -> Hello {
         core: core.index as u16,
         fingerprint: match channel {
             Channel::Star => config.star_fingerprint(),
-            Channel::Data | Channel::Control => core.node.fingerprint,
+            Channel::Data | Channel::Control => core.node.members.fingerprint(config),
         },
         capabilities: Capabilities::HERE.bits()
             | match core.node.security.secrets() {

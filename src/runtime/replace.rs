@@ -139,7 +139,10 @@ impl Wire {
             channel: Channel::Control,
             cores: config.cores.count as u16,
             core: 0,
-            fingerprint: config.fingerprint(),
+            fingerprint: match identity::is_resized(config) {
+                true => config.star_fingerprint(),
+                false => config.fingerprint(),
+            },
             capabilities: Capabilities::HERE.bits() | has_secret,
         };
         self.send(hello.clone())?;

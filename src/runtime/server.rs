@@ -241,11 +241,13 @@ pub(super) async fn watch(core: Rc<Core>) {
             trim_at = now.plus_us(limits::FREE_BUFFER_MS * 1000);
         }
         access::enforce_changes(&core, &mut rules);
+        super::resize::follow_list(&core);
         core.take_orders();
         let is_in_star = view.newest.is_some();
         if now >= publish_at || core.has_news.get() || is_in_star {
             core.publish();
             star::share_view(&core, &mut view);
+            super::resize::share_pace(&core);
             publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs().len() as u64);
         }
         star::take_orders(&core);

@@ -10,7 +10,7 @@ use super::driver::Core;
 use super::peer;
 use super::reader::{ReadError, Reader};
 use super::trust::HandshakeError;
-use crate::shard::Event;
+use crate::shard::{Event, LogStatus};
 use crate::star::change::{Order, Plan};
 use crate::star::{Neighbour, NodeView, Peer};
 use crate::status::Slot;
@@ -18,7 +18,8 @@ use crate::types::{LogId, ShardId};
 use crate::wire::body::{Channel, Hello};
 use crate::wire::capability::Capability;
 use crate::wire::code::Code;
-use crate::wire::topology::{Node, Version};
+use crate::wire::roster::Step;
+use crate::wire::topology::{Node, Topology, Version};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -130,7 +131,7 @@ fn neighbours(core: &Core) -> Vec<Neighbour> {
             node: Node { id, address },
         }
     };
-    let ids = core.node.config.cluster.members();
+    let ids = core.node.members.nodes(&core.node.config);
     ids.into_iter().map(neighbour).collect()
 }
 
@@ -151,9 +152,29 @@ fn carry_out(core: &Core, local: usize, order: &Order) -> Result<Version, String
     if let Order::Apply(plan) = order {
         check_plan(core, local, plan)?;
     }
+    if let Order::Switch(_) = order {
+        check_no_move(core)?;
+    }
     let version = core.order(local, order).map_err(|why| why.to_string())?;
     tracing::info!(?order, %version, "an operator's order");
     Ok(version)
+}
+
+/// A move would stand still for as long as the cluster is a secondary.
+fn check_no_move(core: &Core) -> Result<(), String> {
+    let moves = |log: &&LogStatus| {
+        log.roster
+            .as_ref()
+            .is_some_and(|it| it.step != Step::Stable)
+    };
+    for logs in core.node.published.iter().map(Slot::read) {
+        if let Some(shard) = logs.iter().find(moves).map(|it| it.log.shard) {
+            return Err(format!(
+                "shard {shard} is moving to other nodes; fix: finish `millrace resize` first"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Checks what the log cannot know: the versions of the nodes, and the room for connections.
@@ -165,15 +186,23 @@ fn check_plan(core: &Core, local: usize, plan: &Plan) -> Result<(), String> {
                     fix: run `millrace finalize --yes` once all nodes of this cluster are upgraded";
         return Err(text.to_owned());
     }
+    let nodes = plan.clusters.iter().map(|it| it.nodes.len()).sum();
+    check_room(&core.node, known.as_ref(), nodes)
+}
+
+/// Refuses to grow a star to more `nodes` than a core has connections for.
+pub(super) fn check_room(
+    node: &super::node::Node,
+    known: Option<&Topology>,
+    nodes: usize,
+) -> Result<(), String> {
     let clusters = known.iter().flat_map(|it| &it.clusters);
-    let before: usize = clusters
-        .filter(|it| !it.removed)
-        .map(|it| it.nodes.len())
-        .sum();
-    let nodes: usize = plan.clusters.iter().map(|it| it.nodes.len()).sum();
+    let before = clusters.filter(|it| !it.removed).map(|it| it.nodes.len());
+    let before: usize = before.sum();
+    let logs = usize::from(node.config.cluster.shards).div_ceil(node.config.cores.count);
     // Each log dials every other node and is dialed by it. Half of the files stay for clients.
-    let needed = 2 * nodes.saturating_sub(1) * core.logs().len();
-    let room = core.node.connections.files / 2;
+    let needed = 2 * nodes.saturating_sub(1) * logs;
+    let room = node.connections.files / 2;
     if nodes > before && needed > room {
         return Err(format!(
             "a star of {nodes} nodes needs {needed} connections on one core, which has room for \

@@ -101,6 +101,7 @@ fn document(
             core_connections: node.connections.clients as u64,
         }),
         security: Some(node.security.status(plain)),
+        resize: Some(super::resize::status(node, logs)),
         bucket: None,
         reasons: Vec::new(),
     }
@@ -180,6 +181,7 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
         damage: damage(&status.damage),
         granted: granted(&status.granted),
         cursors: cursors(status),
+        roster: super::resize::roster(status),
         cpu_s: usage.map_or(0, |usage| usage.cpu_ns) as f64 / 1e9,
         counters: json::LogCounters {
             appends: status.counters.appends,
@@ -218,6 +220,7 @@ fn role(role: Role) -> json::Role {
         Role::Leader => json::Role::Leader,
         Role::Follower => json::Role::Follower,
         Role::Mirror => json::Role::Mirror,
+        Role::Idle => json::Role::Idle,
         Role::Failed => json::Role::Failed,
     }
 }

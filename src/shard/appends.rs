@@ -226,8 +226,9 @@ impl Appends {
         match cx.role() {
             Role::Failed => Some((Code::LogFailed, [0; 2])),
             Role::Mirror => of_star.or(Some(not_ready)),
+            Role::Idle if cx.star.is_mirror() => of_star.or(Some(not_ready)),
             Role::Leader if of_star.is_some() => of_star,
-            Role::Follower => Some(cx.replica.leader().map_or(not_ready, redirect)),
+            Role::Follower | Role::Idle => Some(cx.redirect()),
             Role::Recovering | Role::Opening => Some(not_ready),
             Role::Leader if cx.log.is_full() => Some((Code::NoSpace, [0; 2])),
             Role::Leader => Some((Code::RetentionFull, cx.log.retention_refuses()?)),

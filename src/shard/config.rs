@@ -8,6 +8,7 @@ use crate::star;
 use crate::types::{LogId, NodeId};
 use crate::wal::config::Config as WalConfig;
 use crate::wire::body::CreditLimits;
+use crate::wire::roster::Listed;
 
 /// Settings of a shard.
 #[derive(Clone, Debug)]
@@ -28,6 +29,8 @@ pub struct LogSettings {
     pub link: LinkConfig,
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
+    /// The nodes of the cluster, if it is resized. Rosters then replace `leader` and the members.
+    pub listed: Option<Listed>,
     /// Its settings in a star.
     pub star: star::Config,
 }
@@ -97,6 +100,7 @@ impl LogSettings {
             wal: WalConfig::with_defaults(log, members),
             link: LinkConfig::default(),
             new_member: false,
+            listed: None,
             star: star::Config {
                 cluster: log.origin,
                 ..star::Config::default()
@@ -113,6 +117,8 @@ impl LogSettings {
             leader: self.leader,
             electing: self.electing,
             members: self.wal.members.clone(),
+            halves: None,
+            listed: self.listed.clone(),
             new_member: self.new_member,
             mesh: self.mesh,
             initial_credit: CreditLimits {

@@ -14,6 +14,7 @@ use crate::wire::body::{Body, Channel};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
+use crate::wire::roster::{Group, Listed};
 
 /// A client's request: where its answer goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,6 +198,10 @@ pub enum Event {
         /// The new leader.
         to: NodeId,
     },
+    /// The cluster is resized, and has these nodes. This comes before any frame that relies on it.
+    Listed(Listed),
+    /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
+    Move(Group),
     /// An operator limits this node's catch-up rate.
     CatchUp {
         /// Bytes per second; 0 for no limit.

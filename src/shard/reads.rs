@@ -280,6 +280,8 @@ impl Reads {
         let ends = (cx.log.log_end(), cx.replica.high_watermark(), open_end);
         let seen = std::mem::replace(&mut self.seen_ends, ends);
         let room = std::mem::take(&mut self.room_freed) && std::mem::take(&mut self.is_room_wanted);
+        let is_idle = !self.waiting.is_empty() && cx.role() == Role::Idle;
+        let room = room || is_idle;
         if seen == ends && !room {
             return;
         }
@@ -299,6 +301,7 @@ impl Reads {
         match cx.role() {
             Role::Failed => return cx.refuse(request, Code::LogFailed, [0; 2]),
             Role::Recovering => return cx.refuse(request, Code::NotReady, [0; 2]),
+            Role::Idle => return cx.refuse(request, Code::NotLeader, cx.redirect().1),
             Role::Opening | Role::Leader | Role::Follower | Role::Mirror => {}
         }
         let end = cx.replica.high_watermark();
@@ -360,6 +363,10 @@ impl Reads {
         }
         if matches!(cx.role(), Role::Failed | Role::Recovering) {
             return cx.refuse(request, Code::NotReady, [0; 2]);
+        }
+        if cx.role() == Role::Idle {
+            let (code, detail) = cx.redirect();
+            return cx.refuse(request, code, detail);
         }
         if self.waiting.len() + cx.loads.len() >= WAITING_READS {
             return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
@@ -444,7 +451,8 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
     match cx.role() {
         Role::Failed => return Some((Code::LogFailed, [0; 2])),
         Role::Recovering => return Some((Code::NotReady, [0; 2])),
-        Role::Opening | Role::Leader | Role::Follower | Role::Mirror => {}
+        Role::Idle if !faults::active(Fault::IdleReadsEmpty) => return Some(cx.redirect()),
+        Role::Opening | Role::Leader | Role::Follower | Role::Mirror | Role::Idle => {}
     }
     let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
     if read.offset < start {

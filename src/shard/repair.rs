@@ -122,7 +122,7 @@ impl Repair {
             return;
         };
         cx.counters.crc_failures += 1;
-        if cx.config.wal.repairs {
+        if cx.log.repairs() {
             return cx.log.suspect(block);
         }
         let (name, next) = (file_name(file), file_name(block));

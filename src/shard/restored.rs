@@ -6,8 +6,9 @@
 
 use crate::replica::fresh_epoch;
 use crate::star::change::{self, Order, Plan, Planned};
-use crate::types::{LogId, NodeId, Time};
+use crate::types::{LogId, Time};
 use crate::wire::checkpoint::{Checkpoint, History, LogStart};
+use crate::wire::roster::Roster;
 use crate::wire::topology::{Topology, Version};
 
 /// A log whose blocks were copied from a backup.
@@ -15,8 +16,8 @@ use crate::wire::topology::{Topology, Version};
 pub struct Restored {
     /// The log.
     pub log: LogId,
-    /// The nodes of the new cluster.
-    pub members: Vec<NodeId>,
+    /// Its first roster in the new cluster.
+    pub roster: Roster,
     /// The position of its first block.
     pub start: LogStart,
     /// The position after its last block.
@@ -36,11 +37,10 @@ impl Restored {
         } else {
             fresh_epoch(last, now)
         };
-        Checkpoint {
+        let mut checkpoint = Checkpoint {
             log: self.log,
             sequence: 1,
             promised,
-            members: self.members,
             log_start: self.start,
             scan_from: self.end.block,
             high_watermark: self.end.block,
@@ -48,7 +48,23 @@ impl Restored {
             clean: true,
             topology: self.topology,
             ..Checkpoint::default()
-        }
+        };
+        checkpoint.set_roster(self.roster);
+        checkpoint
+    }
+
+    /// The checkpoint of a node that does not hold the log. It shows that the log is not new.
+    pub fn idle_checkpoint(self) -> Checkpoint {
+        let mut checkpoint = Checkpoint {
+            log: self.log,
+            sequence: 1,
+            history: History::Lost,
+            clean: true,
+            topology: self.topology,
+            ..Checkpoint::default()
+        };
+        checkpoint.set_roster(self.roster);
+        checkpoint
     }
 }
 

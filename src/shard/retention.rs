@@ -29,7 +29,7 @@ impl Trimming {
                 (cx.log.retention_point(now, mark, cx.star.needed()), true)
             }
             Role::Follower => (Some(cx.replica.leader_start()), false),
-            Role::Recovering | Role::Opening | Role::Failed => return,
+            Role::Recovering | Role::Opening | Role::Idle | Role::Failed => return,
         };
         self.check_tick(cx, now);
         let before = cx.log.log_start();

@@ -4,7 +4,7 @@
 //! exclusive and times are in microseconds. The leader measures lag, per link.
 
 pub use crate::link::LinkStatus;
-pub use crate::replica::{Account, Following, LinkView, PAUSED_THERE, Refused};
+pub use crate::replica::{Account, Following, LinkView, Obstacle, PAUSED_THERE, Refused};
 use crate::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset};
 
 /// This node's role for a log.
@@ -20,6 +20,8 @@ pub enum Role {
     Follower,
     /// Copies the primary of a star; never votes or leads.
     Mirror,
+    /// Other nodes hold the log.
+    Idle,
     /// Closed until restart: see `failed`.
     Failed,
 }
@@ -81,6 +83,10 @@ pub struct LogStatus {
     pub cursors: Vec<crate::wire::cursors::Entry>,
     /// This leader's links to its followers.
     pub links: Vec<LinkView>,
+    /// Who holds the log, in a resized cluster.
+    pub roster: Option<crate::wire::roster::Roster>,
+    /// What this leader's move waits for.
+    pub obstacle: Option<Obstacle>,
     /// Its part in a star.
     pub star: crate::star::Status,
 }

@@ -1,4 +1,4 @@
-//! Carries the addresses that `millrace replace` has announced into the topology.
+//! Carries what `millrace replace` and `millrace resize` have changed into the topology.
 //!
 //! Each node compares the topology's entry of its own cluster with its member list. If a node has
 //! moved, its reports carry a *correction*: the known topology, with the same version and the new
@@ -10,7 +10,7 @@
 //! other clusters reach it through a proxy or NAT, whose addresses only the operator knows.
 
 use crate::limits::TOPOLOGY_BYTES;
-use crate::star::change::is_address;
+use crate::star::change::{self, is_address};
 use crate::types::{NodeId, OriginId};
 use crate::wire::body::Report;
 use crate::wire::topology::{Node, Topology};
@@ -33,6 +33,19 @@ pub(super) fn corrected(known: &Topology, here: OriginId, own: &[Neighbour]) -> 
         return None;
     }
     with_addresses(known, moved.map(|it| (here, &it.node)))
+}
+
+/// `known` with the `listed` nodes of the resized cluster `here`. None if it has them already.
+pub(super) fn resized(
+    known: &Topology,
+    here: OriginId,
+    own: &[Neighbour],
+    listed: Option<&[NodeId]>,
+) -> Option<Topology> {
+    let (listed, before) = (listed?, known.cluster(here)?.nodes.iter());
+    let nodes = own.iter().map(|it| &it.node);
+    let is_due = !before.map(|it| &it.id).eq(listed) && nodes.clone().map(|it| &it.id).eq(listed);
+    is_due.then(|| change::with_nodes(known, here, nodes.cloned().collect()).ok())?
 }
 
 /// `known` with the corrections in the `reports` of other clusters. A node's new address counts

@@ -113,14 +113,17 @@ impl Refusal {
         use Refusal::*;
         match self {
             BadId(_) => "list each cluster once, with its cluster.id",
-            BadNodes(_) => "list each node of its [[cluster.nodes]] once, with its id",
+            BadNodes(_) => "list each of its nodes once, with its id",
             BadAddress(_) => "give each node its own host:port",
             UnequalShards(_) => "create the secondary with the primary's cluster.shards",
             UnknownCluster(_) => "name a listed cluster, or add it first",
             SelfEdge(_) | DoubledEdge(..) | NoCentre | TwoCentres(..) | Relay(_)
             | Unconnected(_) => "give each secondary exactly one edge, from the primary",
             OtherCentre(_) => "name it as `primary`; only `millrace star switch` changes it",
-            ChangedCluster(_) => "start from the file that `millrace star show --toml` prints",
+            ChangedCluster(_) => {
+                "start from the file that `millrace star show --toml` prints; `millrace resize` \
+                 adds and removes nodes"
+            }
             TooLarge => "use shorter host names, or reuse the id of a removed cluster",
             Unchanged => "none is needed",
             NoStar => "run `millrace star apply` on the primary",
@@ -231,6 +234,38 @@ fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
         return Err(Refusal::TooLarge);
     }
     Ok(())
+}
+
+/// The topology once cluster `here` is resized to `nodes`. Those that stay keep their addresses.
+pub fn with_nodes(
+    known: &Topology,
+    here: OriginId,
+    mut nodes: Vec<Node>,
+) -> Result<Topology, Refusal> {
+    let mut next = known.clone();
+    let own = next.clusters.iter_mut().find(|it| it.id == here);
+    let own = own.ok_or(Refusal::UnknownCluster(here))?;
+    for node in &mut nodes {
+        if let Some(listed) = own.nodes.iter().find(|it| it.id == node.id) {
+            node.clone_from(listed);
+        }
+    }
+    nodes.sort_by_key(|node| node.id);
+    own.nodes = nodes;
+    let planned = |it: &Cluster| Planned {
+        id: it.id,
+        shards: 0,
+        from_now: it.from_now,
+        nodes: it.nodes.clone(),
+    };
+    let clusters = next.clusters.iter().filter(|it| !it.removed);
+    let plan = Plan {
+        clusters: clusters.map(planned).collect(),
+        edges: Vec::new(),
+    };
+    plan.check_clusters()?;
+    let fits = next.encode().len() <= TOPOLOGY_BYTES;
+    fits.then_some(next).ok_or(Refusal::TooLarge)
 }
 
 fn ids(nodes: &[Node]) -> impl Iterator<Item = NodeId> {

@@ -1,6 +1,6 @@
 //! Chooses the node that feeds a mirror.
 //!
-//! The nodes of a secondary are ranked, starting with the shard's preferred leader. The best-ranked
+//! A secondary's holders are ranked, starting with the shard's preferred leader. The best-ranked
 //! reachable node is the *gateway*. It copies from the primary's leader, and the secondary's other
 //! nodes copy from the gateway. So each block crosses the network between the clusters only once.
 //! Within its cluster, a node depends only on better-ranked nodes for new blocks, which rules out
@@ -159,7 +159,12 @@ impl<'a> Choice<'a> {
     }
 
     fn outranks(&self, peer: Peer) -> bool {
-        peer.cluster == self.cluster && self.rank(peer.node) < self.rank(self.replica.config().node)
+        let holds = self
+            .replica
+            .roster()
+            .is_none_or(|it| it.replicates_to(peer.node));
+        let is_better = self.rank(peer.node) < self.rank(self.replica.config().node);
+        peer.cluster == self.cluster && holds && is_better
     }
 
     fn rank(&self, node: NodeId) -> (bool, NodeId) {

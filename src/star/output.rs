@@ -110,8 +110,11 @@ impl Outputs {
 pub struct Status {
     /// The highest topology that is committed or was forced; none without a star.
     pub topology: Option<Topology>,
-    /// The highest topology version in this log's committed blocks.
+    /// The highest topology version in this log's committed blocks. An idle log takes the word of
+    /// those that hold them.
     pub held: Version,
+    /// The node to which an idle log of a secondary sends its readers.
+    pub holder: Option<NodeId>,
     /// Whether this node may vote as soon as its cluster is the primary.
     pub can_vote: bool,
     /// Why this leader refuses appends; empty if it takes them, or does not lead.

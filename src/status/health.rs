@@ -121,7 +121,11 @@ pub fn unready(snapshot: &Snapshot, now: Instant) -> Vec<String> {
             Role::Leader if !shard.star.refuses.is_empty() => {
                 reasons.push(format!("log {log} refuses appends: {}", shard.star.refuses));
             }
-            Role::Leader | Role::Follower => {}
+            Role::Idle if shard.roster.is_none() => reasons.push(format!(
+                "log {log} has not heard which nodes hold it; fix: start the other nodes, or add \
+                 this one with `millrace resize`"
+            )),
+            Role::Leader | Role::Follower | Role::Idle => {}
         }
     }
     if let Some(why) = Option::as_ref(&snapshot.bucket).and_then(|it| it.unready.as_ref()) {
@@ -237,9 +241,17 @@ fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
         let takes_nothing = matches!(link.status, LinkStatus::Disconnected | LinkStatus::Paused);
         takes_nothing && link.since_us >= GONE_US
     };
-    let (log, nodes) = (shard.log, shard.links.len() + 1);
-    let there = nodes - shard.links.iter().filter(gone).count();
-    let needed = nodes / 2 + 1;
+    let tally = |votes: &dyn Fn(&&LinkView) -> bool, nodes: usize| {
+        (
+            nodes - shard.links.iter().filter(votes).filter(gone).count(),
+            nodes,
+        )
+    };
+    let halves = shard.roster.iter().flat_map(|it| it.halves());
+    let halves = halves.map(|half| tally(&|link| half.has(link.peer), half.nodes.len()));
+    let weakest = halves.min_by_key(|(there, nodes)| 2 * there > *nodes);
+    let (there, nodes) = weakest.unwrap_or_else(|| tally(&|_| true, shard.links.len() + 1));
+    let (log, needed) = (shard.log, nodes / 2 + 1);
     let mut links = shard.links.iter();
     let fix = match links.find(|link| link.cause.ends_with("manual")) {
         // A pause must be resumed on the node that requested it.

@@ -70,6 +70,8 @@ fn a_node_whose_files_were_deleted_is_ill() {
 
 fn shard(role: Role) -> LogStatus {
     LogStatus {
+        roster: None,
+        obstacle: None,
         cursors: Vec::new(),
         log: LogId {
             origin: OriginId(7),

@@ -67,6 +67,9 @@ pub struct Log {
     /// Its cursors, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cursors: Vec<Cursor>,
+    /// Which nodes hold it, in a resized cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roster: Option<super::Roster>,
 }
 
 /// A named read position in a log.
@@ -104,6 +107,8 @@ pub enum Role {
     Mirror,
     /// Closed until the node restarts.
     Failed,
+    /// Other nodes hold the log.
+    Idle,
     /// A name that a later version has added.
     #[serde(untagged)]
     Other(String),

@@ -95,6 +95,9 @@ pub(super) struct Layout {
 
 /// Arranges the files, which are sorted by name with `next.seg` at the end.
 pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<Layout, Refusal> {
+    // A crash has interrupted the deletion of this copy.
+    let is_deleted = past.checkpoint.as_ref().is_some_and(|known| known.deleting);
+    let (deleted, found): (Vec<Found>, Vec<Found>) = found.into_iter().partition(|_| is_deleted);
     let (next, named): (Vec<Found>, Vec<Found>) = found
         .into_iter()
         .partition(|one| one.entry.name == FileName::Next);
@@ -106,6 +109,7 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
     // An interrupted trim may have left segments below the log start.
     let trimmed = chain.partition_point(|(_, header)| header.base_block < start.block);
     let mut frees: Vec<FileId> = chain.drain(..trimmed).map(|(one, _)| one.file).collect();
+    frees.extend(deleted.iter().map(|one| one.file));
     // An earlier recovery may have dropped a damaged suffix, and with it the only segment file.
     let given_up = config.repairs && past.history == ReplicaHistory::Lost && chain.is_empty();
     let files_end = match &past.checkpoint {
@@ -248,7 +252,7 @@ fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
         let start = first.unwrap_or_default().log_start();
         Checkpoint {
             log: config.log,
-            members: config.members.clone(),
+            members: config.first_members(),
             log_start: start,
             scan_from: start.block,
             ..Checkpoint::default()

@@ -1,8 +1,10 @@
 //! The settings of a WAL: which log it stores, and its limits.
 
 use super::retention::Retention;
+use crate::faults::{Fault, active};
 use crate::limits;
 use crate::types::{LogId, NodeId, padded};
+use crate::wire::checkpoint::Checkpoint;
 
 /// Settings of one log's WAL.
 #[derive(Clone, Debug)]
@@ -11,6 +13,10 @@ pub struct Config {
     pub log: LogId,
     /// The replicas' node ids, ascending. Written into the checkpoint when the log is created.
     pub members: Vec<NodeId>,
+    /// This node; 0 for a tool that only inspects the files, and keeps `repairs` as it is.
+    pub node: NodeId,
+    /// Whether the cluster is resized. `members` then counts for nothing.
+    pub is_resized: bool,
     /// Bytes of a segment file, a multiple of 4096, header block included.
     pub segment_bytes: u64,
     /// A block is sealed before it would exceed this size, unless a single batch needs more.
@@ -54,11 +60,28 @@ impl Config {
         padded(self.max_block_bytes.max(batch))
     }
 
+    /// The members for a new checkpoint.
+    pub fn first_members(&self) -> Vec<NodeId> {
+        match self.is_resized && !active(Fault::RosterFromConfiguration) {
+            true => Vec::new(),
+            false => self.members.clone(),
+        }
+    }
+
+    /// Lets the roster decide whether damage can be repaired, once the cluster is resized.
+    pub fn follow(&mut self, checkpoint: &Checkpoint) {
+        if self.node.0 > 0 && (self.is_resized || checkpoint.roster.is_some()) {
+            self.repairs = checkpoint.has_other_voter(self.node);
+        }
+    }
+
     /// A config with every bound at its default.
     pub fn with_defaults(log: LogId, members: Vec<NodeId>) -> Config {
         Config {
             log,
             members,
+            node: NodeId(0),
+            is_resized: false,
             segment_bytes: limits::SEGMENT_BYTES,
             max_block_bytes: limits::MAX_BLOCK_BYTES,
             max_batch_bytes: limits::MAX_BATCH_BYTES,

@@ -21,7 +21,7 @@ use crate::buffers::Buffers;
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, BufferId, Tick, Time};
 use crate::wire::block::BlockHeader;
-use crate::wire::checkpoint::{Checkpoint, History, LogStart, MAX_FAULTY};
+use crate::wire::checkpoint::{Checkpoint, History, LogStart};
 
 /// The components of one log. Each keeps its own state private.
 #[derive(Debug)]
@@ -43,6 +43,8 @@ pub(super) struct Files {
     damage_save: SaveId,
     /// The checkpoint save that announces leftovers. Files are reused only after it.
     reuse_save: Option<SaveId>,
+    /// `next.seg` may still be on its way out, so no new one can be provided.
+    frees_next: bool,
     failure: Option<String>,
 }
 
@@ -62,6 +64,7 @@ impl Files {
             committed: BlockNo(0),
             damage_save: SaveId(0),
             reuse_save: None,
+            frees_next: false,
             failure: None,
             config,
         }
@@ -198,7 +201,7 @@ impl Files {
     pub fn save_first(&mut self, history: History) -> SaveId {
         let first = Checkpoint {
             log: self.config.log,
-            members: self.config.members.clone(),
+            members: self.config.first_members(),
             history,
             boot_id: self.config.boot_id,
             volatile: !self.config.writes_survive,
@@ -229,19 +232,72 @@ impl Files {
     /// Saves the hints and the list of damage. Do not call it while a truncation erases blocks.
     pub(super) fn save_hints(&mut self) -> SaveId {
         let (durable_end, committed_end) = (self.writer.durable_end(), self.committed_end());
-        let mut faulty = self.faulty();
-        if faulty.len() > MAX_FAULTY {
-            faulty.truncate(MAX_FAULTY);
-            self.fail(format!(
-                "more than {MAX_FAULTY} ranges of blocks are damaged: the device cannot be \
-                 trusted; fix: {DEVICE_FIX}"
-            ));
-        }
+        let faulty = self.listable(self.faulty());
         self.saver.save(|saved| {
             saved.scan_from = saved.scan_from.max(durable_end);
             saved.high_watermark = saved.high_watermark.max(committed_end);
             saved.faulty = faulty;
         })
+    }
+
+    /// As many of these ranges as the checkpoint can list. If there are more, the log closes.
+    fn listable(&mut self, mut faulty: Vec<(BlockNo, BlockNo)>) -> Vec<(BlockNo, BlockNo)> {
+        let most = self.saver.checkpoint().most_faulty();
+        if faulty.len() > most {
+            faulty.truncate(most);
+            self.fail(format!(
+                "more than {most} ranges of blocks are damaged: the device cannot be trusted; \
+                 fix: {DEVICE_FIX}"
+            ));
+        }
+        faulty
+    }
+
+    /// Changes the checkpoint, and acts on its roster.
+    pub(super) fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
+        let id = self.saver.save(change);
+        let saved = self.saver.checkpoint();
+        self.config.follow(saved);
+        if saved.faulty.len() > saved.most_faulty() {
+            let faulty = self.listable(saved.faulty.clone());
+            return self.saver.save(|saved| saved.faulty = faulty);
+        }
+        id
+    }
+
+    /// Continues a roll. A node that does not hold the log keeps no file for the next one.
+    pub(super) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
+        let saved = self.saver.checkpoint();
+        let has_moved = saved.roster.is_some() || saved.members.is_empty();
+        if has_moved && !saved.members.contains(&self.config.node) && self.segments.is_quiet() {
+            let unused = self.segments.take_next().map(Step::Free);
+            self.frees_next |= unused.is_some();
+            return self.steps.push(Work::Trim, unused);
+        }
+        self.frees_next &= !self.steps.is_empty() || self.disk.has_background_op();
+        if self.frees_next {
+            return;
+        }
+        let may_reuse = self.may_reuse();
+        self.segments.poll(may_reuse, &mut self.disk, buffers);
+    }
+
+    /// Queues the steps that delete all blocks. The first save decides it, even across a crash.
+    pub(super) fn delete(&mut self) {
+        self.saver.restart_at(LogStart::default());
+        let begun = self.saver.save(|saved| {
+            (saved.deleting, saved.history) = (true, History::Lost);
+        });
+        let frees = self.segments.iter().filter_map(|one| one.file);
+        let steps = [Step::Saved(begun)]
+            .into_iter()
+            .chain(frees.map(Step::Free));
+        self.steps.push(Work::Truncate, steps);
+    }
+
+    /// Blocks no longer count as committed, because all are about to be deleted.
+    pub(super) fn forget_commits(&mut self) {
+        (self.committed, self.reuse_save) = (BlockNo(0), None);
     }
 
     fn faulty(&self) -> Vec<(BlockNo, BlockNo)> {
@@ -306,7 +362,7 @@ impl Files {
     }
 
     /// Whether the next segment may be a reused file.
-    pub(super) fn may_reuse(&self) -> bool {
+    fn may_reuse(&self) -> bool {
         self.reuse_save.is_some_and(|id| self.saver.is_saved(id))
     }
 

@@ -5,14 +5,15 @@
 //!
 //! The open block is sealed when it is full, when no earlier block is on its way to the disk, or
 //! after `batch_timeout`. So an idle log writes one block for each append, and a busy log fills
-//! its blocks. One background job runs at a time: see `Log::run_job`. Read `open.rs` next.
+//! its blocks. One background job runs at a time: see `job.rs`. Read `open.rs` next.
 
-use super::arrange::{ALONE_FIX, DAMAGE_FIX};
+use super::arrange::DAMAGE_FIX;
 use super::config::Config;
 use super::cursors::{Cursors, Mark};
 use super::damage::Range;
 use super::disk::{Purpose, Work};
 use super::files::Files;
+use super::job::{Job, Progress};
 use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
 use super::open::OpenBlock;
@@ -22,7 +23,7 @@ use super::output::{
 };
 use super::producers::Sequence;
 use super::recent::InMemory;
-use super::recovery::{Halt, Recovery};
+use super::recovery::Recovery;
 use super::retention;
 use super::scrub::Scrub;
 use super::summary::Summaries;
@@ -42,14 +43,6 @@ use crate::wire::topology::Topology;
 
 /// Idle time after which `scan_from` and `high_watermark` (the *hints*) are checkpointed.
 const IDLE_US: u64 = 1_000_000;
-
-/// The background job. The scrub runs whenever no other job does.
-#[derive(Debug)]
-enum Job {
-    Recover(Box<Recovery>),
-    Truncate(Box<Truncation>),
-    Scrub,
-}
 
 /// One log on one node.
 #[derive(Debug)]
@@ -206,8 +199,7 @@ impl Log {
         let files = &mut self.files;
         files.saver.poll(&mut files.disk, buffers);
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
-            let may_reuse = files.may_reuse();
-            files.segments.poll(may_reuse, &mut files.disk, buffers);
+            files.poll_segments(buffers);
             files.writer.poll(&mut files.disk, &files.segments);
             if let Job::Scrub = self.job {
                 self.loads.poll(files, buffers);
@@ -244,40 +236,26 @@ impl Log {
     /// Runs the background job until it must wait, and returns its kind. `None` if the job ended.
     fn run_job(&mut self, buffers: &dyn Buffers) -> Option<Work> {
         let files = &mut self.files;
-        match &mut self.job {
-            Job::Scrub => {
+        match self.job.run(files, buffers) {
+            Progress::Waits(Work::Scrub) => {
                 if self.state != State::Open || self.scrub.run(files, buffers).is_some() {
                     files.reader.release(&mut files.disk);
                 }
                 return Some(Work::Scrub);
             }
-            Job::Recover(recovery) => match recovery.run(files, buffers) {
-                Err(Halt::Wait) => return Some(Work::Recover),
-                Err(Halt::Refused(mut refusal)) => {
-                    if !files.config.repairs && refusal.fix == DAMAGE_FIX {
-                        refusal.fix = ALONE_FIX;
-                    }
-                    self.close(State::Refused, Output::Refused(refusal));
-                }
-                Ok(recovered) => {
-                    self.state = State::Open;
-                    self.summaries.restore(files);
-                    self.created =
-                        (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
-                    files.disk.say(Output::Recovered(recovered));
-                }
-            },
-            Job::Truncate(truncation) => {
-                match truncation.run(files, buffers) {
-                    None => return Some(Work::Truncate),
-                    Some(Err(block)) if files.config.repairs => files.suspect(block),
-                    Some(Err(block)) => {
-                        files.fail(format!("truncating the log: block {block} is damaged"))
-                    }
-                    Some(Ok(())) => {
-                        self.loads.restart(files.writer.durable_end());
-                        files.disk.say(Output::Truncated);
-                    }
+            Progress::Waits(work) => return Some(work),
+            Progress::Refused(refusal) => self.close(State::Refused, Output::Refused(refusal)),
+            Progress::Recovered(recovered) => {
+                self.state = State::Open;
+                self.summaries.restore(files);
+                self.scrub.plan(files.disk.clock(), &files.config);
+                self.created = (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
+                files.disk.say(Output::Recovered(recovered));
+            }
+            Progress::Truncated { is_done } => {
+                if is_done {
+                    self.loads.restart(files.writer.durable_end());
+                    files.disk.say(Output::Truncated);
                 }
                 self.scrub.interrupt();
                 self.files.save_damage();
@@ -326,7 +304,8 @@ impl Log {
     /// and created.
     pub fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
         assert!(self.is_closed() || !self.is_blank(), "it has a checkpoint");
-        let id = self.files.saver.save(change);
+        let id = self.files.save(change);
+        self.scrub.plan(self.files.disk.clock(), &self.files.config);
         if self.checkpoint().history == History::Whole {
             // The replica has caught up, so no block is missing, even if the log is now shorter.
             self.files.damage.set_missing(None);
@@ -355,7 +334,7 @@ impl Log {
             // Blocks that wait for space were never reported as durable, so they may be dropped.
             self.discard_open();
             self.files.writer.drop_waiting();
-            if self.truncation().is_some_and(Truncation::waits) {
+            if self.job.truncation().is_some_and(Truncation::waits) {
                 self.job = Job::Scrub;
             }
         }
@@ -713,32 +692,33 @@ impl Log {
         self.job = Job::Truncate(Box::new(reset));
     }
 
-    fn truncation(&self) -> Option<&Truncation> {
-        match &self.job {
-            Job::Truncate(truncation) => Some(truncation),
-            _ => None,
+    /// Removes all blocks and files, and restarts the log at block 0; `Truncated` follows.
+    pub fn delete(&mut self) {
+        if self.is_ready() {
+            self.discard_open();
+            self.job = Job::Truncate(Box::new(Truncation::deletion(&mut self.files)));
         }
     }
 
     /// Whether a truncation or a reset is under way. The log takes no blocks meanwhile.
     pub fn is_truncating(&self) -> bool {
-        self.truncation().is_some()
+        self.job.truncation().is_some()
     }
 
     /// The first block that the running truncation removes. `log_end` changes only on completion.
     pub fn truncating_from(&self) -> Option<BlockNo> {
-        self.truncation().map(Truncation::from)
+        self.job.truncation().map(Truncation::from)
     }
 
     /// The new log start, during a reset.
     pub fn resetting_to(&self) -> Option<LogStart> {
-        self.truncation()?.new_start()
+        self.job.truncation()?.new_start()
     }
 
     /// Removes whole committed segments below `to`. This is allowed while a truncation waits for
     /// writes, because those writes may need the freed space.
     pub fn trim(&mut self, to: BlockNo) {
-        if self.state == State::Open && self.truncation().is_none_or(Truncation::waits) {
+        if self.state == State::Open && self.job.truncation().is_none_or(Truncation::waits) {
             self.files.trim(to);
         }
     }
@@ -779,6 +759,16 @@ impl Log {
 
 /// Damage and repair.
 impl Log {
+    /// Whether another voter can supply damaged blocks.
+    pub fn repairs(&self) -> bool {
+        self.files.config.repairs
+    }
+
+    /// The cluster is resized from now on.
+    pub fn set_resized(&mut self) {
+        self.files.config.is_resized = true;
+    }
+
     /// Starts a pass of the scrub. False if the log is not open, or has no other member.
     pub fn scrub(&mut self, now: Time) -> bool {
         let scrubs = self.files.config.repairs && self.state == State::Open && !self.is_blank();

@@ -85,7 +85,11 @@ impl Recovery {
             self.stage = match &mut self.stage {
                 Stage::Checkpoint => {
                     let bytes = files.reader.get_all(CHECKPOINT, buffers);
-                    Stage::Headers(self.past(&files.config, bytes.ok_or(Halt::Wait)?)?, 0)
+                    let past = self.past(&files.config, bytes.ok_or(Halt::Wait)?)?;
+                    files
+                        .config
+                        .follow(&past.checkpoint.clone().unwrap_or_default());
+                    Stage::Headers(past, 0)
                 }
                 Stage::Headers(past, open) => {
                     if let Some(last) = self.found[..*open].last_mut() {
@@ -150,11 +154,12 @@ impl Recovery {
 }
 
 fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusal> {
+    let has_moved = checkpoint.roster.is_some() || checkpoint.members.is_empty();
     let (rule, fix) = if checkpoint.log != config.log {
         let (found, wanted) = (checkpoint.log, config.log);
         let rule = format!("the directory holds log {found}, log {wanted} was expected");
         (rule, "correct data_dir, or the directory's name")
-    } else if checkpoint.members != config.members {
+    } else if checkpoint.members != config.members && !config.is_resized && !has_moved {
         let ids = |list: &[crate::types::NodeId]| {
             let list: Vec<String> = list.iter().map(ToString::to_string).collect();
             list.join(", ")

@@ -77,6 +77,7 @@ impl Saver {
             saved.log_start = start;
             (saved.scan_from, saved.high_watermark) = (start.block, start.block);
             saved.faulty.clear();
+            saved.deleting = false;
         })
     }
 

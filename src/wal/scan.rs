@@ -37,6 +37,7 @@ use crate::wire::all_zero;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::History;
 use crate::wire::segment::SegmentHeader;
+use crate::wire::topology::Topology;
 use core::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -295,14 +296,15 @@ impl Scan {
         let mut existed = tail.next < self.layout.known_end;
         if self.layout.past.unsafe_loss {
             later = later.min(Some(WRITE_WINDOW));
-        } else if self.config.members.len() == 1 {
+        } else if self.layout.checkpoint.members.len() == 1 {
             // A later block's `committed_end` proves the bad block was durable, but only if this
             // node sealed it. Followers and mirrors copy that value, so check only our own epoch.
             let saved = &self.layout.checkpoint;
             let is_own = |mark: &&Mark| {
-                saved.topology.as_ref().is_none_or(|it| {
-                    it.reign.0 == saved.config_epoch && mark.header.epoch == saved.promised
-                })
+                let is_promised = mark.header.epoch == saved.promised;
+                let may_lead = saved.roster.is_none() || is_promised && !self.config.repairs;
+                let reigns = |it: &Topology| it.reign.0 == saved.config_epoch && is_promised;
+                may_lead && saved.topology.as_ref().is_none_or(reigns)
             };
             let mut own = marks.iter().filter(is_own);
             existed |= own.any(|mark| mark.header.committed_end > tail.next);

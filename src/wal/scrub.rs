@@ -62,12 +62,17 @@ pub(super) struct Scrub {
 
 impl Scrub {
     pub(super) fn new(now: Time, config: &Config) -> Scrub {
+        let mut scrub = Scrub::default();
+        scrub.plan(now, config);
+        scrub
+    }
+
+    /// Starts or ends the periodic passes, when the log gains or loses its other voters.
+    pub(super) fn plan(&mut self, now: Time, config: &Config) {
         let is_periodic = config.repairs && config.scrub_bytes_per_s > 0;
         let first_us = config.scrub_interval_us.min(FIRST_SCRUB_S * 1_000_000);
-        Scrub {
-            next_pass_at: is_periodic.then(|| now.plus_us(first_us)),
-            ..Scrub::default()
-        }
+        let next = self.next_pass_at.unwrap_or(now.plus_us(first_us));
+        self.next_pass_at = is_periodic.then_some(next);
     }
 
     pub(super) fn start_pass(&mut self, now: Time) {

@@ -276,6 +276,15 @@ impl Segments {
         }
     }
 
+    /// Gives up the file that is ready for the next roll.
+    pub(super) fn take_next(&mut self) -> Option<FileId> {
+        let Next::Ready(file) = self.next else {
+            return None;
+        };
+        self.next = Next::Missing;
+        Some(file)
+    }
+
     pub(super) fn on_provided(&mut self, is_reused: bool) {
         self.is_next_reused = is_reused;
     }

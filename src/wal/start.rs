@@ -129,7 +129,7 @@ pub(super) fn first_save(recovered: &Recovered, files: &mut Files) {
     }
     files.saver.lower(recovered.log_end);
     files.saver.save(|saved| {
-        saved.clean = false;
+        (saved.clean, saved.deleting) = (false, false);
         saved.has_leftovers = files.segments.has_leftovers();
         saved.boot_id = files.config.boot_id;
         saved.volatile = !files.config.writes_survive;

@@ -8,6 +8,9 @@
 //!
 //! In this order, a crash leaves a prefix of the old log, never a gap before a valid block. A reset
 //! saves its new log start after step 3. Recovery uses step 3 ([`erase`]) to remove a torn tail.
+//!
+//! A deletion is a reset to block 0. It marks the checkpoint instead of step 3, and frees all
+//! files.
 
 use super::disk::Work;
 use super::files::Files;
@@ -67,6 +70,17 @@ impl Truncation {
         }
     }
 
+    /// Removes the copy of a node that no longer holds the log.
+    pub(super) fn deletion(files: &mut Files) -> Self {
+        files.forget_commits();
+        Truncation::new(BlockNo(0), Some(LogStart::default()), files)
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.new_start
+            .is_some_and(|start| start.block == BlockNo(0))
+    }
+
     pub(super) fn from(&self) -> BlockNo {
         self.from
     }
@@ -86,6 +100,7 @@ impl Truncation {
         files: &mut Files,
         buffers: &dyn Buffers,
     ) -> Option<Result<(), BlockNo>> {
+        let is_deletion = self.is_deletion();
         while files.steps.is_empty() {
             self.stage = match &mut self.stage {
                 Stage::Wait if files.writer.durable_end() < self.from => return None,
@@ -110,6 +125,10 @@ impl Truncation {
                     self.announce(files)
                 }
                 Stage::Drain if !files.is_quiet() => return None,
+                Stage::Drain if is_deletion => {
+                    files.delete();
+                    Stage::Erase
+                }
                 Stage::Drain => Stage::Search(self.search(files)),
                 Stage::Search(search) => {
                     search.run(&mut files.reader, buffers)?;

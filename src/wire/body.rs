@@ -43,6 +43,7 @@
 //! | 0x31 | Stopped | leader -> replica, control connection | | |
 //! | 0x32 | Pulse | node <-> node, control connection | | |
 //! | 0x33 | Rest | leader -> replica, control connection, after a Ping | | |
+//! | 0x34 | Roster | node <-> node, in a resized cluster | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
@@ -568,6 +569,8 @@ frames! {
         cluster: u64,
         /// The members of the cluster.
         members: Vec<Member>,
+        /// The rest of a resized cluster's list.
+        resized: super::node_list::Resized,
     }
     /// A transfer is slow but moves, so its sender should keep waiting. A node sends this only to a
     /// client that has sent one.
@@ -595,6 +598,16 @@ frames! {
     Rest 0x33 {
         /// Epoch of the leader.
         epoch: Epoch,
+    }
+    /// What the sender's checkpoint holds. It is sent on each new control connection, after each
+    /// save, and before `Where` and `Position`.
+    Roster 0x34 {
+        /// None if the sender has saved no roster.
+        saved: Option<super::roster::Roster>,
+        /// Highest epoch that the sender has promised.
+        promised: Epoch,
+        /// Whether the sender has its whole history.
+        history: ReplicaHistory,
     }
     /// The heartbeat of a star connection.
     Watch 0x40 {

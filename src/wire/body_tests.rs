@@ -108,6 +108,7 @@ fn later_peer_bodies() -> Vec<Body> {
                 disk: U64,
                 address: String::new(),
             }],
+            resized: Default::default(),
         }
         .into(),
         Progress {}.into(),
@@ -120,6 +121,12 @@ fn later_peer_bodies() -> Vec<Body> {
         .into(),
         Pulse {}.into(),
         Rest { epoch: E1 }.into(),
+        Roster {
+            saved: crate::wire::roster::Roster::first(&[NodeId(1), NodeId(2)], ShardId(1)),
+            promised: E1,
+            history: ReplicaHistory::Lost,
+        }
+        .into(),
     ]
 }
 

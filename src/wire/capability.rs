@@ -56,6 +56,8 @@ capabilities! {
         "the node understands topologies and mirrors: its cluster can be part of a star";
     CompactRecords "compact_records" bit 6 since "0.1.0"
         "the node's bucket reads compact batches; once finalized, producers write them";
+    Resize "resize" bit 7 since "0.1.0"
+        "the node understands rosters and node lists; once finalized, the cluster can be resized";
     Cursors "cursors" bit 8 since "0.1.0"
         "the node keeps cursors in its logs; once finalized, a log can get its first cursor";
     Pulses "pulses" bit 9 since "0.1.0"

@@ -16,11 +16,12 @@ fn published_bits_keep_their_names() {
         (4, "stopped_links", "0.1.0"),
         (5, "star", "0.1.0"),
         (6, "compact_records", "0.1.0"),
+        (7, "resize", "0.1.0"),
         (8, "cursors", "0.1.0"),
         (9, "pulses", "0.1.0"),
     ];
     assert_eq!(rows, published);
-    assert_eq!(Capabilities::HERE.bits(), 0b11_0111_1110);
+    assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1110);
 }
 
 #[test]
@@ -55,6 +56,7 @@ fn a_set_holds_what_it_was_given() {
             "disk_numbers",
             "stopped_links",
             "pulses",
+            "resize",
             "cursors",
             "star",
             "compact_records"

@@ -3,7 +3,8 @@
 //! ```text
 //! offset size field
 //!      0    4 magic "MRCP"
-//!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers
+//!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers;
+//!                             4 more with a roster
 //!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
@@ -25,10 +26,14 @@
 //!                             byte, which no boot id has, if writes need not survive a loss of
 //!                             power
 //!    100    4 faulty_count
-//!    104   64 members         16 node ids
+//!    104   64 members         16 node ids; with a roster, its holders
 //!    168 1024 faulty          64 ranges of blocks: from, end
-//!   1192 2904 topology        versions 2 and 4 (`topology.rs`); zeros follow
+//!   1192 2904 topology        even versions (`topology.rs`); zeros follow
 //! ```
+//!
+//! A roster takes the 16 bytes of the last range: epoch u32, count u32, a u16 mask over `members`
+//! for the voters and one for the other group, the place of each group's leader u8, step u8, and
+//! `deleting` u8.
 //!
 //! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before the node
 //! acts on their content. So if one copy is corrupted, the other still has the latest vote.
@@ -36,6 +41,7 @@
 use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
 };
+use super::roster::{PACKED, Roster};
 use super::topology::Topology;
 use crate::limits::{CHECKPOINT_COPY, MAX_NODES};
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
@@ -47,6 +53,10 @@ const STAR_VERSION: u8 = 2;
 /// Added to the version while a segment may hold leftovers. Releases that would take those for a
 /// torn write refuse the log.
 const LEFTOVERS: u8 = 2;
+/// Added to the version of a checkpoint with a roster. Releases that cannot resize refuse it.
+const WITH_ROSTER: u8 = 4;
+const ROSTER: usize = 1176;
+const DELETING: usize = ROSTER + PACKED;
 const TOPOLOGY: usize = 1192;
 const HEADER_CRC: usize = 8;
 const MEMBERS: usize = 104;
@@ -97,8 +107,12 @@ pub struct Checkpoint {
     /// In a star: the last reign (`Topology::reign`) in which this replica became a member of the
     /// primary cluster's replica set.
     pub config_epoch: u64,
-    /// Members of the set, ascending, fixed when the log was created.
+    /// The nodes that hold the log, ascending. Empty while a node of a resized cluster knows none.
     pub members: Vec<NodeId>,
+    /// The newest roster. Without one, all `members` vote.
+    pub roster: Option<Roster>,
+    /// The segment files no longer count, and must be freed.
+    pub deleting: bool,
     /// Where the log begins.
     pub log_start: LogStart,
     /// Recovery's scan begins here; everything below is durable and was verified.
@@ -123,7 +137,36 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// The roster that it states or implies.
+    pub fn roster(&self) -> Option<Roster> {
+        self.roster.clone().or_else(|| self.implied_roster())
+    }
+
+    fn implied_roster(&self) -> Option<Roster> {
+        Roster::first(&self.members, self.log.shard)
+    }
+
+    /// Stores a roster, unless the list of members implies it.
+    pub fn set_roster(&mut self, roster: Roster) {
+        self.members = roster.holders();
+        self.roster = Some(roster).filter(|it| Some(it) != self.implied_roster().as_ref());
+    }
+
+    /// Whether a node other than `node` votes for the log, and so can supply its blocks.
+    pub fn has_other_voter(&self, node: NodeId) -> bool {
+        match &self.roster {
+            Some(roster) => roster.halves().any(|half| half.nodes != [node]),
+            None => self.members.len() != 1,
+        }
+    }
+
+    /// How many damaged ranges it can list.
+    pub fn most_faulty(&self) -> usize {
+        MAX_FAULTY - usize::from(self.roster.is_some())
+    }
+
     fn is_plausible(&self) -> bool {
+        let fits = |it: &Roster| it.is_sound() && it.holders() == self.members;
         let start = &self.log_start;
         let positions = [
             start.block.0,
@@ -132,6 +175,8 @@ impl Checkpoint {
             self.high_watermark.0,
         ];
         positions.into_iter().all(position_fits)
+            && self.roster.as_ref().map_or(!self.deleting, fits)
+            && self.faulty.len() <= self.most_faulty()
             && epoch_fits(self.promised)
             && epoch_fits(start.prev_epoch)
             && self.members.is_sorted_by(|before, after| before < after)
@@ -150,10 +195,6 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         "members are bounded by configuration"
     );
     assert!(
-        checkpoint.faulty.len() <= MAX_FAULTY,
-        "faulty ranges are bounded by recovery"
-    );
-    assert!(
         checkpoint.is_plausible() && checkpoint.vote != Some(NodeId(0)),
         "no reader takes {checkpoint:?}"
     );
@@ -166,6 +207,11 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         put(bytes, TOPOLOGY, &topology.encode());
     }
     bytes[4] += LEFTOVERS * u8::from(checkpoint.has_leftovers);
+    if let Some(roster) = &checkpoint.roster {
+        bytes[4] += WITH_ROSTER;
+        put(bytes, ROSTER, &roster.pack());
+        bytes[DELETING] = u8::from(checkpoint.deleting);
+    }
     bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
     put(bytes, 12, &checkpoint.log.origin.0.to_le_bytes());
@@ -214,20 +260,28 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     if member_count > MAX_NODES || faulty_count > MAX_FAULTY || bytes[5] > 1 || bytes[6] > 1 {
         return None;
     }
-    let has_leftovers = bytes[4] > STAR_VERSION;
-    let (topology, rest) = match bytes[4] - LEFTOVERS * u8::from(has_leftovers) {
+    let has_roster = bytes[4] > WITH_ROSTER;
+    let version = bytes[4] - WITH_ROSTER * u8::from(has_roster);
+    let has_leftovers = version > STAR_VERSION;
+    let (topology, rest) = match version - LEFTOVERS * u8::from(has_leftovers) {
         VERSION => (None, &bytes[TOPOLOGY..]),
         STAR_VERSION => Topology::decode(&bytes[TOPOLOGY..]).map(|it| (Some(it.0), it.1))?,
         _ => return None,
     };
+    let ranges_end = if has_roster { ROSTER } else { TOPOLOGY };
     let zeros = all_zero(&bytes[7..8])
         && all_zero(rest)
         && all_zero(&bytes[MEMBERS + 4 * member_count..FAULTY])
-        && all_zero(&bytes[FAULTY + 16 * faulty_count..TOPOLOGY]);
-    if !zeros {
+        && all_zero(bytes.get(FAULTY + 16 * faulty_count..ranges_end)?);
+    if !zeros || has_roster && bytes[DELETING] > 1 {
         return None;
     }
-    let vote = u32_at(bytes, 32);
+    let member = |i| NodeId(u32_at(bytes, MEMBERS + 4 * i));
+    let members: Vec<NodeId> = (0..member_count).map(member).collect();
+    let roster = match has_roster {
+        true => Some(Roster::unpack(&bytes[ROSTER..DELETING], &members)?),
+        false => None,
+    };
     let mut boot_id: [u8; 16] = bytes[84..100].try_into().expect("sixteen bytes");
     boot_id[VARIANT - 84] &= !VOLATILE;
     let checkpoint = Checkpoint {
@@ -237,11 +291,11 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         },
         sequence: u64_at(bytes, 20),
         promised: Epoch(u32_at(bytes, 28)),
-        vote: (vote != 0).then_some(NodeId(vote)),
+        vote: Some(NodeId(u32_at(bytes, 32))).filter(|vote| vote.0 != 0),
         config_epoch: u64_at(bytes, 36),
-        members: (0..member_count)
-            .map(|i| NodeId(u32_at(bytes, MEMBERS + 4 * i)))
-            .collect(),
+        members,
+        roster,
+        deleting: has_roster && bytes[DELETING] == 1,
         log_start: LogStart {
             block: BlockNo(u64_at(bytes, 44)),
             offset: Offset(u64_at(bytes, 52)),
@@ -250,11 +304,7 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         },
         scan_from: BlockNo(u64_at(bytes, 68)),
         high_watermark: BlockNo(u64_at(bytes, 76)),
-        history: if bytes[5] == 1 {
-            History::Lost
-        } else {
-            History::Whole
-        },
+        history: [History::Whole, History::Lost][usize::from(bytes[5])],
         clean: bytes[6] == 1,
         boot_id,
         topology,

@@ -9,6 +9,8 @@ const GOLDEN: &str = include_str!("../../tests/data/wire/checkpoint.txt");
 
 fn golden_checkpoint() -> Checkpoint {
     Checkpoint {
+        roster: None,
+        deleting: false,
         topology: None,
         log: LogId {
             origin: OriginId(0x6162_6364),
@@ -129,6 +131,8 @@ prop_compose! {
         faulty in prop::collection::vec((0..POSITION_MAX - 9, 1..9_u64), 0..=MAX_FAULTY),
     ) -> Checkpoint {
         Checkpoint {
+            roster: None,
+            deleting: false,
             topology: None,
             log: LogId { origin: OriginId(log.0), shard: ShardId(log.1) },
             sequence: numbers.0,

@@ -219,6 +219,17 @@ codes! {
         "the nodes have not agreed on their disk numbers yet",
         "start all nodes except a replaced one, with this version; if two lists still differ, \
          remove the members.toml that is wrong and restart its node";
+    Removed 47 Final
+        "this node id was removed from the cluster, and is never used again",
+        "stop the node; to add its machine again, give it a new node.id and an empty data \
+         directory";
+    StaleRoster 48 Later
+        "the log has moved to other nodes since the candidate last heard of it",
+        "none: the candidate has been sent the newer roster";
+    NotJoined 49 Later
+        "the cluster has not added the new node yet",
+        "run `millrace resize` with a file that lists it; in a cluster that was never resized, \
+         remove cluster.join";
     NotPrimary 60 Elsewhere "this cluster is a secondary and takes no appends",
         "append to the primary; `millrace star show` lists its addresses";
     NoSource 61 Elsewhere "this node has no new records to pass on",

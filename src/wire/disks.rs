@@ -6,10 +6,11 @@
 //! come back, and one node id could count in two different majorities.
 //!
 //! A list without [`Proof`] never overrules another one. `docs/protocol.md` has the full rule and
-//! the argument. `datadir/members.rs` stores the list.
+//! the argument. `datadir/members.rs` stores the list. `node_list.rs` has what resizing adds.
 
 use super::body::{Body, Disks};
 use super::code::Code;
+use super::node_list::{Resized, Shape};
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ const CHECKED: &str = "checked";
 
 /// Whether `text` is empty or a plausible `host:port`. A peer's address is checked because it is
 /// printed in commands that operators copy.
-fn is_address(text: &str) -> bool {
+pub fn is_address(text: &str) -> bool {
     let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
     text.len() <= ADDRESS_MAX && text.bytes().all(of_host)
 }
@@ -69,6 +70,8 @@ pub struct Membership {
     pub cluster: u64,
     /// One entry for each node, by ascending id.
     pub members: Vec<Member>,
+    /// The rest of the list, once the cluster is resized.
+    pub shape: Option<Shape>,
 }
 
 /// How far a node can trust its own member list.
@@ -115,19 +118,36 @@ impl Membership {
     pub fn found(cluster: u64, disks: impl IntoIterator<Item = Member>) -> Membership {
         let mut members: Vec<Member> = disks.into_iter().collect();
         members.sort();
-        Membership { cluster, members }
+        Membership {
+            cluster,
+            members,
+            shape: None,
+        }
     }
 
     fn of_frame(said: &Disks) -> Membership {
         Membership {
             cluster: said.cluster,
             members: said.members.clone(),
+            shape: said.resized.shape.clone(),
         }
     }
 
     /// Whether the cluster has no list yet.
     pub fn is_none(&self) -> bool {
         self.cluster == 0
+    }
+
+    /// Whether the list, and no longer the configuration, says which nodes the cluster has.
+    pub fn is_resized(&self) -> bool {
+        self.shape.is_some()
+    }
+
+    /// Whether this id was removed from the cluster.
+    pub fn has_removed(&self, node: NodeId) -> bool {
+        self.shape
+            .as_ref()
+            .is_some_and(|it| it.removed.contains(&node))
     }
 
     /// The entry of a node.
@@ -146,10 +166,19 @@ impl Membership {
             let winner = other.of(own.node).filter(|other| wins(own, other));
             winner.unwrap_or(own).clone()
         };
-        Membership {
-            cluster: self.cluster,
-            members: self.members.iter().map(entry).collect(),
+        let mut list = Membership::found(self.cluster, self.members.iter().map(entry));
+        list.shape = match (&self.shape, &other.shape) {
+            (Some(own), Some(other)) => Some(own.merged(other)),
+            (own, other) => own.clone().or(other.clone()),
+        };
+        if let Some(shape) = &list.shape {
+            let added = other.members.iter().filter(|it| self.of(it.node).is_none());
+            list.members.extend(added.cloned());
+            list.members
+                .retain(|it| shape.places.contains_key(&it.node));
+            list.members.sort();
         }
+        list
     }
 
     /// Makes `disk` the accepted disk of `node`.
@@ -163,13 +192,18 @@ impl Membership {
         }
     }
 
-    /// Whether the list has exactly `nodes`, with plausible addresses, or does not exist yet.
-    fn fits(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
-        let ids = self.members.iter().map(|member| member.node);
-        match self.is_none() {
-            true => self.members.is_empty(),
-            false => self.members.iter().all(|one| is_address(&one.address)) && ids.eq(nodes),
+    /// Whether the list is plausible, or does not exist yet. Unless it is resized, it must have
+    /// exactly `nodes`, if those are given.
+    fn fits(&self, nodes: Option<&[NodeId]>) -> bool {
+        if self.is_none() {
+            return self.members.is_empty() && !self.is_resized();
         }
+        let ids = self.members.iter().map(|member| &member.node);
+        let has_ids = match &self.shape {
+            Some(shape) => shape.fits(&self.members),
+            None => nodes.is_none_or(|nodes| ids.eq(nodes)),
+        };
+        has_ids && self.members.iter().all(|one| is_address(&one.address))
     }
 }
 
@@ -187,7 +221,7 @@ impl Standing {
         let Proof::Lost(heard) = &mut after.proof else {
             return after;
         };
-        if said.replaces != 0 || !theirs.fits(nodes.iter().copied()) {
+        if said.replaces != 0 || !theirs.fits(Some(nodes).filter(|_| !mine.is_resized())) {
             return after;
         }
         let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
@@ -200,7 +234,13 @@ impl Standing {
             after.membership = theirs;
         }
         heard.insert(peer);
-        if heard.len() >= nodes.len().div_ceil(2) {
+        let list = &after.membership;
+        let nodes = if list.is_resized() {
+            list.members.len()
+        } else {
+            nodes.len()
+        };
+        if heard.len() >= nodes.div_ceil(2) {
             after.proof = Proof::Checked;
         }
         after
@@ -220,6 +260,10 @@ impl Standing {
             address: address.to_owned(),
             cluster: list.cluster,
             members: list.members,
+            resized: Resized {
+                shape: list.shape,
+                finalized: 0,
+            },
         }
     }
 
@@ -227,7 +271,9 @@ impl Standing {
     /// which the lists contradict each other, if nothing shows which list is right.
     fn reconcile(&self, theirs: &Membership, is_checked: bool) -> Result<Membership, &Member> {
         let mine = &self.membership;
-        let is_disputed = |it: &&Member| theirs.of(it.node).is_none_or(|to| it.contradicts(to));
+        let is_fixed = !mine.is_resized() && !theirs.is_resized();
+        let is_disputed =
+            |it: &&Member| theirs.of(it.node).map_or(is_fixed, |to| it.contradicts(to));
         let mut disputed = mine.members.iter().filter(is_disputed);
         match (self.proof == Proof::Checked, is_checked) {
             (true, false) => Ok(mine.updated(theirs)),
@@ -247,8 +293,11 @@ impl Standing {
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
         let mine = &self.membership;
         let theirs = Membership::of_frame(said);
-        if !theirs.fits(nodes.iter().copied()) || !is_address(&said.address) {
+        if !theirs.fits(Some(nodes).filter(|_| !mine.is_resized())) || !is_address(&said.address) {
             return Outcome::Refuse(Code::BadFrame, [0, 0]);
+        }
+        if mine.has_removed(peer) || mine.has_removed(self.node) {
+            return Outcome::Refuse(Code::Removed, [0, 0]);
         }
         let mut merged = match (mine.is_none(), theirs.is_none()) {
             (true, true) => return Outcome::Agree,
@@ -262,6 +311,15 @@ impl Standing {
                 Err(entry) => return Outcome::Refuse(Code::DisksUnknown, [entry.node.0.into(), 0]),
             },
         };
+        if merged.is_resized() && !merged.fits(None) {
+            return Outcome::Refuse(Code::DisksUnknown, [0, 0]);
+        }
+        if merged.has_removed(self.node) {
+            return Outcome::Learn(merged);
+        }
+        if merged.is_resized() && merged.of(peer).is_none() {
+            return Outcome::Refuse(Code::NotJoined, [0, 0]);
+        }
         let known = |list: &Membership, node| list.of(node).map_or(0, |member| member.disk);
         if mine.is_none() && known(&merged, self.node) != self.disk {
             // The peer must first add this node's disk to its list, or refuse the disk.

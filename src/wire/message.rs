@@ -238,6 +238,12 @@ messages! {
         "if this persists, see `millrace star show`";
     MirrorStopped 63 Error "this mirror cannot continue its log until an operator acts",
         "see the fix in the line";
+    RosterChanged 75 Info
+        "a move of the log to other nodes has taken a step",
+        "";
+    CopyDeleted 76 Info
+        "this node no longer holds the log, and deletes its copy",
+        "";
 }
 
 impl Message {

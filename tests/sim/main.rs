@@ -6,6 +6,7 @@
 //! | `scenarios` | directed runs of sets and meshes, for histories that the swarm rarely reaches |
 //! | `star` | the same for stars |
 //! | `crash` | every state that a crash can leave on the disk of one log |
+//! | `placement` | where the shards of a resized cluster go |
 //! | `corpora` | the inputs that the fuzzer has found |
 //! | `mutants` | which test catches which deliberate fault |
 //! | `set` | the simulated nodes, clients and faults |
@@ -28,6 +29,7 @@ mod corpora;
 mod crash;
 mod mutants;
 mod parts;
+mod placement;
 mod runs;
 mod scenarios;
 mod set;

@@ -4,8 +4,10 @@
 //! checkers of `checker.rs` watch every step. A seed that ever failed becomes a test here or a
 //! scenario. Read `set/world.rs` next.
 
+use crate::runs::report::MOVES;
 use crate::runs::{long, number, run, runs_exactly, scaled, swarm, swarm_with_cursors};
 use crate::scenarios::mesh;
+use crate::set::resizing;
 
 /// Seeds of a thorough run.
 const SEEDS: u64 = 300;
@@ -34,6 +36,30 @@ fn swarm_with_cursors_and_conditions() {
     assert!(number("SEED").is_some() || answers.min(met).min(unmet).min(sum.freed) > 0);
 }
 
+/// Sets of three to six nodes whose log moves again and again.
+#[test]
+fn swarm_of_resized_sets() {
+    let seeds = number("SEEDS").unwrap_or(scaled(12, 150));
+    let sum = runs_exactly(resizing::swarm, "swarm_of_resized_sets", seeds);
+    println!("{seeds} seeds\n{sum}\n{}", sum.table_of(&MOVES));
+    if seeds >= 150 && number("SEED").is_none() {
+        let missing = sum.missing_among(&MOVES);
+        assert!(missing.is_empty(), "never happened: {missing:?}");
+    }
+}
+
+#[test]
+fn rare_seeds_of_resized_sets() {
+    for (seed, case) in [
+        (1591, "the log moves away while a read loads"),
+        (2389, "an old report arrives on a slow connection"),
+        (2639, "a vote is saved, and its answer waits for a roster"),
+    ] {
+        let (result, _) = run(resizing::swarm, seed, 0);
+        assert_eq!(result.err().map(|it| it.to_string()), None, "{case}");
+    }
+}
+
 /// A fixed leader forgets a commit in a crash. A block of it is damaged there, and trimmed on the
 /// other nodes.
 #[test]
@@ -46,6 +72,18 @@ fn a_leader_opens_its_epoch_past_damage_that_the_others_have_trimmed() {
 #[test]
 fn long_swarm() {
     let asked = long::Asked::of_environment();
+    if let Err(why) = long::run(&asked) {
+        panic!("long_swarm: {why}");
+    }
+}
+
+/// The same for resized sets.
+#[test]
+fn long_swarm_of_resized_sets() {
+    let asked = long::Asked {
+        other: Some(("--resize", resizing::swarm, &MOVES)),
+        ..long::Asked::of_environment()
+    };
     if let Err(why) = long::run(&asked) {
         panic!("long_swarm: {why}");
     }

@@ -241,3 +241,21 @@ fn json(path: &Path) -> serde_json::Value {
     let bytes = std::fs::read(path).expect("written");
     serde_json::from_slice(&bytes).expect("JSON")
 }
+
+#[test]
+fn nodes_are_added_and_removed() {
+    let cluster = Script::new(3);
+    cluster.up(&["1", "--shards", "2", "--finalize"]).is(0, &[]);
+    cluster
+        .script(&["add"])
+        .is(0, &["add node 2; move 2 of 4 copies"]);
+    cluster
+        .script(&["add"])
+        .is(0, &["add node 3; move 2 of 6 copies"]);
+    let words = ["done: each node holds 2 copies"];
+    cluster.script(&["remove", "1"]).is(0, &words);
+    cluster.script(&["start", "1"]).is(2, &["was removed"]);
+    wait_until("all is well", || {
+        cluster.script(&["status"]).code == Some(0)
+    });
+}

@@ -30,6 +30,7 @@ mod pki;
 mod procedures;
 mod reach;
 mod repair;
+mod resize;
 mod resting;
 mod rolling;
 mod secret;

@@ -30,18 +30,19 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 8] = [
+const ALL: [&str; 9] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
     "stopped_links",
     "star",
     "compact_records",
+    "resize",
     "cursors",
     "pulses",
 ];
 /// Those that `finalize` takes without being asked.
-const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star cursors pulses";
+const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -183,7 +184,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     assert_not_finalized(
         &cluster,
         &["node 3 lacks cursors disk_numbers pulses sealed_bytes star stopped_links take_over"],
-        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star cursors pulses",
+        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses",
     );
 
     let refused = finalize(&cluster, &["--yes", "--compact-records"]);

@@ -102,6 +102,21 @@ impl Cluster {
         self.route(node, node, &self.address(node));
     }
 
+    /// Makes room for one more node, with the settings of node 1. No configuration lists it yet.
+    pub fn add_node(&mut self) -> usize {
+        self.members.push(Member {
+            port: ports::reserve(PORTS),
+            routes: Vec::new(),
+            settings: self.members[0].settings.clone(),
+        });
+        self.members.len()
+    }
+
+    /// Lets a node's configuration list all nodes.
+    pub fn list_all(&mut self, node: usize) {
+        self.members[node - 1].routes = self.addresses();
+    }
+
     /// `cluster.nodes` as this node has it.
     pub fn node_list(&self, node: usize) -> String {
         let entry = |(address, id)| format!("{{ id = {id}, address = {address:?} }}");

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use toml::Table;
 
 const PROBES: [&str; 4] = ["/livez", "/readyz", "/healthz", "page"];
-const PROCEDURES: [&str; 8] = [
+const PROCEDURES: [&str; 9] = [
+    "resize",
     "replace",
     "backup",
     "restore",

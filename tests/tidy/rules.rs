@@ -63,6 +63,7 @@ const ROWS: &[Row] = &[
             "star",
         ],
     ),
+    pure("placement", &["types", "wire"]),
     pure("forward", &["types", "limits", "wire", "link"]),
     pure("status_json", &[]),
     shell("background", &[]),
@@ -191,6 +192,7 @@ const ROWS: &[Row] = &[
             "transport",
             "atomic_file",
             "status_json",
+            "placement",
         ],
     ),
     shell(
@@ -230,6 +232,7 @@ const ENGINE: &[&str] = &[
     "status",
     "status_json",
     "link",
+    "placement",
     "forward",
     "bucket",
     "star",

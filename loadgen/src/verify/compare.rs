@@ -6,6 +6,7 @@
 //! `mod.rs` for the verdict.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -28,6 +29,8 @@ pub struct Walked<'a> {
     pub data: &'a Path,
     /// Its logs.
     pub shapes: &'a BTreeMap<LogId, Shape>,
+    /// The logs that it need not hold.
+    pub idle: &'a BTreeSet<LogId>,
 }
 
 /// What the comparison of all nodes says of one.
@@ -54,7 +57,7 @@ pub fn compare(nodes: &[Walked<'_>], progress: &Progress) -> io::Result<Vec<Comp
     for log in logs {
         let shapes: Vec<Option<&Shape>> = nodes.iter().map(|node| node.shapes.get(&log)).collect();
         for (node, shape) in shapes.iter().enumerate() {
-            if shape.is_none() {
+            if shape.is_none() && !nodes[node].idle.contains(&log) {
                 let place = Location::file(&nodes[node].data.join(log.to_string()));
                 compared[node].differs(place, "other nodes hold this log, this one does not");
             }

@@ -7,6 +7,7 @@
 //! comparison of nodes.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
@@ -43,6 +44,8 @@ pub struct Content<'a> {
     pub findings: Findings,
     /// Acked records proven: there once, whole, in order, at their offset.
     pub checked: u64,
+    /// Acknowledged records of logs that other nodes hold.
+    pub elsewhere: u64,
     /// Records of unknown batches that are there.
     pub unknown_present: u64,
     /// Records of other runs, or without a run.
@@ -99,6 +102,7 @@ impl<'a> Content<'a> {
             starts,
             findings: Findings::default(),
             checked: 0,
+            elsewhere: 0,
             unknown_present: 0,
             foreign: 0,
             unreadable: 0,
@@ -118,14 +122,25 @@ impl<'a> Content<'a> {
         self.next.clear();
     }
 
-    /// All logs were walked: what was acknowledged and not seen is missing.
-    pub fn finish(&mut self, data: &Path, shapes: &BTreeMap<LogId, Shape>) {
+    /// All logs were walked: what was acknowledged and not seen is missing, except in the logs that
+    /// are checked `elsewhere`.
+    pub fn finish(
+        &mut self,
+        data: &Path,
+        shapes: &BTreeMap<LogId, Shape>,
+        elsewhere: &BTreeSet<LogId>,
+    ) {
         let ledger = self.ledger;
         for (index, entry) in ledger.entries.iter().enumerate() {
-            let check = |content: &mut Self, place: usize, entry: &Entry| {
-                if let (State::Acked(offset), Seen::No) = (entry.state, content.seen[place]) {
-                    content.not_seen(data, shapes, entry, offset);
+            let check = |content: &mut Self, place: usize, entry: &Entry| match (
+                entry.state,
+                content.seen[place],
+            ) {
+                (State::Acked(_), Seen::No) if elsewhere.contains(&entry.log) => {
+                    content.elsewhere += u64::from(entry.count);
                 }
+                (State::Acked(offset), Seen::No) => content.not_seen(data, shapes, entry, offset),
+                _ => {}
             };
             let Some(&start) = self.starts.get(index) else {
                 check(self, index, entry);

@@ -13,7 +13,7 @@ pub mod reader;
 mod records;
 pub mod walk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -75,6 +75,9 @@ pub struct NodeVerdict {
     pub records: u64,
     /// Records of other runs.
     pub foreign: u64,
+    /// Acknowledged records of logs that other nodes hold.
+    #[serde(default)]
+    pub elsewhere: u64,
     /// Records of unknown batches that are there.
     pub unknown_present: u64,
     /// Bytes of segment files up to the end of their last blocks.
@@ -170,7 +173,8 @@ pub fn verify(ledger: &Ledger, data: &[PathBuf], progress: &Progress) -> io::Res
     let mut shapes = Vec::new();
     let mut findings = Vec::new();
     progress.begin("walked");
-    for walked in walk_all(ledger, data, progress) {
+    let idle = idle_logs(data)?;
+    for walked in walk_all(ledger, data, &idle, progress) {
         let (node, shape, found) = walked?;
         verdict.nodes.push(node);
         shapes.push(shape);
@@ -180,7 +184,8 @@ pub fn verify(ledger: &Ledger, data: &[PathBuf], progress: &Progress) -> io::Res
     let walked: Vec<Walked<'_>> = data
         .iter()
         .zip(&shapes)
-        .map(|(data, shapes)| Walked { data, shapes })
+        .zip(&idle)
+        .map(|((data, shapes), idle)| Walked { data, shapes, idle })
         .collect();
     let compared = compare::compare(&walked, progress)?;
     for ((node, found), compared) in verdict.nodes.iter_mut().zip(findings).zip(compared) {
@@ -194,6 +199,18 @@ pub fn verify(ledger: &Ledger, data: &[PathBuf], progress: &Progress) -> io::Res
     Ok(verdict)
 }
 
+/// For each node of a resized cluster, the logs that it need not hold. A log that none of the nodes
+/// holds is missing on all.
+fn idle_logs(data: &[PathBuf]) -> io::Result<Vec<BTreeSet<LogId>>> {
+    let all: Vec<_> = data
+        .iter()
+        .map(|it| walk::idle_logs(it))
+        .collect::<Result<_, _>>()?;
+    let is_held = |log: &LogId| all.iter().any(|idle| !idle.contains(log));
+    let kept = |idle: &BTreeSet<LogId>| idle.iter().copied().filter(is_held).collect();
+    Ok(all.iter().map(kept).collect())
+}
+
 type Shapes = BTreeMap<LogId, Shape>;
 type OneNode = (NodeVerdict, Shapes, Findings);
 
@@ -201,11 +218,14 @@ type OneNode = (NodeVerdict, Shapes, Findings);
 fn walk_all<'a>(
     ledger: &'a Ledger,
     data: &'a [PathBuf],
+    idle: &'a [BTreeSet<LogId>],
     progress: &'a Progress,
 ) -> Vec<io::Result<OneNode>> {
     thread::scope(|scope| {
-        let walk = |data: &'a PathBuf| scope.spawn(move || one_node(ledger, data, progress));
-        let threads: Vec<_> = data.iter().map(walk).collect();
+        let walk = |(data, idle): (&'a PathBuf, _)| {
+            scope.spawn(move || one_node(ledger, data, idle, progress))
+        };
+        let threads: Vec<_> = data.iter().zip(idle).map(walk).collect();
         let join = |thread: thread::ScopedJoinHandle<'_, io::Result<OneNode>>| {
             thread.join().expect("a panic ends the process")
         };
@@ -213,16 +233,22 @@ fn walk_all<'a>(
     })
 }
 
-fn one_node(ledger: &Ledger, data: &Path, progress: &Progress) -> io::Result<OneNode> {
+fn one_node(
+    ledger: &Ledger,
+    data: &Path,
+    idle: &BTreeSet<LogId>,
+    progress: &Progress,
+) -> io::Result<OneNode> {
     let mut content = Content::new(ledger);
     let mut shapes = Shapes::new();
-    let logs = walk::logs(data)?;
+    let mut logs = walk::logs(data)?;
+    logs.retain(|log, _| !idle.contains(log));
     for (log, folder) in &logs {
         content.begin(*log);
         let shape = walk::walk(folder, *log, progress, &mut content)?;
         shapes.insert(*log, shape);
     }
-    content.finish(data, &shapes);
+    content.finish(data, &shapes, idle);
     let segments = shapes.values().flat_map(|shape| &shape.segments);
     let node = NodeVerdict {
         data: data.display().to_string(),
@@ -237,6 +263,7 @@ fn one_node(ledger: &Ledger, data: &Path, progress: &Progress) -> io::Result<One
         blocks: shapes.values().map(|shape| shape.blocks).sum(),
         batches: content.batches,
         records: content.records,
+        elsewhere: content.elsewhere,
         foreign: content.foreign,
         unknown_present: content.unknown_present,
         log_bytes: segments.map(|segment| segment.end_position).sum(),
@@ -261,7 +288,11 @@ fn enter(node: &mut NodeVerdict, found: &Findings, compared: &Compared) {
 fn sum(nodes: &[NodeVerdict]) -> Totals {
     let of = |field: fn(&Totals) -> u64| nodes.iter().map(move |node| field(&node.totals));
     Totals {
-        checked: of(|totals| totals.checked).min().unwrap_or(0),
+        checked: nodes
+            .iter()
+            .map(|it| it.totals.checked + it.elsewhere)
+            .min()
+            .unwrap_or(0),
         missing: of(|totals| totals.missing).sum(),
         duplicated: of(|totals| totals.duplicated).sum(),
         reordered: of(|totals| totals.reordered).sum(),

@@ -7,6 +7,7 @@
 //! expected header. Read `content.rs` next.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -15,9 +16,9 @@ use std::path::{Path, PathBuf};
 use millrace::limits::{
     BATCH_HEADER, BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW,
 };
-use millrace::types::{BlockNo, Epoch, LogId, Offset, OriginId, ShardId};
+use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::checkpoint::{self, LogStart};
+use millrace::wire::checkpoint::{self, Checkpoint, LogStart};
 use millrace::wire::segment::{self, SegmentHeader};
 
 use super::reader::{Progress, Reader};
@@ -138,14 +139,34 @@ pub fn walk(
 /// The log start from the newest valid copy of the checkpoint. Without a valid copy there is no
 /// evidence of a trim, so the log must begin with its first block.
 fn log_start(folder: &Path, log: LogId) -> io::Result<LogStart> {
+    Ok(checkpoint_of(folder, log)?.unwrap_or_default().log_start)
+}
+
+/// The logs whose rosters leave out the node with this data directory.
+pub fn idle_logs(data: &Path) -> io::Result<BTreeSet<LogId>> {
+    let identity = fs::read_to_string(data.join("node.toml")).unwrap_or_default();
+    let node = identity
+        .lines()
+        .find_map(|line| line.strip_prefix("node = ")?.parse().ok());
+    let mut idle = BTreeSet::new();
+    for (log, folder) in logs(data)? {
+        let roster = checkpoint_of(&folder, log)?.and_then(|copy| copy.roster);
+        let omits = roster
+            .zip(node)
+            .is_some_and(|(it, node)| !it.replicates_to(NodeId(node)));
+        idle.extend(omits.then_some(log));
+    }
+    Ok(idle)
+}
+
+fn checkpoint_of(folder: &Path, log: LogId) -> io::Result<Option<Checkpoint>> {
     let bytes = match fs::read(folder.join("checkpoint")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read?,
     };
     let copies = bytes.chunks(CHECKPOINT_COPY).filter_map(checkpoint::read);
     let own = copies.filter(|copy| copy.log == log);
-    let latest = own.max_by_key(|copy| copy.sequence);
-    Ok(latest.map_or(LogStart::default(), |copy| copy.log_start))
+    Ok(own.max_by_key(|copy| copy.sequence))
 }
 
 /// A segment file before it is walked.

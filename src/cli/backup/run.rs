@@ -12,6 +12,7 @@ use millrace::client::driver::blocking::Client;
 use millrace::offline::backup::Backup;
 use millrace::types::{LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::body::MetadataOk;
+use millrace::wire::code::Code;
 use millrace::wire::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -207,6 +208,8 @@ impl<'a> Run<'a> {
         for (log, result) in logs.into_iter().zip(results) {
             match result {
                 Ok(_) => {}
+                // In a resized cluster, other nodes hold that log.
+                Err(Stopped::Node(text)) if text.contains(Code::NotLeader.text()) => {}
                 Err(Stopped::Node(text)) => self.warn(format!("{address}: log {log}: {text}")),
                 Err(Stopped::Backup(text)) => {
                     let text = format!("{}: {text}", self.directory.display());

@@ -137,7 +137,13 @@ fn find_primary(plan: &Plan) -> Result<Watch, Failure> {
     let centre = centre.expect("the centre is listed");
     let mut watch = Watch::star(&addresses(centre))?;
     check_identity(watch.first(), centre)?;
-    if watch.first().has_role(0, Role::Mirror) && watch.find_topology().is_err() {
+    let mirrors = watch
+        .first()
+        .status
+        .shards
+        .iter()
+        .any(|it| it.role == Role::Mirror);
+    if mirrors && watch.find_topology().is_err() {
         return Err(Failure::Failed(format!(
             "cluster {id} has star.join set, so it cannot found a star; fix: name the cluster \
              that takes appends as the primary"
@@ -207,7 +213,7 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
     } else if members != listed {
         format!(
             "cluster {cluster} has the nodes {members:?}, and the file lists {listed:?}; fix: list \
-             each node of its [[cluster.nodes]]"
+             each of its nodes"
         )
     } else if !status.is_set() {
         Refusal::Mesh.to_string()
@@ -300,7 +306,12 @@ fn misfit(node: &Seen, star: &Watch) -> Option<String> {
             "has topology {own}, and this star has {version}: one of them was promoted without \
              the other, so the cluster could take over or diverge; fix: {anew}"
         )
-    } else if node.status.shards.iter().any(|it| it.role != Role::Mirror) {
+    } else if !node
+        .status
+        .shards
+        .iter()
+        .all(|it| matches!(it.role, Role::Mirror | Role::Idle))
+    {
         format!("has a log that is closed or is not a mirror; fix: set star.join, and {anew}")
     } else {
         return None;

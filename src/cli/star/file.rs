@@ -3,17 +3,12 @@
 //! The file is TOML. `primary = N` is short for an edge from N to every other cluster. Unknown keys
 //! are refused, because a misspelled `[[clusters]]` would remove a cluster.
 
-use crate::cli::Failure;
+use crate::cli::{Failure, toml_file};
 use millrace::star::change::{Plan, Planned};
 use millrace::types::{NodeId, OriginId};
 use millrace::wire::topology::{Node, Topology};
 use serde::Deserialize;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
-
-/// Size limit of the file. Even the largest star needs only a small part of it.
-const FILE_BYTES: usize = 1 << 20;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,12 +50,7 @@ struct Edge {
 
 /// Reads a star file into a plan. The shard counts are left at 0, because the file has none.
 pub(super) fn read(path: &Path) -> Result<Plan, Failure> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("{error}; fix: name a readable file"))
-        .and_then(|_| parse(&bytes))
-        .map_err(|why| Failure::Input(format!("{}: {why}", path.display())))
+    toml_file::read(path, parse)
 }
 
 /// The file that describes a star as it is. It omits the removed clusters.
@@ -79,25 +69,8 @@ pub(super) fn write(topology: &Topology) -> String {
 }
 
 fn parse(bytes: &[u8]) -> Result<Plan, String> {
-    if bytes.len() > FILE_BYTES {
-        return Err(format!(
-            "a star file has at most {FILE_BYTES} bytes; fix: name the right file"
-        ));
-    }
-    let line = |at: usize| 1 + bytes.iter().take(at).filter(|it| **it == b'\n').count();
-    let text = str::from_utf8(bytes).map_err(|error| {
-        let line = line(error.valid_up_to());
-        format!("line {line} is not UTF-8; fix: save the file as UTF-8")
-    })?;
-    if text.trim().is_empty() {
-        return Err("the file is empty; fix: list `primary` and the [[clusters]]".to_owned());
-    }
-    let file: StarFile = toml::from_str(text).map_err(|error| {
-        let line = line(error.span().map_or(0, |span| span.start));
-        // Quoting the line in the error reveals invisible characters, such as a no-break space.
-        let quoted = format!("{:.100}", text.lines().nth(line - 1).unwrap_or_default());
-        format!("line {line}: {}; fix: correct {quoted:?}", error.message())
-    })?;
+    let kind = ("a star file", "list `primary` and the [[clusters]]");
+    let file: StarFile = toml_file::parse(bytes, kind)?;
     let edge = |source, target| (OriginId(source), OriginId(target));
     let edges = match file.primary {
         Some(primary) if file.edges.is_empty() => {

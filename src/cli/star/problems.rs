@@ -92,7 +92,7 @@ fn cause(log: &Log) -> Option<&str> {
         }
         (Some(mirror), _) if mirror.state != MirrorState::Replicating => Some(&mirror.cause),
         (_, Some(star)) if !star.refuses.is_empty() => Some(&star.refuses),
-        (_, Some(star)) if !star.can_vote => {
+        (_, Some(star)) if !star.can_vote && log.role != Role::Idle => {
             Some("it cannot vote yet; fix: start all nodes of its cluster, and let it catch up")
         }
         _ => None,

@@ -44,6 +44,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         next => next?,
     };
     led?;
+    let roster = |shard| watch.leader(shard)?.shard(shard)?.roster.as_ref();
+    let moves = |shard: &u16| roster(*shard).is_some_and(|it| !it.is_stable());
+    if let Some(shard) = watch.shards().find(moves) {
+        return Err(Failure::Failed(format!(
+            "shard {shard} is moving to other nodes; fix: finish `millrace resize` first"
+        )));
+    }
     check_target(&mut watch, to)?;
     if let Some(why) = order::risk_to_cursors(&watch, to) {
         return Err(Failure::Failed(format!(
@@ -68,7 +75,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Checks that cluster `to` has nearly caught up. Within `SWITCH_LAG_MS`, a majority of its nodes
-/// must be able to vote and reach the offsets that the primary has committed now.
+/// and of each shard's voters must be able to vote, and reach the primary's present offsets.
 fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     let end = |shard| watch.leader(shard).map_or(0, |it| it.committed(shard));
     let ends: Vec<u64> = watch.shards().map(end).collect();
@@ -78,9 +85,13 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
             .count()
     };
     let needed = watch.majority(to);
-    if watch.wait(Duration::from_millis(SWITCH_LAG_MS), |it| {
-        ready(it) >= needed
-    }) {
+    let weak = |it: &Watch| {
+        let is_ready = |node: &Seen| obstacle(node, &ends).is_none();
+        it.shards()
+            .find(|shard| it.lacks_majority((to, *shard), is_ready).is_some())
+    };
+    let patience = Duration::from_millis(SWITCH_LAG_MS);
+    if watch.wait(patience, |it| ready(it) >= needed && weak(it).is_none()) {
         return Ok(());
     }
     let listed = watch.topology()?.cluster(to).into_iter();
@@ -91,9 +102,12 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
         };
         Some(format!("\n  node {}: {why}", node.id))
     });
+    let why = match weak(watch) {
+        Some(shard) => format!("most voters of shard {shard} must be ready"),
+        None => format!("{} of its nodes are ready, {needed} must be", ready(watch)),
+    };
     Err(Failure::Failed(format!(
-        "cluster {to} cannot take over: {} of its nodes are ready, {needed} must be{}",
-        ready(watch),
+        "cluster {to} cannot take over: {why}{}",
         causes.collect::<String>()
     )))
 }
@@ -107,6 +121,7 @@ fn obstacle(node: &Seen, ends: &[u64]) -> Option<String> {
             .and_then(Log::mirror);
         let why = match (log, mirror) {
             (Some(log), _) if log.role == Role::Failed => format!("is closed: {}", log.failed),
+            (Some(log), _) if log.role == Role::Idle && log.roster.is_some() => return None,
             (_, None) => "is not a mirror yet; fix: retry in a few seconds".to_owned(),
             (_, Some(it)) if it.state != MirrorState::Replicating => {
                 format!("is not replicating: {}", it.cause)

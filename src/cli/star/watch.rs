@@ -6,7 +6,7 @@
 use crate::cli::Failure;
 use crate::cli::nodes::status;
 use millrace::star::change::Refusal;
-use millrace::status_json::{Log, LogStar, Role, Settings, Status};
+use millrace::status_json::{Log, LogStar, Role, Roster, Settings, Status};
 use millrace::types::{NodeId, OriginId};
 use millrace::wire::topology::{Topology, Version};
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,7 +91,8 @@ impl Seen {
     }
 }
 
-fn decode(hex: &str) -> Option<Topology> {
+/// The topology in a node's status.
+pub fn decode(hex: &str) -> Option<Topology> {
     let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
     Some(Topology::decode(&bytes?)?.0)
@@ -265,6 +266,21 @@ impl Watch {
     pub(super) fn majority(&self, cluster: OriginId) -> usize {
         let listed = self.newest.as_ref().and_then(|it| it.cluster(cluster));
         listed.map_or(0, |it| it.nodes.len()) / 2 + 1
+    }
+
+    /// The voters of a shard in a resized cluster of which too few nodes fulfil `counts`.
+    pub(super) fn lacks_majority(
+        &self,
+        (cluster, shard): (OriginId, u16),
+        counts: impl Fn(&Seen) -> bool,
+    ) -> Option<&[u32]> {
+        let rosters = self
+            .nodes(cluster)
+            .filter_map(|it| it.shard(shard)?.roster.as_ref());
+        rosters.flat_map(Roster::voters).find(|voters| {
+            let voting = self.nodes(cluster).filter(|it| voters.contains(&it.node.0));
+            2 * voting.filter(|it| counts(it)).count() <= voters.len()
+        })
     }
 
     /// The primary's leader of a shard.

@@ -319,6 +319,12 @@ impl ReaderConfig {
         self
     }
 
+    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard.
+    pub fn at_seed_or_leader(mut self) -> ReaderConfig {
+        self.options.at = At::SeedOrLeader;
+        self
+    }
+
     /// Read the log of this origin. In a mesh, that is the id of the node that accepted the
     /// records. Default: the log that the cluster's clients append to.
     pub fn origin(mut self, origin: u32) -> ReaderConfig {

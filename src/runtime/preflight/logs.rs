@@ -6,9 +6,10 @@
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::refused_file;
 use crate::datadir::filesystem::check_same_mount;
+use crate::datadir::identity;
 use crate::limits::CHECKPOINT_COPY;
 use crate::types::{LogId, NodeId};
-use crate::wire::checkpoint;
+use crate::wire::checkpoint::{self, Checkpoint};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::fs;
 use std::io;
@@ -16,11 +17,16 @@ use std::path::{Path, PathBuf};
 
 /// Refuses a list of nodes that no log was created with. Recovery would close every log.
 pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
+    crate::runtime::resize::check_settings(config, identity::check(config, false)?)?;
+    if identity::is_resized(config) {
+        return Ok(());
+    }
     // Recovery reports checkpoints that cannot be read.
     let members_of = |log: LogId| {
         let bytes = fs::read(directory_of(config, log).join("checkpoint")).ok()?;
         let copy = bytes.chunks(CHECKPOINT_COPY).find_map(checkpoint::read);
-        copy.map(|copy| copy.members)
+        let is_fixed = |it: &Checkpoint| it.roster.is_none() && !it.members.is_empty();
+        copy.filter(is_fixed).map(|copy| copy.members)
     };
     let (ours, mut theirs) = (config.cluster.members(), None);
     for stored in config.cluster.logs().filter_map(members_of) {
@@ -37,12 +43,11 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
         format!("nodes {}", ids.join(", "))
     };
     let rule = format!(
-        "the logs in {} were created for {}, and a cluster keeps its nodes",
+        "the logs in {} were created for {}, and the cluster is not resized",
         config.node.data_dir.display(),
         ids(&theirs)
     );
-    let fix = "restore the former [[cluster.nodes]]; for other nodes, make a new cluster with \
-               `millrace backup` and `millrace restore`";
+    let fix = "restore the former [[cluster.nodes]]; add and remove nodes with `millrace resize`";
     Err(ConfigError::new("cluster.nodes", ids(&ours), rule, fix))
 }
 

@@ -5,6 +5,7 @@
 pub mod checker;
 pub mod facts;
 pub mod log_checks;
+pub mod rosters;
 pub mod verdict;
 
 mod checker_red;

@@ -52,6 +52,10 @@ pub enum Name {
     WrongRole,
     /// A block was trimmed before it reached the age of the retention.
     TrimmedEarly,
+    /// A roster was written or used against the rules of a move.
+    RosterBroken,
+    /// A node deleted a copy that is still needed.
+    VoterDeleted,
     /// A required event missed its deadline.
     Stuck,
     /// An assertion of the code under test failed.
@@ -84,6 +88,8 @@ impl Name {
             Name::OrderForgotten => "order_forgotten",
             Name::WrongRole => "wrong_role",
             Name::TrimmedEarly => "trimmed_early",
+            Name::RosterBroken => "roster_broken",
+            Name::VoterDeleted => "voter_deleted",
             Name::Stuck => "stuck",
             Name::Panic => "panic",
         }

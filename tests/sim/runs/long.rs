@@ -46,8 +46,8 @@ pub struct Asked {
     pub seeds: std::ops::Range<u64>,
     /// `3`, `5` or `both`.
     pub nodes: String,
-    /// Runs stars instead of sets: their script, and the events that it must reach.
-    pub star: Option<(Script, &'static [&'static str])>,
+    /// Runs another script than that of sets: its flag, and the events that it must reach.
+    pub other: Option<(&'static str, Script, &'static [&'static str])>,
 }
 
 impl Asked {
@@ -69,7 +69,7 @@ impl Asked {
             time: seconds.map(Duration::from_secs),
             seeds: seeds.unwrap_or(0..end),
             nodes: text("SIMULATE_NODES").unwrap_or_else(|| "both".to_owned()),
-            star: None,
+            other: None,
         }
     }
 
@@ -149,7 +149,7 @@ impl Done {
 
 /// Runs the requested seeds and prints the results. The error describes the failure.
 pub fn run(asked: &Asked) -> Result<(), String> {
-    let script = asked.star.map_or(asked.script(), |(script, _)| script);
+    let script = asked.other.map_or(asked.script(), |(_, script, _)| script);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let began = Instant::now();
     let shared = Shared {
@@ -177,7 +177,7 @@ pub fn run(asked: &Asked) -> Result<(), String> {
         let after = done.acked.len() as u64;
         complain(script, "long_swarm", (*seed, after), verdict);
         let (end, nodes) = (seed + 1, format!("--nodes {}", asked.nodes));
-        let flags = asked.star.map_or(nodes.as_str(), |_| "--star");
+        let flags = asked.other.map_or(nodes.as_str(), |(flag, ..)| flag);
         println!("replay: scripts/simulate --seeds {seed}..{end} {flags}");
         return Err(format!("seed {seed}: {verdict}"));
     }
@@ -232,12 +232,12 @@ fn judge(
     let sets = format!("sets of {} members", asked.nodes.replace("both", "3 and 5"));
     println!(
         "seeds: {seeds} from {first} on, {}, {cores} cores, {:.0} s, {rate:.1} seeds a second",
-        asked.star.map_or(sets.as_str(), |_| "stars"),
+        asked.other.map_or(sets.as_str(), |(flag, ..)| flag),
         took.as_secs_f64(),
     );
     println!("quorum-acked appends a seed, faults going on: least {least}, median {median}");
-    match asked.star {
-        Some((_, kinds)) => print!("{}", done.sum.table_of(kinds)),
+    match asked.other {
+        Some((.., kinds)) => print!("{}", done.sum.table_of(kinds)),
         None => println!("{}", done.sum),
     }
     let hash = |seed| {
@@ -259,8 +259,8 @@ fn judge(
     if seeds == 0 {
         return Err("no seed was run; give it more time".to_owned());
     }
-    let missing = match (asked.star, asked.nodes.as_str()) {
-        (Some((_, kinds)), _) => done.sum.missing_among(kinds),
+    let missing = match (asked.other, asked.nodes.as_str()) {
+        (Some((.., kinds)), _) => done.sum.missing_among(kinds),
         (_, "3") => done.sum.missing_of_three(),
         _ => done.sum.missing(),
     };

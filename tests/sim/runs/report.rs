@@ -48,6 +48,19 @@ pub struct Report {
     pub trace_hash: u64,
 }
 
+/// What a thorough run of resized sets must have seen.
+pub const MOVES: [&str; 9] = [
+    "copying",
+    "copying_turned_back",
+    "joint",
+    "joint_turned_back",
+    "leaving",
+    "moved",
+    "inherited_move",
+    "deletion",
+    "lost_checkpoint",
+];
+
 /// Every kind of fault that a full run must have reached.
 pub const KINDS: [&str; 33] = [
     "delay",
@@ -94,7 +107,10 @@ const OF_SETS: [&str; 4] = ["promoted_leader", "elected_leader", "foreign_disk",
 impl Report {
     /// Counts a fault.
     pub fn count(&mut self, kind: &'static str, times: u64) {
-        assert!(KINDS.contains(&kind), "{kind} has no row in the table");
+        assert!(
+            KINDS.contains(&kind) || MOVES.contains(&kind),
+            "{kind} has no row in the table"
+        );
         *self.faults.entry(kind).or_default() += times;
     }
 

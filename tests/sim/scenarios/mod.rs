@@ -16,6 +16,7 @@ mod foreign;
 #[cfg(feature = "node")]
 mod links;
 mod loss;
+mod moves;
 mod producers;
 mod pulses;
 mod script;

@@ -17,8 +17,11 @@ use crate::parts::disk::DiskFault;
 use crate::parts::network::NetOptions;
 use crate::parts::rng::{Chance, Rng};
 use crate::scenarios::disks::Kept;
+use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::Event;
 use millrace::wal::op::DiskOp;
+use millrace::wal::op::FileName;
+use millrace::wire::roster::Roster;
 use std::collections::BTreeMap;
 
 /// How long a node may take to stop before it is killed: a disk may hang.
@@ -245,6 +248,7 @@ impl World {
         });
         let most = match self.options.mesh {
             true => 1,
+            false if self.resizing.is_some() => 1,
             false => ((self.nodes.len() - 1) / 2).max(1),
         };
         harmed.count() < most && !self.nodes[node].blank && !self.nodes[node].is_stranger
@@ -275,6 +279,7 @@ impl World {
                 disk.options_mut().no_space = Chance::percent(100);
                 self.disk_sound_later(node, 20_000);
             }
+            Fault::LostCheckpoint => self.lose_checkpoint(node),
             // A set needs a majority with intact history; a mesh needs any one other node.
             _ if self.nodes.len() >= if self.options.mesh { 2 } else { 3 } => self.lose_disk(node),
             _ => {}
@@ -290,6 +295,22 @@ impl World {
         if node == self.leader() {
             self.checker.leader_lost_history();
         }
+    }
+
+    /// The machine loses power, and both copies of its checkpoint.
+    pub fn lose_checkpoint(&mut self, node: usize) {
+        self.report.count("lost_checkpoint", 1);
+        self.crash_for_a_while(node, true);
+        let at = &mut self.nodes[node];
+        let is_deleting = at.checkpoint().is_some_and(|it| it.deleting);
+        if is_deleting || !at.rot.is_empty() {
+            return;
+        }
+        let garbage = [0xFF; 2 * CHECKPOINT_COPY];
+        at.disk.overwrite(FileName::Checkpoint, 0, &garbage);
+        at.before_loss = Some(std::mem::take(&mut at.image));
+        at.blank = true;
+        self.checker.history_lost(node);
     }
 
     /// A machine that is down gets a blank disk.
@@ -318,8 +339,12 @@ impl World {
     /// Clears `blank` on each node whose disk shows that it has caught up.
     pub fn refresh_blank(&mut self) {
         let committed = self.checker.committed_end();
+        let newest = self.resizing.as_ref().map(|it| it.rosters.newest());
         for node in &mut self.nodes {
-            let whole = node.remembers() && node.image.end() >= committed;
+            let roster = node.checkpoint().and_then(|it| it.roster);
+            let is_idle = |it: &Roster| !it.holders().contains(&node_id(node.index));
+            let is_spare = newest.is_some_and(is_idle) && roster.as_ref() == newest;
+            let whole = is_spare || node.remembers() && node.image.end() >= committed;
             node.blank = node.blank && !whole;
         }
     }

@@ -52,6 +52,9 @@ impl Image {
     /// Reads a disk.
     pub fn scan(disk: &Disk, rot: &Rot) -> Image {
         let mut image = Image::default();
+        if newest_checkpoint(disk).is_some_and(|copy| copy.deleting) {
+            return image;
+        }
         image.read_start(disk);
         image.is_scanning = true;
         let bases: Vec<BlockNo> = disk.segments().map(|(base, _)| base).collect();
@@ -66,12 +69,7 @@ impl Image {
 
     /// The checkpoint was written: reads where the log begins now.
     pub fn read_start(&mut self, disk: &Disk) {
-        let pages = disk.durable_content(FileName::Checkpoint);
-        let bytes = pages.expect("always there").read(0, 2 * CHECKPOINT_COPY);
-        let (one, two) = bytes.split_at(CHECKPOINT_COPY);
-        let sound = [checkpoint::read(one), checkpoint::read(two)];
-        let newest = sound.into_iter().flatten().max_by_key(|copy| copy.sequence);
-        self.floor = newest.map_or(0, |copy| copy.log_start.block.0);
+        self.floor = newest_checkpoint(disk).map_or(0, |copy| copy.log_start.block.0);
         if self.end < self.floor {
             self.end = self.floor;
             self.advance();
@@ -223,4 +221,12 @@ impl Image {
         }
         files
     }
+}
+
+fn newest_checkpoint(disk: &Disk) -> Option<checkpoint::Checkpoint> {
+    let pages = disk.durable_content(FileName::Checkpoint);
+    let bytes = pages.expect("always there").read(0, 2 * CHECKPOINT_COPY);
+    let (one, two) = bytes.split_at(CHECKPOINT_COPY);
+    let sound = [checkpoint::read(one), checkpoint::read(two)];
+    sound.into_iter().flatten().max_by_key(|copy| copy.sequence)
 }

@@ -11,6 +11,7 @@ pub mod node;
 pub mod options;
 pub mod producer;
 pub mod reader;
+pub mod resizing;
 pub mod rest;
 pub mod rot;
 pub mod world;

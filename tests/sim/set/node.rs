@@ -22,6 +22,7 @@ use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Ti
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{self, Checkpoint, History};
 use millrace::wire::disks::Standing;
+use millrace::wire::roster::Roster;
 use millrace::wire::summary::Summary;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -35,6 +36,11 @@ pub const LOG: LogId = LogId {
 const WALL_START_US: u64 = 1_700_000_000_000_000;
 
 /// The id of the node with this index.
+/// A resized cluster of so many nodes, without racks.
+pub fn listed(nodes: usize, copies: usize) -> millrace::wire::roster::Listed {
+    millrace::wire::roster::Listed::new((0..nodes).map(|it| (node_id(it), "")), copies)
+}
+
 pub fn node_id(index: usize) -> NodeId {
     NodeId(index as u32 + 1)
 }
@@ -238,7 +244,9 @@ impl Node {
 
     /// Whether its disk is blank or corrupt, or has lost its history.
     pub fn has_lost_blocks(&self) -> bool {
-        self.blank || !self.remembers() || !self.rot.is_empty()
+        let roster = self.checkpoint().and_then(|it| it.roster);
+        let votes = |it: Roster| it.halves().any(|half| half.has(node_id(self.index)));
+        self.blank || !self.remembers() && roster.is_none_or(votes) || !self.rot.is_empty()
     }
 
     /// The epoch that it has promised, and to whom, as its disk says.
@@ -265,7 +273,8 @@ impl Node {
         one.is_some() && one.map(|copy| copy.sequence) == two.map(|copy| copy.sequence)
     }
 
-    fn checkpoint(&self) -> Option<Checkpoint> {
+    /// The newer copy of its checkpoint.
+    pub fn checkpoint(&self) -> Option<Checkpoint> {
         let sound = self.checkpoints().into_iter().flatten();
         sound.max_by_key(|copy| copy.sequence)
     }
@@ -322,6 +331,16 @@ impl Node {
         let mut config = LogSettings::with_defaults(me, leader, LOG, members);
         config.link = options.link;
         config.electing = options.electing;
+        if let Some(first) = options.first_members {
+            // The first nodes keep their configuration. That of the others lists all nodes.
+            let all = listed(options.members, options.members);
+            config
+                .wal
+                .members
+                .retain(|it| self.index >= first || node_index(*it) < first);
+            (config.leader, config.electing) = (node_id(0), config.wal.members.len() >= 3);
+            config.listed = options.is_resized.then_some(all);
+        }
         config.seed = options.election_seed.wrapping_add(self.run << 8);
         config.mesh = options.mesh;
         config.new_member = self.new_member;
@@ -375,6 +394,9 @@ impl Node {
             } if file == CHECKPOINT_FILE => {
                 self.rot.written(FileName::Checkpoint, position, len);
                 self.image.read_start(&self.disk);
+                if self.checkpoint().is_some_and(|it| it.deleting) {
+                    self.image = Image::default();
+                }
             }
             DiskOp::Write {
                 file,

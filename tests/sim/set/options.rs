@@ -63,6 +63,8 @@ pub enum Fault {
     Unreadable,
     /// A disk of another set is in a machine for a while.
     ForeignDisk,
+    /// A machine of a resized set comes back without its checkpoint.
+    LostCheckpoint,
 }
 
 impl Fault {
@@ -100,6 +102,10 @@ impl Fault {
 pub struct Options {
     /// Members of the set.
     pub members: usize,
+    /// How many of them found a set that is resized later.
+    pub first_members: Option<usize>,
+    /// Whether that has happened.
+    pub is_resized: bool,
     /// Index of the placed leader.
     pub leader: usize,
     /// Whether the set holds elections. If so, `leader` is only the preferred leader.
@@ -161,6 +167,8 @@ impl Options {
     pub fn quiet(members: usize) -> Options {
         Options {
             members,
+            first_members: None,
+            is_resized: false,
             leader: 0,
             electing: false,
             pulses: false,

@@ -28,6 +28,7 @@ impl World {
     /// The liveness phase and the final checks.
     pub fn come_to_rest(&mut self) -> Checked {
         self.heal()?;
+        self.finish_moves()?;
         self.wait_for("the last hand-over", |world| {
             Ok(world.now_us >= world.chaos.handover_until_us)
         })?;
@@ -45,6 +46,9 @@ impl World {
         self.wait_for("all lags to reach 0 again", World::at_rest)?;
         self.check_producers()?;
         self.check_cursor_tables()?;
+        if self.resizing.is_some() {
+            self.check_idle_nodes()?;
+        }
         self.readers_at_end()?;
         self.check_logs()?;
         self.check_credit()?;
@@ -113,8 +117,8 @@ impl World {
         if self.nodes.iter().any(|node| !node.awake()) {
             return Ok(None);
         }
-        let nodes = 0..self.nodes.len();
-        nodes
+        self.holding()
+            .into_iter()
             .map(|node| self.observe(node))
             .collect::<Result<_, _>>()
             .map(Some)
@@ -126,7 +130,7 @@ impl World {
         let Some(statuses) = self.statuses()? else {
             return Ok(false);
         };
-        let leader = &statuses[self.options.leader];
+        let leader = &self.observe(self.options.leader)?;
         let links = leader.links.iter().all(|link| {
             link.status == LinkStatus::Replicating
                 && link.lag_records == 0
@@ -176,8 +180,9 @@ impl World {
     pub fn check_logs(&mut self) -> Checked {
         let end = self.checker.committed_end();
         let logs: Vec<NodeLog> = self
-            .nodes
-            .iter()
+            .holding()
+            .into_iter()
+            .map(|node| &self.nodes[node])
             .map(|node| NodeLog {
                 node: node.index,
                 blocks: node.image.below(end),

@@ -158,7 +158,7 @@ impl World {
 
     /// Scrubs every log from end to end, and checks that all damage is repaired.
     pub fn scrub_all(&mut self) -> Checked {
-        if self.options.members == 1 {
+        if self.holding().len() == 1 {
             return Ok(());
         }
         // A late election may add a block that is still on its way when the scrub ends.
@@ -176,7 +176,7 @@ impl World {
                     Ok(ended && passes.iter().all(|(_, open, _)| *open == 0))
                 },
             )?;
-            for (node, (_, _, found)) in self.scrubs()?.into_iter().enumerate() {
+            for (node, (_, _, found)) in self.holding().into_iter().zip(self.scrubs()?) {
                 ensure(pass == 0 || found == 0, Name::BytesDiffer, || {
                     format!("node {node}: the pass after the repairs finds {found}")
                 })?;
@@ -194,7 +194,7 @@ impl World {
 
     /// Per node: scrub passes, damaged ranges, and damaged places found in the last pass.
     fn scrubs(&mut self) -> Result<Vec<(u64, usize, u64)>, crate::checks::verdict::Verdict> {
-        let nodes = 0..self.nodes.len();
+        let nodes = self.holding().into_iter();
         let status = nodes.map(|node| {
             let status = self.observe(node)?;
             let found = status.damage.last.map_or(0, |pass| pass.found);

@@ -71,6 +71,8 @@ pub struct World {
     pub cursors: super::world_cursors::Model,
     /// The appends that have a condition: offset and epoch, and how their producer numbered them.
     pub conditions: BTreeMap<BatchId, ((Offset, Epoch), ClientHalf)>,
+    /// The operator and the checks of a set that is resized.
+    pub resizing: Option<super::resizing::Resizing>,
     agenda: BTreeMap<(u64, u64), Task>,
     agenda_next: u64,
 }
@@ -132,6 +134,8 @@ pub enum Task {
     Control,
     /// The nodes send their pulses, and look for missing ones.
     Pulse,
+    /// The operator of a resized set acts.
+    Operator,
     /// A fault begins or ends.
     Chaos(super::chaos::Step),
 }
@@ -161,6 +165,7 @@ impl World {
             pings: 0,
             cursors: Default::default(),
             conditions: BTreeMap::new(),
+            resizing: None,
             agenda: BTreeMap::new(),
             agenda_next: 0,
             options,
@@ -171,7 +176,7 @@ impl World {
 
     /// Starts all nodes and clients.
     pub fn start(&mut self) -> Checked {
-        for node in 0..self.nodes.len() {
+        for node in 0..self.options.first_members.unwrap_or(self.nodes.len()) {
             self.start_node(node)?;
         }
         for client in 0..self.clients.len() {
@@ -217,6 +222,12 @@ impl World {
         self.agenda_next += 1;
         let at = (self.now_us + delay_us, self.agenda_next);
         self.agenda.insert(at, task);
+    }
+
+    /// Whether a node was told to stop, and has not ended yet.
+    pub fn has_stopping_node(&self) -> bool {
+        let stops = |it: &Task| matches!(it, Task::Chaos(super::chaos::Step::Stopping { .. }));
+        self.agenda.values().any(stops)
     }
 
     /// Lets everything happen up to this virtual time.
@@ -302,6 +313,7 @@ impl World {
                 self.after(self.options.link.heartbeat_us, Task::Pulse);
                 (0..self.nodes.len()).try_for_each(|node| self.pulse(node))
             }
+            Task::Operator => self.operate(),
             Task::Chaos(step) => self.chaos_step(step),
         }
     }

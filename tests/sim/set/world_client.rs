@@ -10,7 +10,7 @@ use super::world::{Task, World};
 use crate::checks::checker::{Holders, ReadAnswer, SentAppend, done_in_time};
 use crate::checks::facts::{Ack, BatchFacts, BatchId, batch_facts};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
-use millrace::shard::{Event, Request};
+use millrace::shard::{Event, Request, Role};
 use millrace::types::{ConnectionId, Epoch, Level, Offset, ReadLevel};
 use millrace::wire::batch;
 use millrace::wire::body::Body;
@@ -450,7 +450,7 @@ impl World {
         }
         Holders {
             leader: facts.is_some(),
-            nodes: facts.map_or(0, |facts| self.holders(facts)),
+            nodes: facts.map_or(0, |facts| self.holders(node, facts)),
             overtaken,
         }
     }
@@ -480,6 +480,17 @@ impl World {
     ) -> Checked {
         let status = self.observe(node)?;
         let node_committed = status.committed_offset.0;
+        let says_end = |code| {
+            [Code::OutOfRange, Code::Timeout]
+                .map(Code::number)
+                .contains(&code)
+        };
+        let is_refused = matches!(body, Body::Error(error) if !says_end(error.code));
+        ensure(
+            status.role != Role::Idle || is_refused,
+            Name::ReadWrong,
+            || format!("node {node} holds no copy, and answers a read with {body:?}"),
+        )?;
         match body {
             Body::ReadOk(ok) => {
                 self.report.reads += u64::from(!payload.is_empty());

@@ -159,7 +159,7 @@ impl World {
 
     /// Checks that every node's table is that of the committed log.
     pub fn check_cursor_tables(&mut self) -> Checked {
-        for node in 0..self.nodes.len() {
+        for node in self.holding() {
             let table = self.observe(node)?.cursors;
             ensure(
                 table.iter().eq(self.cursors.table.values()),

@@ -17,7 +17,7 @@ use millrace::limits::FRAME_HEADER;
 use millrace::shard::status::{LinkStatus, LinkView, LogStatus, Role};
 use millrace::shard::{Action, Event, Part};
 use millrace::types::{BufferId, ConnectionId, Ticket};
-use millrace::wal::op::{DiskError, DiskOp, DiskResult};
+use millrace::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult};
 use millrace::wire::body::{self, Body, ReplicateOk};
 use millrace::wire::code::Code;
 use millrace::wire::disks::starts_history;
@@ -187,6 +187,9 @@ impl World {
         parts: &[Part],
     ) -> Checked {
         self.check_said(node, body)?;
+        if let Body::Position(_) = body {
+            self.check_support(node, connection)?;
+        }
         self.pings += u64::from(matches!(body, Body::Ping(_)));
         let payload = self.gather(node, parts);
         let bytes = framing::encode(body, LOG, &payload);
@@ -289,7 +292,13 @@ impl World {
             (_, result) => result.is_ok(),
         };
         if whole {
+            let image = &self.nodes[node].image;
+            let last = image.end().checked_sub(1).and_then(|it| image.chained(it));
+            let last_epoch = last.map_or(0, |facts| facts.epoch);
             let found = self.nodes[node].disk_changed(&op);
+            if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
+                self.check_checkpoint(node, last_epoch)?;
+            }
             self.written(node, found)?;
         } else {
             let at = &mut self.nodes[node];
@@ -329,8 +338,12 @@ impl World {
         Ok(())
     }
 
-    /// Nodes that hold this very block and all before it.
-    pub fn holders(&self, facts: &BlockFacts) -> usize {
+    /// Nodes that hold this very block and all before it. In a resized set it is all or none, as
+    /// the roster of `node` has a majority or not.
+    pub fn holders(&self, node: usize, facts: &BlockFacts) -> usize {
+        if let Some(has_quorum) = self.has_quorum(node, facts) {
+            return self.nodes.len() * usize::from(has_quorum);
+        }
         let holding = self.nodes.iter().filter(|node| node.holds(facts));
         holding.count()
     }
@@ -356,8 +369,9 @@ impl World {
                 self.restart_failed(node);
                 return Ok(status);
             }
-            Role::Opening | Role::Leader | Role::Follower | Role::Mirror => {}
+            Role::Opening | Role::Leader | Role::Follower | Role::Mirror | Role::Idle => {}
         }
+        self.check_roster(node, &status)?;
         let marks = Marks {
             run: self.nodes[node].run,
             epoch: status.epoch.0,
@@ -366,6 +380,11 @@ impl World {
             log_end: status.log_end.0,
             blocks_cut: status.counters.blocks_cut,
         };
+        if status.role == Role::Idle {
+            self.checker.marks_beside_damage(node, marks);
+            self.process(node).told_committed = 0;
+            return Ok(status);
+        }
         if status.role == Role::Leader && self.options.electing {
             self.checker.leader_seen(node, status.epoch.0)?;
         }
@@ -423,7 +442,7 @@ impl World {
             format!("node {node} counts block {block} as committed and does not hold it")
         })?;
         let facts = facts.expect("just ensured");
-        let holders = self.holders(&facts);
+        let holders = self.holders(node, &facts);
         self.checker.committed_seen(node, &facts, holders)
     }
 
@@ -518,6 +537,7 @@ impl World {
             };
             payload = Some((buffer, laid_out.len()));
         }
+        self.note_stamp(connection, &decoded.body);
         self.deliver(
             node,
             Event::Frame {

@@ -144,7 +144,7 @@ impl World {
 
     /// Checks that every node's producer state exactly matches the committed log.
     pub fn check_producers(&self) -> Checked {
-        for node in &self.nodes {
+        for node in self.holding().into_iter().map(|node| &self.nodes[node]) {
             let process = node.process.as_ref().expect("all are up at rest");
             let said = process.shard.producers();
             self.checker.producers_known(node.index, &said)?;

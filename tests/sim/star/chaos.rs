@@ -199,19 +199,25 @@ fn all_know_the_addresses(world: &World) -> bool {
 }
 
 fn has_spare_copies(world: &World, log: usize, version: Version) -> bool {
-    let nodes = world.nodes_of(world.logs[log].site);
-    let is_whole = |it: &LogStatus| it.star.can_vote && it.star.held == version;
-    nodes.len() > 1
-        && version.0 > 0
-        && world.logs[logs_of(nodes)].iter().all(|log| {
+    let site = world.logs[log].site;
+    let mut logs = logs_of(world.nodes_of(site));
+    version.0 > 0
+        && (0..SHARDS).all(|shard| world.is_settled(site, shard))
+        && logs.all(|index| {
+            let log = &world.logs[index];
+            let is_whole = |it: &LogStatus| it.star.can_vote || log.is_idle();
             let follows = log.state().is_none_or(|it| it == MirrorState::Replicating);
-            follows && log.host.rot.is_empty() && log.live().is_some_and(is_whole)
+            let is_sound = follows && log.host.rot.is_empty() && world.voters(index)[0].len() > 1;
+            is_sound
+                && log
+                    .live()
+                    .is_some_and(|it| is_whole(it) && it.star.held == version)
         })
 }
 
 /// Flips a bit in a mirror's block that the other nodes of its cluster hold too.
 pub fn damage(world: &mut World, log: usize) -> bool {
-    let set = world.set(world.logs[log].site, log % SHARDS);
+    let set = world.voters(log).remove(0);
     let hosts = set.iter().map(|it| &world.logs[*it].host);
     let start = hosts.clone().map(|it| it.image.start()).max().unwrap_or(0);
     let end = hosts

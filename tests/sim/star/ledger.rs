@@ -144,16 +144,18 @@ impl Ledger {
         )
     }
 
-    /// A member of `set` counts the block as committed, under a topology of `branch`.
-    pub fn committed(&mut self, key: Key, branch: u32, set: &[usize]) -> Checked {
+    /// A log with these groups of voters counts the block as committed, in `branch`.
+    pub fn committed(&mut self, key: Key, branch: u32, voters: &[Vec<usize>]) -> Checked {
         let block = &self.blocks[&key];
         if block.committed {
             return Ok(());
         }
-        let holders = set.iter().filter(|it| block.holders.contains(it)).count();
-        ensure(2 * holders > set.len(), Name::AckedBeforeDurable, || {
-            format!("{key:?} counts as committed with {holders} copies among the logs {set:?}")
-        })?;
+        for set in voters {
+            let holders = set.iter().filter(|it| block.holders.contains(it)).count();
+            ensure(2 * holders > set.len(), Name::AckedBeforeDurable, || {
+                format!("{key:?} counts as committed with {holders} copies among the logs {set:?}")
+            })?;
+        }
         let len = self
             .histories
             .entry((key.0, branch))

@@ -9,6 +9,7 @@ mod chaos;
 mod ledger;
 mod operator;
 mod producer;
+mod resizing;
 mod restore;
 mod scenarios;
 mod swarm;
@@ -33,11 +34,30 @@ fn swarm_of_stars() {
     }
 }
 
+#[test]
+fn swarm_of_resized_stars() {
+    let seeds = number("SEEDS").unwrap_or(scaled(1, SEEDS / 2));
+    let sum = runs_exactly(swarm::run_resized, "swarm_of_resized_stars", seeds);
+    print!("{seeds} seeds\n{}", sum.table_of(swarm::KINDS));
+}
+
+/// Two seeds, or as many as `scripts/simulate --star --resize` asks for.
+#[test]
+fn long_swarm_of_resized_stars() {
+    let asked = long::Asked {
+        other: Some(("--star --resize", swarm::run_resized, swarm::KINDS)),
+        ..long::Asked::of_environment()
+    };
+    if let Err(why) = long::run(&asked) {
+        panic!("long_swarm: {why}");
+    }
+}
+
 /// Two seeds, or as many as `scripts/simulate --star` asks for.
 #[test]
 fn long_swarm() {
     let asked = long::Asked {
-        star: Some((swarm::run, swarm::KINDS)),
+        other: Some(("--star", swarm::run, swarm::KINDS)),
         ..long::Asked::of_environment()
     };
     if let Err(why) = long::run(&asked) {

@@ -92,19 +92,21 @@ impl Operator {
                     .live()
                     .is_some_and(|it| it.star.can_vote && it.star.held == version)
         };
-        (0..SHARDS).all(|shard| {
-            let set = self.logs(site).iter().skip(shard).step_by(SHARDS);
-            2 * set.clone().filter(is_ready).count() > set.count()
-        })
+        let is_enough = |set: Vec<usize>| {
+            let logs = set.iter().map(|log| &self.world.logs[*log]);
+            2 * logs.filter(is_ready).count() > set.len()
+        };
+        let mut logs = logs_of(self.world.nodes_of(site));
+        logs.all(|log| self.world.voters(log).into_iter().all(is_enough))
     }
 
     /// Whether every log of a site holds the newest topology and can vote.
     pub fn is_complete(&self, site: usize) -> bool {
         let version = self.version();
-        let is_complete = |it: &LogStatus| it.star.can_vote && it.star.held == version;
-        self.logs(site)
-            .iter()
-            .all(|log| log.status.as_ref().is_some_and(is_complete))
+        self.logs(site).iter().all(|log| {
+            let star = log.status.as_ref().map(|it| &it.star);
+            star.is_some_and(|it| (it.can_vote || log.is_idle()) && it.held == version)
+        })
     }
 
     /// Whether the newest topology has the current addresses of all its sites.
@@ -121,7 +123,7 @@ impl Operator {
             None => format!("\n  l{log} is down"),
             Some(at) => format!(
                 "\n  l{log} site {} {:?} epoch {} knows {} holds {} votes {} \
-                 blocks {:?} {:?} {:?} {}",
+                 blocks {:?} {:?} {:?} {} {:?}",
                 it.site,
                 at.role,
                 at.epoch,
@@ -135,6 +137,7 @@ impl Operator {
                     .map(|it| (it.state, it.source.map(|it| it.to_string()))),
                 at.damage.ranges,
                 at.star.refuses,
+                at.roster.as_ref().map(|it| (it.stamp, it.to_string())),
             ),
         };
         self.world.logs.iter().enumerate().map(line).collect()
@@ -339,6 +342,18 @@ impl Operator {
         let Some((own, leader)) = at.live().zip(self.leader(log % SHARDS)) else {
             return false;
         };
+        let is_primary = at.site == self.primary();
+        if is_primary && !self.world.is_settled(at.site, log % SHARDS) {
+            return false;
+        }
+        if at.is_idle() {
+            // It must be able to send its clients on.
+            let knows = match is_primary {
+                true => own.open_epoch == Some(leader.epoch) && own.log_end.0 == 0,
+                false => own.star.holder.is_some(),
+            };
+            return knows && own.star.held == self.version();
+        }
         let follows = own
             .star
             .mirror
@@ -354,6 +369,9 @@ impl Operator {
     fn compare_files(&self) -> Checked {
         let mut digests = std::collections::BTreeMap::new();
         for log in logs_of(0..self.world.nodes_of(self.sites - 1).end) {
+            if self.world.logs[log].is_idle() {
+                continue;
+            }
             let (host, last) = (&self.world.logs[log].host, self.world.last_block(log));
             let is_current =
                 last.is_some_and(|it| self.world.ledger.is_in(self.version().branch(), it));
@@ -374,6 +392,10 @@ impl Operator {
 
     fn stop(&mut self) -> Checked {
         self.repairs = false;
+        self.wait("the hung disks", |it| {
+            let mut logs = it.world.logs.iter();
+            logs.all(|log| log.hangs_until_us <= it.world.now_us)
+        })?;
         for log in 0..self.world.logs.len() {
             self.world.deliver(log, Event::Stop)?;
         }

@@ -12,10 +12,10 @@ use crate::parts::content::Content;
 use crate::parts::rng::Rng;
 use crate::runs::report::Report;
 use crate::runs::runs;
-use crate::set::node::node_id;
+use crate::set::node::{listed, node_id};
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace::shard::restored::{self, Restored};
-use millrace::types::BlockNo;
+use millrace::types::{BlockNo, ShardId};
 use millrace::wal::op::FileName;
 use millrace::wire::checkpoint::{self, LogStart};
 use millrace::wire::topology::Topology;
@@ -39,7 +39,7 @@ fn copy(world: &World, log: usize) -> Option<Copied> {
     let (image, disk) = (&at.host.image, &at.host.disk);
     let end = at.live()?.high_watermark.0.min(image.end());
     let last = image.chained(end.checked_sub(1)?)?;
-    if !at.host.rot.is_empty() {
+    if !at.host.rot.is_empty() || at.is_idle() {
         return None;
     }
     let mut lengths = BTreeMap::new();
@@ -55,9 +55,11 @@ fn copy(world: &World, log: usize) -> Option<Copied> {
     let first = segment::read(&files.values().next()?[..DISK_ALIGNMENT])?;
     let newest = files.values().next_back()?;
     let header = block::read_header(&newest[newest.len() - last.padded_len..]).ok()?;
+    let nodes = world.nodes_of(at.site).len();
+    let copies = world.sites[at.site].copies.unwrap_or(nodes);
     let restored = Restored {
         log: first.log,
-        members: (0..world.nodes_of(at.site).len()).map(node_id).collect(),
+        roster: listed(nodes, copies).first_roster(ShardId(shard as u16))?,
         start: LogStart {
             block: first.base_block,
             offset: first.base_offset,
@@ -95,8 +97,8 @@ impl Backup {
         Some(Backup { site, logs })
     }
 
-    /// Empties all nodes of the site, and restores to the first one. `alone` is the topology of a
-    /// cluster that leaves the star.
+    /// Empties all nodes of the site, and restores to the first one, or to all if it is resized.
+    /// `alone` is the topology of a cluster that leaves the star.
     fn write(&self, it: &mut Operator, alone: Option<&Topology>) {
         let (branch, world) = (it.version().branch(), &mut it.world);
         let (nodes, cluster) = (world.nodes_of(self.site), world.sites[self.site].cluster);
@@ -105,16 +107,27 @@ impl Backup {
             world.wipe(log, branch);
             world.logs[log].joins = true;
         }
-        for (log, copied) in logs_of(nodes).zip(&self.logs) {
+        let is_resized = world.sites[self.site].copies.is_some();
+        let copies = self
+            .logs
+            .iter()
+            .cycle()
+            .take(if is_resized { usize::MAX } else { SHARDS });
+        for (log, copied) in logs_of(nodes).zip(copies) {
             let (host, mut restored) = (&mut world.logs[log].host, copied.restored.clone());
-            for (base, bytes) in &copied.files {
+            let holds = restored.roster.voters.has(node_id(host.index));
+            for (base, bytes) in copied.files.iter().filter(|_| holds) {
                 let name = FileName::Segment(BlockNo(*base));
                 host.disk.put_file(name, file(bytes));
             }
             let own = restored.topology.filter(|it| it.cluster(cluster).is_some());
             (restored.topology, restored.is_mirror) = (alone.cloned().or(own), alone.is_none());
             let mut bytes = vec![0; CHECKPOINT_COPY];
-            checkpoint::write(&mut bytes, &restored.checkpoint(host.time(world.now_us)));
+            let saved = match holds {
+                true => restored.checkpoint(host.time(world.now_us)),
+                false => restored.idle_checkpoint(),
+            };
+            checkpoint::write(&mut bytes, &saved);
             host.disk
                 .overwrite(FileName::Checkpoint, 0, &bytes.repeat(2));
         }
@@ -148,10 +161,12 @@ impl Backup {
         self.write(&mut it, Some(&alone));
         let nodes = it.world.nodes_of(self.site);
         let voters = nodes.start..nodes.start + 1 + nodes.len() / 2;
+        let is_resized = it.world.sites[self.site].copies.is_some();
         for log in logs_of(voters.start + 1..voters.end) {
-            it.world.logs[log].host.new_member = true;
+            it.world.logs[log].host.new_member = !is_resized;
         }
-        it.world.start(voters)?;
+        it.world
+            .start(if is_resized { nodes.clone() } else { voters })?;
         it.await_acks(self.site)?;
         it.world.start(nodes)?;
         it.wait("all copies", |it| it.is_complete(self.site))?;

@@ -3,6 +3,7 @@
 //! `scripts/mutants` runs these against the star's deliberate faults.
 
 mod replacements;
+mod resizes;
 
 use super::chaos::damage;
 use super::operator::Operator;

@@ -56,7 +56,7 @@ pub fn quiet(rng: &mut Rng) -> Options {
     options
 }
 
-fn draw(seed: u64, trace: Traced) -> Operator {
+fn draw(seed: u64, resizes: bool, trace: Traced) -> Operator {
     let mut rng = Rng::new(seed);
     let mut options = quiet(&mut rng);
     options.fault_every_us = *rng.pick(&[150_000, 400_000, 1_000_000]);
@@ -67,7 +67,11 @@ fn draw(seed: u64, trace: Traced) -> Operator {
     options.network.spike_us = *rng.pick(&[20_000, 200_000]);
     options.link.initial_credit_bytes = *rng.pick(&[32 << 10, 256 << 10]);
     options.link.catch_up_bytes_per_s = *rng.pick(&[0, 2 << 20, 128 << 20]);
-    let sizes = (0..*rng.pick(&[2, 3, 3])).map(|_| *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 5]));
+    let usual: &[usize] = match resizes {
+        true => &[2, 3, 4, 4, 5, 6],
+        false => &[1, 2, 2, 3, 3, 3, 3, 5],
+    };
+    let sizes = (0..*rng.pick(&[2, 3, 3])).map(|_| *rng.pick(usual));
     let sizes: Vec<usize> = sizes.collect();
     let distance_us = *rng.pick(&[0, 2_000, 20_000]);
     let mut world = World::new(&sizes, &options, distance_us, rng.fork(), trace);
@@ -78,6 +82,9 @@ fn draw(seed: u64, trace: Traced) -> Operator {
         site.from_now = index > 0 && rng.below(3) == 0;
         site.options.retention.trim_bytes = *rng.pick(&[None, Some(512 << 10), Some(1 << 20)]);
         site.options.retention.age_us = seed.is_multiple_of(2).then_some(6_000_000);
+        if resizes && (index == 0 || rng.below(4) > 0) {
+            site.copies = Some(site.nodes.len().min(*rng.pick(&[1, 2, 3, 3, 3])));
+        }
     }
     let mut operator = Operator::new(world);
     operator.chaos.faults = FAULTS.into_iter().filter(|_| rng.flip()).collect();
@@ -86,7 +93,15 @@ fn draw(seed: u64, trace: Traced) -> Operator {
 }
 
 pub fn run(seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    let mut it = draw(seed, trace);
+    play(draw(seed, false, trace))
+}
+
+/// Most sites are resized, and the primary changes while its shards move.
+pub fn run_resized(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    play(draw(seed, true, trace))
+}
+
+fn play(mut it: Operator) -> Result<Report, Verdict> {
     it.world.start(it.world.nodes())?;
     it.world.run_for(500_000)?;
     add(&mut it, 1)?;
@@ -101,6 +116,7 @@ pub fn run(seed: u64, trace: Traced) -> Result<Report, Verdict> {
         let members = it.members();
         let site = *it.world.rng.pick(&members);
         let backup = Backup::take(&it.world, site).filter(|_| it.is_complete(site));
+        it.begin_moves()?;
         change_primary(&mut it)?;
         linger(&mut it)?;
         match (backup, it.world.rng.below(10)) {
@@ -177,6 +193,7 @@ fn change_primary(it: &mut Operator) -> Checked {
         }
     }
     it.repairs = false;
+    it.begin_moves()?;
     if kind == "forced" && it.world.rng.flip() {
         // One node of the promoted cluster gets ahead of the others.
         let shard = it.world.rng.index(SHARDS);

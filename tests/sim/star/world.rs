@@ -13,7 +13,7 @@ use crate::parts::rng::Rng;
 use crate::runs::report::Report;
 use crate::scenarios::Traced;
 use crate::set::image::Written;
-use crate::set::node::{Arrival, LOG, Node, Process, node_id, node_index};
+use crate::set::node::{Arrival, LOG, Node, Process, listed, node_id, node_index};
 use crate::set::options::Options;
 use millrace::buffers::Buffers as _;
 use millrace::shard::{Action, Event, LogStatus, Part, Request, Role};
@@ -44,6 +44,10 @@ pub struct Site {
     pub options: Options,
     pub from_now: bool,
     pub lease_us: u64,
+    /// The copies of its first rosters, once it is resized.
+    pub copies: Option<usize>,
+    /// So many of its last nodes are not added yet, and stay down.
+    pub unlisted: usize,
     /// Acks that it gave, by shard.
     pub acks: [u64; SHARDS],
 }
@@ -163,6 +167,8 @@ impl World {
                 options,
                 from_now: false,
                 lease_us: 0,
+                copies: None,
+                unlisted: 0,
                 acks: [0; SHARDS],
             });
         }
@@ -204,7 +210,10 @@ impl World {
     }
 
     pub fn nodes_of(&self, site: usize) -> Range<usize> {
-        self.sites[site].nodes.clone()
+        let Site {
+            nodes, unlisted, ..
+        } = &self.sites[site];
+        nodes.start..nodes.end - unlisted
     }
 
     pub fn address(&self, node: usize) -> String {
@@ -247,7 +256,8 @@ impl World {
     /// Starts those of the nodes that are down.
     pub fn start(&mut self, nodes: Range<usize>) -> Checked {
         for log in logs_of(nodes) {
-            if self.logs[log].host.process.is_some() {
+            let own = self.nodes_of(self.logs[log].site);
+            if self.logs[log].host.process.is_some() || !own.contains(&(log / SHARDS)) {
                 continue;
             }
             self.note(format_args!("l{log} starts"));
@@ -263,7 +273,10 @@ impl World {
             at.host.start_with(self.now_us, &site.options, |settings| {
                 settings.wal.log.shard = ShardId((log % SHARDS) as u16);
                 settings.wal.scrub_interval_us = 3_600_000_000;
-                settings.leader = node_id(log % SHARDS % site.nodes.len());
+                settings.wal.members.truncate(own.len());
+                settings.electing = own.len() >= 3;
+                settings.leader = node_id(log % SHARDS % own.len());
+                settings.listed = site.copies.map(|copies| listed(own.len(), copies));
                 settings.star = star;
             });
             (at.view, at.dials) = Default::default();
@@ -616,9 +629,9 @@ impl World {
             ensure(last.is_some(), Name::AckedBeforeDurable, || {
                 format!("log {log} has committed {end} blocks, and lacks the last one")
             })?;
-            let set = self.set(self.logs[log].site, shard);
+            let voters = self.voters(log);
             self.ledger
-                .committed(last.expect("just ensured"), branch, &set)?;
+                .committed(last.expect("just ensured"), branch, &voters)?;
             self.process(log).told_committed = end;
         }
         Ok(())

@@ -193,6 +193,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Stopped(_)
         | Body::Pulse(_)
         | Body::Rest(_)
+        | Body::Roster(_)
         | Body::CursorOk(_)
         | Body::Watch(_)
         | Body::Report(_)

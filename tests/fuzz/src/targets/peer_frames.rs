@@ -16,6 +16,7 @@ const RUN_BYTES: usize = 256 << 10;
 pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
     match body {
         Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_) => true,
+        Body::Roster(_) => true,
         Body::Rest(_) => !data,
         Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) => data,
         Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) => data && !dialed,

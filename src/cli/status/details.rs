@@ -1,8 +1,8 @@
 //! `millrace status --detail`: one node's full status, as tables.
 
-use super::cluster::role_in_star;
-use super::say;
-use super::table::{Column, age, cell, short, table};
+use crate::cli::cluster::role_in_star;
+use crate::cli::say;
+use crate::cli::table::{Column, age, cell, short, table};
 use millrace::status_json::{Link, Log, Role, Source, Status};
 use serde_json::json;
 use std::io;

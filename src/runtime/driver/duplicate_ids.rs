@@ -21,13 +21,13 @@ struct Count {
 
 /// Counts the data connections that replaced an open one.
 #[derive(Debug, Default)]
-pub(super) struct DuplicateIds {
+pub(in crate::runtime) struct DuplicateIds {
     counts: RefCell<BTreeMap<(NodeId, LogId), Count>>,
 }
 
 impl DuplicateIds {
     /// Counts a replaced connection. True if it is time for a log line.
-    pub(super) fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
+    pub(in crate::runtime) fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
         let mut counts = self.counts.borrow_mut();
         let fresh = Count {
             since: now,

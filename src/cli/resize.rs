@@ -1,0 +1,82 @@
+//! `millrace resize`: adds and removes nodes, and changes the number of copies, while the cluster
+//! runs.
+//!
+//! `file.rs` reads the wanted cluster, `plan.rs` decides and refuses, and `moving.rs` gives the
+//! orders. The command keeps no state: each run begins with what the nodes report.
+
+mod file;
+mod moving;
+mod plan;
+
+use super::cluster::Cluster;
+use super::nodes::Nodes;
+use super::{Failure, say};
+use clap::Args;
+use plan::Plan;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Arguments of `resize`.
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    /// The wanted cluster, in TOML: `copies`, and `nodes` with id, address and optionally rack.
+    /// Without a file, prints the one that describes the cluster as it is.
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Carry the plan out. Each node needs node.admin and node.admin_control.
+    #[arg(long, requires = "file")]
+    yes: bool,
+    /// Stop waiting after this many seconds without progress. The moves go on.
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    wait: u32,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    let wanted = arguments.file.as_deref().map(file::read).transpose()?;
+    let cluster = look(&arguments.nodes.addresses)?;
+    let Some(wanted) = wanted else {
+        say(format_args!("{}", file::write(&cluster)))?;
+        return Ok(ExitCode::SUCCESS);
+    };
+    let plan = Plan::new(wanted, &cluster).map_err(Failure::Failed)?;
+    say(format_args!("{}", plan.summary()))?;
+    for warning in plan.warnings(&cluster) {
+        say(format_args!("warning: {warning}"))?;
+    }
+    if arguments.yes {
+        let patience = Duration::from_secs(arguments.wait.into());
+        moving::carry_out(&plan, &cluster, patience)?;
+        say(format_args!("done: {}", plan.outcome()))?;
+    } else {
+        for line in plan.moves() {
+            say(format_args!("{line}"))?;
+        }
+        say(format_args!(
+            "then {}; --yes carries this out",
+            plan.outcome()
+        ))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The cluster, as the node with the newest list has it. A node that waits to be added has none.
+fn look(addresses: &[String]) -> Result<Cluster, Failure> {
+    let mut addresses = addresses.to_vec();
+    let cluster = Cluster::ask(&Nodes {
+        addresses: addresses.clone(),
+    })?;
+    let ranks = cluster.answering().map(|(member, status)| {
+        let resize = status.resize.clone().unwrap_or_default();
+        let rank = (resize.waiting_disk.is_none(), resize.version);
+        (rank, member, status.members.len())
+    });
+    match ranks.max_by_key(|(rank, ..)| *rank) {
+        Some((_, best, members)) if members != cluster.members.len() => {
+            addresses.insert(0, best.address.clone());
+            Cluster::ask(&Nodes { addresses })
+        }
+        _ => Ok(cluster),
+    }
+}

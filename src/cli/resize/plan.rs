@@ -1,0 +1,375 @@
+//! Decides what a resize does, and refuses one that could stall or lose records. It changes
+//! nothing.
+
+use super::file::{Node, Wanted};
+use crate::cli::cluster::{Cluster, JOIN_FIX, Member, joined};
+use crate::cli::nodes::status;
+use crate::cli::star::decode;
+use millrace::placement::{self, Machine};
+use millrace::star::change;
+use millrace::status_json::{Log, Status};
+use millrace::types::{NodeId, OriginId, ShardId};
+use millrace::wire::roster::{Group, Roster};
+use millrace::wire::topology;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct Plan {
+    pub(super) wanted: Wanted,
+    /// The nodes that are not listed yet.
+    pub(super) added: BTreeMap<u32, Status>,
+    pub(super) removed: Vec<u32>,
+    pub(super) shards: Vec<Shard>,
+}
+
+pub(super) struct Shard {
+    /// Its voters now.
+    pub(super) from: Group,
+    pub(super) to: Group,
+    bytes: u64,
+}
+
+impl Shard {
+    fn gains(&self) -> impl Iterator<Item = u32> {
+        let new = self.to.nodes.iter().filter(|it| !self.from.has(**it));
+        new.map(|node| node.0)
+    }
+
+    /// The nodes that hold it before and after.
+    pub(super) fn keepers(&self) -> impl Iterator<Item = u32> {
+        let kept = self.to.nodes.iter().filter(|it| self.from.has(**it));
+        kept.map(|node| node.0)
+    }
+}
+
+pub(super) fn group(nodes: &[u32], leader: u32) -> Group {
+    Group {
+        nodes: nodes.iter().copied().map(NodeId).collect(),
+        leader: NodeId(leader),
+    }
+}
+
+/// A shard's leader, and its status there.
+pub(super) fn led(cluster: &Cluster, shard: usize) -> Option<(&Member, &Log)> {
+    let (_, first) = cluster.answering().next()?;
+    let log = (first.shards.first()?.origin, shard as u16);
+    let leader = cluster.leader(log)?;
+    Some((leader, cluster.replica(leader, log)?))
+}
+
+impl Plan {
+    pub(super) fn new(wanted: Wanted, cluster: &Cluster) -> Result<Plan, String> {
+        cluster.answering().try_for_each(|(_, it)| takes_part(it))?;
+        let (_, first) = cluster.answering().next().ok_or("no node answers")?;
+        let is_listed = |id| cluster.members.iter().any(|it| it.id == id);
+        let mut added = BTreeMap::new();
+        for node in wanted.nodes.iter().filter(|it| !is_listed(it.id)) {
+            added.insert(node.id, newcomer(node, first)?);
+        }
+        let listed = cluster.members.iter().map(|it| it.id);
+        let (mut shards, mut now) = (Vec::new(), Vec::new());
+        for shard in 0..first.settings.map_or(0, |it| it.shards.into()) {
+            let (from, to, bytes) = whereabouts(cluster, shard)?;
+            let is_possible = to.nodes.iter().all(|it| wanted.node(it.0).is_some());
+            // A move that the file does not allow turns back, if it can.
+            let goes_on = is_possible && to.nodes.len() == wanted.copies();
+            now.push(if goes_on { to.clone() } else { from.clone() });
+            shards.push(Shard { from, to, bytes });
+        }
+        let nodes = wanted.nodes.iter();
+        let machines: Vec<Machine> = nodes
+            .map(|it| (NodeId(it.id), it.rack.as_deref()))
+            .collect();
+        let placed = placement::place(&now, &machines, wanted.copies());
+        shards
+            .iter_mut()
+            .zip(placed)
+            .for_each(|(it, to)| it.to = to);
+        let plan = Plan {
+            removed: listed.filter(|id| wanted.node(*id).is_none()).collect(),
+            wanted,
+            added,
+            shards,
+        };
+        plan.check_racks()?;
+        plan.check_star(first)?;
+        plan.check_damage(cluster)?;
+        let mut nodes = plan.wanted.nodes.iter();
+        nodes.try_for_each(|node| plan.check_node(node, cluster))?;
+        drop(nodes);
+        Ok(plan)
+    }
+
+    /// The rack that has the most copies of one shard: their number, the shard, the rack.
+    fn fullest_rack(&self) -> Option<(usize, usize, &str)> {
+        let rack_of = |node: &NodeId| self.wanted.node(node.0)?.rack.as_deref();
+        let counts = self.shards.iter().enumerate().flat_map(|(shard, it)| {
+            let racks = it.to.nodes.iter().filter_map(rack_of);
+            let all = racks.clone();
+            racks.map(move |rack| (all.clone().filter(|it| *it == rack).count(), shard, rack))
+        });
+        counts.max()
+    }
+
+    fn check_racks(&self) -> Result<(), String> {
+        let racks: BTreeSet<_> = self.wanted.nodes.iter().map(|it| &it.rack).collect();
+        let copies = self.wanted.copies();
+        match self
+            .fullest_rack()
+            .filter(|_| racks.len() >= 3 && copies >= 3)
+        {
+            Some((count, shard, rack)) if 2 * count > copies => Err(format!(
+                "rack {rack} would have {count} of the {copies} copies of shard {shard}; fix: \
+                 lower `copies`, or add nodes in other racks"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The topology of a star must have room for the new nodes while the old ones are still there.
+    fn check_star(&self, status: &Status) -> Result<(), String> {
+        let Some(known) = status.star.as_ref().and_then(|it| decode(&it.encoded)) else {
+            return Ok(());
+        };
+        let old = status.members.iter().map(|it| (it.node, &it.address));
+        let new = self.wanted.nodes.iter().map(|it| (it.id, &it.address));
+        let nodes = old.chain(new.filter(|(id, _)| self.added.contains_key(id)));
+        let nodes = nodes.map(|(id, address)| topology::Node {
+            id: NodeId(id),
+            address: address.clone(),
+        });
+        let next = change::with_nodes(&known, OriginId(status.cluster), nodes.collect());
+        next.map(|_| ())
+            .map_err(|why| format!("the star cannot list the new nodes: {why}"))
+    }
+
+    /// A copy that leaves may be the last good one of a block that is damaged elsewhere.
+    pub(super) fn check_damage(&self, cluster: &Cluster) -> Result<(), String> {
+        for (shard, it) in self.shards.iter().enumerate() {
+            let moves = it.from.nodes != it.to.nodes;
+            let keepers = cluster.answering();
+            for (member, status) in keepers.filter(|(at, _)| it.keepers().any(|id| id == at.id)) {
+                let log = status.shard(shard as u16).filter(|_| moves);
+                if log.is_some_and(|it| !it.damage.faulty.is_empty() || !it.failed.is_empty()) {
+                    return Err(format!(
+                        "shard {shard} is damaged or closed on node {}, which is to keep it; fix: \
+                         repair that first, see `millrace status`",
+                        member.id
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_node(&self, node: &Node, cluster: &Cluster) -> Result<(), String> {
+        let (id, address) = (node.id, &node.address);
+        let gained = self
+            .shards
+            .iter()
+            .filter(|it| it.gains().any(|to| to == id));
+        let listed = cluster.answering().find(|(member, _)| member.id == id);
+        let Some(status) = listed.map(|(_, it)| it).or(self.added.get(&id)) else {
+            return match gained.count() {
+                0 => Ok(()),
+                _ => Err(format!(
+                    "node {id} ({address}) is to get copies, but does not answer; fix: start it, \
+                     or leave it out of the file to remove it"
+                )),
+            };
+        };
+        if status.bucket.is_some() && self.shards.iter().any(|it| !it.to.has(NodeId(id))) {
+            return Err(format!(
+                "node {id} has a bucket, which reads every shard there; fix: set `copies` to the \
+                 number of nodes, or switch the bucket off"
+            ));
+        }
+        let held = |shard: usize| status.shard(shard as u16).map_or(0, |it| it.damage.bytes);
+        let shards = self.shards.iter().enumerate();
+        let lacking = shards.filter(|(_, it)| it.gains().any(|to| to == id));
+        let needed: u64 = lacking
+            .map(|(at, it)| it.bytes.saturating_sub(held(at)))
+            .sum();
+        match status.resources.map(|it| it.disk_free_bytes) {
+            Some(free) if free < needed => Err(format!(
+                "node {id} needs {} for its new copies, and has {} free; fix: make room, or add \
+                 nodes",
+                size(needed),
+                size(free)
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let nodes = |verb, ids: Vec<u32>| {
+            let noun = if ids.len() == 1 { "node" } else { "nodes" };
+            (!ids.is_empty()).then(|| format!("{verb} {noun} {}", joined(&ids, ", ")))
+        };
+        let moved = self.shards.iter().map(|it| it.gains().count());
+        let bytes = self
+            .shards
+            .iter()
+            .map(|it| it.gains().count() as u64 * it.bytes);
+        let (moved, bytes): (usize, u64) = (moved.sum(), bytes.sum());
+        let copies = self.shards.len() * self.wanted.copies();
+        let before: usize = self.shards.iter().map(|it| it.from.nodes.len()).sum();
+        let dropped = before.saturating_sub(copies);
+        let parts = [
+            nodes("add", self.added.keys().copied().collect()),
+            nodes("remove", self.removed.clone()),
+            Some(format!("move {moved} of {copies} copies, {}", size(bytes))),
+            (dropped > 0).then(|| format!("drop {dropped} copies")),
+        ];
+        Vec::from_iter(parts.into_iter().flatten()).join("; ")
+    }
+
+    pub(super) fn warnings(&self, cluster: &Cluster) -> Vec<String> {
+        let (copies, nodes) = (self.wanted.copies(), self.wanted.nodes.len());
+        let mut all = Vec::new();
+        if copies < nodes && self.shards.iter().any(|it| it.from.nodes != it.to.nodes) {
+            all.push("a reader pinned to one node can read only that node's shards".to_owned());
+        }
+        if copies < 3 {
+            let text = "with fewer than 3 copies, a shard stops while one of its nodes is down";
+            all.push(text.to_owned());
+        } else if let Some((_, _, rack)) = self.fullest_rack().filter(|it| 2 * it.0 >= copies) {
+            all.push(format!("some shards stop while rack {rack} is down"));
+        }
+        for Member { id, address, .. } in &cluster.members {
+            if let Some(node) = self.wanted.node(*id).filter(|it| it.address != *address) {
+                all.push(format!(
+                    "node {id} is at {address}, not at {}; the file's address counts only where \
+                     [[cluster.nodes]] and `millrace replace` give none",
+                    node.address
+                ));
+            }
+        }
+        for (member, status) in cluster.answering().filter(|_| nodes > 1) {
+            let resize = status.resize.clone().unwrap_or_default();
+            let is_alone =
+                resize.needs_join || cluster.members.len() == 1 && resize.version.is_none();
+            if is_alone && self.wanted.node(member.id).is_some() {
+                let (id, shards) = (member.id, self.shards.len());
+                all.push(format!(
+                    "node {id} {JOIN_FIX} and cluster.shards = {shards}"
+                ));
+            }
+        }
+        all
+    }
+
+    pub(super) fn moves(&self) -> impl Iterator<Item = String> {
+        let moving = self
+            .shards
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.from != it.to);
+        moving.map(|(shard, Shard { from, to, .. })| {
+            format!("shard {shard}: {from} -> {to}, led by node {}", to.leader)
+        })
+    }
+
+    pub(super) fn outcome(&self) -> String {
+        let span = |counts: &dyn Fn(&Group, NodeId) -> bool, one: &str, many: &str| {
+            let count = |node: &Node| {
+                let shards = self.shards.iter();
+                shards.filter(|it| counts(&it.to, NodeId(node.id))).count()
+            };
+            let counts = self.wanted.nodes.iter().map(count);
+            match (counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0)) {
+                (1, 1) => format!("1 {one}"),
+                (least, most) if least == most => format!("{most} {many}"),
+                (least, most) => format!("{least} to {most} {many}"),
+            }
+        };
+        let holds = span(&Group::has, "copy", "copies");
+        let leads = span(&|group, node| group.leader == node, "shard", "shards");
+        format!("each node holds {holds} and leads {leads}")
+    }
+}
+
+/// A shard's voters, the target of its move, and its size.
+fn whereabouts(cluster: &Cluster, shard: usize) -> Result<(Group, Group, u64), String> {
+    let (_, log) = led(cluster, shard).ok_or_else(|| {
+        format!("shard {shard} has no leader; fix: see `millrace status`, and try again")
+    })?;
+    let Some(roster) = &log.roster else {
+        let ids = Vec::from_iter(cluster.members.iter().map(|it| NodeId(it.id)));
+        let first = Roster::first(&ids, ShardId(shard as u16)).expect("a node has answered");
+        return Ok((first.voters.clone(), first.voters, log.damage.bytes));
+    };
+    let to = group(&roster.to, roster.preferred);
+    let from = match roster.voters()[0] {
+        voters if voters == roster.to => to.clone(),
+        voters => group(voters, log.leader.unwrap_or_default()),
+    };
+    Ok((from, to, log.damage.bytes))
+}
+
+fn takes_part(status: &Status) -> Result<(), String> {
+    let why = match &status.resize {
+        None => "its version cannot resize; fix: upgrade it",
+        Some(it) if !it.refuses.is_empty() && it.waiting_disk.is_none() => &it.refuses,
+        _ if !status.takes_orders() => {
+            "it takes no orders; fix: set node.admin and node.admin_control = true, and restart it"
+        }
+        _ => return Ok(()),
+    };
+    Err(format!("node {}: {why}", status.node))
+}
+
+/// The status of a node that is to be added to the cluster of `member`.
+fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, String> {
+    if member
+        .resize
+        .as_ref()
+        .is_some_and(|it| it.removed.contains(id))
+    {
+        return Err(format!(
+            "node {id} was removed, and an id is never used again; fix: give it a new id"
+        ));
+    }
+    let found = status(address).map_err(|why| {
+        let why = why.split("; fix: ").next().unwrap_or_default();
+        format!("new node {id} does not answer: {why}; fix: start it, or correct its address")
+    })?;
+    let settings = |it: &Status| it.settings.map(|it| it.star_fingerprint);
+    let has_secret = |it: &Status| it.resize.as_ref().map(|it| it.has_secret);
+    let shards = member.settings.map_or(0, |it| it.shards);
+    let lacks = member
+        .finalized
+        .iter()
+        .find(|it| !found.capabilities.contains(it));
+    let why = if (found.node, found.cluster) != (*id, member.cluster) {
+        let (node, cluster) = (found.node, found.cluster);
+        format!("is node {node} of cluster {cluster}; fix: correct the file or its configuration")
+    } else if let Some(name) = lacks {
+        format!("lacks the capability {name}; fix: upgrade it")
+    } else if found
+        .resize
+        .as_ref()
+        .is_none_or(|it| it.waiting_disk.is_none())
+    {
+        "does not wait to join; fix: start it with cluster.join = true and an empty data directory"
+            .to_owned()
+    } else if has_secret(&found) != has_secret(member) {
+        "differs from the cluster in having a secret; fix: give it the cluster.secret_file of the \
+         other nodes, or none if they have none"
+            .to_owned()
+    } else if settings(&found) != settings(member) {
+        format!(
+            "has other settings than the cluster; fix: start it empty, with cluster.shards = \
+             {shards} and the cluster's star.origin and log.max_* keys"
+        )
+    } else {
+        return takes_part(&found).map(|()| found);
+    };
+    Err(format!("new node {id} at {address} {why}"))
+}
+
+pub(super) fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        mib @ 0..10_240 => format!("{mib} MiB"),
+        mib => format!("{} GiB", mib >> 10),
+    }
+}

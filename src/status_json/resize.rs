@@ -1,0 +1,59 @@
+//! The node list and the rosters of a cluster that changes its size.
+
+use serde::{Deserialize, Serialize};
+
+/// What a node knows about resizing its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Resize {
+    /// How often the node list was changed; none until the cluster is resized.
+    pub version: Option<u32>,
+    /// Copies of each shard; none until the cluster is resized.
+    pub copies: Option<u32>,
+    /// The ids of the removed nodes.
+    pub removed: Vec<u32>,
+    /// The number of this node's disk, while the node waits to be added.
+    pub waiting_disk: Option<String>,
+    /// Its configuration still lists it alone, so an empty disk would found a second cluster.
+    pub needs_join: bool,
+    /// Whether it has `cluster.secret_file`. A new node must agree with the others in that.
+    pub has_secret: bool,
+    /// Why this node would refuse to resize, and the fix; empty if it would not.
+    pub refuses: String,
+}
+
+/// Which nodes hold a log, and how far its move has come.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Roster {
+    /// The epoch of the leader that wrote it.
+    pub epoch: u32,
+    /// `stable`, or a step of a move: `copying`, `joint` or `leaving`.
+    pub step: String,
+    /// The voters before the move.
+    pub from: Vec<u32>,
+    /// The voters after the move. Without a move, the same.
+    pub to: Vec<u32>,
+    /// The node among `to` that should lead.
+    pub preferred: u32,
+    /// At the leader: what the move waits for.
+    pub waits_for: String,
+    /// At the leader: about how many bytes the slowest new holder lacks.
+    pub bytes_left: u64,
+}
+
+impl Roster {
+    /// Whether no move is under way.
+    pub fn is_stable(&self) -> bool {
+        self.step == "stable"
+    }
+
+    /// The groups of which a commit needs a majority each.
+    pub fn voters(&self) -> Vec<&[u32]> {
+        match self.step.as_str() {
+            "copying" => vec![&self.from],
+            "joint" => vec![&self.from, &self.to],
+            _ => vec![&self.to],
+        }
+    }
+}

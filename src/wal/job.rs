@@ -1,0 +1,70 @@
+//! A log's background job: recovery, a truncation, or else the scrub.
+//!
+//! Only one runs at a time, so that none sees another's unfinished changes.
+
+use super::arrange::{ALONE_FIX, DAMAGE_FIX};
+use super::disk::Work;
+use super::files::Files;
+use super::output::{Recovered, Refusal};
+use super::recovery::{Halt, Recovery};
+use super::truncate::Truncation;
+use crate::buffers::Buffers;
+
+#[derive(Debug)]
+pub(super) enum Job {
+    Recover(Box<Recovery>),
+    Truncate(Box<Truncation>),
+    /// The log keeps the scrub's state, because it outlasts the other jobs.
+    Scrub,
+}
+
+/// How far a job has come.
+pub(super) enum Progress {
+    Waits(Work),
+    Recovered(Recovered),
+    Refused(Refusal),
+    /// A truncation has ended. It is not done if it met damage.
+    Truncated {
+        is_done: bool,
+    },
+}
+
+impl Job {
+    /// Runs a recovery or a truncation until it must wait.
+    pub(super) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Progress {
+        match self {
+            Job::Scrub => Progress::Waits(Work::Scrub),
+            Job::Recover(recovery) => match recovery.run(files, buffers) {
+                Ok(recovered) => Progress::Recovered(recovered),
+                Err(Halt::Wait) => Progress::Waits(Work::Recover),
+                Err(Halt::Refused(mut refusal)) => {
+                    if !files.config.repairs && refusal.fix == DAMAGE_FIX {
+                        refusal.fix = ALONE_FIX;
+                    }
+                    Progress::Refused(refusal)
+                }
+            },
+            Job::Truncate(truncation) => {
+                let Some(result) = truncation.run(files, buffers) else {
+                    return Progress::Waits(Work::Truncate);
+                };
+                match result {
+                    Ok(()) => {}
+                    Err(block) if files.config.repairs => files.suspect(block),
+                    Err(block) => {
+                        files.fail(format!("truncating the log: block {block} is damaged"))
+                    }
+                }
+                let is_done = result.is_ok();
+                Progress::Truncated { is_done }
+            }
+        }
+    }
+
+    pub(super) fn truncation(&self) -> Option<&Truncation> {
+        match self {
+            Job::Truncate(truncation) => Some(truncation),
+            _ => None,
+        }
+    }
+}

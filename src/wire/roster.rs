@@ -1,0 +1,310 @@
+//! A log's *roster*: which nodes vote for it, hold a copy of it, and should lead it.
+//!
+//! Each node keeps the newest roster that it has seen in the log's checkpoint. A *move* to other
+//! nodes is a sequence of rosters; see [`Step`]. `replica/roster.rs` has the rules for changing it.
+
+use super::body::BodyError;
+use super::field::Field;
+use crate::limits::MAX_NODES;
+use crate::types::{Epoch, NodeId, ShardId};
+use core::fmt;
+
+/// Bytes of a roster in a checkpoint, without the list of its holders.
+pub(super) const PACKED: usize = 15;
+
+/// Orders the rosters of a log. The first roster has the stamp (0, 0).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stamp {
+    /// The epoch of the leader that wrote it.
+    pub epoch: Epoch,
+    /// How many rosters that leader wrote before it.
+    pub count: u32,
+}
+
+/// Voters, and the one among them that should lead.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    /// Ascending.
+    pub nodes: Vec<NodeId>,
+    /// The preferred leader.
+    pub leader: NodeId,
+}
+
+/// How far a move has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// No move.
+    Stable,
+    /// The nodes of this group copy the log. They do not vote yet.
+    Copying(Group),
+    /// Every majority also needs a majority of this group.
+    Joint(Group),
+    /// This group no longer votes, but keeps its files.
+    Leaving(Group),
+}
+
+/// Who votes for a log, and who holds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Roster {
+    /// A higher stamp wins.
+    pub stamp: Stamp,
+    /// The voters. During the joint step, the former ones.
+    pub voters: Group,
+    /// The move, if any.
+    pub step: Step,
+}
+
+/// The nodes of a resized cluster, and what its first rosters follow from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listed {
+    /// Ascending.
+    nodes: Vec<NodeId>,
+    /// By rank within the rack, then by rack. So neighbours stand in different racks.
+    ring: Vec<NodeId>,
+    copies: usize,
+}
+
+impl Listed {
+    /// These nodes, each with its rack.
+    pub fn new<'a>(nodes: impl IntoIterator<Item = (NodeId, &'a str)>, copies: usize) -> Listed {
+        let mut racked = Vec::from_iter(nodes);
+        racked.sort();
+        let nodes = racked.iter().map(|(node, _)| *node).collect();
+        let mut ring = racked.clone();
+        ring.sort_by_key(|(node, rack)| {
+            let before = racked.iter().filter(|it| it.1 == *rack && it.0 < *node);
+            (before.count(), *rack)
+        });
+        let ring = ring.into_iter().map(|(node, _)| node).collect();
+        Listed {
+            nodes,
+            ring,
+            copies,
+        }
+    }
+
+    /// The nodes, ascending.
+    pub fn nodes(&self) -> &[NodeId] {
+        &self.nodes
+    }
+
+    /// The roster of a new log: consecutive nodes of the ring. None without nodes.
+    pub fn first_roster(&self, shard: ShardId) -> Option<Roster> {
+        let from = usize::from(shard.0).checked_rem(self.ring.len())?;
+        let around = self.ring[from..].iter().chain(&self.ring[..from]);
+        let mut nodes = Vec::from_iter(around.take(self.copies.max(1)).copied());
+        let leader = nodes[0];
+        nodes.sort();
+        Some(Roster {
+            stamp: Stamp::default(),
+            voters: Group { nodes, leader },
+            step: Step::Stable,
+        })
+    }
+}
+
+impl Stamp {
+    /// Whether no leader wrote it.
+    pub fn is_first(self) -> bool {
+        self == Stamp::default()
+    }
+}
+
+impl Group {
+    /// Whether `node` belongs to it.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node)
+    }
+
+    /// Whether it holds elections. Two nodes have no majority after a failure.
+    pub fn elects(&self) -> bool {
+        self.nodes.len() >= 3
+    }
+
+    /// Whether `node` could lead if this group alone voted.
+    pub fn may_lead(&self, node: NodeId) -> bool {
+        node == self.leader || self.elects() && self.has(node)
+    }
+
+    /// Whether its nodes are ascending and include the leader.
+    pub fn is_sound(&self) -> bool {
+        let is_sorted = self.nodes.is_sorted_by(|one, next| one < next);
+        let fits = self.nodes.len() <= MAX_NODES && !self.has(NodeId(0));
+        is_sorted && fits && self.has(self.leader)
+    }
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ids: Vec<String> = self.nodes.iter().map(NodeId::to_string).collect();
+        f.write_str(&ids.join(","))
+    }
+}
+
+impl Step {
+    /// The word that operators see.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Step::Stable => "stable",
+            Step::Copying(_) => "copying",
+            Step::Joint(_) => "joint",
+            Step::Leaving(_) => "leaving",
+        }
+    }
+
+    /// The group beside the voters.
+    pub fn other(&self) -> Option<&Group> {
+        match self {
+            Step::Stable => None,
+            Step::Copying(group) | Step::Joint(group) | Step::Leaving(group) => Some(group),
+        }
+    }
+
+    fn number(&self) -> u8 {
+        match self {
+            Step::Stable => 0,
+            Step::Copying(_) => 1,
+            Step::Joint(_) => 2,
+            Step::Leaving(_) => 3,
+        }
+    }
+
+    fn from_number(number: u8, other: Option<Group>) -> Option<Step> {
+        match (number, other) {
+            (0, None) => Some(Step::Stable),
+            (1, Some(group)) => Some(Step::Copying(group)),
+            (2, Some(group)) => Some(Step::Joint(group)),
+            (3, Some(group)) => Some(Step::Leaving(group)),
+            _ => None,
+        }
+    }
+}
+
+impl Roster {
+    /// The roster of a set that is not resized: all `members` vote. None if there is no member.
+    pub fn first(members: &[NodeId], shard: ShardId) -> Option<Roster> {
+        let leader = members[usize::from(shard.0).checked_rem(members.len())?];
+        let nodes = members.to_vec();
+        Some(Roster {
+            stamp: Stamp::default(),
+            voters: Group { nodes, leader },
+            step: Step::Stable,
+        })
+    }
+
+    /// The groups that each need a majority.
+    pub fn halves(&self) -> impl Iterator<Item = &Group> {
+        let joint = self.step.other();
+        let joint = joint.filter(|_| matches!(self.step, Step::Joint(_)));
+        [&self.voters].into_iter().chain(joint)
+    }
+
+    /// The group that the move ends with, unless it turns back.
+    pub fn target(&self) -> &Group {
+        match &self.step {
+            Step::Copying(group) | Step::Joint(group) => group,
+            Step::Stable | Step::Leaving(_) => &self.voters,
+        }
+    }
+
+    /// All nodes that it names, ascending. No other node may keep a copy.
+    pub fn holders(&self) -> Vec<NodeId> {
+        let groups = [&self.voters].into_iter().chain(self.step.other());
+        let mut nodes: Vec<NodeId> = groups.flat_map(|it| it.nodes.clone()).collect();
+        nodes.sort();
+        nodes.dedup();
+        nodes
+    }
+
+    /// Whether `node` gets the log's new blocks.
+    pub fn replicates_to(&self, node: NodeId) -> bool {
+        self.voters.has(node) || self.target().has(node)
+    }
+
+    /// Whether a checkpoint can hold it.
+    pub fn is_sound(&self) -> bool {
+        let are_sound = self.voters.is_sound() && self.step.other().is_none_or(Group::is_sound);
+        let is_written = self.stamp.epoch.0 > 0;
+        let is_first = self.stamp.is_first() && self.step == Step::Stable;
+        are_sound && self.holders().len() <= MAX_NODES && (is_written || is_first)
+    }
+
+    /// Its bytes in a checkpoint. Masks and leaders refer to places in [`Roster::holders`].
+    pub(super) fn pack(&self) -> Vec<u8> {
+        let holders = self.holders();
+        let place = |node| holders.partition_point(|it| *it < node);
+        let mask = |group: &Group| group.nodes.iter().map(|it| 1u16 << place(*it)).sum::<u16>();
+        let leader = |group: &Group| place(group.leader) as u8;
+        let (mut out, other) = (Vec::with_capacity(PACKED), self.step.other());
+        self.stamp.put(&mut out);
+        mask(&self.voters).put(&mut out);
+        other.map_or(0, mask).put(&mut out);
+        out.extend([leader(&self.voters), other.map_or(0, leader)]);
+        out.push(self.step.number());
+        out
+    }
+
+    /// The reverse of [`Roster::pack`]. None unless `pack` would give these very bytes.
+    pub(super) fn unpack(bytes: &[u8], holders: &[NodeId]) -> Option<Roster> {
+        let from = &mut &*bytes;
+        let stamp = Stamp::take(from).ok()?;
+        let masks = [u16::take(from).ok()?, u16::take(from).ok()?];
+        let [leader, other_leader, step] = *from.first_chunk()?;
+        let group = |mask: u16, leader: u8| {
+            let places = holders.iter().zip(0..u16::BITS);
+            let named = places.filter(|(_, place)| mask >> place & 1 != 0);
+            Some(Group {
+                nodes: named.map(|(node, _)| *node).collect(),
+                leader: *holders.get(usize::from(leader))?,
+            })
+        };
+        let other = group(masks[1], other_leader).filter(|_| masks[1] != 0);
+        let roster = Roster {
+            stamp,
+            voters: group(masks[0], leader)?,
+            step: Step::from_number(step, other)?,
+        };
+        let is_exact = roster.is_sound() && roster.holders() == holders && roster.pack() == bytes;
+        is_exact.then_some(roster)
+    }
+}
+
+impl fmt::Display for Roster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (voters, step) = (&self.voters, self.step.name());
+        match &self.step {
+            Step::Stable => write!(f, "{voters}"),
+            Step::Copying(to) | Step::Joint(to) => write!(f, "{voters} -> {to} ({step})"),
+            Step::Leaving(from) => write!(f, "{from} -> {voters} ({step})"),
+        }
+    }
+}
+
+impl Field for Stamp {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.epoch.put(out);
+        self.count.put(out);
+    }
+    fn take(from: &mut &[u8]) -> Result<Stamp, BodyError> {
+        let (epoch, count) = (Field::take(from)?, Field::take(from)?);
+        Ok(Stamp { epoch, count })
+    }
+}
+
+/// The holders, then the bytes that a checkpoint has.
+impl Field for Roster {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.holders().put(out);
+        out.extend(self.pack());
+    }
+    fn take(from: &mut &[u8]) -> Result<Roster, BodyError> {
+        let holders: Vec<NodeId> = Field::take(from)?;
+        let (packed, rest) = from.split_at_checked(PACKED).ok_or(BodyError)?;
+        *from = rest;
+        Roster::unpack(packed, &holders).ok_or(BodyError)
+    }
+}
+
+#[cfg(test)]
+#[path = "roster_tests.rs"]
+mod tests;

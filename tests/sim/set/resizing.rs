@@ -1,0 +1,325 @@
+//! A set that is resized: an operator moves its log between the nodes, and checks watch each
+//! roster.
+//!
+//! The first nodes found the log as an ordinary set. Then all nodes learn that the cluster is
+//! resized, and the others start blank. `checks/rosters.rs` judges what their checkpoints show.
+
+use super::node::{listed, node_id, node_index};
+use super::options::{Fault, Options};
+use super::world::{Task, World};
+use crate::checks::facts::BlockFacts;
+use crate::checks::rosters::{Disk, Rosters, has_majority};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::rng::Rng;
+use crate::runs::report::Report;
+use crate::scenarios::Traced;
+use millrace::shard::Event;
+use millrace::shard::status::{LogStatus, Role};
+use millrace::types::ConnectionId;
+use millrace::wal::op::FileName;
+use millrace::wire::body::Body;
+use millrace::wire::roster::{Group, Roster, Stamp, Step};
+use std::collections::BTreeMap;
+
+/// How often the operator repeats its order.
+const ORDER_EVERY_US: u64 = 40_000;
+/// Faults after which a log of one or two voters would wait for an operator.
+const LOSSES: [Fault; 5] = [
+    Fault::BlankDisk,
+    Fault::LostCheckpoint,
+    Fault::FlippedAtRest,
+    Fault::Misdirected,
+    Fault::Unreadable,
+];
+
+/// The operator of a resized set, and what the checks have seen.
+#[derive(Debug)]
+pub struct Resizing {
+    pub rosters: Rosters,
+    /// Where the log should be.
+    pub target: Group,
+    /// While faults last, the operator draws targets of at least this size.
+    pub draws_from: Option<usize>,
+    /// It orders the same again until the move is done.
+    pub repeats: bool,
+    /// For each connection: the last stamp that came, and that of the last request.
+    stamps: BTreeMap<ConnectionId, [Stamp; 2]>,
+    rng: Rng,
+}
+
+/// The group of these nodes. The first is the preferred leader.
+pub fn group(nodes: &[usize]) -> Group {
+    let mut ids: Vec<_> = nodes.iter().copied().map(node_id).collect();
+    ids.sort();
+    Group {
+        nodes: ids,
+        leader: node_id(nodes[0]),
+    }
+}
+
+/// Random faults and random targets.
+pub fn swarm(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut rng = Rng::new(seed);
+    let mut options = Options::of_members(*rng.pick(&[3, 4, 5, 6]), &mut rng);
+    let least = if rng.flip() { 3 } else { 1 };
+    let first = *rng.pick(&[1, 2, 3, 3]);
+    options.cursors = seed.is_multiple_of(4);
+    options.faults.retain(|fault| *fault != Fault::ForeignDisk);
+    options
+        .faults
+        .extend(rng.flip().then_some(Fault::LostCheckpoint));
+    options
+        .faults
+        .retain(|fault| least >= 3 || !LOSSES.contains(fault));
+    let mut world = World::resized(options, first.max(least), rng, trace)?;
+    world.resizing_mut().draws_from = Some(least);
+    world.begin_faults();
+    world.run_for(world.options.fault_phase_us)?;
+    world.report.under_faults = world.checker.acked_count(millrace::types::Level::Quorum);
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
+impl World {
+    /// A world whose first `first` nodes have founded the log, and whose cluster is then resized.
+    pub fn resized(
+        options: Options,
+        first: usize,
+        rng: Rng,
+        trace: Traced,
+    ) -> Result<World, Verdict> {
+        let mut world = World::before_resize(options, first, rng, trace)?;
+        world.wait_for("the first nodes to found the log", move |world| {
+            Ok(world.nodes[..first]
+                .iter()
+                .all(|it| it.remembers() && it.image.end() > 0))
+        })?;
+        world.list_nodes()?;
+        Ok(world)
+    }
+
+    /// A world in which only the first `first` nodes run, as an ordinary set.
+    pub fn before_resize(
+        mut options: Options,
+        first: usize,
+        mut rng: Rng,
+        trace: Traced,
+    ) -> Result<World, Verdict> {
+        (options.leader, options.electing) = (0, true);
+        options.first_members = Some(first);
+        trace.borrow_mut().note(0, format_args!("{options:?}"));
+        let voters = group(&Vec::from_iter(0..first));
+        let resizing = Resizing {
+            rosters: Rosters::new(voters.clone()),
+            target: voters,
+            draws_from: None,
+            repeats: true,
+            stamps: BTreeMap::new(),
+            rng: rng.fork(),
+        };
+        let mut world = World::new(options, rng, trace);
+        world.resizing = Some(resizing);
+        world.start()?;
+        world.after(ORDER_EVERY_US, Task::Operator);
+        Ok(world)
+    }
+
+    /// The cluster is resized from now on, and its other nodes start.
+    pub fn list_nodes(&mut self) -> Checked {
+        self.options.is_resized = true;
+        let all = listed(self.nodes.len(), self.nodes.len());
+        for node in 0..self.nodes.len() {
+            self.deliver(node, Event::Listed(all.clone()))?;
+        }
+        let first = self.options.first_members.unwrap_or_default();
+        (first..self.nodes.len()).try_for_each(|node| self.start_node(node))
+    }
+
+    pub fn resizing_mut(&mut self) -> &mut Resizing {
+        self.resizing.as_mut().expect("the set is resized")
+    }
+
+    /// The newest roster that any disk has had.
+    pub fn newest_roster(&self) -> &Roster {
+        let resizing = self.resizing.as_ref().expect("the set is resized");
+        resizing.rosters.newest()
+    }
+
+    /// The operator wants the log on these nodes.
+    pub fn move_to(&mut self, nodes: &[usize]) {
+        self.note(format_args!("the operator wants {nodes:?}"));
+        self.resizing_mut().target = group(nodes);
+    }
+
+    /// The operator may change its mind, and gives its order to every node.
+    pub fn operate(&mut self) -> Checked {
+        self.after(ORDER_EVERY_US, Task::Operator);
+        let (count, is_active) = (self.nodes.len(), self.chaos.active);
+        let newest = self.newest_roster().clone();
+        let Resizing {
+            rng, draws_from, ..
+        } = self.resizing_mut();
+        let patience = if newest.step == Step::Stable { 3 } else { 12 };
+        if let Some(least) = draws_from.filter(|_| is_active && rng.below(patience) == 0) {
+            let mut pool = Vec::from_iter(0..count);
+            let size = (*rng.pick(&[1, 2, 3, 3, 3, 4, 5])).clamp(least, count);
+            let mut draw = |_| pool.swap_remove(rng.index(pool.len()));
+            let nodes: Vec<usize> = (0..size).map(&mut draw).collect();
+            let turns_back = newest.step != Step::Stable && rng.flip();
+            self.move_to(&nodes);
+            if turns_back {
+                self.resizing_mut().target = newest.voters;
+            }
+        }
+        let Resizing {
+            target, repeats, ..
+        } = &*self.resizing_mut();
+        let (target, repeats) = (target.clone(), *repeats);
+        if repeats && (*self.newest_roster().target() != target || !is_active) {
+            self.order(&target)?;
+        }
+        Ok(())
+    }
+
+    /// Gives an order to each node that leads and has another target.
+    pub fn order(&mut self, target: &Group) -> Checked {
+        for node in 0..self.nodes.len() {
+            let differs = |it: Roster| it.target() != target;
+            if self.nodes[node].awake() && self.observe(node)?.roster.is_some_and(differs) {
+                self.deliver(node, Event::Move(target.clone()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every node knows that the log is where the operator wants it, and the other
+    /// nodes have no segment file.
+    pub fn finish_moves(&mut self) -> Checked {
+        let Some(resizing) = &mut self.resizing else {
+            return Ok(());
+        };
+        resizing.repeats = true;
+        let target = resizing.target.clone();
+        self.options.leader = node_index(target.leader);
+        self.wait_for("the move to end", |world| {
+            let newest = world.newest_roster().clone();
+            let mut is_done = newest.voters == target && newest.step == Step::Stable;
+            is_done &= !world.has_stopping_node();
+            for node in 0..world.nodes.len() {
+                let at = &world.nodes[node];
+                let is_bare = at
+                    .disk
+                    .files()
+                    .iter()
+                    .all(|it| it.name == FileName::Checkpoint);
+                is_done &= at.awake() && (is_bare || target.has(node_id(node)));
+                is_done = is_done && world.observe(node)?.roster.as_ref() == Some(&newest);
+            }
+            Ok(is_done)
+        })?;
+        let counts = self.resizing_mut().rosters.counts();
+        counts
+            .into_iter()
+            .for_each(|(kind, times)| self.report.count(kind, times));
+        Ok(())
+    }
+
+    /// The nodes that must hold the log at the end of a run.
+    pub fn holding(&self) -> Vec<usize> {
+        match &self.resizing {
+            Some(resizing) => resizing
+                .target
+                .nodes
+                .iter()
+                .copied()
+                .map(node_index)
+                .collect(),
+            None => (0..self.nodes.len()).collect(),
+        }
+    }
+
+    /// Checks that the nodes without a copy can name the leader and its epoch.
+    pub fn check_idle_nodes(&mut self) -> Checked {
+        let leader = self.options.leader;
+        self.wait_for("all nodes to name the leader", move |world| {
+            let known = (Some(node_id(leader)), world.observe(leader)?.open_epoch);
+            let mut all = known.1.is_some();
+            for node in 0..world.nodes.len() {
+                let status = world.observe(node)?;
+                all &= (status.leader, status.open_epoch) == known;
+            }
+            Ok(all)
+        })
+    }
+
+    /// Whether a majority of the roster that `node` acts on holds a block. None without rosters.
+    pub fn has_quorum(&self, node: usize, facts: &BlockFacts) -> Option<bool> {
+        let first = self.resizing.as_ref()?.rosters.first();
+        let at = &self.nodes[node];
+        let status = at.process.as_ref()?.shard.status(at.time(self.now_us));
+        let holds = |node| self.nodes[node_index(node)].holds(facts);
+        Some(has_majority(status.roster.as_ref().unwrap_or(first), holds))
+    }
+
+    /// A write to a node's checkpoint has ended. `last_epoch` is that of its last block before.
+    pub fn check_checkpoint(&mut self, node: usize, last_epoch: u32) -> Checked {
+        let Some(resizing) = &mut self.resizing else {
+            return Ok(());
+        };
+        let Some(checkpoint) = self.nodes[node].checkpoint() else {
+            return Ok(());
+        };
+        self.nodes[node].gave_up |= checkpoint.deleting;
+        let nodes = &self.nodes;
+        let disk = Disk {
+            node: node_id(node),
+            checkpoint: &checkpoint,
+            last_epoch,
+            has_lost_checkpoint: nodes[node].blank,
+        };
+        let committed = self.checker.committed_end().checked_sub(1);
+        let committed = committed.and_then(|last| self.checker.committed_block(last));
+        let holds = |id, facts: &BlockFacts| {
+            let at = &nodes[node_index(id)];
+            at.holds(facts) || at.gave_up || at.blank || !at.rot.is_empty()
+        };
+        resizing.rosters.saved(&disk, committed, holds)
+    }
+
+    /// Checks the roster that a node acts on.
+    pub fn check_roster(&mut self, node: usize, status: &LogStatus) -> Checked {
+        let (Some(resizing), Some(roster)) = (&mut self.resizing, &status.roster) else {
+            return Ok(());
+        };
+        let leads = (status.role == Role::Leader).then_some(status.epoch);
+        resizing.rosters.acted_on(node_id(node), roster, leads)
+    }
+
+    /// Notes a frame that arrives at a node: a request comes with the sender's last roster.
+    pub fn note_stamp(&mut self, connection: ConnectionId, body: &Body) {
+        let Some(resizing) = &mut self.resizing else {
+            return;
+        };
+        let [said, asked] = resizing.stamps.entry(connection).or_default();
+        match body {
+            Body::Roster(it) => *said = it.saved.as_ref().map(|it| it.stamp).unwrap_or_default(),
+            Body::Where(_) => *asked = *said,
+            _ => {}
+        }
+    }
+
+    /// A node answers a candidate or leader. It must have saved that node's roster, and no newer.
+    pub fn check_support(&self, node: usize, connection: ConnectionId) -> Checked {
+        let Some(resizing) = &self.resizing else {
+            return Ok(());
+        };
+        let at = &self.nodes[node];
+        let process = at.process.as_ref().expect("it answers");
+        let own = process.shard.status(at.time(self.now_us)).roster;
+        let own = own.map_or(Stamp::default(), |it| it.stamp);
+        let [_, asked] = resizing.stamps[&connection];
+        ensure(own == asked, Name::RosterBroken, || {
+            format!("node {node} has the stamp {own:?}, and answers a request with {asked:?}")
+        })
+    }
+}
