@@ -115,6 +115,12 @@ impl NodeStatus {
             .collect()
     }
 
+    /// The voters of a shard; empty unless the cluster is resized.
+    pub fn voters(&self, shard: u16) -> Vec<u32> {
+        let roster = self.0.shard(shard).and_then(|log| log.roster.as_ref());
+        roster.map(|it| it.voters().concat()).unwrap_or_default()
+    }
+
     /// Bytes of blocks that came on the connections of its leaders, of all logs.
     pub fn granted_used_bytes(&self) -> u64 {
         self.0.shards.iter().map(|log| log.granted.used.bytes).sum()

@@ -482,6 +482,7 @@ impl<'a> Faults<'a> {
                 let shards = leaders.iter().filter(|one| one.1 == node).map(|one| one.0);
                 let shards: Vec<u16> = shards.collect();
                 let shard = self.random.pick(&shards);
+                let other = self.successor(shard, node, other);
                 let child = self.promote(shard, node, other)?;
                 (
                     format!("shard {shard} from {name} to {other}"),
@@ -545,6 +546,14 @@ impl<'a> Faults<'a> {
             Way::Both => format!("node {node} and {others:?}{with}"),
         };
         Ok((text, Undo::Clear(node)))
+    }
+
+    /// `drawn`, unless the shard has moved away from that node.
+    fn successor(&self, shard: u16, leader: u16, drawn: u16) -> u16 {
+        let voters = self.fleet.status(leader).map(|it| it.voters(shard));
+        let others = voters.into_iter().flatten().map(|node| node as u16);
+        let others = others.filter(|node| *node != leader);
+        others.max_by_key(|node| *node == drawn).unwrap_or(drawn)
     }
 
     fn promote(&self, shard: u16, from: u16, to: u16) -> Result<Child, Failure> {
@@ -640,7 +649,10 @@ impl<'a> Faults<'a> {
             for link in status.links() {
                 let peer = self.fleet.cluster_of(*node).start() - 1 + link.peer as u16;
                 let lags = link.status != "replicating" || link.lag_records > CAUGHT_UP_RECORDS;
-                if lags && there.contains(&peer) {
+                // A node that a shard is moving to counts for no majority yet.
+                let voters = status.voters(link.shard as u16);
+                let learns = !voters.is_empty() && !voters.contains(&(link.peer as u32));
+                if lags && !learns && there.contains(&peer) {
                     late.extend([*node, peer]);
                 }
             }

@@ -114,9 +114,9 @@ pub struct Cut {
 impl Cut {
     /// Reads a line of a node's log; none if it tells of no cut.
     pub fn of(line: &str) -> Option<Cut> {
-        let (_, shard) = line
-            .contains("id=\"BlocksCut\"")
-            .then(|| line.rsplit_once('-'))??;
+        let ids = ["id=\"BlocksCut\"", "id=\"CopyDeleted\""];
+        let is_cut = ids.iter().any(|id| line.contains(id));
+        let (_, shard) = is_cut.then(|| line.rsplit_once('-'))??;
         let (_, records) = line.split_once(", records ")?;
         let (records, _) = records.split_once(':')?;
         let (first, end) = match records.strip_prefix("up to ") {
@@ -177,6 +177,9 @@ mod tests {
         let old = line("truncating blocks 3 to 9, records up to 41: they conflict with epoch 5");
         assert_eq!(Cut::of(&old), cut(0..41));
         assert_eq!(Cut::of(&line("resetting to block 3")), None);
+        let deleted =
+            line("deletes its copy, records 7 to 9: x").replace("BlocksCut", "CopyDeleted");
+        assert_eq!(Cut::of(&deleted), cut(7..9));
         assert_eq!(
             Cut::of("truncating blocks 3 to 9, records 20 to 41: of 7-2"),
             None

@@ -42,6 +42,8 @@ pub struct Setting {
     /// Whether the nodes form a star. All appends then use `quorum`, and their values are text,
     /// which `millrace star rejoin` dumps unchanged.
     pub is_star: bool,
+    /// Whether a node may lose a copy and get it again.
+    pub moves_copies: bool,
     /// Shards.
     pub shards: u16,
     /// In every value.
@@ -288,7 +290,8 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                 Ok(None) => thread::sleep(PAUSE),
                 Err(error) => {
                     let next = reads.records.last().map_or(0, |(offset, _)| offset + 1);
-                    refused(&mut reads, &error, setting.is_star && node.is_some());
+                    let may_lose_copy = setting.is_star || setting.moves_copies;
+                    refused(&mut reads, &error, may_lose_copy && node.is_some());
                     // Goes on all the same: what comes then is held against the log too. A seek
                     // after a mere timeout would make the reader forget its last batch.
                     if let ClientError::Failed(

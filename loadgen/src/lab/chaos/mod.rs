@@ -11,11 +11,13 @@ mod faults;
 mod fleet;
 pub mod history;
 pub(super) mod load;
+mod mover;
 mod net;
 pub(super) mod report;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -35,6 +37,7 @@ use faults::{Event, Faults, Kind};
 use fleet::Fleet;
 use history::{Cut, History, Readback};
 use load::{Clients, Setting};
+use mover::Mover;
 use net::Net;
 
 /// Producers, and the appends a second that they make together.
@@ -88,6 +91,20 @@ pub struct ChaosArgs {
     /// Run two clusters of three nodes as a star, with switches and one forced promotion
     #[arg(long, conflicts_with_all = ["nodes", "leader_changes"])]
     star: bool,
+    /// Move the copies of the shards between four nodes during the faults.
+    #[arg(long, conflicts_with_all = ["nodes", "leader_changes", "star"])]
+    resize: bool,
+}
+
+impl ChaosArgs {
+    /// Nodes of a cluster, and also its shards.
+    fn size(&self) -> u16 {
+        if self.resize {
+            mover::NODES
+        } else {
+            self.nodes
+        }
+    }
 }
 
 /// All that was seen.
@@ -136,7 +153,7 @@ pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     let nodes = if args.star {
         2 * star::SIZE
     } else {
-        args.nodes
+        args.size()
     };
     say(&format!("seed {seed}, {nodes} nodes, {} s", args.seconds));
     let net = Net::new(&args.net);
@@ -184,6 +201,35 @@ fn inject(args: &ChaosArgs, faults: &mut Faults<'_>, run: u32) -> Result<Option<
     disturbed.and_then(|tail| healed.map(|()| tail))
 }
 
+/// As [`inject`], while copies move if the run asks for that. Also returns a line about the moves.
+fn inject_beside(
+    args: &ChaosArgs,
+    faults: &mut Faults<'_>,
+    mover: &Mover<'_>,
+    run: u32,
+) -> Result<(Option<Tail>, String), Failure> {
+    if !args.resize {
+        return Ok((inject(args, faults, run)?, String::new()));
+    }
+    mover.begin(REST)?;
+    let is_over = AtomicBool::new(false);
+    let (tail, counts) = thread::scope(|scope| {
+        let moving = scope.spawn(|| mover.keep_moving(|| !is_over.load(Ordering::Relaxed)));
+        let tail = inject(args, faults, run);
+        is_over.store(true, Ordering::Relaxed);
+        let healed = Instant::now();
+        (
+            tail,
+            moving
+                .join()
+                .expect("a panic ends the process")
+                .map(|it| (it, healed)),
+        )
+    });
+    let (tail, (counts, healed)) = (tail?, counts?);
+    Ok((tail, mover.finish(counts, healed, REST)?))
+}
+
 /// Fails unless a star recovers in time, under load. Returns a line for the report.
 fn recovery(star: &Star) -> Result<String, Failure> {
     let healed = Instant::now();
@@ -220,7 +266,8 @@ fn disturbed(
     let setting = Setting {
         addresses,
         is_star: args.star,
-        shards: args.nodes,
+        moves_copies: args.resize,
+        shards: args.size(),
         run,
         seed,
         start: Instant::now(),
@@ -230,9 +277,13 @@ fn disturbed(
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
     rest(BEFORE)?;
     let mut faults = Faults::new(fleet, net, paths, star.as_ref(), seed, setting.start);
-    let tail = inject(args, &mut faults, run)?;
+    let mover = Mover {
+        paths,
+        setting: &setting,
+    };
+    let (tail, moves) = inject_beside(args, &mut faults, &mover, run)?;
     let (events, flips) = (std::mem::take(&mut faults.events), faults.flips);
-    let mut lines = star.as_ref().map_or(Ok(String::new()), recovery)?;
+    let mut lines = star.as_ref().map_or(Ok(moves), recovery)?;
     rest(AFTER)?;
     setting.end();
     let lasted_us = setting.start.elapsed().as_micros() as u64;
@@ -259,7 +310,7 @@ fn disturbed(
     say("checking");
     Ok(Seen {
         seed,
-        shards: args.nodes,
+        shards: args.size(),
         kinds: if args.star { &Kind::STAR } else { &Kind::ALL },
         star: lines,
         has_clocks: fleet.has_clocks(),

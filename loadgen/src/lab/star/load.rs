@@ -27,6 +27,7 @@ pub fn start(star: &Star, rate: u64) -> Result<(Setting, Clients), Failure> {
     let setting = Setting {
         addresses: star.addresses[..usize::from(SIZE)].to_vec(),
         is_star: true,
+        moves_copies: false,
         shards: SIZE,
         run: RUN,
         seed: 1,
