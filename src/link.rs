@@ -65,6 +65,9 @@ struct Flow {
     loading: Option<(BlockNo, u32)>,
     /// The last load produced nothing. The next ack, grant or timer retries it.
     blocked: bool,
+    /// The last load produced nothing. Unlike `blocked` this outlasts a retry, so that the status
+    /// keeps its age.
+    starved: bool,
     /// The next block is damaged in the sender's log.
     damaged: bool,
     /// Buffers that wait for the socket.
@@ -320,11 +323,16 @@ impl Link {
     }
 
     /// Whether the credit covers the next block. `weight` is the block's cost, if known.
-    pub fn has_credit(&self, weight: Option<CreditLimits>) -> bool {
+    fn has_credit(&self, weight: Option<CreditLimits>) -> bool {
         match weight {
             Some(weight) => self.flow.credit.allows(weight, !self.has_in_flight()),
             None => self.flow.credit.room().bytes > 0 && !self.flow.blocked,
         }
+    }
+
+    /// Whether operators are told that the next block waits for credit.
+    pub fn lacks_credit(&self, weight: Option<CreditLimits>) -> bool {
+        !self.has_credit(weight) || weight.is_none() && self.flow.starved
     }
 
     /// Begins a run if credit and queue have room for the next block. End it with [`Link::sent`].
@@ -361,8 +369,9 @@ impl Link {
         let Some((first, round)) = self.flow.loading.take() else {
             return;
         };
+        self.flow.starved = headers.is_empty() && round == self.flow.round;
         if headers.is_empty() {
-            self.flow.blocked = round == self.flow.round;
+            self.flow.blocked = self.flow.starved;
             return;
         }
         assert_eq!(headers[0].block, first, "a run begins at `next`");

@@ -95,7 +95,7 @@ impl Leader {
             self.send(index, state, log);
             let link = self.members[index].link();
             let has_more = link.next() < send_end(state, log);
-            let lacks_credit = has_more && !link.has_credit(self.weight(link.next()));
+            let lacks_credit = has_more && link.lacks_credit(self.weight(link.next()));
             self.members[index].update_status(lacks_credit, state);
         }
         let is_over = |start| start != log.log_start() || !self.may_rest(state, log);

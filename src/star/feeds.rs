@@ -297,7 +297,7 @@ impl Feed {
         let (link, end) = (&mut self.link, blocks.end);
         link.update_status(
             now,
-            link.next() < end && !link.has_credit(None),
+            link.next() < end && link.lacks_credit(None),
             Cause::None,
         );
         let start = if self.was_empty {

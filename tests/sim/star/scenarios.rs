@@ -14,6 +14,7 @@ use crate::parts::rng::Rng;
 use crate::runs::{runs, scaled};
 use crate::scenarios::Traced;
 use millrace::limits::{MIRROR_SEGMENTS, STAR_START_MS};
+use millrace::link::LinkStatus;
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Refusal};
 use millrace::wire::topology::Version;
@@ -198,6 +199,25 @@ fn the_next_node_replaces_a_lost_gateway() {
         it.finish()
     };
     runs(script, "lost_gateway", 3);
+}
+
+/// The last of the credit is too little for the next block, so each timer tries another load.
+#[test]
+fn a_feed_without_credit_keeps_its_status_and_its_age() {
+    let script = |seed, trace| {
+        let mut it = sites(&[1, 1], seed, trace);
+        it.world.sites[A].options.link.rpc_timeout_us = 10 * SECOND;
+        it.world.sites[B].options.link.initial_credit_bytes = 30 << 10;
+        let mut it = found(it)?;
+        it.world.pause(it.world.nodes_of(B), true)?;
+        it.pass(3 * SECOND)?;
+        let feed = &it.leader(0).expect("A leads").star.feeds[0].1;
+        let waits = feed.status == LinkStatus::WaitingForCredit && feed.since_us > SECOND;
+        ensure(waits, Name::WrongRole, || format!("the feed is {feed:?}"))?;
+        it.world.pause(it.world.nodes_of(B), false)?;
+        it.finish()
+    };
+    runs(script, "feed_without_credit", 2);
 }
 
 fn stays_primary(mut it: Operator) -> Result<crate::runs::report::Report, Verdict> {
