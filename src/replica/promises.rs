@@ -26,7 +26,10 @@ pub struct Request {
 impl Request {
     /// Whether the answer must wait for recovery, a save or a deletion.
     pub fn must_wait(&self, state: &State) -> bool {
-        let is_busy = state.rosters().is_busy() && !forgets_roster(state);
+        let rosters = state.rosters();
+        // No roster is saved until the node list arrives. Meanwhile only its senders wait.
+        let is_concerned = rosters.is_resized() || self.stamp > rosters.stamp();
+        let is_busy = rosters.is_busy() && is_concerned && !forgets_roster(state);
         !state.is_started() || state.is_saving() || is_busy
     }
 

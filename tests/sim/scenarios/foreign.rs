@@ -11,9 +11,10 @@ use millrace::types::{
 };
 use millrace::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace::wire::block::{self, BatchesCrc, BlockHeader};
-use millrace::wire::body::{Body, Channel, Position, Replicate, Where};
+use millrace::wire::body::{self, Body, Channel, Position, ReplicaHistory, Replicate, Where};
 use millrace::wire::capability::Capabilities;
 use millrace::wire::code::Code;
+use millrace::wire::roster::{Group, Roster, Stamp, Step};
 
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskFault, DiskOptions};
@@ -107,6 +108,14 @@ impl Lone {
             dialed: false,
             capabilities: Capabilities::HERE,
         });
+        self.ask(epoch);
+        match self.said.pop() {
+            Some(Body::Position(position)) => position,
+            other => panic!("no position: {other:?}"),
+        }
+    }
+
+    fn ask(&mut self, epoch: u32) {
         let body = Where {
             epoch: Epoch(epoch),
             log_end: BlockNo(0),
@@ -115,10 +124,6 @@ impl Lone {
             won: 0,
         };
         self.say(body.into(), None);
-        match self.said.pop() {
-            Some(Body::Position(position)) => position,
-            other => panic!("no position: {other:?}"),
-        }
     }
 
     fn say(&mut self, body: Body, payload: Option<(BufferId, usize)>) {
@@ -287,4 +292,32 @@ fn a_closed_log_shows_nothing_durable_above_its_high_watermark() {
     let status = lone.shard.status(lone.now);
     assert_eq!(status.role, Role::Failed);
     assert!(status.durable_end <= status.high_watermark, "{status:?}");
+}
+
+/// A roster is saved only once the node list has arrived, which may never happen.
+#[test]
+fn a_roster_without_a_node_list_holds_up_only_the_vote_of_its_sender() {
+    let mut lone = Lone::on(Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1));
+    lone.follow(1);
+    let saved = Roster {
+        stamp: Stamp {
+            epoch: Epoch(1),
+            count: 1,
+        },
+        voters: Group {
+            nodes: vec![LEADER, NodeId(2)],
+            leader: LEADER,
+        },
+        step: Step::Stable,
+    };
+    let roster = body::Roster {
+        saved: Some(saved),
+        promised: Epoch(1),
+        history: ReplicaHistory::Whole,
+    };
+    lone.say(roster.into(), None);
+    lone.said.clear();
+    lone.ask(2);
+    assert_eq!(lone.said, []);
+    assert_eq!(lone.follow(2).promised, Epoch(2));
 }
