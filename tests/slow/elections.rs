@@ -98,8 +98,8 @@ fn produce(producer: &Producer, stop: &AtomicBool) -> u64 {
 }
 
 /// An operator hands a shard to another node: no append fails and no outcome is unknown. The load
-/// generator never retries, and sees refusals only from the former leader, which names the new one.
-/// A producer retries those batches transparently.
+/// generator never retries, so it sees the former leader's redirects, and `NotReady` until the new
+/// epoch is open. A producer retries those batches transparently.
 #[test]
 fn a_shard_is_promoted_to_another_node() {
     let cluster = Cluster::start(3);
@@ -136,7 +136,7 @@ fn a_shard_is_promoted_to_another_node() {
     let run = all_there(cluster, load);
     assert_eq!(run.records("unknown"), 0);
     let refusals = &run.refusals;
-    let moved = |line: &String| line.starts_with("answered NotLeader");
+    let moved = |line: &String| line.contains(" NotLeader:") || line.contains(" NotReady:");
     assert!(refusals.iter().all(moved), "{refusals:?}");
     // At most the batches that each connection had in flight at each of the two hand-overs.
     assert!(run.records("failed") <= 2 * CONNECTIONS * IN_FLIGHT * BATCH);

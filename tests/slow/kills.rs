@@ -129,9 +129,9 @@ impl Outcome {
         let [appended, acked, failed, unknown] = self.totals();
         assert_eq!(appended, acked + failed + unknown);
         assert!(acked * 10 >= appended * 9, "{acked} of {appended} acked");
-        // A kill affects only the batches in flight to that node. A client that kept sending to a
-        // dead or unready leader would exceed this bound.
-        let most = self.kills.len() as u64 * CONNECTIONS * IN_FLIGHT * BATCH;
+        // A kill affects only the batches in flight to that node, which may lead all three shards.
+        // A client that kept sending to a dead or unready leader would exceed this bound.
+        let most = self.kills.len() as u64 * 3 * CONNECTIONS * IN_FLIGHT * BATCH;
         assert!(unknown <= most, "{unknown} unknown, at most {most}");
         assert!(failed <= most, "{failed} refused, at most {most}");
     }

@@ -174,8 +174,8 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
 
     let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers pulses sealed_bytes \
-                 star stopped_links take_over; fix: upgrade";
+    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers pulses resize \
+                 sealed_bytes star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
         "{}",
@@ -183,7 +183,9 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
     assert_not_finalized(
         &cluster,
-        &["node 3 lacks cursors disk_numbers pulses sealed_bytes star stopped_links take_over"],
+        &[
+            "node 3 lacks cursors disk_numbers pulses resize sealed_bytes star stopped_links take_over",
+        ],
         "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses",
     );
 
@@ -274,8 +276,8 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .ids()
             .all(|node| log(node).contains("LacksCapability"))
     });
-    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star cursors \
-                 pulses, the refused side has: none); fix: start";
+    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star resize \
+                 cursors pulses, the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }
