@@ -77,7 +77,11 @@ pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
             .into_string()
             .expect("a name");
         if millrace::wire::segment::base_of(&name).is_some() {
-            let mut bytes = fs::read(log.join(&name)).expect("readable");
+            let mut bytes = match fs::read(log.join(&name)) {
+                // A running node has trimmed it.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                read => read.expect("readable"),
+            };
             let last = bytes.iter().rposition(|byte| *byte != 0);
             bytes.truncate(last.map_or(0, |last| last + 1));
             found.insert(name, bytes);
