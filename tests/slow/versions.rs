@@ -184,9 +184,11 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     assert_not_finalized(
         &cluster,
         &[
-            "node 3 lacks cursors disk_numbers pulses resize sealed_bytes star stopped_links take_over",
+            "node 3 lacks cursors disk_numbers pulses resize sealed_bytes star stopped_links \
+             take_over",
         ],
-        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses",
+        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors \
+         pulses",
     );
 
     let refused = finalize(&cluster, &["--yes", "--compact-records"]);
