@@ -794,6 +794,11 @@ impl Replica {
         own.or(self.follower.epoch_known_open(now, &self.state))
     }
 
+    /// Whether this new leader of a set may hold acknowledged records above its high watermark.
+    pub fn awaits_first_commit(&self) -> bool {
+        !self.state.config().mesh && self.leader.awaits_first_commit(&self.state)
+    }
+
     /// Whether this leader is handing over. It takes no appends meanwhile.
     pub fn hands_over(&self) -> bool {
         self.leader.hands_over()

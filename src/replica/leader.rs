@@ -575,6 +575,11 @@ impl Leader {
         self.phase() == Phase::Open
     }
 
+    /// Whether the epoch is open, but its first block is not committed yet.
+    pub fn awaits_first_commit(&self, state: &State) -> bool {
+        self.is_open() && state.high_watermark() <= self.epoch_block
+    }
+
     /// The epoch that is open or being opened.
     pub fn epoch(&self) -> Epoch {
         self.opening.epoch()

@@ -412,8 +412,13 @@ impl Reads {
             if waiting.deadline > now {
                 self.waiting.push(waiting);
             } else if read.offset >= end {
+                // A reader that does not wait takes `Timeout` for the end of the log.
+                let may_be_acked = read.offset < open_end && cx.replica.awaits_first_commit();
                 match waiting.follows.then(|| why_spent(cx, now)).flatten() {
                     Some(why) => cx.refuse(read.request, Code::NoSource, [0, why]),
+                    None if may_be_acked && !waiting.follows => {
+                        cx.refuse(read.request, Code::NotReady, [0; 2]);
+                    }
                     None => cx.refuse(read.request, Code::Timeout, [end.0, open_end.0]),
                 }
             } else if waiting.extended {

@@ -17,6 +17,7 @@ mod foreign;
 mod links;
 mod loss;
 mod moves;
+mod opening;
 mod producers;
 mod pulses;
 mod script;

@@ -8,7 +8,7 @@
 mod chaos;
 mod ledger;
 mod operator;
-mod producer;
+pub mod producer;
 mod resizing;
 mod restore;
 mod scenarios;
