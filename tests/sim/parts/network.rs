@@ -2,9 +2,9 @@
 //!
 //! A connection is a pair of ordered byte streams, as in TCP. A partition stalls data in flight
 //! until it heals. A reset drops the data and notifies both ends. If one end dies, the other finds
-//! out only once a packet can get through. Socket buffers are bounded: further frames wait at the
-//! sender with their buffers held, and `Sent` fires when the socket accepts them. `pop` returns
-//! events for the world to deliver. Read `framing.rs` and `world.rs` next.
+//! out once a packet can get through, or by keepalive. Socket buffers are bounded: further frames
+//! wait at the sender with their buffers held, and `Sent` fires when the socket accepts them. `pop`
+//! returns events for the world to deliver. Read `framing.rs` and `world.rs` next.
 
 use super::network_parts::{Flight, Item, Pair};
 pub use super::network_parts::{NetCounts, NetEvent, NetOptions, Outgoing};
@@ -13,6 +13,9 @@ use millrace::limits::FRAME_HEADER;
 use millrace::types::ConnectionId;
 use millrace::wire::body::Channel;
 use std::collections::BTreeMap;
+
+/// When TCP's keepalive finds that the other end has lost power, as set in `runtime/server.rs`.
+const KEEPALIVE_US: u64 = 10_000_000;
 
 /// All connections between the nodes.
 #[derive(Debug)]
@@ -53,6 +56,11 @@ enum Task {
     /// The dialer times out waiting for the listener's greeting.
     GreetingTimeout {
         pair: u64,
+    },
+    /// This end probes an end that has lost power.
+    Keepalive {
+        pair: u64,
+        side: usize,
     },
     Tell(NetEvent),
 }
@@ -110,6 +118,7 @@ impl Network {
                 Task::Tell(event) => Some(event),
                 Task::Arrive { pair, from_side } => self.arrive(now_us, pair, from_side),
                 Task::GreetingTimeout { pair } => self.greeting_timeout(now_us, pair),
+                Task::Keepalive { pair, side } => self.lose_end(now_us, pair, side),
                 Task::Dialing {
                     from,
                     to,
@@ -487,6 +496,8 @@ impl Network {
                 let way = &mut pair.ways[side];
                 if power_lost {
                     way.queue.clear();
+                    let (pair, side) = (key, 1 - side);
+                    self.at(now_us + KEEPALIVE_US, Task::Keepalive { pair, side });
                 } else {
                     way.queue.retain(|flight| flight.in_socket);
                     self.push(now_us, key, side, Item::Fin, None);

@@ -157,10 +157,20 @@ fn a_dead_process_says_goodbye_and_a_dead_machine_does_not() {
     let [one, _] = bench.connect();
     bench.net.stopped(bench.now_us, 1, true);
     bench.send(one, vec![8; 10]);
-    assert!(downs(&bench.pass(10_000_000)).is_empty());
+    assert!(downs(&bench.pass(5_000_000)).is_empty());
     bench.net.started(bench.now_us, 1);
     let events = bench.pass(1_000_000);
     assert_eq!((frames(&events), downs(&events)), (vec![], vec![0]));
+}
+
+#[test]
+fn keepalive_ends_a_silent_connection_to_a_restarted_machine() {
+    let mut bench = Bench::new(|_| {});
+    bench.connect();
+    bench.net.stopped(bench.now_us, 1, true);
+    bench.net.started(bench.now_us, 1);
+    assert!(downs(&bench.pass(9_000_000)).is_empty());
+    assert_eq!(downs(&bench.pass(2_000_000)), vec![0]);
 }
 
 #[test]
