@@ -20,6 +20,7 @@ mod lines;
 mod link;
 mod log;
 mod nodes;
+mod plan_file;
 mod print;
 mod problems;
 mod promote;
@@ -34,7 +35,6 @@ mod status;
 mod table;
 mod texts;
 mod token;
-mod toml_file;
 
 use clap::{Args, Parser, Subcommand};
 use millrace::admin;

@@ -156,6 +156,9 @@ pub mod gateway;
 pub mod offline;
 #[cfg(feature = "node")]
 #[cfg_attr(not(internals), doc(hidden))]
+pub mod plans;
+#[cfg(feature = "node")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod reactor;
 #[cfg(feature = "node")]
 #[cfg_attr(not(internals), doc(hidden))]

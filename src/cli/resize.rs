@@ -1,17 +1,17 @@
 //! `millrace resize`: adds and removes nodes, and changes the number of copies, while the cluster
 //! runs.
 //!
-//! `file.rs` reads the wanted cluster, `plan.rs` decides and refuses, and `moving.rs` gives the
-//! orders. The command keeps no state: each run begins with what the nodes report.
+//! `plans/cluster.rs` parses the wanted cluster, `plan.rs` decides and refuses, and `moving.rs`
+//! gives the orders. The command keeps no state: each run begins with what the nodes report.
 
-mod file;
 mod moving;
 mod plan;
 
 use super::cluster::Cluster;
 use super::nodes::Nodes;
-use super::{Failure, say};
+use super::{Failure, plan_file, say};
 use clap::Args;
+use millrace::plans;
 use plan::Plan;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,10 +34,11 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let wanted = arguments.file.as_deref().map(file::read).transpose()?;
+    let read = |path| plan_file::read(path, plans::cluster::parse);
+    let wanted = arguments.file.as_deref().map(read).transpose()?;
     let cluster = look(&arguments.nodes.addresses)?;
     let Some(wanted) = wanted else {
-        say(format_args!("{}", file::write(&cluster)))?;
+        say(format_args!("{}", as_file(&cluster)))?;
         return Ok(ExitCode::SUCCESS);
     };
     let plan = Plan::new(wanted, &cluster).map_err(Failure::Failed)?;
@@ -79,4 +80,20 @@ fn look(addresses: &[String]) -> Result<Cluster, Failure> {
         }
         _ => Ok(cluster),
     }
+}
+
+/// The file that describes a cluster as it is.
+fn as_file(cluster: &Cluster) -> String {
+    let first = cluster.answering().next().map(|(_, status)| status);
+    let copies = first.and_then(|it| it.resize.as_ref()?.copies);
+    let copies = copies.unwrap_or(cluster.members.len() as u32);
+    let mut text = format!("copies = {copies}\nnodes = [\n");
+    let quoted = |text: &str| toml::Value::from(text).to_string();
+    for member in first.iter().flat_map(|it| &it.members) {
+        let rack = member.rack.as_deref();
+        let rack = rack.map_or(String::new(), |it| format!(", rack = {}", quoted(it)));
+        let (id, address) = (member.node, quoted(&member.address));
+        text += &format!("  {{ id = {id}, address = {address}{rack} }},\n");
+    }
+    text + "]"
 }

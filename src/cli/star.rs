@@ -7,7 +7,6 @@
 
 mod apply;
 pub(super) mod diverged;
-mod file;
 mod order;
 pub(super) mod problems;
 mod promote;

@@ -58,6 +58,12 @@ fn configurations() {
 
 #[cfg(feature = "node")]
 #[test]
+fn star_and_cluster_files() {
+    play_all("plans", fuzz::plans::play);
+}
+
+#[cfg(feature = "node")]
+#[test]
 fn what_forwarding_reads() {
     play_all("forward", fuzz::forward::play);
 }

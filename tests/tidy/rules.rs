@@ -64,6 +64,7 @@ const ROWS: &[Row] = &[
         ],
     ),
     pure("placement", &["types", "wire"]),
+    shell("plans", &["types", "limits", "wire", "star"]),
     pure("forward", &["types", "limits", "wire", "link"]),
     pure("status_json", &[]),
     shell("background", &[]),
@@ -193,6 +194,7 @@ const ROWS: &[Row] = &[
             "atomic_file",
             "status_json",
             "placement",
+            "plans",
         ],
     ),
     shell(
@@ -233,6 +235,7 @@ const ENGINE: &[&str] = &[
     "status_json",
     "link",
     "placement",
+    "plans",
     "forward",
     "bucket",
     "star",

@@ -168,7 +168,7 @@ impl Run<'_> {
         let Some((leader, _)) = led(cluster, 0) else {
             return vec!["shard 0 has no leader".to_owned()];
         };
-        let node = |node: &super::file::Node| {
+        let node = |node: &millrace::plans::cluster::Node| {
             let disk = added
                 .get(&node.id)
                 .and_then(|it| it.resize.clone()?.waiting_disk);

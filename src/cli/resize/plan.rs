@@ -1,11 +1,11 @@
 //! Decides what a resize does, and refuses one that could stall or lose records. It changes
 //! nothing.
 
-use super::file::{Node, Wanted};
 use crate::cli::cluster::{Cluster, JOIN_FIX, Member, joined};
 use crate::cli::nodes::status;
 use crate::cli::star::decode;
 use millrace::placement::{self, Machine};
+use millrace::plans::cluster::{Node, Wanted};
 use millrace::star::change;
 use millrace::status_json::{Log, Status};
 use millrace::types::{NodeId, OriginId, ShardId};

@@ -6,9 +6,10 @@
 //! the primary have to answer.
 
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
-use super::{end_preview, file, order};
-use crate::cli::{Failure, say};
+use super::{end_preview, order};
+use crate::cli::{Failure, plan_file, say};
 use clap::Args;
+use millrace::plans;
 use millrace::star::change::{self, Order, Plan, Planned, Refusal};
 use millrace::status_json::{Role, Settings};
 use millrace::types::OriginId;
@@ -27,7 +28,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let mut plan = file::read(&arguments.file)?;
+    let mut plan = plan_file::read(&arguments.file, plans::star::parse)?;
     let mut watch = find_primary(&plan)?;
     for cluster in &mut plan.clusters {
         cluster.shards = watch.shards().end;

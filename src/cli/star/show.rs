@@ -62,7 +62,7 @@ struct LogRow<'a> {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let watch = problems::look(&arguments.nodes.addresses)?;
     if arguments.toml {
-        let text = super::file::write(watch.topology()?);
+        let text = millrace::plans::star::write(watch.topology()?);
         say(format_args!("{text}"))?;
         return Ok(ExitCode::SUCCESS);
     }

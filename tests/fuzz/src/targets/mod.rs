@@ -19,6 +19,8 @@ pub mod gateway;
 pub mod json;
 pub mod peer;
 #[cfg(feature = "node")]
+pub mod plans;
+#[cfg(feature = "node")]
 pub mod security;
 
 mod checksums;

@@ -1,37 +1,44 @@
-//! Reads and writes the file of `millrace resize`.
+//! Parses the file of `millrace resize`.
 //!
 //! Unknown keys are refused, because a misspelled `copies` would copy every shard to every node.
 
-use crate::cli::cluster::Cluster;
-use crate::cli::{Failure, node_address, toml_file};
-use millrace::limits::{MAX_NODES, RACK_NAME_BYTES};
-use millrace::types::is_rack;
-use millrace::wire::disks::is_address;
+use super::from_toml;
+use crate::limits::{MAX_NODES, RACK_NAME_BYTES};
+use crate::types::is_rack;
+use crate::wire::disks::is_address;
 use serde::Deserialize;
-use std::path::Path;
 
 /// The wanted cluster. Its nodes are ascending by id.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Wanted {
+#[non_exhaustive]
+pub struct Wanted {
     copies: Option<usize>,
-    pub(super) nodes: Vec<Node>,
+    /// At least one.
+    pub nodes: Vec<Node>,
 }
 
+/// A node of the wanted cluster.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Node {
-    pub(super) id: u32,
-    pub(super) address: String,
-    pub(super) rack: Option<String>,
+#[non_exhaustive]
+pub struct Node {
+    /// Its `node.id`.
+    pub id: u32,
+    /// `host:port`.
+    pub address: String,
+    /// All nodes have one, or none has.
+    pub rack: Option<String>,
 }
 
 impl Wanted {
-    pub(super) fn copies(&self) -> usize {
+    /// Copies of each shard; one on every node, unless the file says otherwise.
+    pub fn copies(&self) -> usize {
         self.copies.unwrap_or(self.nodes.len())
     }
 
-    pub(super) fn node(&self, id: u32) -> Option<&Node> {
+    /// The node with this id.
+    pub fn node(&self, id: u32) -> Option<&Node> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
@@ -50,7 +57,7 @@ impl Wanted {
             let earlier = &self.nodes[..at];
             let why = if *id == 0 || earlier.iter().any(|it| it.id == *id) {
                 "needs an id of its own, from 1 on; fix: use its node.id".to_owned()
-            } else if node_address(address).is_err() || !is_address(address) {
+            } else if !has_port(address) || !is_address(address) {
                 format!("has the address {address:?}; fix: write host:port")
             } else if earlier.iter().any(|it| it.address == *address) {
                 "has the address of another node; fix: correct it".to_owned()
@@ -73,31 +80,19 @@ impl Wanted {
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<Wanted, Failure> {
-    toml_file::read(path, parse)
-}
-
-fn parse(bytes: &[u8]) -> Result<Wanted, String> {
+/// The cluster that a file describes. An error names the cause and the fix.
+pub fn parse(bytes: &[u8]) -> Result<Wanted, String> {
     let fix = "list the `nodes`; `millrace resize` without a file prints the present ones";
-    toml_file::parse::<Wanted>(bytes, ("a cluster file", fix))?.checked()
+    from_toml::<Wanted>(bytes, ("a cluster file", fix))?.checked()
 }
 
-/// The file that describes a cluster as it is.
-pub(super) fn write(cluster: &Cluster) -> String {
-    let first = cluster.answering().next().map(|(_, status)| status);
-    let copies = first.and_then(|it| it.resize.as_ref()?.copies);
-    let copies = copies.unwrap_or(cluster.members.len() as u32);
-    let mut text = format!("copies = {copies}\nnodes = [\n");
-    let quoted = |text: &str| toml::Value::from(text).to_string();
-    for member in first.iter().flat_map(|it| &it.members) {
-        let rack = member.rack.as_deref();
-        let rack = rack.map_or(String::new(), |it| format!(", rack = {}", quoted(it)));
-        let (id, address) = (member.node, quoted(&member.address));
-        text += &format!("  {{ id = {id}, address = {address}{rack} }},\n");
-    }
-    text + "]"
+fn has_port(address: &str) -> bool {
+    let port = address
+        .rsplit_once(':')
+        .map(|(_, port)| port.parse::<u16>());
+    matches!(port, Some(Ok(1..)))
 }
 
 #[cfg(test)]
-#[path = "file_tests.rs"]
+#[path = "cluster_tests.rs"]
 mod tests;

@@ -1,32 +1,15 @@
-//! Reads the small TOML files that describe a star or a cluster.
+//! Parses the small TOML files in which an operator describes a wanted star or cluster.
 
-use super::Failure;
+pub mod cluster;
+pub mod star;
+
 use serde::de::DeserializeOwned;
-use std::fs::File;
-use std::io::Read;
-use std::path::Path;
 
 /// Size limit of such a file. Even the largest star needs only a small part of it.
-pub(super) const FILE_BYTES: usize = 1 << 20;
-
-/// Gives the file's bytes to `parse`. An error names the file.
-pub(super) fn read<T>(
-    path: &Path,
-    parse: impl FnOnce(&[u8]) -> Result<T, String>,
-) -> Result<T, Failure> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("{error}; fix: name a readable file"))
-        .and_then(|_| parse(&bytes))
-        .map_err(|why| Failure::Input(format!("{}: {why}", path.display())))
-}
+pub const FILE_BYTES: usize = 1 << 20;
 
 /// `kind` names the file in errors, and `fill` is the fix for an empty one.
-pub(super) fn parse<T: DeserializeOwned>(
-    bytes: &[u8],
-    (kind, fill): (&str, &str),
-) -> Result<T, String> {
+fn from_toml<T: DeserializeOwned>(bytes: &[u8], (kind, fill): (&str, &str)) -> Result<T, String> {
     if bytes.len() > FILE_BYTES {
         return Err(format!(
             "{kind} has at most {FILE_BYTES} bytes; fix: name the right file"

@@ -1,8 +1,8 @@
 //! Tests the star file with generated stars, damaged files and common mistakes.
 
 use super::*;
-use crate::cli::toml_file::FILE_BYTES;
-use millrace::star::change::{Order, Refusal, next};
+use crate::plans::FILE_BYTES;
+use crate::star::change::{Order, Refusal, next};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;

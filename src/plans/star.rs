@@ -1,14 +1,13 @@
-//! Reads and writes the star file of `millrace star apply`.
+//! Parses and writes the star file of `millrace star apply`.
 //!
 //! The file is TOML. `primary = N` is short for an edge from N to every other cluster. Unknown keys
 //! are refused, because a misspelled `[[clusters]]` would remove a cluster.
 
-use crate::cli::{Failure, toml_file};
-use millrace::star::change::{Plan, Planned};
-use millrace::types::{NodeId, OriginId};
-use millrace::wire::topology::{Node, Topology};
+use super::from_toml;
+use crate::star::change::{Plan, Planned};
+use crate::types::{NodeId, OriginId};
+use crate::wire::topology::{Node, Topology};
 use serde::Deserialize;
-use std::path::Path;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,13 +47,8 @@ struct Edge {
     target: u32,
 }
 
-/// Reads a star file into a plan. The shard counts are left at 0, because the file has none.
-pub(super) fn read(path: &Path) -> Result<Plan, Failure> {
-    toml_file::read(path, parse)
-}
-
 /// The file that describes a star as it is. It omits the removed clusters.
-pub(super) fn write(topology: &Topology) -> String {
+pub fn write(topology: &Topology) -> String {
     let mut text = format!("primary = {}", topology.primary);
     for cluster in topology.clusters.iter().filter(|it| !it.removed) {
         let (id, from) = (cluster.id, if cluster.from_now { "now" } else { "start" });
@@ -68,9 +62,10 @@ pub(super) fn write(topology: &Topology) -> String {
     text
 }
 
-fn parse(bytes: &[u8]) -> Result<Plan, String> {
+/// The plan of a star file. The shard counts are left at 0, because the file has none.
+pub fn parse(bytes: &[u8]) -> Result<Plan, String> {
     let kind = ("a star file", "list `primary` and the [[clusters]]");
-    let file: StarFile = toml_file::parse(bytes, kind)?;
+    let file: StarFile = from_toml(bytes, kind)?;
     let edge = |source, target| (OriginId(source), OriginId(target));
     let edges = match file.primary {
         Some(primary) if file.edges.is_empty() => {
@@ -106,5 +101,5 @@ fn parse(bytes: &[u8]) -> Result<Plan, String> {
 }
 
 #[cfg(test)]
-#[path = "file_tests.rs"]
+#[path = "star_tests.rs"]
 mod tests;
