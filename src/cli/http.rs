@@ -90,23 +90,31 @@ pub(super) fn admin_port_of(node: &str, status: &Status) -> Result<String, Failu
     };
     let found = format!("{host}:{port}");
     if is_loopback(&found) {
-        let there = match send(Method::GET, &found, "/status", "") {
-            Ok((_, body)) => serde_json::from_str::<Status>(&body).ok(),
-            // TLS has failed, and the error has the fix.
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                return Err(Failure::Failed(format!("{found}: {error}")));
-            }
-            Err(_) => None,
-        };
-        if there.is_none_or(|it| (it.cluster, it.node) != (status.cluster, status.node)) {
-            return Err(Failure::Failed(format!(
-                "the HTTP port of the node at {node} is {address}, which is reachable only from \
-                 that node's machine; fix: run the command there, or set node.admin to an address \
-                 that this machine reaches"
-            )));
-        }
+        check_same_node(node, &found, (status.cluster, status.node))?;
     }
     Ok(found)
+}
+
+/// Fails unless the node with these ids of cluster and node answers at `address`.
+fn check_same_node(node: &str, address: &str, ids: (u32, u32)) -> Result<(), Failure> {
+    let remote = "run the command there, or set node.admin to an address that this machine reaches";
+    let is_same = |it: Status| (it.cluster, it.node) == ids;
+    let why = match send(Method::GET, address, "/status", "") {
+        Ok((_, body)) if serde_json::from_str(&body).is_ok_and(is_same) => return Ok(()),
+        Ok(_) => format!(
+            "the HTTP port of the node at {node} is {address}, which is reachable only from \
+             that node's machine; fix: {remote}"
+        ),
+        // TLS has failed, and the error has the fix.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            format!("{address}: {error}")
+        }
+        Err(_) => format!(
+            "the HTTP port of the node at {node} is {address}, and does not answer; fix: start \
+             the node if it has stopped; if it is on another machine, {remote}"
+        ),
+    };
+    Err(Failure::Failed(why))
 }
 
 fn is_loopback(address: &str) -> bool {
@@ -188,5 +196,26 @@ impl Transport for Connection {
     /// False keeps the connection out of the agent's pool.
     fn is_open(&mut self) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_silent_port_on_loopback_may_be_a_stopped_node() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let dying = std::thread::spawn(move || drop(listener.accept()));
+        let Err(Failure::Failed(why)) = check_same_node("127.0.0.1:7200", &address, (7, 1)) else {
+            panic!("nobody answered, yet the port is accepted");
+        };
+        dying.join().unwrap();
+        assert!(
+            why.contains("does not answer; fix: start the node"),
+            "{why}"
+        );
     }
 }
