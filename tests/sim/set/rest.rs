@@ -114,7 +114,7 @@ impl World {
     }
 
     fn statuses(&mut self) -> Result<Option<Vec<LogStatus>>, Verdict> {
-        if self.nodes.iter().any(|node| !node.awake()) {
+        if self.has_stopping_node() || self.nodes.iter().any(|node| !node.awake()) {
             return Ok(None);
         }
         self.holding()
