@@ -41,6 +41,7 @@ use millrace::admin;
 use millrace::bucket;
 use millrace::config::{Config, ConfigError, Overrides, Value, list, load};
 use millrace::datadir::identity;
+use millrace::plans::node_address;
 use millrace::runtime::{self, ServeOptions, preflight};
 use millrace::status::Board;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -239,15 +240,6 @@ fn say(line: std::fmt::Arguments<'_>) -> std::io::Result<()> {
 
 /// Largest millisecond value of a flag: 49 days, which overflows no clock.
 const MS_MOST: u64 = u32::MAX as u64;
-
-/// A node's address as a flag gives it: host and port.
-fn node_address(text: &str) -> Result<String, String> {
-    let port = text.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
-    match port {
-        Some(Ok(port)) if port > 0 => Ok(text.to_owned()),
-        _ => Err("must be host:port with a port from 1 to 65535".to_owned()),
-    }
-}
 
 /// Percent-encodes every byte except letters, digits, `-`, `_` and `.`.
 fn encoded(text: &str) -> String {

@@ -8,6 +8,15 @@ use serde::de::DeserializeOwned;
 /// Size limit of such a file. Even the largest star needs only a small part of it.
 pub const FILE_BYTES: usize = 1 << 20;
 
+/// A node's address as a flag or a file gives it: host and port.
+pub fn node_address(text: &str) -> Result<String, String> {
+    let port = text.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+    match port {
+        Some(Ok(port)) if port > 0 => Ok(text.to_owned()),
+        _ => Err("must be host:port with a port from 1 to 65535".to_owned()),
+    }
+}
+
 /// `kind` names the file in errors, and `fill` is the fix for an empty one.
 fn from_toml<T: DeserializeOwned>(bytes: &[u8], (kind, fill): (&str, &str)) -> Result<T, String> {
     if bytes.len() > FILE_BYTES {

@@ -2,7 +2,7 @@
 //!
 //! Unknown keys are refused, because a misspelled `copies` would copy every shard to every node.
 
-use super::from_toml;
+use super::{from_toml, node_address};
 use crate::limits::{MAX_NODES, RACK_NAME_BYTES};
 use crate::types::is_rack;
 use crate::wire::disks::is_address;
@@ -57,7 +57,7 @@ impl Wanted {
             let earlier = &self.nodes[..at];
             let why = if *id == 0 || earlier.iter().any(|it| it.id == *id) {
                 "needs an id of its own, from 1 on; fix: use its node.id".to_owned()
-            } else if !has_port(address) || !is_address(address) {
+            } else if node_address(address).is_err() || !is_address(address) {
                 format!("has the address {address:?}; fix: write host:port")
             } else if earlier.iter().any(|it| it.address == *address) {
                 "has the address of another node; fix: correct it".to_owned()
@@ -84,13 +84,6 @@ impl Wanted {
 pub fn parse(bytes: &[u8]) -> Result<Wanted, String> {
     let fix = "list the `nodes`; `millrace resize` without a file prints the present ones";
     from_toml::<Wanted>(bytes, ("a cluster file", fix))?.checked()
-}
-
-fn has_port(address: &str) -> bool {
-    let port = address
-        .rsplit_once(':')
-        .map(|(_, port)| port.parse::<u16>());
-    matches!(port, Some(Ok(1..)))
 }
 
 #[cfg(test)]
