@@ -163,6 +163,7 @@ struct Serve {
     config: ConfigArguments,
     /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
     /// without a checkpoint, accept the records on disk as the complete log.
+    /// Also accepts the loss of blocks that this node may have lost in a crash.
     /// In a resized cluster, name the shards: --new-member=0,3.
     #[arg(long, value_name = "SHARDS", num_args = 0.., require_equals = true)]
     #[arg(value_delimiter = ',')]

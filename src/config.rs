@@ -180,6 +180,8 @@ pub struct Log {
     /// How long an append may wait in the open block while earlier blocks are being written,
     /// milliseconds.
     pub batch_timeout_ms: u64,
+    /// How soon the checkpoint records new blocks, milliseconds.
+    pub checkpoint_interval_ms: u64,
     /// Whether every write waits until it is on stable storage (`sync = "dsync"`).
     pub dsync: bool,
     /// What the logs keep.

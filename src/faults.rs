@@ -119,6 +119,40 @@ pub enum Fault {
     DeleteByOldRoster,
     /// In the joint step, truncate a damaged block that only one half lacks.
     NeverCommittedInOneHalf,
+    /// Erase a torn tail without keeping a doubt.
+    TornVotes,
+    /// Lose the history for every torn tail.
+    TornIsLost,
+    /// Keep no doubt, but lose the history if an erased header proves a commit.
+    ProofIsLost,
+    /// Forget a doubt at the next start.
+    DoubtInMemory,
+    /// Let a second doubt replace the first.
+    DoubtReplaced,
+    /// Give a doubt the epoch of the last sound block.
+    DoubtOldEpoch,
+    /// Let a doubt cover only the first bad block.
+    DoubtOneBlock,
+    /// End a doubt with the first block from a leader.
+    DoubtEndsEarly,
+    /// Count a candidate's own vote in spite of its doubt.
+    OwnDoubtIgnored,
+    /// Count doubts even when all voters have promised.
+    DoubtNeverYields,
+    /// Treat a voter without history as absent, although it answers.
+    BlankIsAbsent,
+    /// Believe the position that a voter without history reported before the promises.
+    StalePosition,
+    /// Report the epoch of the last block as an epoch that this replica has led.
+    AnyWitness,
+    /// Let a log win that lacks blocks whose commit an erased header proves.
+    IgnoreProof,
+    /// After a crash, hold an election as soon as a majority answers.
+    NoGathering,
+    /// Ignore the commits that the recovered headers record.
+    ForgetCommits,
+    /// Save the hints only when the log is idle.
+    LazyHints,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -128,7 +162,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 56] = [
+    pub const ALL: [(Fault, &'static str); 73] = [
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -188,6 +222,23 @@ impl Fault {
             Fault::NeverCommittedInOneHalf,
             "never_committed_in_one_half",
         ),
+        (Fault::TornVotes, "torn_votes"),
+        (Fault::TornIsLost, "torn_is_lost"),
+        (Fault::ProofIsLost, "proof_is_lost"),
+        (Fault::DoubtInMemory, "doubt_in_memory"),
+        (Fault::DoubtReplaced, "doubt_replaced"),
+        (Fault::DoubtOldEpoch, "doubt_old_epoch"),
+        (Fault::DoubtOneBlock, "doubt_one_block"),
+        (Fault::DoubtEndsEarly, "doubt_ends_early"),
+        (Fault::OwnDoubtIgnored, "own_doubt_ignored"),
+        (Fault::DoubtNeverYields, "doubt_never_yields"),
+        (Fault::BlankIsAbsent, "blank_is_absent"),
+        (Fault::StalePosition, "stale_position"),
+        (Fault::AnyWitness, "any_witness"),
+        (Fault::IgnoreProof, "ignore_proof"),
+        (Fault::NoGathering, "no_gathering"),
+        (Fault::ForgetCommits, "forget_commits"),
+        (Fault::LazyHints, "lazy_hints"),
     ];
 }
 

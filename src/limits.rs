@@ -245,8 +245,21 @@ pub const LEAVE_MS: u64 = 3_000;
 /// a busy hard disk two or three.
 pub const DISK_HANGS_MS: u64 = 5_000;
 
-/// How long a starting leader waits for all configured followers to answer. After this time it
-/// proceeds with a majority.
+/// Default for `checkpoint_interval_ms`: how long a log may hold blocks that its checkpoint does not
+/// know of. Only such blocks can vanish from a disk unnoticed.
+pub const CHECKPOINT_INTERVAL_MS: u64 = 1_000;
+
+/// A busy log saves its checkpoint sooner: after this time and `BUSY_CHECKPOINT_WRITES` writes.
+pub const BUSY_CHECKPOINT_MS: u64 = 100;
+
+/// See `BUSY_CHECKPOINT_MS`. A save takes two writes, so it adds a sixteenth at most.
+pub const BUSY_CHECKPOINT_WRITES: u32 = 32;
+
+/// Most of those saves on one core in a second. A thousand busy logs must not saturate its disk.
+pub const CORE_CHECKPOINTS_PER_S: u64 = 100;
+
+/// How long a starting leader, and any candidate after a crash, waits for all voters to answer.
+/// After this time it proceeds with a majority.
 pub const GATHER_MS: u64 = 1_000;
 
 /// Largest buffer, and so the largest block, batch and run of blocks in one frame.

@@ -12,9 +12,11 @@ pub mod admit;
 
 mod config;
 mod copying;
+mod doubts;
 mod election;
 mod follower;
 mod fresh_epoch;
+mod gathering;
 mod handover;
 mod leader;
 mod member;
@@ -32,6 +34,7 @@ mod view;
 pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Pulses, Refused, SendRun};
 pub use config::{Config, Membership};
+pub use doubts::DoubtView;
 pub use follower::PAUSED_THERE;
 pub use fresh_epoch::fresh_epoch;
 pub use leader::empty_run;
@@ -42,12 +45,14 @@ pub use pending::Pending;
 pub use repair::{Damaged, RepairResult};
 pub use view::LogView;
 
+use crate::faults::{Fault, active};
 use crate::link::Cause;
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{Body, Channel, Error, Fetch, PauseReason, ReplicaHistory};
 use crate::wire::capability::Capabilities;
 use crate::wire::code::Code;
+use crate::wire::doubt::Doubt;
 use crate::wire::message::Message;
 use crate::wire::roster::{Group, Listed, Roster};
 use admit::Run;
@@ -102,11 +107,27 @@ impl Replica {
         }
     }
 
+    /// Recovery found this doubt, after a stop that `was_clean` or not. Call it before
+    /// [`Replica::started`].
+    pub fn recovered_tail(&mut self, doubt: Option<Doubt>, was_clean: bool) {
+        self.state.start_tail(doubt, !was_clean);
+    }
+
     /// Recovery found this promise and high watermark. A log without a checkpoint is `Blank`.
     pub fn started(&mut self, now: Time, promise: Promise, committed: BlockNo, log: &dyn LogView) {
         let state = &mut self.state;
         state.set_time(now);
         state.start(promise, committed.min(log.durable_end()));
+        let voted_for_itself = promise.leader == Some(state.config().node);
+        if voted_for_itself && log.last_epoch() == promise.epoch || active(Fault::AnyWitness) {
+            state.note_led(log.last_epoch());
+        }
+        if state.config().new_member && state.tail().doubt.is_some() {
+            let end = log.log_end();
+            let text = format!("dropped the doubt about the blocks from {end} on (--new-member)");
+            state.notice(Message::LogAdopted, text);
+            state.end_doubt();
+        }
         if state.config().new_member && state.rosters().is_resized() {
             let at = now.plus_us(2 * state.config().retry_backoff_us + state.config().gather_us);
             state.rosters_mut().adopt_from(at);
@@ -135,6 +156,11 @@ impl Replica {
     /// The durable end of the log moved.
     pub fn durable(&mut self, now: Time, log: &dyn LogView) {
         self.look(now);
+        let end = log.durable_end();
+        let is_reached = |doubt: Doubt| (log.epoch_before(end), end) >= doubt.position();
+        if self.state.tail().doubt.is_some_and(is_reached) || active(Fault::DoubtEndsEarly) {
+            self.state.end_doubt();
+        }
         self.follower.durable(&mut self.state, log);
         self.leader.commit(&mut self.state, log);
     }
@@ -654,6 +680,12 @@ impl Replica {
         }
     }
 
+    /// Ends the doubt, and the caution after a crash. Call it only while another cluster is the
+    /// primary, because no ack of this replica matters then.
+    pub fn forget_crash(&mut self) {
+        self.state.caught_up();
+    }
+
     /// Marks the history as complete. Call it only when no forgotten vote or ack can matter.
     pub fn restore_history(&mut self) {
         let state = &mut self.state;
@@ -852,6 +884,11 @@ impl Replica {
             Role::Opening => self.leader.waits_for(),
             _ => "",
         }
+    }
+
+    /// What this replica may have acknowledged and no longer holds.
+    pub fn doubt(&self) -> Option<DoubtView> {
+        DoubtView::of(&self.state)
     }
 
     /// The link from the leader; none if this node leads.

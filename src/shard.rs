@@ -32,6 +32,7 @@ pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise, Replica, SaveToken, SendRun, ServeFetch, Verdict};
 use crate::star::{self, Star, change};
 use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
+pub use crate::wal::HintBudget;
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
@@ -105,7 +106,7 @@ type Refusal = (Code, [u64; 2]);
 impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
     pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
-        config.wal.repairs = config.wal.members.len() > 1;
+        (config.wal.repairs, config.wal.is_mesh) = (config.wal.members.len() > 1, config.mesh);
         (config.wal.node, config.wal.is_resized) = (config.node, config.listed.is_some());
         ReplicatedLog {
             reads: Reads::new(config.wal.answer_bytes),
@@ -282,6 +283,7 @@ impl ReplicatedLog {
             is_full: log.is_full(),
             disk_waits_us: log.owed_since().map(|at| now.since_us(at)),
             waits_for: replica.waits_for().to_owned(),
+            doubt: replica.doubt(),
             verified_end: replica.verified_end(),
             following: replica.following(now),
             append_latency: self.appends.latency(),
@@ -500,6 +502,7 @@ impl ReplicatedLog {
             Output::ServeFetch(fetch) => self.load_fetch(fetch),
             Output::Save { token, promise } => self.save(token, promise),
             Output::SaveRoster(roster) => self.roster_to_save = Some(roster),
+            Output::EndDoubt => cx.log.end_doubt(),
             Output::Delete => self.delete(),
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
@@ -834,6 +837,8 @@ impl ReplicatedLog {
         let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
         let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));
         cx.replica.recovered_roster(saved.roster(), &view);
+        cx.replica
+            .recovered_tail(recovered.doubt, recovered.is_clean);
         cx.star.look(now);
         cx.star.started(topology, joined, &mut cx.replica, &view);
         cx.replica
@@ -859,8 +864,13 @@ impl ReplicatedLog {
         if let Some(torn) = recovered.torn {
             let (count, from) = (torn.blocks, torn.from);
             cx.counters.blocks_cut += count;
-            let text = format!("truncated a torn tail of {count} block(s) at block {from}");
+            let text = format!("truncated {count} torn or damaged block(s) at block {from}");
             cx.notice(Message::TornTail, text);
+        }
+        if let Some(doubt) = cx.replica.doubt().filter(|_| cx.replica.is_member()) {
+            let (text, end) = (doubt.text(), recovered.log_end);
+            let text = format!("this node {text}; its log now ends at block {end}");
+            cx.notice(Message::DoubtKept, text);
         }
     }
 

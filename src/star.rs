@@ -558,6 +558,9 @@ impl Star {
     }
 
     fn advance_mirror(&mut self, replica: &mut Replica, log: &dyn LogView) {
+        if !self.standing.is_primary() {
+            replica.forget_crash();
+        }
         // This node may have forgotten votes and acks. They matter only while some node of this
         // cluster is a member, so the history counts as complete once all of them are mirrors.
         let is_mirror = |it: &NodeId| *it == self.set.node || self.fellow_mirrors.contains(it);

@@ -17,8 +17,8 @@ mod star;
 pub use bucket::{Bucket, Task};
 pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
-    Behind, CatchUp, Cursor, Damage, DamagedRange, Following, Granted, Log, LogCounters, Role,
-    ScrubPass,
+    Behind, CatchUp, Cursor, Damage, DamagedRange, Doubt, Following, Granted, Log, LogCounters,
+    Role, ScrubPass,
 };
 pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};

@@ -18,6 +18,7 @@ mod cursors;
 mod damage;
 mod disk;
 mod files;
+mod hints;
 mod index;
 mod job;
 mod loads;
@@ -36,6 +37,7 @@ mod segments;
 mod start;
 mod steps;
 mod summary;
+mod traces;
 mod truncate;
 mod walk;
 mod writer;
@@ -67,11 +69,14 @@ mod scrub_tests;
 #[cfg(test)]
 mod space_tests;
 #[cfg(test)]
+mod traces_tests;
+#[cfg(test)]
 mod truncate_tests;
 
 pub use arrange::{ALONE_FIX, DAMAGE_FIX};
 pub use config::Config;
 pub use cursors::{Cursors, Mark};
+pub use hints::HintBudget;
 pub use log::Log;
 
 pub use output::{

@@ -78,6 +78,15 @@ pub(super) fn warnings(cluster: &Cluster) -> Vec<String> {
                 task.name, member.id, task.status, task.pending, member.address
             ));
         }
+        for log in status.shards.iter().filter(|log| log.open) {
+            if let Some(doubt) = &log.doubt {
+                let (id, shard) = (member.id, cluster.name(log.id()));
+                found.add(format!(
+                    "node {id} {}, in shard {shard}; it is catching up",
+                    doubt.text
+                ));
+            }
+        }
         for warning in status.security.iter().flat_map(|it| &it.warnings) {
             found.add_log(member.id.to_string(), warning.clone());
         }
@@ -192,6 +201,9 @@ fn replica_problems(found: &mut Problems, cluster: &Cluster, member: &Member, re
         _ if !waits_for.is_empty() => add(format!("node {id} {waits_for}")),
         Role::Opening => add(format!("node {id} is opening its epoch")),
         _ => {}
+    }
+    if let Some(doubt) = replica.doubt.as_ref().filter(|_| !replica.open) {
+        add(format!("node {id} {}; fix: {}", doubt.text, doubt.fix));
     }
     if replica.role == Role::Mirror && !replica.mirror_is(MirrorState::Replicating) {
         let cause = cell(replica.mirror().map(|it| &it.cause));

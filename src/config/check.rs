@@ -453,6 +453,13 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
             1,
             60_000,
         )?,
+        checkpoint_interval_ms: or(
+            "log.checkpoint_interval_ms",
+            &file.checkpoint_interval_ms,
+            limits::CHECKPOINT_INTERVAL_MS,
+            limits::BUSY_CHECKPOINT_MS,
+            60_000,
+        )?,
         dsync,
         scrub_bytes_per_s,
         scrub_interval_s,

@@ -153,6 +153,7 @@ pub(super) struct Log {
     pub(super) max_block_records: Option<Whole>,
     pub(super) write_depth: Option<Whole>,
     pub(super) batch_timeout_ms: Option<Whole>,
+    pub(super) checkpoint_interval_ms: Option<Whole>,
     pub(super) sync: Option<String>,
     pub(super) retention: Option<String>,
     pub(super) retention_bytes: Option<Whole>,

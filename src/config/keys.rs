@@ -59,6 +59,8 @@ keys! {
         "records at which a block closes; changed while all nodes are stopped";
     "log.write_depth", limits::WRITE_DEPTH, "writes of one log in flight";
     "log.batch_timeout_ms", limits::BATCH_TIMEOUT_MS, "longest wait in the open block";
+    "log.checkpoint_interval_ms", limits::CHECKPOINT_INTERVAL_MS,
+        "how soon the checkpoint records new blocks";
     "log.sync", "\"dsync\"", "dsync: a write waits for the medium; none: for the drive's cache";
     "log.retention", "\"none\"", "none; fifo: the oldest segments go; hard: appends are refused";
     "log.retention_bytes", "no bound", "bytes of a log's segments that are kept";

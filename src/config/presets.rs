@@ -62,7 +62,7 @@ pub const PRESETS: &[Preset] = &[
     },
     // Smaller blocks and less credit save about 64 MiB of buffers per log. Segment files, including
     // preallocated spares, are a quarter of the default size. The uplink is intermittent, so the
-    // node retries less often.
+    // node retries less often. Fewer checkpoints spare its flash memory.
     Preset {
         name: "edge",
         meaning: "a small machine: little memory and disk, an uplink that comes and goes",
@@ -71,6 +71,7 @@ pub const PRESETS: &[Preset] = &[
             ("log.max_block_bytes", 262_144),
             ("link.max_batch_size", 65_536),
             ("log.write_depth", 4),
+            ("log.checkpoint_interval_ms", 10_000),
             ("link.initial_credit", 65_536),
             ("link.initial_credit_bytes", 4_194_304),
             ("link.rpc_timeout_ms", 10_000),

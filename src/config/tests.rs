@@ -116,6 +116,7 @@ fn zero_and_negative_values_are_refused_by_name() {
         "log.max_block_records",
         "log.write_depth",
         "log.batch_timeout_ms",
+        "log.checkpoint_interval_ms",
         "link.initial_credit",
         "link.initial_credit_bytes",
         "link.max_batch_size",

@@ -230,6 +230,8 @@ fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpo
         history,
         clean: false,
         faulty,
+        // The operator has chosen to drop what follows.
+        doubt: None,
         ..known
     }
 }

@@ -116,6 +116,11 @@ impl Election {
         self.due = now.plus_us(self.draw() / 4);
     }
 
+    /// Lets the timer expire soon, because another candidate waits for this node.
+    pub fn hurry(&mut self, now: Time) {
+        self.due = self.due.min(now.plus_us(self.draw() / TURNS));
+    }
+
     /// Restarts the timer after this node's candidacy or leadership has ended.
     pub fn retry(&mut self, now: Time) {
         match self.gone(now) {

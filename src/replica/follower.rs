@@ -21,6 +21,7 @@ use crate::wire::body::{
     Body, CreditLimits, Fetch, Limits, Nack, Pause, PauseReason, Ping, Pong, ReplicaHistory,
     Replicate, ReplicateOk, Resume, Stopped,
 };
+use crate::wire::capability::Capability;
 use crate::wire::code::Code;
 use crate::wire::message::Message;
 use crate::wire::roster::Stamp;
@@ -49,8 +50,8 @@ pub struct Follower {
     verified_end: BlockNo,
     /// The end last acknowledged on `following`.
     acked: BlockNo,
-    /// After a lost history, votes and acks count again once the log is durable and verified up to
-    /// this block.
+    /// The leader's log end when it asked for the promise. Once the log is durable and verified up
+    /// to this block, a lost history counts as whole again, and a doubt ends.
     whole_at: Option<BlockNo>,
     writing: VecDeque<Writing>,
     credit: Receiver,
@@ -314,12 +315,18 @@ impl Follower {
         state.commit(end);
     }
 
-    /// Saves that the history is whole, once a replica that lost it has caught up.
+    /// Once the replica has caught up, ends its doubt and saves that its history is whole.
     fn regain_history(&mut self, state: &mut State, log: &dyn LogView) {
         let end = log.durable_end().min(self.verified_end);
         let caught_up = self.whole_at.is_some_and(|whole_at| end >= whole_at);
-        if caught_up && !state.is_whole() && !state.is_saving() && !state.has_failed() {
-            self.whole_at = None;
+        if !caught_up || state.has_failed() {
+            return;
+        }
+        // A candidate's log proves nothing before its epoch is open: it may lose, or copy more.
+        if state.tail().is_unsure() && log.epoch_before(end) == self.epoch {
+            state.caught_up();
+        }
+        if !state.is_whole() && !state.is_saving() {
             state.save_whole();
         }
     }
@@ -435,6 +442,12 @@ impl Follower {
                 self.follow(&request, state);
             }
             roster::tell(request.connection, state);
+            let (_, capabilities) = state.rosters().peer(request.peer);
+            if capabilities.has(Capability::Doubts)
+                && let Some(frame) = state.tail().frame()
+            {
+                state.send(request.connection, frame);
+            }
             let position = request.answer(self.limits_of(request.connection), state, log);
             state.send(request.connection, position);
             if self.follows(request.connection) && self.pause().is_some() {
@@ -460,7 +473,7 @@ impl Follower {
             self.verified_end = state.high_watermark();
         }
         self.acked = BlockNo(0);
-        self.whole_at = (!state.is_whole()).then_some(request.body.log_end);
+        self.whole_at = Some(request.body.log_end);
     }
 
     /// Closes the connection to the leader. Clears `whole_at`, which the next promise sets again.
@@ -828,7 +841,9 @@ impl Follower {
             (None, ReplicaHistory::Lost, _) => "lost its history; waiting for the leader",
             (None, ReplicaHistory::Blank, _) => "holds nothing yet; waiting for the leader",
             (None, ReplicaHistory::Whole, _) => "waiting for the leader to open an epoch",
-            (.., Some(end)) => &format!("lost its history; catching up to block {end}"),
+            (.., Some(end)) if !state.is_whole() => {
+                &format!("lost its history; catching up to block {end}")
+            }
             _ if self.full => "its disk is full",
             _ => "",
         };

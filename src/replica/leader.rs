@@ -8,6 +8,7 @@
 //! once if any member has voted in a higher epoch. `opening.rs` has the election steps.
 
 use super::admit::{self, Hints, Run};
+use super::doubts::TailReport;
 use super::election::turn;
 use super::handover::{Handover, can_replace_leader};
 use super::member::{Member, Stage, has};
@@ -193,6 +194,7 @@ impl Leader {
             Body::Limits(grant) => member.link_mut().granted(grant.limits),
             Body::Pause(pause) => member.link_mut().set_peer_pause(Some(pause.reason)),
             Body::Resume(resume) => on_resume(member.link_mut(), resume.next, state, log),
+            Body::Doubt(frame) => member.on_tail(TailReport::of_frame(frame)),
             Body::Position(at) if !is_plausible(at) => member.fail(Code::BadFrame, state),
             Body::Position(position) => {
                 member.on_position(state.now(), position, epoch);
@@ -267,6 +269,10 @@ impl Leader {
             return;
         }
         let own = log.durable_end();
+        if own > self.epoch_block {
+            state.note_led(self.epoch());
+            state.caught_up();
+        }
         let voters = self.members.iter().filter(|m| m.counts(self.epoch()));
         let ends = voters.map(|member| match member.stage() {
             Stage::Down if active(Fault::StaleMajority) => (member.id(), own),
@@ -737,11 +743,15 @@ impl Leader {
         state: &mut State,
         log: &dyn LogView,
     ) {
-        let Some(gone) = state.election().gone(state.now()) else {
+        let theirs = (request.last_epoch, request.log_end);
+        let (own, now) = ((log.last_epoch(), log.log_end()), state.now());
+        if theirs < own && state.tail().has_crashed && state.heard_leader().is_none() {
+            // The peer waits for this better log (`gathering.rs`).
+            state.election_mut().hurry(now);
+        }
+        let Some(gone) = state.election().gone(now) else {
             return;
         };
-        let theirs = (request.last_epoch, request.log_end);
-        let own = (log.last_epoch(), log.log_end());
         let goes_first = turn(peer, gone) < turn(state.config().node, gone);
         let is_better = match self.phase() {
             Phase::Idle => theirs >= own,

@@ -5,6 +5,7 @@
 //! [`Member`] owns that handshake and the heartbeats. The flow of blocks belongs to its [`Link`].
 
 use super::admit::{self, Hints};
+use super::doubts::TailReport;
 use super::{LogView, State, roster};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, LinkView, Mode, Pulses};
@@ -47,6 +48,10 @@ pub struct Member {
     capabilities: Capabilities,
     stage: Stage,
     position: Option<Position>,
+    /// What came with that position.
+    tail: TailReport,
+    /// What will belong to the next position.
+    next_tail: TailReport,
     /// When the position became known.
     known_at: Time,
     /// The state of its history, as last reported.
@@ -93,6 +98,11 @@ impl Member {
     /// The last position reported on the current connection.
     pub fn position(&self) -> Option<&Position> {
         self.position.as_ref()
+    }
+
+    /// What the member reported together with that position.
+    pub fn tail(&self) -> TailReport {
+        self.position().map(|_| self.tail).unwrap_or_default()
     }
 
     pub fn known_at(&self) -> Time {
@@ -163,7 +173,7 @@ impl Member {
     pub fn data_up(&mut self, connection: ConnectionId, state: &mut State) {
         self.end_handshake(Code::Replaced, state);
         self.link.up(state.now(), connection);
-        self.stage = Stage::Connected;
+        (self.stage, self.next_tail) = (Stage::Connected, TailReport::default());
         let reign = state.membership().unwrap_or_default().reign;
         if reign.0 > 0 {
             state.send(connection, Reign { reign });
@@ -236,11 +246,16 @@ impl Member {
         }
     }
 
+    pub fn on_tail(&mut self, tail: TailReport) {
+        self.next_tail = tail;
+    }
+
     pub fn on_position(&mut self, now: Time, position: &Position, epoch: Epoch) {
         self.link.raise(position.limits);
         self.link.await_answer(None);
         self.history = Some(position.history);
         self.position = Some(position.clone());
+        self.tail = core::mem::take(&mut self.next_tail);
         match self.stage {
             Stage::Asking => (self.stage, self.known_at) = (Stage::Known, now),
             Stage::Promising if position.promised == epoch => {

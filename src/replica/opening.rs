@@ -4,18 +4,21 @@
 //! above all that it has seen. It then collects *promises* (votes), copies the blocks it lacks, and
 //! appends the epoch's first block; see [`Phase`]. A replica's *history* is its votes and acked
 //! blocks. In a set, its vote counts only if that history is *whole*, that is, none of it is lost
-//! (`may_vote` has the exceptions).
+//! (`may_vote` has the exceptions). After a crash, `doubts.rs` and `gathering.rs` add conditions.
 //! A log is new (*founding*) only if every member answered and none holds a block.
 //!
 //! `promises.rs` has the voter's side. `leader.rs` has the leader's work in an open epoch.
 
 use super::admit::Run;
 use super::copying::{Copying, Progress};
+use super::doubts::{self, Objection};
+use super::gathering::Gathering;
 use super::member::{Member, Stage, has};
 use super::{LogView, Output, Promise, State, Verdict, fresh_epoch};
+use crate::faults::{Fault, active};
 use crate::limits::MAX_NODES;
 use crate::link::Backoff;
-use crate::types::{BlockNo, Epoch, Time};
+use crate::types::{BlockNo, Epoch, NodeId, Time};
 use crate::wire::block::BlockHeader;
 use crate::wire::body::{Nack, Position, ReplicaHistory, Where};
 use crate::wire::code::Code;
@@ -59,6 +62,9 @@ pub struct Opening {
     /// The highest epoch heard of while gathering.
     highest: Epoch,
     founding: bool,
+    gathering: Gathering,
+    /// The voters that had promised when the voters without history were last asked again.
+    asked_after: Option<Vec<NodeId>>,
     /// The old leader is handing over, so members that still get its heartbeats count as voters.
     invited: bool,
     /// Delays the next attempt after a failed copy.
@@ -107,6 +113,7 @@ impl Opening {
         self.since = now;
         self.not_before = now.plus_us(delay_us);
         self.highest = Epoch(0);
+        (self.gathering, self.asked_after) = (Gathering::default(), None);
         self.waits_for.clear();
     }
 
@@ -156,9 +163,17 @@ impl Opening {
     /// When [`Opening::advance`] can make progress without any input.
     pub fn due(&self, state: &State) -> Option<Time> {
         let gathered_at = Some(self.since.plus_us(state.config().gather_us));
+        let [for_all, for_better] = self.gathering.ends(state.config());
+        let not_before = Some(self.not_before);
         let times = match self.phase {
-            Phase::Gathering => [gathered_at, Some(self.not_before), self.refresh_at],
-            Phase::Voting => [gathered_at, None, None],
+            Phase::Gathering => [
+                gathered_at,
+                not_before,
+                self.refresh_at,
+                for_all,
+                for_better,
+            ],
+            Phase::Voting => [gathered_at, None, None, None, None],
             _ => return None,
         };
         times
@@ -254,6 +269,9 @@ impl Opening {
     }
 
     fn count_positions(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        let connected = members.iter().filter(|m| m.stage() >= Stage::Connected);
+        self.gathering
+            .note_connected(is_enough(connected, state), state.now());
         if state.is_saving() || state.rosters().is_busy() || state.now() < self.not_before {
             return;
         }
@@ -261,15 +279,45 @@ impl Opening {
         let is_known = |m: &&Member| m.stage() == Stage::Known && config.is_voter(m.id());
         let known = members.iter().filter(is_known);
         let answered = known.clone().count();
-        let voters = known.filter(|m| self.would_vote(m, state, log));
-        let (is_enough, voters) = (is_enough(voters.clone(), state), voters.count());
         let all = answered + 1 == config.members.len();
         self.founding = all && is_new_log(members, state, log) && rosters.may_found(config.node);
-        if self.founding || is_enough && (all || !self.waits_for_all(state)) {
-            self.choose_epoch(members, state, log);
-        } else if (all || self.has_waited(state)) && self.waits_for.is_empty() {
-            let (message, text) = explain_wait(members, answered, voters, state);
-            self.log_wait(message, text, state);
+        if self.founding {
+            return self.choose_epoch(members, state, log);
+        }
+        let voters = known.clone().filter(|m| self.would_vote(m, state, log));
+        let may_explain = all || self.has_waited(state);
+        if !is_enough(voters.clone(), state) {
+            if may_explain && self.waits_for.is_empty() {
+                let (message, text) = explain_wait(members, answered, voters.count(), state);
+                self.log_wait(message, text, state);
+            }
+            return;
+        }
+        if !all && self.waits_for_all(state)
+            || !self.invited && self.gathering.waits(all, members, state, log)
+        {
+            return;
+        }
+        let is_unanimous =
+            all && voters.clone().count() == known.filter(|m| may_vote(m, state)).count();
+        match objection(voters, members, state, log) {
+            None => self.choose_epoch(members, state, log),
+            Some(Objection::Unproven(..)) if is_unanimous => self.choose_epoch(members, state, log),
+            Some(objection) if may_explain => self.log_objection(objection, members, state),
+            Some(_) => {}
+        }
+    }
+
+    /// Logs the objection, unless it is the last one logged or some answers are on their way.
+    fn log_objection(&mut self, objection: Objection, members: &[Member], state: &mut State) {
+        let voters = members.iter().filter(|m| state.config().is_voter(m.id()));
+        let absent = voters.filter(|m| m.position().is_none()).map(Member::id);
+        let absent: Vec<NodeId> = absent.collect();
+        let text = objection.explain(&absent);
+        let is_lasting = !absent.is_empty() || matches!(objection, Objection::Proven(..));
+        if is_lasting && text != self.waits_for {
+            self.waits_for.clear();
+            self.log_wait(Message::EpochWaits, text, state);
         }
     }
 
@@ -328,17 +376,65 @@ impl Opening {
         }
     }
 
-    fn count_votes(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
-        let voted = |member: &Member| member.stage() == Stage::Promised && may_vote(member, state);
+    /// Whether the votes open the epoch.
+    fn is_elected(&mut self, members: &mut [Member], state: &mut State, log: &dyn LogView) -> bool {
         let undecided = members.iter().any(|member| match member.stage() {
             Stage::Known => self.may_ask_promise(member, members, state),
             stage => stage == Stage::Promising,
         });
-        let voters = members.iter().enumerate().filter(|(_, m)| voted(m));
-        let is_enough = is_enough(voters.clone().map(|(_, member)| member), state);
-        if !is_enough || undecided && self.waits_for_all(state) {
+        let voters = members.iter().filter(|member| has_voted(member, state));
+        if !is_enough(voters.clone(), state) || undecided && self.waits_for_all(state) {
+            return false;
+        }
+        match objection(voters, members, state, log) {
+            None => true,
+            Some(Objection::Unproven(node, doubt)) if self.is_unanimous(members, state) => {
+                let text = format!(
+                    "all voters answered, and none holds the blocks below {} of epoch {} that node \
+                     {node} may have begun to write: going on without them",
+                    doubt.end, doubt.epoch
+                );
+                state.notice(Message::DoubtDropped, text);
+                true
+            }
+            Some(objection) => {
+                self.log_objection(objection, members, state);
+                false
+            }
+        }
+    }
+
+    /// Whether every voter has promised, or has reported after those promises that it has no
+    /// history. An earlier report is stale: the voter may have caught up and acknowledged since.
+    fn is_unanimous(&mut self, members: &mut [Member], state: &State) -> bool {
+        let (config, mut promised, mut others) = (state.config(), Vec::new(), Vec::new());
+        for member in members.iter_mut().filter(|m| config.is_voter(m.id())) {
+            match member.stage() {
+                Stage::Promised => promised.push(member.id()),
+                Stage::Known if !may_vote(member, state) && !active(Fault::BlankIsAbsent) => {
+                    others.push(member);
+                }
+                _ => return false,
+            }
+        }
+        let is_fresh = self.asked_after.as_ref() == Some(&promised) || active(Fault::StalePosition);
+        if others.is_empty() || is_fresh {
+            return !active(Fault::DoubtNeverYields);
+        }
+        self.asked_after = Some(promised);
+        others.into_iter().for_each(|m| m.rewind(Stage::Connected));
+        false
+    }
+
+    fn count_votes(&mut self, members: &mut [Member], state: &mut State, log: &dyn LogView) {
+        if !self.is_elected(members, state, log) {
             return;
         }
+        self.waits_for.clear();
+        let voters = members
+            .iter()
+            .enumerate()
+            .filter(|(_, m)| has_voted(m, state));
         let sources = voters.filter(|(_, member)| member.link().diverged_at().is_none());
         let best = sources.max_by_key(|(index, member)| {
             let at = member.position().expect("a promise carries a position");
@@ -457,7 +553,8 @@ impl Opening {
     }
 
     /// Whether too few members can hold `block` for it to be committed. A voter with a whole
-    /// history whose log ends before the block has never acknowledged it.
+    /// history whose log ends before the block has never acknowledged it, unless its doubt reaches
+    /// that far. If all other voters lack the block, doubts do not count.
     pub fn was_never_committed(&self, block: BlockNo, members: &[Member], state: &State) -> bool {
         let lacks = |member: &Member| {
             member.stage() == Stage::Promised
@@ -465,9 +562,21 @@ impl Opening {
                 && member.link().matched() <= block
                 && member.position().is_some_and(|at| at.next <= block)
         };
-        let may_hold = |node| !has(members.iter().filter(|member| lacks(member)), node);
-        !state.config().mesh && !state.config().could_commit(may_hold)
+        let config = state.config();
+        let all_lack = members
+            .iter()
+            .filter(|m| config.is_voter(m.id()))
+            .all(lacks);
+        let is_sure = |member: &Member| member.tail().doubt.is_none_or(|doubt| doubt.end <= block);
+        let lacking = members
+            .iter()
+            .filter(|m| lacks(m) && (all_lack || is_sure(m)));
+        !config.mesh && !config.could_commit(|node| !has(lacking.clone(), node))
     }
+}
+
+fn has_voted(member: &Member, state: &State) -> bool {
+    member.stage() == Stage::Promised && may_vote(member, state)
 }
 
 /// Whether the member's vote counts. In a mesh it counts even after a lost history: the log has
@@ -498,16 +607,36 @@ fn after_lost_votes(members: &[Member], state: &State, log: &dyn LogView) -> Opt
 
 /// Whether the votes of these other members open an epoch.
 fn is_enough<'a>(voters: impl Iterator<Item = &'a Member> + Clone, state: &State) -> bool {
+    are_enough(
+        &|node| node == state.config().node || has(voters.clone(), node),
+        state,
+    )
+}
+
+/// Whether the nodes that fulfil `votes` open an epoch. This node may be one of them.
+fn are_enough(votes: &dyn Fn(NodeId) -> bool, state: &State) -> bool {
     let config = state.config();
-    let votes = |node| has(voters.clone(), node);
     match (config.mesh, state.is_whole()) {
         // No other node ever writes a mesh log.
         (true, true) => true,
         // Any member may hold what this node lost.
-        (true, false) => voters.clone().count() + 1 == config.members.len(),
-        (false, true) => config.has_majority(|node| node == config.node || votes(node)),
-        (false, false) => config.meets_every_majority(votes),
+        (true, false) => config.members.iter().all(|node| votes(*node)),
+        (false, true) => config.has_majority(votes),
+        (false, false) => config.meets_every_majority(|node| node != config.node && votes(node)),
     }
+}
+
+/// The doubt, if any, that keeps these other members and this node from opening an epoch.
+fn objection<'a>(
+    voters: impl Iterator<Item = &'a Member> + Clone,
+    members: &[Member],
+    state: &State,
+    log: &dyn LogView,
+) -> Option<Objection> {
+    let votes = |node| node == state.config().node || has(voters.clone(), node);
+    let is_enough =
+        |counts: &dyn Fn(NodeId) -> bool| are_enough(&|node| votes(node) && counts(node), state);
+    doubts::objection(voters.clone(), members, is_enough, state, log)
 }
 
 /// Whether no member holds a block or lost its history, and at least one is blank.

@@ -51,6 +51,8 @@ pub enum Output {
     },
     /// Put this roster into the checkpoint, together with the [`Output::Save`] that follows.
     SaveRoster(Box<Roster>),
+    /// Remove the doubt from the checkpoint.
+    EndDoubt,
     /// Delete all blocks and start again at block 0, then call `deleted`.
     Delete,
     /// Append the empty block that opens `epoch` before any other block, then call `sealed` as

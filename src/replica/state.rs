@@ -3,12 +3,14 @@
 //! A promise or a roster counts only once it is on disk, and one save runs at a time. The time
 //! never moves back, nor does the high watermark of a copy.
 
+use super::doubts::TailReport;
 use super::election::{Election, Heard};
 use super::roster::Rosters;
 use super::{Config, Membership, Output, Promise, SaveToken};
 use crate::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use crate::wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use crate::wire::code::Code;
+use crate::wire::doubt::Doubt;
 use crate::wire::message::Message;
 use crate::wire::roster::Roster;
 use std::collections::VecDeque;
@@ -18,6 +20,7 @@ pub struct State {
     config: Config,
     now: Time,
     promise: Promise,
+    tail: TailReport,
     rosters: Rosters,
     saving: Option<(SaveToken, Promise, Option<Roster>)>,
     next_token: u64,
@@ -40,6 +43,7 @@ impl State {
                 leader: None,
                 history: ReplicaHistory::Blank,
             },
+            tail: TailReport::default(),
             rosters: Rosters::default(),
             saving: None,
             next_token: 0,
@@ -185,6 +189,39 @@ impl State {
         self.config.members == [self.config.node] && self.promise.history == ReplicaHistory::Lost
     }
 
+    /// What this replica reports beside its position.
+    pub fn tail(&self) -> TailReport {
+        // A former leader that lost blocks is no witness of its epoch.
+        let led = if self.is_whole() {
+            self.tail.led
+        } else {
+            Epoch(0)
+        };
+        TailReport { led, ..self.tail }
+    }
+
+    pub fn start_tail(&mut self, doubt: Option<Doubt>, has_crashed: bool) {
+        (self.tail.doubt, self.tail.has_crashed) = (doubt, has_crashed);
+    }
+
+    /// This replica has opened `epoch`.
+    pub fn note_led(&mut self, epoch: Epoch) {
+        self.tail.led = epoch;
+    }
+
+    /// Nothing waits for the save: a doubt that comes back only delays an election.
+    pub fn end_doubt(&mut self) {
+        if self.tail.doubt.take().is_some() {
+            self.push(Output::EndDoubt);
+        }
+    }
+
+    /// This replica durably holds every block that can have been committed before its start.
+    pub fn caught_up(&mut self) {
+        self.tail.has_crashed = false;
+        self.end_doubt();
+    }
+
     /// Marks the history as lost. Unlike a promise, the mark takes effect before it is saved.
     pub fn lose_history(&mut self) {
         self.promise.history = ReplicaHistory::Lost;
@@ -194,7 +231,7 @@ impl State {
     /// Deletes the log's blocks. Only then does the high watermark go back.
     pub fn lose_copy(&mut self) {
         self.lose_history();
-        self.high_watermark = BlockNo(0);
+        (self.high_watermark, self.tail) = (BlockNo(0), TailReport::default());
         self.push(Output::Delete);
     }
 

@@ -400,7 +400,9 @@ impl Net {
         let now = self.now;
         let it = self.nodes.get_mut(&id).expect("a node");
         match output {
-            Output::SaveRoster(_) | Output::Delete => unreachable!("the simulator has rosters"),
+            Output::SaveRoster(_) | Output::Delete | Output::EndDoubt => {
+                unreachable!("the simulator has rosters and doubts")
+            }
             Output::Send { connection, body } => self.send(id, connection, body, Vec::new()),
             Output::SendRun(run) => {
                 let mut taken: Vec<BlockHeader> = Vec::new();

@@ -107,12 +107,14 @@ fn build(
     let clock = Clock::new();
     let mut disk = Disk::new(ring.clone(), node.spares.clone());
     let (mut shards, logs) = (Vec::new(), prepared.len());
+    let hint_budget = crate::shard::HintBudget::default();
     for log in prepared {
         let path = log.log_dir.path(FileName::Checkpoint);
         let checkpoint = open_direct(&path, false, log.log_dir.dsync)
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
         disk.add_log(log.log_dir, checkpoint);
-        let config = shard_config(&node, log.log, logs);
+        let mut config = shard_config(&node, log.log, logs);
+        config.wal.hint_budget = hint_budget.clone();
         let mut shard = ReplicatedLog::new(config, log.files, clock.now());
         if let Some(summary) = read_summary(&node.config.node.data_dir, log.log) {
             shard.set_summary(summary);
@@ -145,6 +147,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         max_block_records: config.log.max_block_records,
         write_depth: config.log.write_depth,
         batch_timeout_us: config.log.batch_timeout_ms * 1000,
+        hint_interval_us: config.log.checkpoint_interval_ms * 1000,
         held_blocks: memory::held_blocks(node.core_bytes, logs),
         reader_cache_bytes: limits::READER_CACHE_BYTES,
         answer_bytes: node.core_bytes / 4,

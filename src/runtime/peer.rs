@@ -532,6 +532,7 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
         (
             Channel::Data,
             Body::Position(_)
+            | Body::Doubt(_)
             | Body::ReplicateOk(_)
             | Body::Limits(_)
             | Body::Pause(_)

@@ -174,6 +174,13 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
         star: star_of_log(&status.star),
         failed: status.failed.clone(),
         waits_for: status.waits_for.clone(),
+        doubt: status.doubt.as_ref().map(|view| json::Doubt {
+            epoch: view.doubt.epoch.0,
+            end: view.doubt.end.0,
+            committed_end: view.doubt.committed_end.0,
+            text: view.text(),
+            fix: view.fix(),
+        }),
         catch_up: json::CatchUp {
             bytes_per_s: status.catch_up_bytes_per_s,
             active: status.catches_up,

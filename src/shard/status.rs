@@ -67,6 +67,8 @@ pub struct LogStatus {
     pub append_latency: Buckets,
     /// What this node waits for before it can lead; empty if it is not waiting.
     pub waits_for: String,
+    /// What this node may have acknowledged and no longer holds.
+    pub doubt: Option<crate::replica::DoubtView>,
     /// Why the log is closed and how to fix it; empty while it is not.
     pub failed: String,
     /// Counters since start.

@@ -53,6 +53,14 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
             reasons.extend(cannot_commit(snapshot, shard));
         }
         reasons.extend(damaged(snapshot, shard));
+        // With a leader the doubt ends by itself. A sole candidate reports what it waits for.
+        if let Some(doubt) = &shard.doubt
+            && shard.role == Role::Follower
+            && shard.open_epoch.is_none()
+        {
+            let (text, fix) = (doubt.text(), doubt.fix());
+            reasons.push(format!("log {log} has no leader, and {text}; fix: {fix}"));
+        }
         for (link, block) in shard.links.iter().filter_map(|l| Some((l, l.diverged_at?))) {
             let (here, peer) = (
                 node_flag(snapshot, None),

@@ -94,6 +94,7 @@ fn shard(role: Role) -> LogStatus {
         following: None,
         append_latency: Buckets::default(),
         waits_for: String::new(),
+        doubt: None,
         failed: String::new(),
         recovered_end: None,
         damage: Default::default(),

@@ -54,6 +54,9 @@ pub struct Log {
     pub failed: String,
     /// What the node waits for before it can lead; empty if it is not waiting.
     pub waits_for: String,
+    /// What the node may have acknowledged and no longer holds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<Doubt>,
     /// The limit on the catch-up rate.
     pub catch_up: CatchUp,
     /// Damage on the disk, and the state of the scrub.
@@ -70,6 +73,23 @@ pub struct Log {
     /// Which nodes hold it, in a resized cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roster: Option<super::Roster>,
+}
+
+/// Blocks that a node lost in a crash. Its vote counts only for a log that has them, or when all
+/// voters answer. The doubt ends when the node has caught up with a leader.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Doubt {
+    /// The epoch of the last such block, at most.
+    pub epoch: u32,
+    /// The end of these blocks, at most.
+    pub end: u64,
+    /// The end of those that are known to be committed; 0 if none is.
+    pub committed_end: u64,
+    /// The same in words, as the rest of a sentence about the node.
+    pub text: String,
+    /// What to do if no leader is elected.
+    pub fix: String,
 }
 
 /// A named read position in a log.

@@ -1,5 +1,6 @@
 //! The settings of a WAL: which log it stores, and its limits.
 
+use super::hints::HintBudget;
 use super::retention::Retention;
 use crate::faults::{Fault, active};
 use crate::limits;
@@ -29,6 +30,10 @@ pub struct Config {
     pub write_depth: usize,
     /// How long the open block waits for more appends while earlier blocks are being written, µs.
     pub batch_timeout_us: u64,
+    /// How long the checkpoint's hints may lag behind a log that is not busy, µs.
+    pub hint_interval_us: u64,
+    /// The saves of hints that this log shares with the other logs of its core.
+    pub hint_budget: HintBudget,
     /// How many of its newest blocks the log keeps metadata for, unless more are uncommitted.
     pub held_blocks: usize,
     /// Most bytes of recent blocks while the log has readers, and of blocks loaded for readers.
@@ -47,6 +52,8 @@ pub struct Config {
     /// Whether other nodes hold the log too, so that damage can be repaired from them. Otherwise
     /// recovery refuses a damaged log, and a read that finds damage closes the log.
     pub repairs: bool,
+    /// Whether the log belongs to a mesh. Its leader needs no votes, so recovery keeps no doubt.
+    pub is_mesh: bool,
     /// Read rate of the scrub, bytes per second. 0: scrub only on request, and then at full speed.
     pub scrub_bytes_per_s: u64,
     /// Time between the beginnings of two passes of the scrub, µs.
@@ -88,6 +95,8 @@ impl Config {
             max_block_records: limits::MAX_BLOCK_RECORDS,
             write_depth: limits::WRITE_DEPTH,
             batch_timeout_us: limits::BATCH_TIMEOUT_MS * 1000,
+            hint_interval_us: limits::CHECKPOINT_INTERVAL_MS * 1000,
+            hint_budget: HintBudget::default(),
             held_blocks: limits::HELD_BLOCKS,
             reader_cache_bytes: limits::RECENT_BYTES,
             answer_bytes: limits::READ_ANSWER_BYTES,
@@ -96,6 +105,7 @@ impl Config {
             writes_survive: true,
             reuses_files: true,
             repairs: false,
+            is_mesh: false,
             scrub_bytes_per_s: limits::SCRUB_BYTES_PER_S,
             scrub_interval_us: limits::SCRUB_INTERVAL_S * 1_000_000,
         }

@@ -286,7 +286,7 @@ impl Files {
     pub(super) fn delete(&mut self) {
         self.saver.restart_at(LogStart::default());
         let begun = self.saver.save(|saved| {
-            (saved.deleting, saved.history) = (true, History::Lost);
+            (saved.deleting, saved.history, saved.doubt) = (true, History::Lost, None);
         });
         let frees = self.segments.iter().filter_map(|one| one.file);
         let steps = [Step::Saved(begun)]

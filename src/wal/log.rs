@@ -13,6 +13,7 @@ use super::cursors::{Cursors, Mark};
 use super::damage::Range;
 use super::disk::{Purpose, Work};
 use super::files::Files;
+use super::hints::HintTimer;
 use super::job::{Job, Progress};
 use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
@@ -41,9 +42,6 @@ use crate::wire::producers::{KnownBatch, Producer};
 use crate::wire::summary::Summary;
 use crate::wire::topology::Topology;
 
-/// Idle time after which `scan_from` and `high_watermark` (the *hints*) are checkpointed.
-const IDLE_US: u64 = 1_000_000;
-
 /// One log on one node.
 #[derive(Debug)]
 pub struct Log {
@@ -56,7 +54,8 @@ pub struct Log {
     summaries: Summaries,
     /// The save of the first checkpoint; none while the log is blank.
     created: Option<SaveId>,
-    /// When the durable end last moved, or the hints were last saved.
+    hints: HintTimer,
+    /// When the durable end last moved.
     quiet_since: Time,
     /// A stopping log zeroes leftovers until this time.
     zero_until: Time,
@@ -79,6 +78,7 @@ impl Log {
             scrub: Scrub::new(now, &config),
             summaries: Summaries::new(now),
             created: None,
+            hints: HintTimer::default(),
             quiet_since: now,
             zero_until: now,
             files: Files::new(config),
@@ -144,7 +144,10 @@ impl Log {
             Some((purpose, Err(error))) => {
                 return self.fail(format!("{}: {}", purpose.text(), error.text()));
             }
-            Some((Purpose::Write(number), Ok(_))) => files.writer.on_written(number),
+            Some((Purpose::Write(number), Ok(_))) => {
+                files.writer.on_written(number);
+                self.hints.on_written();
+            }
             Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
             Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
             Some((Purpose::Leftovers, Ok(_))) => files.segments.on_zeroed(),
@@ -197,6 +200,7 @@ impl Log {
             return;
         }
         let files = &mut self.files;
+        self.hints.watch(files.disk.clock(), files.hints_lag());
         files.saver.poll(&mut files.disk, buffers);
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
             files.poll_segments(buffers);
@@ -273,13 +277,12 @@ impl Log {
         }
         let open = self.open.as_ref().filter(|open| open.may_seal(&self.files));
         let seal = open.map(|open| open.due(&self.files.config));
-        let idle_at = self.quiet_since.plus_us(IDLE_US);
-        let idle = self.files.hints_lag().then_some(idle_at);
-        let times = [retry, seal, idle, self.scrub.timeout()];
+        let hints = self.hints.due(&self.files.config);
+        let times = [retry, seal, hints, self.scrub.timeout()];
         times.into_iter().flatten().min()
     }
 
-    /// Handles expired timers: disk retries, sealing, the scrub and the idle checkpoint.
+    /// Handles expired timers: disk retries, sealing, the scrub and the hints.
     pub fn on_time(&mut self, now: Time, buffers: &mut dyn Buffers) {
         self.look(now);
         self.files.disk.on_time();
@@ -288,8 +291,8 @@ impl Log {
         }
         self.seal_if_due(now, buffers);
         self.scrub.on_time(now, &self.files.config);
-        if self.files.hints_lag() && now >= self.quiet_since.plus_us(IDLE_US) {
-            self.quiet_since = now;
+        self.hints.watch(now, self.files.hints_lag());
+        if self.hints.fires(now, &self.files.config) {
             self.raise_hints();
         }
     }
@@ -312,6 +315,14 @@ impl Log {
             self.save_damage();
         }
         id
+    }
+
+    /// Removes the doubt from the checkpoint. The same save records the blocks that replace it.
+    pub fn end_doubt(&mut self) {
+        if self.state == State::Open && self.checkpoint().doubt.is_some() {
+            self.files.save(|saved| saved.doubt = None);
+            self.raise_hints();
+        }
     }
 
     /// Writes a blank log's first checkpoint. Blocks are accepted at once, and written after it.

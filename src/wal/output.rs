@@ -8,6 +8,7 @@ use crate::types::{BlockNo, BufferId, Epoch, NodeId, Offset, Tick, Time, padded}
 use crate::wire::block::BlockHeader;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::LogStart;
+use crate::wire::doubt::Doubt;
 use core::fmt;
 use core::ops::Range;
 
@@ -48,6 +49,8 @@ pub struct Recovered {
     pub history: ReplicaHistory,
     /// The torn tail that was cut off, if there was one.
     pub torn: Option<Torn>,
+    /// What it may have acknowledged and no longer holds, from this start or an earlier one.
+    pub doubt: Option<Doubt>,
     /// Whether it was stopped cleanly, or is blank: then nothing that was accepted is missing.
     pub is_clean: bool,
     /// Where it begins.

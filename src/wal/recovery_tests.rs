@@ -32,6 +32,7 @@ fn the_table_is_the_function() {
     assert_eq!(judge(false, None, false), Verdict::Torn);
 }
 
+/// In a set, the same damage also leaves a doubt: see `traces_tests.rs`.
 #[test]
 fn a_torn_tail_is_cut_reported_once_and_appended_after() {
     for blocks_torn in 1..4 {

@@ -15,10 +15,13 @@
 //! If the checkpoint announces leftovers (`segments.rs`), every page without the header of a later
 //! block counts as zero.
 //!
-//! A torn tail is erased. A damaged log with no other member is refused. In a replicated log the
-//! scan skips to the next segment, whose header resumes the CRC chain. If that segment has no good
-//! block, or the skipped blocks may never have been written, the log ends before the damage
-//! instead. A replica shortened in this way must catch up before it votes again.
+//! "Torn" does not prove that the blocks were never acknowledged: damage looks the same. So a torn
+//! tail is erased, but leaves a doubt in a set (`traces.rs`).
+//!
+//! A damaged log with no other member is refused. In a replicated log the scan skips to the next
+//! segment, whose header resumes the CRC chain. If that segment has no good block, or the skipped
+//! blocks may never have been written, the log ends before the damage instead. A replica shortened
+//! in this way must catch up before it votes again.
 
 use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;
@@ -29,6 +32,7 @@ use super::producers::Producers;
 use super::reader::Reader;
 use super::recovery::{Halt, refuse_version};
 use super::search::{Mark, Search};
+use super::traces::{self, Traces};
 use super::walk::{Seen, Walk, sound_header};
 use crate::buffers::Buffers;
 use crate::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
@@ -36,6 +40,7 @@ use crate::types::{BlockNo, FileId};
 use crate::wire::all_zero;
 use crate::wire::body::ReplicaHistory;
 use crate::wire::checkpoint::History;
+use crate::wire::doubt::Doubt;
 use crate::wire::segment::SegmentHeader;
 use crate::wire::topology::Topology;
 use core::ops::Range;
@@ -62,6 +67,10 @@ pub(super) struct Findings {
     /// `kept` segments hold the log's blocks. The last block ends at byte `end` of its file.
     pub(super) kept: usize,
     pub(super) end: u64,
+    /// The highest `committed_end` in the headers of the blocks that were checked in full.
+    pub(super) committed_end: BlockNo,
+    /// What the replica may have acknowledged after the last sound block.
+    pub(super) doubt: Option<Doubt>,
     /// The first damaged block of each segment that was skipped.
     pub(super) damaged: Vec<BlockNo>,
     /// The damaged end that was dropped.
@@ -140,10 +149,24 @@ impl Scan {
                 Some(search) => {
                     if self.decide(search)? && !self.rewind() {
                         let found = core::mem::take(&mut self.found);
+                        self.keep_doubt(&found);
                         return Ok((self.layout.clone(), found, self.producers.clone()));
                     }
                 }
             }
+        }
+    }
+
+    fn keep_doubt(&mut self, found: &Findings) {
+        let Layout {
+            checkpoint, past, ..
+        } = &mut self.layout;
+        let votes_count = self.config.repairs && !self.config.is_mesh;
+        if votes_count && past.history != ReplicaHistory::Blank {
+            traces::keep(found.doubt, &found.index.tail(), checkpoint);
+        }
+        if checkpoint.history == History::Lost {
+            past.history = ReplicaHistory::Lost;
         }
     }
 
@@ -233,6 +256,7 @@ impl Scan {
             Seen::Block(header, bytes) => {
                 self.found.index.push(&header, segment.base_block, position);
                 self.producers.take_in(bytes, &header);
+                self.found.committed_end = self.found.committed_end.max(header.committed_end);
                 self.position += header.padded_len() as u64;
                 (self.found.kept, self.found.end) = (at + 1, self.position);
                 self.bad.clear();
@@ -268,10 +292,15 @@ impl Scan {
         at < self.found.kept || self.layout.chain[at].0.entry.name != FileName::Next
     }
 
+    /// The files from `at` on that may hold blocks once reported durable.
+    fn searched(&self, at: usize) -> impl Iterator<Item = &Found> {
+        let counted = (at..self.layout.chain.len()).filter(|at| self.counts(*at));
+        let counted = counted.map(|at| &self.layout.chain[at].0);
+        counted.chain(&self.layout.suspect)
+    }
+
     fn search_from(&mut self, at: usize, position: u64) {
-        let searched = (at..self.layout.chain.len()).filter(|at| self.counts(*at));
-        let searched = searched.map(|at| &self.layout.chain[at].0);
-        let places = searched.chain(&self.layout.suspect).map(Found::place);
+        let places = self.searched(at).map(Found::place);
         let (log, from) = (self.config.log, self.found.index.tail().next);
         self.search = Some(Search::new(log, from, places.collect(), position));
     }
@@ -325,8 +354,20 @@ impl Scan {
                 self.found.torn.dedup();
             }
         }
+        self.found.doubt = self.doubt_of(&search);
         self.found.sweep = Some(search);
         Ok(true)
+    }
+
+    fn doubt_of(&self, search: &Search) -> Option<Doubt> {
+        let mut traces = Traces::new(&self.config, &self.layout, search, self.found.index.tail());
+        let first = self.bad.first().map(|bad| (bad.at, bad.position));
+        let (at, mut origin) = first.unwrap_or((self.at, self.position));
+        for one in self.searched(at) {
+            traces.add(one, origin);
+            origin = SEGMENT_HEADER as u64;
+        }
+        traces.doubt()
     }
 
     /// Skips a damaged segment, or ends the log before the damage. True if the scan is over.
@@ -379,6 +420,7 @@ impl Scan {
         let start = Tail::before(&self.layout.chain[at].1);
         self.found.index.truncate(start);
         (self.found.kept, self.found.torn, self.found.sweep) = (at, Vec::new(), None);
+        self.found.doubt = None;
         (self.layout.scan_at, self.newest) = (self.layout.scan_at.min(at), at);
         self.bad.clear();
         self.go_to(at);

@@ -2,16 +2,16 @@
 //!
 //! The search checks every multiple of 4096 for a valid block header of this log, and ignores the
 //! body. A truncation erases the headers found, recovery takes them as evidence of what was
-//! durable, and a repair compares fetched blocks with them. Read `truncate.rs` next.
+//! written, and a repair compares fetched blocks with them. Read `truncate.rs` next.
 
 use super::reader::{ReadableFile, Reader};
 use super::walk::sound_header;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
+use crate::limits::{DISK_ALIGNMENT, SECTOR, SEGMENT_HEADER};
 use crate::types::{BlockNo, FileId, LogId};
 use crate::wire::all_zero;
-use crate::wire::block::BlockHeader;
+use crate::wire::block::{self, BlockHeader};
 use core::ops::Range;
 use std::collections::VecDeque;
 
@@ -25,6 +25,16 @@ pub(super) struct Mark {
     pub(super) distance: u64,
 }
 
+/// Pages that are not zero and belong to no mark. No mark lies between them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stray {
+    pub(super) file: FileId,
+    /// The position after the last of them.
+    pub(super) end: u64,
+    /// The first lies where a block should begin, and looks more like damage than like a leftover.
+    pub(super) looks_damaged: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Search {
     log: LogId,
@@ -35,6 +45,9 @@ pub(super) struct Search {
     origin: u64,
     passed: u64,
     marks: Vec<Mark>,
+    strays: Vec<Stray>,
+    /// The end of the last mark in the current file, or else `origin`.
+    explained: u64,
     dirty: Option<(FileId, Range<u64>)>,
 }
 
@@ -55,6 +68,8 @@ impl Search {
             origin: position,
             passed: 0,
             marks: Vec::new(),
+            strays: Vec::new(),
+            explained: position,
         }
     }
 
@@ -66,7 +81,7 @@ impl Search {
                 self.places.pop_front();
                 self.passed = self.marks.last().map_or(0, |mark| mark.distance);
                 self.origin = SEGMENT_HEADER as u64;
-                self.position = self.origin;
+                (self.position, self.explained) = (self.origin, self.origin);
                 continue;
             }
             let page = reader.get(place, position, DISK_ALIGNMENT, buffers)?;
@@ -82,14 +97,37 @@ impl Search {
                 header,
                 distance: self.passed + self.position - self.origin,
             }));
+            let is_stray = header.is_none() && !all_zero(page);
+            if is_stray {
+                self.note_stray(place.file, position, page);
+            } else if header.is_some() {
+                self.explained = self.position;
+            }
             if let Some((file, dirty)) = &mut self.dirty
                 && *file == place.file
-                && (len > DISK_ALIGNMENT || header.is_none() && !all_zero(page))
+                && (len > DISK_ALIGNMENT || is_stray)
             {
                 dirty.end = self.position.min(place.len);
             }
         }
         Some(())
+    }
+
+    fn note_stray(&mut self, file: FileId, position: u64, page: &[u8]) {
+        let end = position + DISK_ALIGNMENT as u64;
+        match self.strays.last_mut() {
+            Some(last) if last.file == file && last.end > self.explained => last.end = end,
+            _ => self.strays.push(Stray {
+                file,
+                end,
+                looks_damaged: position == self.explained && looks_damaged(page),
+            }),
+        }
+    }
+
+    /// The pages that no header explains, in the order of the files.
+    pub(super) fn strays(&self) -> &[Stray] {
+        &self.strays
     }
 
     /// The headers found, in the order of the files.
@@ -107,4 +145,10 @@ impl Search {
         let clean = self.dirty().is_none_or(|(dirty, _)| dirty != file);
         clean && self.marks.iter().all(|mark| mark.file != file)
     }
+}
+
+/// Whether a page that is not zero has a damaged header, lacks its first sector, or is unreadable.
+fn looks_damaged(page: &[u8]) -> bool {
+    let is_unreadable = page.iter().all(|byte| *byte == 0xFF);
+    block::is_damaged_header(page) || all_zero(&page[..SECTOR]) || is_unreadable
 }

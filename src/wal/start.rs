@@ -1,6 +1,6 @@
 //! Turns what the scan found into a log in service.
 //!
-//! First the checkpoint is saved as it was read. Then a torn tail is erased, unused files are
+//! First the checkpoint is saved, with the doubt. Then a torn tail is erased, unused files are
 //! freed, and damaged segment headers are rewritten. Next, every scanned file is synced, a
 //! `next.seg` that holds blocks of the log is renamed, and the directory is synced. Last, the
 //! checkpoint is saved with this run's state. Only then do the recovered blocks count as durable.
@@ -46,6 +46,9 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
     files.index = core::mem::take(&mut found.index);
     files.writer.restart_at(&tail);
     files.commit(saved.high_watermark.min(tail.next));
+    if !faults::active(Fault::ForgetCommits) {
+        files.commit(found.committed_end.min(tail.next));
+    }
     let committed_end = files.committed_end();
     files
         .index
@@ -74,6 +77,7 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
     Recovered {
         history,
         torn: (blocks > 0).then_some(Torn { from, blocks }),
+        doubt: saved.doubt,
         is_clean: saved.clean || history == ReplicaHistory::Blank,
         log_start: files.index.start(),
         log_end: tail.next,
@@ -101,7 +105,8 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
         return files.steps.push(Work::Settle, steps);
     }
     if !steps.is_empty() {
-        // Save before erasing: the checkpoint may exist in one copy only, or in the drive's cache.
+        // Save before erasing: the doubt is the only trace of what goes. The checkpoint may also
+        // exist in one copy only, or in the drive's cache.
         steps.insert(0, Step::Saved(files.saver.lower(files.index.tail().next)));
     }
     for (at, (one, header)) in kept.iter().enumerate() {

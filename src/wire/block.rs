@@ -235,6 +235,15 @@ pub fn has_lookalike(block: &[u8]) -> bool {
     later.any(|page| page.starts_with(&MAGIC))
 }
 
+/// Whether a page begins with a header in which the magic, or else some other part, is damaged.
+pub fn is_damaged_header(page: &[u8]) -> bool {
+    let Some(mut header) = page.first_chunk::<BLOCK_HEADER>().copied() else {
+        return false;
+    };
+    put(&mut header, 0, &MAGIC);
+    page.starts_with(&MAGIC) != read_header(&header).is_ok()
+}
+
 /// The position and prefix of each batch in an already validated block, in order. Stops early at
 /// bytes that are not a batch header.
 pub fn batches(bytes: &[u8], header: &BlockHeader) -> Vec<(usize, BatchPrefix)> {

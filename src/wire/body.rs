@@ -44,6 +44,7 @@
 //! | 0x32 | Pulse | node <-> node, control connection | | |
 //! | 0x33 | Rest | leader -> replica, control connection, after a Ping | | |
 //! | 0x34 | Roster | node <-> node, in a resized cluster | | |
+//! | 0x35 | Doubt | replica -> leader, before a Position | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
@@ -608,6 +609,20 @@ frames! {
         promised: Epoch,
         /// Whether the sender has its whole history.
         history: ReplicaHistory,
+    }
+    /// What a vote must be weighed against after a crash (capability `doubts`). It belongs to the
+    /// next `Position`. A replica sends it only if a field is not 0.
+    Doubt 0x35 {
+        /// Epoch of the replica's doubt (`doubt.rs`).
+        epoch: Epoch,
+        /// End of the doubt; 0 if there is none.
+        end: BlockNo,
+        /// The erased blocks below it were committed.
+        committed_end: BlockNo,
+        /// The last epoch that the replica knows it has led; 0 for none.
+        led: Epoch,
+        /// 1: the replica was not stopped cleanly, and has neither caught up nor led since.
+        crashed: u8,
     }
     /// The heartbeat of a star connection.
     Watch 0x40 {

@@ -127,6 +127,14 @@ fn later_peer_bodies() -> Vec<Body> {
             history: ReplicaHistory::Lost,
         }
         .into(),
+        Doubt {
+            epoch: E1,
+            end: B1,
+            committed_end: BlockNo(7),
+            led: Epoch(3),
+            crashed: 1,
+        }
+        .into(),
     ]
 }
 

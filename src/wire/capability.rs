@@ -62,6 +62,8 @@ capabilities! {
         "the node keeps cursors in its logs; once finalized, a log can get its first cursor";
     Pulses "pulses" bit 9 since "0.1.0"
         "the node understands Pulse and Rest: idle logs share one heartbeat";
+    Doubts "doubts" bit 10 since "0.2.0"
+        "the node understands Doubt: its elections allow for blocks that a voter may have lost";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.

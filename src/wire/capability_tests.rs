@@ -19,6 +19,7 @@ fn published_bits_keep_their_names() {
         (7, "resize", "0.1.0"),
         (8, "cursors", "0.1.0"),
         (9, "pulses", "0.1.0"),
+        (10, "doubts", "0.2.0"),
     ];
     assert_eq!(rows, published);
     assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1110);
@@ -56,6 +57,7 @@ fn a_set_holds_what_it_was_given() {
             "disk_numbers",
             "stopped_links",
             "pulses",
+            "doubts",
             "resize",
             "cursors",
             "star",

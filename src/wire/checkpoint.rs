@@ -4,7 +4,7 @@
 //! offset size field
 //!      0    4 magic "MRCP"
 //!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers;
-//!                             4 more with a roster
+//!                             4 more with a roster; 8 more with a doubt
 //!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
@@ -35,12 +35,16 @@
 //! for the voters and one for the other group, the place of each group's leader u8, step u8, and
 //! `deleting` u8.
 //!
+//! A doubt (`doubt.rs`) takes the 32 bytes of the two last ranges that are left: epoch u32, end u64,
+//! committed_end u64, and zeros.
+//!
 //! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before the node
 //! acts on their content. So if one copy is corrupted, the other still has the latest vote.
 
 use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
 };
+use super::doubt::{self, Doubt};
 use super::roster::{PACKED, Roster};
 use super::topology::Topology;
 use crate::limits::{CHECKPOINT_COPY, MAX_NODES};
@@ -55,6 +59,13 @@ const STAR_VERSION: u8 = 2;
 const LEFTOVERS: u8 = 2;
 /// Added to the version of a checkpoint with a roster. Releases that cannot resize refuse it.
 const WITH_ROSTER: u8 = 4;
+/// Added to the version of a checkpoint with a doubt. Releases that would vote in spite of the doubt
+/// refuse it.
+const WITH_DOUBT: u8 = 8;
+/// Bytes of a range of damaged blocks.
+const RANGE: usize = 16;
+/// The ranges whose place a doubt takes.
+const DOUBT_RANGES: usize = 2;
 const ROSTER: usize = 1176;
 const DELETING: usize = ROSTER + PACKED;
 const TOPOLOGY: usize = 1192;
@@ -132,6 +143,8 @@ pub struct Checkpoint {
     pub has_leftovers: bool,
     /// Ranges of damaged blocks: first, end (exclusive), none empty.
     pub faulty: Vec<(BlockNo, BlockNo)>,
+    /// What the replica may have acknowledged of a tail that recovery erased.
+    pub doubt: Option<Doubt>,
     /// The newest topology that is committed or comes from a forced promotion; none without a star.
     pub topology: Option<Topology>,
 }
@@ -162,7 +175,7 @@ impl Checkpoint {
 
     /// How many damaged ranges it can list.
     pub fn most_faulty(&self) -> usize {
-        MAX_FAULTY - usize::from(self.roster.is_some())
+        most_faulty(self.roster.is_some(), self.doubt.is_some())
     }
 
     fn is_plausible(&self) -> bool {
@@ -176,6 +189,7 @@ impl Checkpoint {
         ];
         positions.into_iter().all(position_fits)
             && self.roster.as_ref().map_or(!self.deleting, fits)
+            && self.doubt.is_none_or(|doubt| doubt.is_plausible())
             && self.faulty.len() <= self.most_faulty()
             && epoch_fits(self.promised)
             && epoch_fits(start.prev_epoch)
@@ -185,6 +199,10 @@ impl Checkpoint {
                 .iter()
                 .all(|(from, end)| from < end && position_fits(end.0))
     }
+}
+
+fn most_faulty(has_roster: bool, has_doubt: bool) -> usize {
+    MAX_FAULTY - usize::from(has_roster) - DOUBT_RANGES * usize::from(has_doubt)
 }
 
 /// Writes one copy to the first 4096 bytes of `bytes`. Panics on values that readers refuse. Also
@@ -211,6 +229,14 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         bytes[4] += WITH_ROSTER;
         put(bytes, ROSTER, &roster.pack());
         bytes[DELETING] = u8::from(checkpoint.deleting);
+    }
+    if let Some(doubt) = &checkpoint.doubt {
+        bytes[4] += WITH_DOUBT;
+        put(
+            bytes,
+            FAULTY + RANGE * checkpoint.most_faulty(),
+            &doubt.pack(),
+        );
     }
     bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
@@ -239,8 +265,8 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         put(bytes, MEMBERS + 4 * index, &member.0.to_le_bytes());
     }
     for (index, (from, end)) in checkpoint.faulty.iter().enumerate() {
-        put(bytes, FAULTY + 16 * index, &from.0.to_le_bytes());
-        put(bytes, FAULTY + 16 * index + 8, &end.0.to_le_bytes());
+        put(bytes, FAULTY + RANGE * index, &from.0.to_le_bytes());
+        put(bytes, FAULTY + RANGE * index + 8, &end.0.to_le_bytes());
     }
     let crc = crc_with_zeroed(bytes, HEADER_CRC);
     put(bytes, HEADER_CRC, &crc.to_le_bytes());
@@ -260,19 +286,21 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     if member_count > MAX_NODES || faulty_count > MAX_FAULTY || bytes[5] > 1 || bytes[6] > 1 {
         return None;
     }
-    let has_roster = bytes[4] > WITH_ROSTER;
-    let version = bytes[4] - WITH_ROSTER * u8::from(has_roster);
+    let has_doubt = bytes[4] > WITH_DOUBT;
+    let version = bytes[4] - WITH_DOUBT * u8::from(has_doubt);
+    let has_roster = version > WITH_ROSTER;
+    let version = version - WITH_ROSTER * u8::from(has_roster);
     let has_leftovers = version > STAR_VERSION;
     let (topology, rest) = match version - LEFTOVERS * u8::from(has_leftovers) {
         VERSION => (None, &bytes[TOPOLOGY..]),
         STAR_VERSION => Topology::decode(&bytes[TOPOLOGY..]).map(|it| (Some(it.0), it.1))?,
         _ => return None,
     };
-    let ranges_end = if has_roster { ROSTER } else { TOPOLOGY };
+    let ranges_end = FAULTY + RANGE * most_faulty(has_roster, has_doubt);
     let zeros = all_zero(&bytes[7..8])
         && all_zero(rest)
         && all_zero(&bytes[MEMBERS + 4 * member_count..FAULTY])
-        && all_zero(bytes.get(FAULTY + 16 * faulty_count..ranges_end)?);
+        && all_zero(bytes.get(FAULTY + RANGE * faulty_count..ranges_end)?);
     if !zeros || has_roster && bytes[DELETING] > 1 {
         return None;
     }
@@ -293,15 +321,15 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         promised: Epoch(u32_at(bytes, 28)),
         vote: Some(NodeId(u32_at(bytes, 32))).filter(|vote| vote.0 != 0),
         config_epoch: u64_at(bytes, 36),
+        doubt: if has_doubt {
+            Some(read_doubt(&bytes[ranges_end..])?)
+        } else {
+            None
+        },
         members,
         roster,
         deleting: has_roster && bytes[DELETING] == 1,
-        log_start: LogStart {
-            block: BlockNo(u64_at(bytes, 44)),
-            offset: Offset(u64_at(bytes, 52)),
-            prev_epoch: Epoch(u32_at(bytes, 60)),
-            prev_crc: u32_at(bytes, 64),
-        },
+        log_start: read_log_start(bytes),
         scan_from: BlockNo(u64_at(bytes, 68)),
         high_watermark: BlockNo(u64_at(bytes, 76)),
         history: [History::Whole, History::Lost][usize::from(bytes[5])],
@@ -312,12 +340,25 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         volatile: bytes[VARIANT] & VOLATILE != 0,
         faulty: (0..faulty_count)
             .map(|i| {
-                let at = FAULTY + 16 * i;
+                let at = FAULTY + RANGE * i;
                 (BlockNo(u64_at(bytes, at)), BlockNo(u64_at(bytes, at + 8)))
             })
             .collect(),
     };
     checkpoint.is_plausible().then_some(checkpoint)
+}
+
+fn read_log_start(bytes: &[u8]) -> LogStart {
+    LogStart {
+        block: BlockNo(u64_at(bytes, 44)),
+        offset: Offset(u64_at(bytes, 52)),
+        prev_epoch: Epoch(u32_at(bytes, 60)),
+        prev_crc: u32_at(bytes, 64),
+    }
+}
+
+fn read_doubt(bytes: &[u8]) -> Option<Doubt> {
+    all_zero(&bytes[doubt::PACKED..DOUBT_RANGES * RANGE]).then(|| Doubt::unpack(bytes))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ const GOLDEN: &str = include_str!("../../tests/data/wire/checkpoint.txt");
 
 fn golden_checkpoint() -> Checkpoint {
     Checkpoint {
+        doubt: None,
         roster: None,
         deleting: false,
         topology: None,
@@ -52,6 +53,37 @@ fn golden_bytes_are_written_and_read() {
     let mut written = vec![0xee; CHECKPOINT_COPY];
     write(&mut written, &golden_checkpoint());
     assert_eq!(written, golden);
+}
+
+#[test]
+fn a_doubt_takes_the_last_two_ranges_and_a_version_of_its_own() {
+    let doubt = Doubt {
+        epoch: Epoch(0x5152_5354),
+        end: BlockNo(0x3132_3334_3536_3738),
+        committed_end: BlockNo(0x2122_2324_2526_2728),
+    };
+    let packed =
+        b"\x54\x53\x52\x51\x38\x37\x36\x35\x34\x33\x32\x31\x28\x27\x26\x25\x24\x23\x22\x21";
+    let mut checkpoint = Checkpoint {
+        doubt: Some(doubt),
+        ..golden_checkpoint()
+    };
+    let mut golden = golden::patched(&golden::bytes(GOLDEN), 1160..1180, packed);
+    golden[4] = 9;
+    golden::reseal(&mut golden, HEADER_CRC);
+    let mut written = vec![0xee; CHECKPOINT_COPY];
+    write(&mut written, &checkpoint);
+    assert_eq!(written, golden);
+    golden::assert_flips_show(&golden, &checkpoint, read);
+
+    // Beside a roster and as many ranges as still fit.
+    let mut roster = checkpoint.roster().unwrap();
+    roster.stamp.epoch = Epoch(3);
+    checkpoint.set_roster(roster);
+    checkpoint.faulty = vec![(BlockNo(1), BlockNo(2)); 61];
+    write(&mut written, &checkpoint);
+    assert_eq!((written[4], &written[1144..1164]), (13, &packed[..]));
+    assert_eq!(read(&written), Some(checkpoint));
 }
 
 #[test]
@@ -131,6 +163,7 @@ prop_compose! {
         faulty in prop::collection::vec((0..POSITION_MAX - 9, 1..9_u64), 0..=MAX_FAULTY),
     ) -> Checkpoint {
         Checkpoint {
+            doubt: None,
             roster: None,
             deleting: false,
             topology: None,

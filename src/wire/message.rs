@@ -108,8 +108,16 @@ messages! {
         "none; records acknowledged only at `leader` or `local` may be lost, so use `quorum` for \
          records that must survive a change of leader";
     TornTail 18 Info
-        "a write torn by a crash was truncated; it held nothing acknowledged as durable",
-        "";
+        "the end of the log was torn by a crash, or is damaged, and was truncated",
+        "none: if the node has acknowledged those blocks, other nodes hold them too";
+    DoubtKept 80 Info
+        "this replica may have acknowledged blocks that it no longer holds; its vote counts only \
+         for a log that has them, or when all voters answer",
+        "none if the other nodes run";
+    DoubtDropped 81 Warn
+        "no voter holds the blocks that a replica truncated after a crash, so the log goes on \
+         without them",
+        "none after a power loss: those writes were never committed";
     LogClosed 19 Error
         "the log is closed until restart",
         "see the fix in the line";

@@ -12,6 +12,7 @@ pub mod checkpoint;
 pub mod code;
 pub mod cursors;
 pub mod disks;
+pub mod doubt;
 pub mod frame;
 pub mod message;
 pub mod node_list;

@@ -30,7 +30,7 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 9] = [
+const ALL: [&str; 10] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
@@ -40,9 +40,11 @@ const ALL: [&str; 9] = [
     "resize",
     "cursors",
     "pulses",
+    "doubts",
 ];
 /// Those that `finalize` takes without being asked.
-const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses";
+const USUAL: &str =
+    "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses doubts";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -174,7 +176,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
 
     let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers pulses resize \
+    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers doubts pulses resize \
                  sealed_bytes star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
@@ -184,11 +186,11 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     assert_not_finalized(
         &cluster,
         &[
-            "node 3 lacks cursors disk_numbers pulses resize sealed_bytes star stopped_links \
-             take_over",
+            "node 3 lacks cursors disk_numbers doubts pulses resize sealed_bytes star \
+             stopped_links take_over",
         ],
         "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors \
-         pulses",
+         pulses doubts",
     );
 
     let refused = finalize(&cluster, &["--yes", "--compact-records"]);
@@ -279,7 +281,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .all(|node| log(node).contains("LacksCapability"))
     });
     let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star resize \
-                 cursors pulses, the refused side has: none); fix: start";
+                 cursors pulses doubts, the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }

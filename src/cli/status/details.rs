@@ -81,6 +81,9 @@ pub(super) fn print(status: &Status) -> io::Result<()> {
                 log.failed
             ))?;
         }
+        if let Some(doubt) = &log.doubt {
+            say(format_args!("log {origin}-{shard} {}", doubt.text))?;
+        }
         if !log.waits_for.is_empty() {
             say(format_args!("log {origin}-{shard} {}", log.waits_for))?;
         }

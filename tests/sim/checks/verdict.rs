@@ -56,6 +56,9 @@ pub enum Name {
     RosterBroken,
     /// A node deleted a copy that is still needed.
     VoterDeleted,
+    /// A committed block is lost in the one way that the manual excuses (`harm.rs`). The run ends
+    /// here, and is counted.
+    Undecidable,
     /// A required event missed its deadline.
     Stuck,
     /// An assertion of the code under test failed.
@@ -90,6 +93,7 @@ impl Name {
             Name::TrimmedEarly => "trimmed_early",
             Name::RosterBroken => "roster_broken",
             Name::VoterDeleted => "voter_deleted",
+            Name::Undecidable => "undecidable",
             Name::Stuck => "stuck",
             Name::Panic => "panic",
         }

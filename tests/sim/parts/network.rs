@@ -457,6 +457,11 @@ impl Network {
         }
     }
 
+    /// Whether any traffic is blocked.
+    pub fn is_partitioned(&self) -> bool {
+        self.blocked.iter().flatten().any(|blocked| *blocked)
+    }
+
     /// Heals all partitions.
     pub fn heal(&mut self, now_us: u64) {
         self.blocked.iter_mut().for_each(|to| to.fill(false));

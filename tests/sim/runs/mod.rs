@@ -8,7 +8,7 @@ pub mod long;
 pub mod report;
 pub mod trace;
 
-use self::report::Report;
+use self::report::{Report, UNDECIDABLE};
 use self::trace::Trace;
 use crate::checks::verdict::{Name, Verdict};
 use crate::parts::rng::Rng;
@@ -79,6 +79,13 @@ pub fn run(
             name: Name::Panic,
             details: text.unwrap_or_else(|| "without words".to_owned()),
         })
+    });
+    let result = result.or_else(|verdict| {
+        let mut report = Report::default();
+        report.count(UNDECIDABLE, 1);
+        (verdict.name == Name::Undecidable)
+            .then_some(report)
+            .ok_or(verdict)
     });
     (result, trace)
 }

@@ -62,7 +62,7 @@ pub const MOVES: [&str; 9] = [
 ];
 
 /// Every kind of fault that a full run must have reached.
-pub const KINDS: [&str; 33] = [
+pub const KINDS: [&str; 38] = [
     "delay",
     "cut",
     "one_way_cut",
@@ -90,12 +90,28 @@ pub const KINDS: [&str; 33] = [
     "flipped_at_rest",
     "misdirected",
     "unreadable",
+    "zeroed_sector",
+    "vanished_write",
+    "shortened_file",
+    "missing_file",
+    "damage_in_a_crash",
     "damaged_header",
     "damaged_checkpoint",
     "hung_disk",
     "stop",
     "foreign_disk",
     OF_FIVE,
+];
+
+/// Runs that ended in the loss that the manual excuses.
+pub const UNDECIDABLE: &str = "undecidable";
+
+/// What follows from damage and power losses. No run needs to reach these.
+pub const AFTERMATH: [&str; 4] = [
+    UNDECIDABLE,
+    "log_rebuilt",
+    "bare_majority_waits",
+    "bare_majority_elects",
 ];
 
 /// The fault kind that needs a set of five.
@@ -108,7 +124,7 @@ impl Report {
     /// Counts a fault.
     pub fn count(&mut self, kind: &'static str, times: u64) {
         assert!(
-            KINDS.contains(&kind) || MOVES.contains(&kind),
+            KINDS.contains(&kind) || MOVES.contains(&kind) || AFTERMATH.contains(&kind),
             "{kind} has no row in the table"
         );
         *self.faults.entry(kind).or_default() += times;
@@ -179,7 +195,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<20} {:>10}", "fault", "times")?;
-        for kind in KINDS {
+        for kind in KINDS.into_iter().chain(AFTERMATH) {
             let times = self.faults.get(kind).copied().unwrap_or(0);
             writeln!(f, "{kind:<20} {times:>10}")?;
         }

@@ -60,7 +60,7 @@ impl World {
     /// A machine of an electing set comes back from a loss of power with a disk of another set.
     pub fn exchange_disk(&mut self, node: usize) -> Checked {
         let at = &self.nodes[node];
-        let able = at.process.is_some() && at.rot.is_empty() && self.options.electing;
+        let able = at.process.is_some() && !at.harm.is_harmed() && self.options.electing;
         if !able || !self.budget_allows(node) {
             return Ok(());
         }

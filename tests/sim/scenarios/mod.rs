@@ -10,6 +10,7 @@ pub mod mesh;
 mod changes;
 mod clocks;
 mod damage;
+mod doubts;
 mod election;
 mod failover;
 mod foreign;
@@ -27,6 +28,7 @@ mod writes;
 
 use crate::checks::checker::memory_held;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::disk_crash::Outcome;
 use crate::parts::disk_options::DiskOptions;
 use crate::parts::rng::{Chance, Rng};
 use crate::runs::report::Report;
@@ -128,6 +130,10 @@ pub fn leave_stale_blocks(world: &mut World, second_write_us: u64) -> Checked {
     world.run_for(60_000)?;
     world.clients_active = false;
     world.cut_off(SECOND, true);
+    // No write leaves a trace, or the leader would wait for the second follower.
+    let disk = &mut world.nodes[LEADER].disk;
+    let outcomes = vec![Outcome::Not; disk.in_flight().len()];
+    *disk = disk.crash_with(&outcomes, &mut world.rng);
     world.crash_node(LEADER, true);
     world.sound_disk(LEADER);
     world.block_both(LEADER, FIRST, false);

@@ -1,7 +1,7 @@
 //! Fault injection: which fault hits which node, when, and for how long.
 //!
 //! Storage faults (a blank disk, corruption, a log closed by an error) have a budget. In a set, at
-//! most a minority may be damaged or down, the new victim included. In a mesh, no other node may
+//! most a minority of the disks may be harmed, the new victim included. In a mesh, no other disk may
 //! be. Crashes, power losses (even of all nodes at once), partitions and pauses have no budget:
 //! they must only ever cost time. A temporary fault schedules its own end. Read `options.rs` for
 //! the kinds of fault, `rest.rs` for how the fault phase ends.
@@ -10,7 +10,7 @@ use super::image::Image;
 use super::known_disks;
 use super::node::{Process, node_id};
 use super::options::Fault;
-use super::rot::Rot;
+use super::rot::{Damage, Rot};
 use super::world::{Task, World};
 use crate::checks::verdict::Checked;
 use crate::parts::disk::DiskFault;
@@ -43,6 +43,8 @@ pub struct Chaos {
     pub handover_until_us: u64,
     /// No disk operation hangs beyond this time.
     pub hung_until_us: u64,
+    /// When a fault last hindered any node.
+    pub disturbed_us: u64,
     /// The original disks of machines that currently run with a disk of another set.
     pub own_disks: BTreeMap<usize, Kept>,
 }
@@ -112,6 +114,7 @@ impl Chaos {
             promoted: Vec::new(),
             handover_until_us: 0,
             hung_until_us: 0,
+            disturbed_us: 0,
             own_disks: BTreeMap::new(),
         }
     }
@@ -155,7 +158,11 @@ impl World {
             Step::PowerLoss { node, looks } if self.chaos.active => self.lose_power(node, looks),
             Step::PowerLoss { .. } => {}
             Step::RestartFailed { node, run } if self.runs(node, run) => {
+                let is_refused = !self.process(node).has_recovered;
                 self.crash_node(node, false);
+                if is_refused && self.nodes[node].harm.may_close {
+                    self.rebuild_log(node);
+                }
                 return self.start_node(node);
             }
             Step::RestartFailed { .. } => {}
@@ -167,6 +174,7 @@ impl World {
     /// Injects a fault, if the budget allows it.
     pub fn bring_about(&mut self, fault: Fault, node: usize) -> Checked {
         self.note(format_args!("fault {fault:?} at n{node}"));
+        self.chaos.disturbed_us = self.now_us;
         let peer = (node + 1 + self.chaos.rng.index(2)) % self.nodes.len();
         match fault {
             Fault::Cut => self.cut(node, peer),
@@ -239,13 +247,10 @@ impl World {
     }
 
     /// Whether `node` may be damaged. Counting `node`, at most a minority of a set, or one node of
-    /// a mesh, may be damaged or down.
+    /// a mesh, may be harmed. Other nodes may be down meanwhile.
     pub fn budget_allows(&self, node: usize) -> bool {
         let others = self.nodes.iter().filter(|other| other.index != node);
-        let harmed = others.filter(|other| {
-            let is_down = other.failed_since_us.is_some() || other.process.is_none();
-            other.has_lost_blocks() || other.is_stranger || is_down
-        });
+        let harmed = others.filter(|other| other.has_lost_blocks() || other.is_stranger);
         let most = match self.options.mesh {
             true => 1,
             false if self.resizing.is_some() => 1,
@@ -267,7 +272,12 @@ impl World {
         let wide = self.chaos.rng.flip();
         let disk = &mut self.nodes[node].disk;
         match fault {
-            Fault::FlippedAtRest | Fault::Misdirected | Fault::Unreadable => self.rot(fault, node),
+            Fault::FlippedAtRest => self.rot(Damage::Flip, node),
+            Fault::Misdirected => self.rot(Damage::Misdirected, node),
+            Fault::Unreadable => self.rot(Damage::Unreadable, node),
+            Fault::ZeroedSector => self.rot(Damage::ZeroedSector, node),
+            Fault::VanishedWrite => self.rot(Damage::Vanished, node),
+            Fault::DamageInCrash => self.damage_in_crash(node, wide),
             Fault::ShortWrite => disk.inject(writes, DiskFault::Short),
             Fault::WriteError if !wide => disk.inject(writes, DiskFault::Error),
             Fault::WriteError => {
@@ -287,6 +297,29 @@ impl World {
         self.count_two_harmed(node);
     }
 
+    /// The machine crashes, perhaps with `all` others, and its disk is damaged before it returns.
+    fn damage_in_crash(&mut self, node: usize, all: bool) {
+        self.report.count("damage_in_a_crash", 1);
+        // All logs of a mesh node must crash alike, so draw before anything else does.
+        let (power_lost, what) = (self.chaos.rng.flip(), self.chaos.rng.index(8));
+        for other in (0..self.nodes.len()).filter(|other| all || *other == node) {
+            self.crash_for_a_while(other, power_lost);
+        }
+        match Damage::ALL.get(what) {
+            Some(damage) => self.rot(*damage, node),
+            None if self.nodes.len() >= 3 && !self.options.mesh => self.lose_checkpoint(node),
+            None => {}
+        }
+    }
+
+    /// An operator moves the directory of a closed log away.
+    fn rebuild_log(&mut self, node: usize) {
+        self.report.count("log_rebuilt", 1);
+        let standing = self.nodes[node].standing.clone();
+        self.blank_disk(node);
+        self.nodes[node].standing = standing;
+    }
+
     /// The machine's disk is replaced by a blank one while it is down.
     pub fn lose_disk(&mut self, node: usize) {
         self.report.count("blank_disk", 1);
@@ -303,7 +336,7 @@ impl World {
         self.crash_for_a_while(node, true);
         let at = &mut self.nodes[node];
         let is_deleting = at.checkpoint().is_some_and(|it| it.deleting);
-        if is_deleting || !at.rot.is_empty() {
+        if is_deleting || at.harm.is_harmed() {
             return;
         }
         let garbage = [0xFF; 2 * CHECKPOINT_COPY];
@@ -318,6 +351,7 @@ impl World {
         let at = &mut self.nodes[node];
         at.disk.lose_everything();
         at.rot = Rot::default();
+        at.harm.truncated(0);
         at.before_loss = Some(std::mem::take(&mut at.image));
         at.blank = true;
         at.standing = known_disks::blank(at.index, at.run);
@@ -433,7 +467,7 @@ impl World {
         self.after(1_000, Task::Chaos(step));
     }
 
-    fn crash_for_a_while(&mut self, node: usize, power_lost: bool) {
+    pub fn crash_for_a_while(&mut self, node: usize, power_lost: bool) {
         if self.nodes[node].process.is_none() {
             return;
         }

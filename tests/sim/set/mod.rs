@@ -5,6 +5,7 @@
 pub mod chaos;
 pub mod client;
 pub mod clock;
+pub mod harm;
 pub mod image;
 pub mod known_disks;
 pub mod node;

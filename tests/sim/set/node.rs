@@ -6,6 +6,7 @@
 //! `world.rs` next.
 
 use super::clock::{Ages, WallClock};
+use super::harm::Harm;
 use super::image::{Image, Written};
 use super::known_disks;
 use super::options::Options;
@@ -96,6 +97,8 @@ pub struct Process {
     pub starved: VecDeque<Arrival>,
     /// When its pause ends.
     pub paused_until_us: Option<u64>,
+    /// Whether its recovery has ended.
+    pub has_recovered: bool,
     /// Whether it said that it stopped cleanly.
     pub stopped: bool,
     /// A virtual instant and the timer wake-ups at that instant. Detects a spinning timer.
@@ -140,8 +143,10 @@ pub struct Node {
     pub image: Image,
     /// The disk's corrupt pages.
     pub rot: Rot,
-    /// Whether it dropped a damaged file at its start. Its leader may not know yet.
-    pub gave_up: bool,
+    /// What the world has done to the disk.
+    pub harm: Harm,
+    /// Whether it has deleted its copy after a move. Its leader may not know yet.
+    pub has_deleted: bool,
     /// The running process, if any.
     pub process: Option<Process>,
     /// Number of its process, or of the last one.
@@ -181,7 +186,8 @@ impl Node {
             image: Image::scan(&disk, &Rot::default()),
             disk,
             rot: Rot::default(),
-            gave_up: false,
+            harm: Harm::default(),
+            has_deleted: false,
             process: None,
             run: 0,
             clock_ahead_us: rng.below(10_000_000),
@@ -233,7 +239,9 @@ impl Node {
     /// Whether its disk has this exact block and all before it, or had them at the time of the ack.
     pub fn holds(&self, facts: &BlockFacts) -> bool {
         let before = self.before_loss.as_ref();
-        self.image.holds(facts) || before.is_some_and(|image| image.holds(facts))
+        self.image.holds(facts)
+            || self.harm.has_held(facts)
+            || before.is_some_and(|image| image.holds(facts))
     }
 
     /// Whether its checkpoint marks its history as complete.
@@ -246,7 +254,7 @@ impl Node {
     pub fn has_lost_blocks(&self) -> bool {
         let roster = self.checkpoint().and_then(|it| it.roster);
         let votes = |it: Roster| it.halves().any(|half| half.has(node_id(self.index)));
-        self.blank || !self.remembers() && roster.is_none_or(votes) || !self.rot.is_empty()
+        self.blank || !self.remembers() && roster.is_none_or(votes) || self.harm.is_harmed()
     }
 
     /// The epoch that it has promised, and to whom, as its disk says.
@@ -259,12 +267,6 @@ impl Node {
     pub fn known_end(&self) -> u64 {
         let newest = self.checkpoint();
         newest.map_or(0, |copy| copy.scan_from.max(copy.high_watermark).0)
-    }
-
-    /// Whether its checkpoint names damaged blocks.
-    pub fn knows_damage(&self) -> bool {
-        self.checkpoint()
-            .is_some_and(|copy| !copy.faulty.is_empty())
     }
 
     /// Whether both copies of its checkpoint say the same.
@@ -302,6 +304,7 @@ impl Node {
         self.run += 1;
         self.failed_since_us = None;
         self.image = Image::scan(&self.disk, &self.rot);
+        self.note_recovery(now_us);
         let mut config = self.config(options);
         change(&mut config);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
@@ -319,10 +322,22 @@ impl Node {
             inbox: VecDeque::new(),
             starved: VecDeque::new(),
             paused_until_us: None,
+            has_recovered: false,
             stopped: false,
             timer_spins: (0, 0),
             told_committed: 0,
         });
+    }
+
+    /// Notes what a recovery that is under way can find on the disk.
+    pub fn note_recovery(&mut self, now_us: u64) {
+        let (sound, start) = (Image::scan(&self.disk, &Rot::default()), self.image.start());
+        let sound_end = if sound.start() > start {
+            start
+        } else {
+            sound.end()
+        };
+        self.harm.started(now_us, sound_end);
     }
 
     fn config(&self, options: &Options) -> LogSettings {
@@ -379,11 +394,13 @@ impl Node {
             }
             DiskOp::Free { file, .. } => {
                 if let Some(FileName::Segment(base)) = files.remove(&file) {
-                    self.gave_up |= self.rot.freed(FileName::Segment(base));
+                    self.harm.note_held(&self.image);
+                    self.rot.freed(FileName::Segment(base));
                     self.image.freed(base.0);
                 }
             }
             DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => {
+                self.rot.keep_within(&self.disk);
                 self.image = Image::scan(&self.disk, &self.rot);
             }
             DiskOp::Write {
@@ -406,8 +423,8 @@ impl Node {
             } => {
                 let name = files[&file];
                 self.rot.written(name, position, len);
-                // The node gets new blocks only after its leader has learned of the loss.
-                self.gave_up = false;
+                // The node gets new blocks only after its leader has learned of the deletion.
+                self.has_deleted = false;
                 let Some(pages) = self.rot.sound(&self.disk, name) else {
                     return Vec::new();
                 };
@@ -427,6 +444,7 @@ impl Node {
     /// lost, torn and reordered writes.
     pub fn crash(&mut self, power_lost: bool, rng: &mut Rng) -> WritesCut {
         self.process = None;
+        self.harm.note_held(&self.image);
         let mut counts = WritesCut::default();
         if power_lost {
             let outcomes: Vec<Outcome> = self
@@ -444,7 +462,7 @@ impl Node {
         } else {
             self.disk = self.disk.kill(rng);
         }
-        self.gave_up |= self.rot.keep_within(&self.disk);
+        self.rot.keep_within(&self.disk);
         self.image = Image::scan(&self.disk, &self.rot);
         counts
     }

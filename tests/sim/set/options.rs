@@ -61,9 +61,16 @@ pub enum Fault {
     Misdirected,
     /// A page at rest cannot be read any more.
     Unreadable,
+    /// A sector at rest is zeroed.
+    ZeroedSector,
+    /// Completed writes of blocks vanish.
+    VanishedWrite,
+    /// A machine crashes, alone or with all others, and its disk gets any damage. Files may also
+    /// be shortened or missing.
+    DamageInCrash,
     /// A disk of another set is in a machine for a while.
     ForeignDisk,
-    /// A machine of a resized set comes back without its checkpoint.
+    /// A machine comes back without its checkpoint.
     LostCheckpoint,
 }
 
@@ -95,6 +102,13 @@ impl Fault {
 
     /// Kinds that interrupt a set for a long time.
     pub const RARE: [Fault; 3] = [Fault::HungDisk, Fault::Stop, Fault::ForeignDisk];
+
+    /// More kinds that half of the runs have.
+    pub const DAMAGE: [Fault; 3] = [
+        Fault::ZeroedSector,
+        Fault::VanishedWrite,
+        Fault::DamageInCrash,
+    ];
 }
 
 /// What a run is like.
@@ -254,6 +268,8 @@ impl Options {
             // The log is often idle when a fault strikes.
             options.client_every_us = 300_000;
         }
+        let damage = Fault::DAMAGE.into_iter().filter(|_| rare.flip());
+        options.faults.extend(damage);
         options
     }
 

@@ -24,12 +24,15 @@ use std::collections::BTreeMap;
 /// How often the operator repeats its order.
 const ORDER_EVERY_US: u64 = 40_000;
 /// Faults after which a log of one or two voters would wait for an operator.
-const LOSSES: [Fault; 5] = [
+const LOSSES: [Fault; 8] = [
     Fault::BlankDisk,
     Fault::LostCheckpoint,
     Fault::FlippedAtRest,
     Fault::Misdirected,
     Fault::Unreadable,
+    Fault::ZeroedSector,
+    Fault::VanishedWrite,
+    Fault::DamageInCrash,
 ];
 
 /// The operator of a resized set, and what the checks have seen.
@@ -269,7 +272,7 @@ impl World {
         let Some(checkpoint) = self.nodes[node].checkpoint() else {
             return Ok(());
         };
-        self.nodes[node].gave_up |= checkpoint.deleting;
+        self.nodes[node].has_deleted |= checkpoint.deleting;
         let nodes = &self.nodes;
         let disk = Disk {
             node: node_id(node),
@@ -281,7 +284,7 @@ impl World {
         let committed = committed.and_then(|last| self.checker.committed_block(last));
         let holds = |id, facts: &BlockFacts| {
             let at = &nodes[node_index(id)];
-            at.holds(facts) || at.gave_up || at.blank || !at.rot.is_empty()
+            at.holds(facts) || at.has_deleted || at.blank || at.harm.is_harmed()
         };
         resizing.rosters.saved(&disk, committed, holds)
     }

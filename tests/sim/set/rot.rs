@@ -1,29 +1,67 @@
-//! Corruption at rest: bit flips, misdirected writes and unreadable pages. It hits blocks that a
-//! node is known to store, their files' headers, and one copy of the checkpoint.
+//! Damage at rest, to any durable byte of any file, while the node runs or is down.
 //!
 //! The original bytes are kept until the page is rewritten, so the checkers still see what the node
-//! durably wrote. No corruption may remain at the end of a run. Only blocks that the node's
-//! checkpoint covers are hit: after a crash, a newer corrupt block looks the same as one that was
-//! never written. Read `chaos.rs` for the timing.
+//! durably wrote. No damage may remain in a log at the end of a run. `harm.rs` keeps the account,
+//! and `chaos.rs` has the timing.
 
 use super::image::Image;
-use super::options::Fault;
 use super::rest::REST_WITHIN_US;
 use super::world::World;
 use crate::checks::verdict::{Checked, Name, ensure};
-use crate::parts::content::Pages;
+use crate::parts::content::{Content, Pages};
 use crate::parts::disk::Disk;
-use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SECTOR};
+use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
 use millrace::wal::op::FileName;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 const PAGE: u64 = DISK_ALIGNMENT as u64;
 
-/// The original contents of one node's corrupt pages.
+/// What can happen to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    Flip,
+    /// A page gets the bytes of a page of another block.
+    Misdirected,
+    Unreadable,
+    ZeroedSector,
+    /// The file is zero from a page on.
+    Vanished,
+    /// The file ends before a page. Only while its node is down.
+    Shortened,
+    /// Only while its node is down.
+    Missing,
+}
+
+impl Damage {
+    pub const ALL: [Damage; 7] = [
+        Damage::Flip,
+        Damage::Misdirected,
+        Damage::Unreadable,
+        Damage::ZeroedSector,
+        Damage::Vanished,
+        Damage::Shortened,
+        Damage::Missing,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Damage::Flip => "flipped_at_rest",
+            Damage::Misdirected => "misdirected",
+            Damage::Unreadable => "unreadable",
+            Damage::ZeroedSector => "zeroed_sector",
+            Damage::Vanished => "vanished_write",
+            Damage::Shortened => "shortened_file",
+            Damage::Missing => "missing_file",
+        }
+    }
+}
+
+/// The original contents of one node's damaged pages, and their damaged contents if known.
 #[derive(Clone, Debug, Default)]
-pub struct Rot(BTreeMap<(FileName, u64), Vec<u8>>);
+pub struct Rot(BTreeMap<(FileName, u64), (Vec<u8>, Option<Vec<u8>>)>);
 
 impl Rot {
     /// Whether no page is corrupt.
@@ -35,13 +73,31 @@ impl Rot {
     pub fn note(&mut self, disk: &Disk, name: FileName, page: u64) {
         let pages = disk.durable_content(name).expect("the file is there");
         let bytes = pages.read(page * PAGE, DISK_ALIGNMENT);
-        self.0.entry((name, page)).or_insert(bytes);
+        self.0.entry((name, page)).or_insert((bytes, None));
     }
 
-    /// Whether any segment other than `own` has a corrupt header.
-    fn has_header_but_of(&self, own: FileName) -> bool {
-        let mut places = self.0.keys();
-        places.any(|(name, page)| *page == 0 && ![own, FileName::Checkpoint].contains(name))
+    /// Replaces a page. Returns false if that changes nothing.
+    fn spoil(&mut self, disk: &mut Disk, name: FileName, page: u64, bytes: Vec<u8>) -> bool {
+        let pages = disk.durable_content(name).expect("the file is there");
+        if pages.read(page * PAGE, DISK_ALIGNMENT) == bytes {
+            return false;
+        }
+        // The blocks of that file have never counted.
+        if name != FileName::Next {
+            self.note(disk, name, page);
+        }
+        disk.overwrite(name, page * PAGE, &bytes);
+        if let Some((_, damaged)) = self.0.get_mut(&(name, page)) {
+            *damaged = Some(bytes);
+        }
+        true
+    }
+
+    /// Whether a segment's header is damaged, and some other page too.
+    fn has_header_and_more(&self) -> bool {
+        let is_header =
+            |(name, page): &(FileName, u64)| *page == 0 && *name != FileName::Checkpoint;
+        self.0.len() > 1 && self.0.keys().any(is_header)
     }
 
     /// Forgets the damage in a range that was rewritten.
@@ -51,24 +107,30 @@ impl Rot {
             .retain(|(file, page), _| *file != name || !pages.contains(page));
     }
 
-    /// Forgets the damage in a freed file. Returns whether there was any.
-    pub fn freed(&mut self, name: FileName) -> bool {
-        let before = self.0.len();
+    /// Forgets the damage in a freed file.
+    pub fn freed(&mut self, name: FileName) {
         self.0.retain(|(file, _), _| *file != name);
-        self.0.len() < before
     }
 
-    /// Forgets the damage in files that no longer exist. Returns whether there was any.
-    pub fn keep_within(&mut self, disk: &Disk) -> bool {
-        let before = self.0.len();
-        self.0.retain(|(file, _), _| disk.content(*file).is_some());
-        self.0.len() < before
+    /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
+    pub fn keep_within(&mut self, disk: &Disk) {
+        self.0.retain(|(file, page), (sound, damaged)| {
+            let pages = disk.content(*file).and(disk.durable_content(*file));
+            let Some(pages) = pages.filter(|it| *page * PAGE < it.len()) else {
+                return false;
+            };
+            let now = pages.page(*page as usize).chunks(SECTOR);
+            damaged.as_ref().is_none_or(|damaged| {
+                let mut sectors = sound.chunks(SECTOR).zip(damaged.chunks(SECTOR)).zip(now);
+                sectors.any(|((sound, damaged), now)| sound != damaged && damaged == now)
+            })
+        });
     }
 
     /// What the node durably wrote into a file.
     pub fn sound(&self, disk: &Disk, name: FileName) -> Option<Pages> {
         let mut pages = disk.durable_content(name)?.clone();
-        for ((_, page), bytes) in self.0.iter().filter(|((file, _), _)| *file == name) {
+        for ((_, page), (bytes, _)) in self.0.iter().filter(|((file, _), _)| *file == name) {
             for (index, sector) in bytes.chunks(SECTOR).enumerate() {
                 pages.set_sector(page * (PAGE / SECTOR as u64) + index as u64, sector);
             }
@@ -78,82 +140,160 @@ impl Rot {
 }
 
 impl World {
-    /// Corrupts a block that a node is known to store, its file's header, or a checkpoint copy.
-    pub fn rot(&mut self, fault: Fault, node: usize) {
-        let known = self.nodes[node].known_end();
-        let told = self.nodes[node].process.as_ref();
-        let told = told.map_or(known, |process| process.told_committed);
-        // Blocks that are known to have existed and are not committed may be hit as well.
-        let end = match self.chaos.rng.below(4) {
-            // In a mesh, a block that only the leader has cannot be repaired.
-            0 if !self.options.mesh => known,
-            _ => self.checker.committed_end().min(known).min(told),
+    /// Damages a random place of a node's disk. The newest blocks are hit most often.
+    pub fn rot(&mut self, damage: Damage, node: usize) {
+        // "Damage closes a log that no other node holds."
+        if self.options.members == 1 {
+            return;
+        }
+        let is_origin = self.options.mesh && node == self.leader();
+        let place = match self.chaos.rng.below(8) {
+            _ if is_origin => self.place_in_origin(node),
+            0 => self.any_place(node, Some(PAGE)),
+            1 => self.any_place(node, None),
+            2 | 3 => self.place_in_blocks(node, 0..u64::MAX),
+            _ => self.place_in_blocks(
+                node,
+                self.nodes[node].image.end().saturating_sub(6)..u64::MAX,
+            ),
         };
+        let Some((name, position)) = place else {
+            return;
+        };
+        let at = &self.nodes[node];
+        let is_down = at.process.is_none();
+        let damage = match damage {
+            // The shell makes a missing or short checkpoint anew, which `lose_checkpoint` covers.
+            Damage::Vanished | Damage::Shortened | Damage::Missing
+                if name == FileName::Checkpoint =>
+            {
+                Damage::ZeroedSector
+            }
+            _ => damage,
+        };
+        // The image follows the checkpoint and the named files. It cannot follow these.
+        let is_untracked = match name {
+            FileName::Checkpoint => !at.has_two_checkpoints(),
+            FileName::Next => !is_down,
+            FileName::Segment(_) => false,
+        };
+        if !is_untracked {
+            self.damage_at(node, damage, name, position);
+        }
+    }
+
+    /// A byte of any file, or of its first `within` bytes.
+    fn any_place(&mut self, node: usize, within: Option<u64>) -> Option<(FileName, u64)> {
+        let disk = &self.nodes[node].disk;
+        let mut files = disk.durable_files();
+        files.retain(|it| it.len > 0 && disk.content(it.name).is_some());
+        let file = *self.chaos.rng.pick(&files);
+        Some((file.name, self.chaos.rng.below(within.unwrap_or(file.len))))
+    }
+
+    /// A byte of one of these blocks, often of its header.
+    fn place_in_blocks(&mut self, node: usize, blocks: Range<u64>) -> Option<(FileName, u64)> {
+        let image = &self.nodes[node].image;
+        let blocks = blocks.start.max(image.start())..blocks.end.min(image.end());
+        if blocks.is_empty() {
+            return None;
+        }
+        let block = blocks.start + self.chaos.rng.below(blocks.end - blocks.start);
+        let (base, position) = image.place_of(block)?;
+        let len = *self
+            .chaos
+            .rng
+            .pick(&[128, image.chained(block)?.padded_len as u64]);
+        let name = FileName::Segment(BlockNo(base));
+        self.nodes[node].disk.content(name)?;
+        Some((name, position + self.chaos.rng.below(len)))
+    }
+
+    /// A mesh leader waits for no vote, so the manual covers only its recorded blocks. And no other
+    /// node can repair a block that only the leader has.
+    fn place_in_origin(&mut self, node: usize) -> Option<(FileName, u64)> {
+        let end = self.nodes[node].harm.recorded_end;
+        self.place_in_blocks(node, 0..end.min(self.checker.committed_end()))
+    }
+
+    /// Damages a file at this byte, and enters that in the account.
+    pub fn damage_at(&mut self, node: usize, damage: Damage, name: FileName, position: u64) {
+        self.note(format_args!(
+            "n{node}: {damage:?} in {name:?} at {position}"
+        ));
+        let source = self.place_in_blocks(node, 0..u64::MAX);
+        let bit = 1 << self.chaos.rng.below(8);
         let at = &mut self.nodes[node];
-        let blocks = at.image.below(end);
-        if blocks.is_empty() || self.options.members == 1 {
-            return;
-        }
-        let mut pick = || {
-            let facts = &blocks[self.chaos.rng.index(blocks.len())];
-            let (base, position) = at.image.place_of(facts.block).expect("it is held");
-            let within = self.chaos.rng.below(facts.padded_len as u64);
-            (FileName::Segment(BlockNo(base)), position + within)
-        };
-        let (mut name, mut position) = pick();
-        let (from, source) = pick();
-        let what = match (fault, self.chaos.rng.below(8)) {
-            (Fault::Misdirected, _) => "misdirected",
-            (_, 0) if at.rot.is_empty() => {
-                position %= PAGE;
-                "damaged_header"
-            }
-            (_, 1) if at.rot.is_empty() && at.has_two_checkpoints() => {
-                name = FileName::Checkpoint;
-                position %= 2 * CHECKPOINT_COPY as u64;
-                "damaged_checkpoint"
-            }
-            (Fault::Unreadable, _) => "unreadable",
-            _ => "flipped_at_rest",
-        };
-        // A file that lost its header and the block before it is lost as a whole.
-        if at.rot.has_header_but_of(name) {
-            return;
-        }
-        let page = position / PAGE;
-        let there = at.disk.durable_content(name).expect("it is held");
-        let bytes = match fault {
-            Fault::Misdirected => {
-                let pages = at.disk.durable_content(from).expect("it is held");
-                pages.read(source / PAGE * PAGE, DISK_ALIGNMENT)
+        let file = at.disk.durable_content(name).expect("it is there").clone();
+        let (page, within) = (position / PAGE, (position % PAGE) as usize);
+        let mut bytes = file.page(page as usize).to_vec();
+        let mut pages = page..page + 1;
+        match (damage, source) {
+            (Damage::Flip, _) => bytes[within] ^= bit,
+            (Damage::Misdirected, None) => {}
+            (Damage::Misdirected, Some((from, source))) => {
+                let from = at.disk.durable_content(from).expect("it is held");
+                bytes = from.read(source / PAGE * PAGE, DISK_ALIGNMENT);
             }
             // This is how the shell reports an unreadable page.
-            Fault::Unreadable => vec![0xFF; DISK_ALIGNMENT],
-            _ => {
-                let mut bytes = there.read(page * PAGE, DISK_ALIGNMENT);
-                bytes[(position % PAGE) as usize] ^= 1 << self.chaos.rng.below(8);
-                bytes
+            (Damage::Unreadable, _) => bytes.fill(0xFF),
+            (Damage::ZeroedSector, _) => bytes[within / SECTOR * SECTOR..][..SECTOR].fill(0),
+            (Damage::Vanished, _) => {
+                (bytes, pages.end) = (vec![0; DISK_ALIGNMENT], file.len() / PAGE)
             }
-        };
-        if there.read(page * PAGE, DISK_ALIGNMENT) == bytes {
+            (Damage::Shortened | Damage::Missing, _) => pages.end = page,
+        }
+        let removes = pages.is_empty();
+        let spoil = |page| at.rot.spoil(&mut at.disk, name, page, bytes.clone());
+        if pages.map(spoil).filter(|changed| *changed).count() == 0 && !removes {
             return;
         }
-        at.rot.note(&at.disk, name, page);
-        at.disk.overwrite(name, page * PAGE, &bytes);
-        self.report.count(what, 1);
+        at.harm.begin(self.checker.committed_end());
+        at.harm.note_held(&at.image);
+        if removes {
+            assert!(at.process.is_none(), "an open file stays as it is");
+            let mut rest = Content::zeros(0);
+            rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
+            at.disk
+                .put_file(name, (damage == Damage::Shortened).then_some(rest));
+            at.rot.keep_within(&at.disk);
+            at.image = Image::scan(&at.disk, &at.rot);
+        }
+        at.harm.may_close |= removes || at.rot.has_header_and_more();
+        // In a reused file, an old page looks like a leftover.
+        let looks_old = damage == Damage::Misdirected && at.disk.counts().free > 0;
+        at.harm.is_traceless |= looks_old
+            || matches!(
+                damage,
+                Damage::ZeroedSector | Damage::Vanished | Damage::Missing
+            );
+        if at.process.as_ref().is_some_and(|it| !it.has_recovered) {
+            at.note_recovery(self.now_us);
+        }
+        self.report.count(damage.name(), 1);
+        match name {
+            FileName::Checkpoint => self.report.count("damaged_checkpoint", 1),
+            _ => self.report.count("damaged_header", u64::from(page == 0)),
+        }
         if node == self.leader() {
             self.checker.leader_lost_history();
         }
     }
 
+    /// Damages a block that a node's disk holds, at this byte of it.
+    pub fn damage_block(&mut self, node: usize, damage: Damage, block: u64, byte: u64) {
+        let (base, position) = self.nodes[node].image.place_of(block).expect("it is held");
+        self.damage_at(
+            node,
+            damage,
+            FileName::Segment(BlockNo(base)),
+            position + byte,
+        );
+    }
+
     /// Flips a bit of the header of a block that a node's disk holds.
     pub fn flip_in_block(&mut self, node: usize, block: u64) {
-        let at = &mut self.nodes[node];
-        let (base, position) = at.image.place_of(block).expect("it is held");
-        let name = FileName::Segment(BlockNo(base));
-        at.rot.note(&at.disk, name, position / PAGE);
-        assert!(at.disk.flip_bit(name, position + 8, 1), "it is held");
-        self.report.count("flipped_at_rest", 1);
+        self.damage_block(node, Damage::Flip, block, 8);
     }
 
     /// Scrubs every log from end to end, and checks that all damage is repaired.

@@ -204,7 +204,7 @@ impl World {
         }
         self.note(format_args!("n{node} starts"));
         self.nodes[node].start(self.now_us, &self.options);
-        if !self.nodes[node].rot.is_empty() && node == self.leader() {
+        if self.nodes[node].harm.is_harmed() && node == self.leader() {
             // Its tail may be corrupt. Unreplicated blocks from that point on are lost.
             self.checker.leader_lost_history();
         }
@@ -306,6 +306,7 @@ impl World {
             }
             Task::Control => {
                 self.keep_control();
+                self.watch_harm(CONTROL_EVERY_US);
                 self.after(CONTROL_EVERY_US, Task::Control);
                 Ok(())
             }

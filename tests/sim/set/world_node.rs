@@ -21,7 +21,6 @@ use millrace::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult};
 use millrace::wire::body::{self, Body, ReplicateOk};
 use millrace::wire::code::Code;
 use millrace::wire::disks::starts_history;
-use millrace::wire::message::Message;
 
 /// Maximum actions per event. More means that the shard is looping.
 const ACTIONS_MAX: usize = 100_000;
@@ -127,14 +126,7 @@ impl World {
                 self.process(node).buffers.release(buffer);
                 Ok(())
             }
-            Action::Log(notice) => {
-                // A leader that reports truncating at damage loses the later blocks that only it
-                // acked.
-                if notice.message == Message::BlocksCut && node == self.leader() {
-                    self.checker.leader_lost_history();
-                }
-                Ok(())
-            }
+            Action::Log(_) => Ok(()),
             Action::Stopped => {
                 self.process(node).stopped = true;
                 Ok(())
@@ -291,6 +283,7 @@ impl World {
             (DiskOp::Write { len, .. }, Ok(written)) => written == *len,
             (_, result) => result.is_ok(),
         };
+        let end = self.nodes[node].image.end();
         if whole {
             let image = &self.nodes[node].image;
             let last = image.end().checked_sub(1).and_then(|it| image.chained(it));
@@ -303,8 +296,16 @@ impl World {
         } else {
             let at = &mut self.nodes[node];
             // A file may be gone though its removal failed.
-            at.gave_up |= at.rot.keep_within(&at.disk);
+            at.rot.keep_within(&at.disk);
             at.image = Image::scan(&at.disk, &at.rot);
+        }
+        let at = &mut self.nodes[node];
+        if at.image.end() < end {
+            at.harm.truncated(at.image.end());
+            // A damaged leader loses the later blocks that only it acknowledged.
+            if at.harm.is_harmed() && node == self.leader() {
+                self.checker.leader_lost_history();
+            }
         }
         self.deliver(node, Event::Disk { ticket, result })
     }
@@ -371,6 +372,7 @@ impl World {
             }
             Role::Opening | Role::Leader | Role::Follower | Role::Mirror | Role::Idle => {}
         }
+        self.check_recovery(node, &status)?;
         self.check_roster(node, &status)?;
         let marks = Marks {
             run: self.nodes[node].run,
@@ -388,17 +390,15 @@ impl World {
         if status.role == Role::Leader && self.options.electing {
             self.checker.leader_seen(node, status.epoch.0)?;
         }
-        let disk_end = self.nodes[node].image.end();
-        // A node reports lower positions until known damage is repaired. Recovery may skip damaged
-        // blocks.
+        if status.role == Role::Leader && !self.checker.is_overtaken(status.epoch.0) {
+            self.check_leader_holds_all(node)?;
+        }
         let at = &self.nodes[node];
-        let known_end = match at.rot.is_empty() && !at.knows_damage() {
-            true => disk_end,
-            false => disk_end.min(marks.durable_end),
-        };
-        match status.damage.ranges.is_empty() {
-            true => self.checker.marks_seen(node, marks, known_end)?,
-            false => self.checker.marks_beside_damage(node, marks),
+        // The positions of a harmed disk may fall. `check_recovery` says how far at a start.
+        if at.harm.is_harmed() || !status.damage.ranges.is_empty() {
+            self.checker.marks_beside_damage(node, marks);
+        } else {
+            self.checker.marks_seen(node, marks, at.image.end())?;
         }
         let told = self.process(node).told_committed;
         for block in told..marks.high_watermark {
@@ -409,6 +409,19 @@ impl World {
         self.check_matched(node, &status)?;
         self.check_cursors(node, &status)?;
         Ok(status)
+    }
+
+    /// Checks that recovery has kept every block before the first damage.
+    fn check_recovery(&mut self, node: usize, status: &LogStatus) -> Checked {
+        if std::mem::replace(&mut self.process(node).has_recovered, true) {
+            return Ok(());
+        }
+        let at = &self.nodes[node];
+        let (kept, sound) = (status.log_end.0, at.harm.sound_end);
+        let must_keep = at.harm.is_harmed() && !at.harm.may_close && status.role != Role::Idle;
+        ensure(!must_keep || kept >= sound, Name::AckedLost, || {
+            format!("node {node} recovered {kept} blocks, although {sound} are undamaged")
+        })
     }
 
     /// Checks the leader's matched positions against its followers' disks.
@@ -426,7 +439,7 @@ impl World {
                 continue;
             };
             let peer = node_index(link.peer);
-            let holds = self.nodes[peer].holds(last) || self.nodes[peer].gave_up;
+            let holds = self.nodes[peer].holds(last) || self.nodes[peer].has_deleted;
             self.checker.matched(peer, last, holds)?;
         }
         Ok(())

@@ -194,6 +194,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Pulse(_)
         | Body::Rest(_)
         | Body::Roster(_)
+        | Body::Doubt(_)
         | Body::CursorOk(_)
         | Body::Watch(_)
         | Body::Report(_)

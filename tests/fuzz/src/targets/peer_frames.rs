@@ -21,6 +21,7 @@ pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
         Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) => data,
         Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) => data && !dialed,
         Body::Position(_)
+        | Body::Doubt(_)
         | Body::ReplicateOk(_)
         | Body::Limits(_)
         | Body::Pause(_)
@@ -156,6 +157,14 @@ pub fn near_frame(input: &mut Input<'_>, status: &LogStatus, tail: &BlockHeader)
             match which % 4 {
                 0 => Stopped { epoch, why, block }.into(),
                 1 => Rest { epoch }.into(),
+                2 if why >= 128 => Doubt {
+                    epoch,
+                    end: block_near(input, end),
+                    committed_end: block,
+                    led: epoch_near(input, epoch),
+                    crashed: why % 2,
+                }
+                .into(),
                 _ => Sealed { epoch, bytes }.into(),
             }
         }

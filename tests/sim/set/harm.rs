@@ -1,0 +1,166 @@
+//! The world's own account of what it did to each disk, and of the one loss that it must excuse.
+//!
+//! Nothing here asks a node what it knows. A disk counts as harmed from a damage until it holds a
+//! block that was committed later. `rot.rs` does the damage.
+//!
+//! docs/guarantees.md excuses a loss if "writes vanish without a trace" before the checkpoint has
+//! recorded them, "and the other holder is late". The world judges both by its own clock.
+
+use super::image::Image;
+use super::node::Node;
+use super::world::World;
+use crate::checks::facts::BlockFacts;
+use crate::checks::verdict::{Checked, Name, Verdict};
+use crate::parts::rng::Chance;
+use std::collections::{BTreeSet, VecDeque};
+
+/// The checkpoint records a block within a second, if the node and its disk work. The rest is for
+/// the save itself.
+const RECORDED_WITHIN_US: u64 = 1_300_000;
+/// A disk or a network that is at times this slow can make any node late.
+const SLOW_US: u64 = 50_000;
+
+/// What happened to one disk.
+#[derive(Debug, Default)]
+pub struct Harm {
+    /// The committed end at the last damage; none once the disk has healed.
+    since_block: Option<u64>,
+    /// Number and CRC of the blocks that it held while harmed. Its acks for them were honest.
+    held: BTreeSet<(u64, u32)>,
+    /// The damage is of a kind that closes the log, by "Rebuild one node's copy of a log".
+    pub may_close: bool,
+    /// The damage may have left no trace.
+    pub is_traceless: bool,
+    /// At the first start after such damage: the time, and `recorded_end`.
+    vanished: Option<(u64, u64)>,
+    /// The end of the blocks that were undamaged at its last start.
+    pub sound_end: u64,
+    /// How long the node has worked undisturbed, and its durable ends at such times.
+    calm_us: u64,
+    ends: VecDeque<(u64, u64)>,
+    /// The checkpoint has had the time to record the blocks below it.
+    pub recorded_end: u64,
+}
+
+impl Harm {
+    pub fn is_harmed(&self) -> bool {
+        self.since_block.is_some()
+    }
+
+    pub fn begin(&mut self, committed_end: u64) {
+        self.since_block = Some(committed_end);
+    }
+
+    /// Remembers the blocks that the node may now lose.
+    pub fn note_held(&mut self, image: &Image) {
+        if self.is_harmed() {
+            let blocks = image.below(image.end());
+            self.held
+                .extend(blocks.iter().map(|it| (it.block, it.header_crc)));
+        }
+    }
+
+    pub fn has_held(&self, facts: &BlockFacts) -> bool {
+        self.held.contains(&(facts.block, facts.header_crc))
+    }
+
+    pub fn started(&mut self, now_us: u64, sound_end: u64) {
+        self.sound_end = sound_end;
+        if self.is_traceless {
+            self.vanished.get_or_insert((now_us, self.recorded_end));
+        }
+    }
+
+    /// The node has worked for another `us`, and holds the blocks below `end`.
+    fn worked(&mut self, us: u64, end: u64) {
+        self.calm_us += us;
+        self.ends.push_back((self.calm_us, end));
+        let is_old = |(at, _): &mut (u64, u64)| *at + RECORDED_WITHIN_US <= self.calm_us;
+        while let Some((_, end)) = self.ends.pop_front_if(is_old) {
+            self.recorded_end = end;
+        }
+    }
+
+    /// The blocks from `end` on are gone, so their successors are new.
+    pub fn truncated(&mut self, end: u64) {
+        self.recorded_end = self.recorded_end.min(end);
+        self.ends.iter_mut().for_each(|it| it.1 = end.min(it.1));
+    }
+}
+
+impl Node {
+    /// Whether the node runs, has recovered, and has a disk that is neither slow nor full.
+    fn works(&mut self) -> bool {
+        let has_recovered = self.process.as_ref().is_some_and(|it| it.has_recovered);
+        let is_open = has_recovered && self.awake() && self.failed_since_us.is_none();
+        let disk = self.disk.options_mut();
+        let is_slow = disk.slow != Chance::NEVER && disk.slow_us >= SLOW_US;
+        is_open && !self.is_stranger && !is_slow && !disk.full && disk.no_space == Chance::NEVER
+    }
+}
+
+impl World {
+    /// Keeps the account. Call it every `us`.
+    pub fn watch_harm(&mut self, us: u64) {
+        let net = &self.net.options;
+        let is_slow = net.spike != Chance::NEVER && net.spike_us >= SLOW_US;
+        let flips = (net.head_flip, net.payload_flip) != (Chance::NEVER, Chance::NEVER);
+        let mut is_calm = !is_slow && !flips && !self.net.is_partitioned();
+        let last = self.last_committed().cloned();
+        for node in &mut self.nodes {
+            if node.works() && self.now_us >= self.chaos.hung_until_us {
+                node.harm.worked(us, node.image.end());
+            } else {
+                is_calm = false;
+            }
+            let harm = &node.harm;
+            if let (Some(since), Some(last)) = (harm.since_block, &last)
+                && last.block >= since
+                && !harm.has_held(last)
+                && node.image.holds(last)
+                && node.rot.is_empty()
+            {
+                let harm = &mut node.harm;
+                (harm.since_block, harm.vanished) = (None, None);
+                (harm.may_close, harm.is_traceless) = (false, false);
+            }
+        }
+        if !is_calm {
+            self.chaos.disturbed_us = self.now_us;
+        }
+    }
+
+    fn last_committed(&self) -> Option<&BlockFacts> {
+        let last = self.checker.committed_end().checked_sub(1)?;
+        self.checker.committed_block(last)
+    }
+
+    /// Checks that the newest leader holds every committed block.
+    pub fn check_leader_holds_all(&self, node: usize) -> Checked {
+        let image = &self.nodes[node].image;
+        let Some(last) = self.last_committed().filter(|last| !image.holds(last)) else {
+            return Ok(());
+        };
+        let lacks = |block: &u64| {
+            let facts = self.checker.committed_block(*block);
+            facts.is_some_and(|facts| !image.holds(facts))
+        };
+        let first = (0..=last.block).find(lacks).unwrap_or(last.block);
+        let is_undecidable = |(started_us, recorded_end): (u64, u64)| {
+            let is_late = self.chaos.disturbed_us > started_us + self.options.link.gather_us / 2;
+            first >= recorded_end && is_late
+        };
+        let mut vanished = self.nodes.iter().filter_map(|it| it.harm.vanished);
+        Err(Verdict {
+            name: if vanished.any(is_undecidable) {
+                Name::Undecidable
+            } else {
+                Name::AckedLost
+            },
+            details: format!(
+                "node {node} leads without the committed blocks {first} to {}",
+                last.block
+            ),
+        })
+    }
+}
