@@ -558,6 +558,7 @@ impl Star {
     }
 
     fn advance_mirror(&mut self, replica: &mut Replica, log: &dyn LogView) {
+        assert!(!replica.is_member(), "a mirror neither votes nor leads");
         if !self.standing.is_primary() {
             replica.forget_crash();
         }

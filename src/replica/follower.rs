@@ -120,6 +120,15 @@ impl Follower {
         };
         let (verdict, about) = match place {
             Place::Next if run.count > 0 => {
+                assert_eq!(
+                    run.first,
+                    log.log_end(),
+                    "an admitted run continues the log"
+                );
+                assert!(
+                    self.follows(connection),
+                    "only the leader's blocks are written"
+                );
                 self.writing.push_back(Writing {
                     connection,
                     end: run.end(),
@@ -259,6 +268,10 @@ impl Follower {
         if let Some(connection) = self.following
             && !state.has_failed()
         {
+            assert!(
+                durable_end <= log.durable_end(),
+                "an ack covers only durable blocks"
+            );
             self.acked = self.acked.max(durable_end);
             let ack = ReplicateOk {
                 epoch: self.epoch,
@@ -327,6 +340,7 @@ impl Follower {
             state.caught_up();
         }
         if !state.is_whole() && !state.is_saving() {
+            assert!(self.epoch.0 > 0, "only a leader can restore a history");
             state.save_whole();
         }
     }
@@ -458,6 +472,12 @@ impl Follower {
 
     /// The promise is on disk: follows the node that requested it, and no other.
     fn follow(&mut self, request: &Request, state: &mut State) {
+        let promise = state.promise();
+        let is_saved = (promise.epoch, promise.leader) == (request.body.epoch, Some(request.peer));
+        assert!(
+            is_saved || active(Fault::ForgetFence),
+            "a vote is on disk before it is sent"
+        );
         self.hear_leader(request.peer, request.body.epoch, state);
         if !self.follows(request.connection) {
             self.unfollow(Code::NotLeader, state);
@@ -664,6 +684,10 @@ impl Follower {
     /// leaders reported.
     pub fn forget_leaders(&mut self, state: &mut State) {
         self.unfollow(Code::NotLeader, state);
+        assert!(
+            self.following.is_none(),
+            "no earlier leader keeps its credit"
+        );
         self.forget_from(state.high_watermark());
         (self.leader, self.heard_at) = (Reported::default(), state.now());
     }

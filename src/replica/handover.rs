@@ -67,6 +67,11 @@ impl Handover {
     }
 
     pub fn begin(&mut self, to: NodeId, state: &mut State) {
+        assert_ne!(
+            to,
+            state.config().node,
+            "a leader hands over to another node"
+        );
         let until = state.now().plus_us(state.config().election_timeout_us);
         self.attempt = Some(Attempt {
             to,

@@ -71,6 +71,10 @@ impl Leader {
         let tick = header.last_tick.min(Tick(state.now().0));
         self.recent.push_back((weight, tick));
         if self.phase() == Phase::Appending && header.epoch == epoch {
+            assert!(
+                header.record_count == 0,
+                "an epoch opens with a block without records"
+            );
             self.epoch_block = header.block;
             self.opening.opened();
             (self.handover, self.moves) = (Handover::new(epoch), Moves::new(epoch));
@@ -155,6 +159,7 @@ impl Leader {
             link.probe(log.log_start());
         }
         let (from, end) = (link.next(), send_end(state, log));
+        assert!(self.is_open(), "blocks are sent only in an open epoch");
         let (epoch, weight) = (self.epoch(), self.weight(from));
         let link = self.members[index].link_mut();
         if from < end {
@@ -237,6 +242,10 @@ impl Leader {
         for (_, tick) in below_ack.skip(slot(link.matched())) {
             link.record_lag(state.now().0.saturating_sub(tick.0));
         }
+        assert!(
+            member.stage() == Stage::Promised,
+            "acks count only after a promise"
+        );
         let is_slow = member.on_ack(state.now(), acked);
         member.on_history(ack.history, state);
         self.commit(state, log);
@@ -279,6 +288,7 @@ impl Leader {
             _ => (member.id(), member.link().matched()),
         });
         let end = state.config().reached_by_majority(own, ends);
+        assert!(end <= own, "a committed block is durable on the leader");
         // Blocks of earlier epochs commit only with a block of this epoch (Raft, section 5.4.2).
         if end > self.epoch_block {
             let limit = state.membership().and_then(|it| it.commit_limit);
@@ -635,6 +645,7 @@ impl Leader {
     }
 
     fn start_election(&mut self, invited: bool, state: &mut State) {
+        assert!(state.is_running(), "only an open log can be led");
         for member in &mut self.members {
             member.reset(state);
             member

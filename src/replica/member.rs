@@ -228,6 +228,8 @@ impl Member {
 
     /// Asks for the position (epoch 0) or for a promise.
     pub fn ask(&mut self, request: Where, state: &mut State) {
+        let is_free = matches!(self.stage, Stage::Connected | Stage::Known);
+        assert!(is_free, "a member gets one request at a time");
         let connection = self.link.connection().expect("past `Stage::Down`");
         self.stage = match request.epoch {
             Epoch(0) => Stage::Asking,
@@ -284,6 +286,11 @@ impl Member {
 
     /// Starts the link after the last block that both logs can share.
     pub fn start_link(&mut self, state: &mut State, log: &dyn LogView) {
+        assert_eq!(
+            self.stage,
+            Stage::Promised,
+            "blocks flow only after a promise"
+        );
         let position = self.position().expect("a promise carries a position");
         let next = admit::step_back(log, Hints::of_position(position));
         let (peer, acked) = (self.id(), self.link.matched());

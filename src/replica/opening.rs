@@ -360,6 +360,10 @@ impl Opening {
             );
             return self.log_wait(Message::CannotLead, text, state);
         };
+        assert!(
+            epoch > state.promise().epoch,
+            "a candidate never reuses an epoch"
+        );
         self.epoch = epoch;
         self.phase = Phase::Saving;
         self.waits_for.clear();
@@ -540,6 +544,10 @@ impl Opening {
             None if log.durable_end() < log.log_end() => {}
             None if !state.is_whole() => state.save_whole(),
             None => {
+                assert!(
+                    state.promise().epoch >= self.epoch,
+                    "the leader's own vote is on disk"
+                );
                 self.phase = Phase::Appending;
                 state.push(Output::AppendEpoch { epoch: self.epoch });
             }
@@ -548,6 +556,7 @@ impl Opening {
 
     /// The epoch's first block is sealed.
     pub fn opened(&mut self) {
+        assert_eq!(self.phase, Phase::Appending, "an epoch opens once");
         self.phase = Phase::Open;
         self.backoff.succeeded();
     }

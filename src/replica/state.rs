@@ -263,6 +263,14 @@ impl State {
 
     fn save_both(&mut self, promise: Promise, roster: Option<Roster>) {
         assert!(self.saving.is_none(), "one save at a time");
+        assert!(
+            promise.epoch >= self.promise.epoch,
+            "a promise never goes back"
+        );
+        assert!(
+            promise.history != ReplicaHistory::Blank,
+            "a log with a checkpoint is not blank"
+        );
         let token = SaveToken(self.next_token);
         self.next_token += 1;
         let current = self.rosters.current().filter(|_| self.rosters.is_resized());

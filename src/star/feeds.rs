@@ -295,6 +295,10 @@ impl Feed {
         out: &mut Outputs,
     ) {
         let (link, end) = (&mut self.link, blocks.end);
+        assert!(
+            end <= log.log_end(),
+            "a feed offers only blocks that the log holds"
+        );
         link.update_status(
             now,
             link.next() < end && link.lacks_credit(None),

@@ -95,6 +95,7 @@ impl Mirror {
         log: &dyn LogView,
         out: &mut Outputs,
     ) {
+        assert!(self.intake.is_none(), "a mirror has one source at a time");
         // A whole window at once would fill the line between the clusters, whatever the pace.
         match self.pace.bytes_per_s() {
             0 => self.credit.connect(),
@@ -177,6 +178,11 @@ impl Mirror {
         let allowed = self.credit.arrive(run.weight(), run.count);
         let writes = allowed && place == Place::Next && run.count > 0;
         if writes {
+            assert_eq!(
+                run.first,
+                log.log_end(),
+                "an admitted run continues the log"
+            );
             self.writing
                 .push_back((connection, run.end(), run.weight()));
         } else {

@@ -84,6 +84,7 @@ impl Standing {
     }
 
     pub fn join(&mut self) {
+        assert!(self.is_primary(), "only a log of the primary joins a reign");
         self.joined = self.reign();
     }
 

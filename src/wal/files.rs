@@ -338,6 +338,10 @@ impl Files {
         let starts = segments.take_while(|one| one.named && one.base() <= to);
         let Some(first) = starts.last() else { return };
         let start = Tail::before(&first.header).log_start();
+        assert!(
+            start.block <= self.committed_end(),
+            "only committed blocks are trimmed"
+        );
         self.index.trim(start);
         self.damage.keep(start.block..self.index.tail().next);
         // If a power loss can drop completed writes, it could bring back leftovers anywhere.

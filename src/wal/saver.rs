@@ -117,6 +117,10 @@ impl Saver {
     /// One copy is durable.
     pub(super) fn on_written(&mut self, disk: &mut Disk) {
         let writing = self.writing.as_mut().expect("a copy was being written");
+        assert!(
+            writing.in_flight,
+            "the two copies are written one after the other"
+        );
         writing.in_flight = false;
         writing.copies_done += 1;
         if writing.copies_done == 2 || faults::active(Fault::OneCheckpointCopy) {

@@ -172,6 +172,11 @@ impl Segments {
 
     /// Starts a new segment for the next block, whose last tick is `first_tick`.
     pub(super) fn roll(&mut self, header: SegmentHeader, first_tick: Tick, now: Time) {
+        let is_later = self
+            .list
+            .back()
+            .is_none_or(|last| last.base() < header.base_block);
+        assert!(is_later, "every segment holds a block");
         self.list.push_back(Segment {
             header,
             file: None,

@@ -128,6 +128,7 @@ impl Writer {
     }
 
     pub(super) fn on_written(&mut self, number: u64) {
+        assert!(self.in_flight > 0, "only a submitted write completes");
         self.in_flight -= 1;
         // The job may be gone already if an injected fault marked it durable too early
         // (`Fault::AckEarly`, `Fault::AckOutOfOrder`).
@@ -150,6 +151,10 @@ impl Writer {
             self.first += 1;
             self.issued -= 1;
             self.window -= job.bytes.len() as u64;
+            assert!(
+                job.end > self.durable_end,
+                "writes become durable in log order"
+            );
             (self.durable_end, self.durable_offset) = (job.end, job.end_offset);
         }
         self.first > before
