@@ -34,6 +34,7 @@ mod star;
 mod status;
 mod table;
 mod texts;
+mod times;
 mod token;
 
 use clap::{Args, Parser, Subcommand};

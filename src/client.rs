@@ -32,7 +32,6 @@ mod stamps;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod text;
-#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod time;
 

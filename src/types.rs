@@ -163,9 +163,10 @@ impl Level {
         }
     }
 
-    /// The level with this name.
+    /// The level with this name, in upper or lower case.
     pub fn from_name(name: &str) -> Option<Level> {
-        Level::ALL.into_iter().find(|level| level.name() == name)
+        let mut all = Level::ALL.into_iter();
+        all.find(|level| level.name().eq_ignore_ascii_case(name))
     }
 }
 

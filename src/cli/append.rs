@@ -9,6 +9,7 @@
 use super::credentials::credentials;
 use super::lines::{Line, Lines, Next};
 use super::nodes::Nodes;
+use super::times::milliseconds;
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::driver::blocking::{Pending, Producer};
@@ -47,7 +48,7 @@ pub(super) struct Arguments {
     #[arg(long, value_parser = whole(0, u16::MAX))]
     shard: Option<u16>,
     /// What a line holds.
-    #[arg(long, value_enum, default_value_t = Format::Raw)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Raw)]
     format: Format,
     /// Take the input as text, for example from Windows: convert UTF-16 to UTF-8, and drop byte
     /// order marks and the carriage returns that end lines. Without it, every byte is kept.
@@ -69,16 +70,16 @@ pub(super) struct Arguments {
     #[arg(long)]
     level: Option<String>,
     /// How long one batch may take, milliseconds.
-    #[arg(long, default_value_t = 10_000, value_parser = whole(1_u32, u32::MAX))]
-    timeout_ms: u32,
+    #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, u32::MAX.into()))]
+    timeout_ms: u64,
     /// How batches are compressed.
-    #[arg(long, value_enum, default_value_t = Stored::None)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Stored::None)]
     codec: Stored,
     /// Maximum records in a batch.
     #[arg(long, default_value_t = 1000, value_parser = whole(1_u32, u32::MAX))]
     batch_records: u32,
     /// How long a batch waits for further lines, milliseconds.
-    #[arg(long, default_value_t = 1, value_parser = whole(0, MS_MOST))]
+    #[arg(long, default_value_t = 1, value_parser = milliseconds(0, MS_MOST))]
     linger_ms: u64,
     /// Maximum batches in flight; never more than 5 for one shard.
     #[arg(long, default_value_t = 8, value_parser = whole(1_u32, 64))]
@@ -309,7 +310,7 @@ fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
 }
 
 fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
-    let timeout = Duration::from_millis(arguments.timeout_ms.into());
+    let timeout = Duration::from_millis(arguments.timeout_ms);
     let config = ProducerConfig::new()
         .credentials(credentials())
         .timeout(timeout)

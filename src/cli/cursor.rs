@@ -4,11 +4,11 @@ use super::credentials::credentials;
 use super::nodes::Nodes;
 use super::read::{Position, position};
 use super::table::{age, aligned};
+use super::times::{self, milliseconds, time_us};
 use super::{Failure, MS_MOST, say};
 use clap::{Args, Subcommand};
 use millrace::client::driver::blocking::{Cursors, Reader};
 use millrace::client::driver::{Cursor, CursorSetting, CursorsConfig, ErrorKind};
-use millrace::client::time::time_us;
 use millrace::types::{Epoch, Offset, whole};
 use millrace::wire::cursors::Name;
 use std::io::Write;
@@ -43,7 +43,7 @@ struct Place {
     #[arg(long, value_parser = whole(0, u32::MAX))]
     origin: Option<u32>,
     /// Timeout for connecting and for each request, milliseconds.
-    #[arg(long, default_value_t = 10_000, value_parser = whole(1, MS_MOST))]
+    #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
     timeout_ms: u64,
 }
 
@@ -78,11 +78,12 @@ struct Set {
     from: Option<Position>,
     /// The first batch with a record at or after this time, as for `read`.
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
     /// Mark the cursor: DELETE segments that every marked cursor has passed, once they have this
-    /// age, such as 0s, 30m, 1h or 7d. The mark stays when the cursor moves. Needs
+    /// age, such as 0s, 1h30m or 7d. The mark stays when the cursor moves. Needs
     /// node.admin_control.
-    #[arg(long, value_name = "AGE", value_parser = duration)]
+    #[arg(long, value_name = "AGE", value_parser = times::age)]
     trim_after: Option<Duration>,
     /// Remove the cursor's mark.
     #[arg(long, conflicts_with = "trim_after")]
@@ -94,18 +95,6 @@ pub(super) fn name(text: &str) -> Result<String, &'static str> {
     Name::new(text)
         .map(|name| name.to_string())
         .ok_or(Name::RULE)
-}
-
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
-    let seconds = units.into_iter().find_map(|(unit, seconds)| {
-        text.strip_suffix(unit)?
-            .parse::<u32>()
-            .ok()?
-            .checked_mul(seconds)
-    });
-    let rule = "must be a whole number with s, m, h or d, such as 1h, and below 136 years";
-    Ok(Duration::from_secs(seconds.ok_or(rule)?.into()))
 }
 
 impl Place {

@@ -6,9 +6,9 @@
 use super::http::{admin_port, get, order, post};
 use super::nodes::Nodes;
 use super::table::{Column, age, cell, table};
+use super::times::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
-use millrace::client::time::time_us;
 use millrace::forward::ring::{HEADER, Ring};
 use millrace::status::{BackfillProgress, BucketReport};
 use millrace::status_json;
@@ -65,11 +65,13 @@ struct Task {
 struct Backfill {
     #[command(flatten)]
     task: Task,
-    /// Start of the time range: a date, or a number since 1970 with its unit.
+    /// Start of the time range: a date, an age such as 1h, or a number since 1970 with its unit.
     #[arg(long, value_name = "TIME", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
     /// End of the time range, inclusive.
     #[arg(long, value_name = "TIME", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     to_time: Option<u64>,
     /// Comma-separated patterns of entry names (record keys); default: the task's own patterns.
     #[arg(long, value_name = "PATTERNS")]

@@ -3,11 +3,11 @@
 use super::append::{Stored, level};
 use super::credentials::credentials;
 use super::nodes::Nodes;
+use super::times::milliseconds;
 use super::{Failure, MS_MOST};
 use clap::Args;
 use millrace::gateway::{self, Settings};
 use millrace::transport::pem;
-use millrace::types::whole;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -30,10 +30,10 @@ pub(super) struct Arguments {
     #[arg(long)]
     level: Option<String>,
     /// How batches are compressed.
-    #[arg(long, value_enum, default_value_t = Stored::None)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Stored::None)]
     codec: Stored,
     /// How long one batch or one read may take, milliseconds.
-    #[arg(long, default_value_t = 10_000, value_parser = whole(1, MS_MOST))]
+    #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
     timeout_ms: u64,
 }
 

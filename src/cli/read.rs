@@ -11,12 +11,12 @@ use super::credentials::credentials;
 use super::cursor::{self, COMMIT_EVERY, Commits};
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
+use super::times::{milliseconds, time_us};
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::OutOfRange;
 use millrace::client::driver::blocking::Reader;
 use millrace::client::driver::{ClientError, ReaderConfig};
-use millrace::client::time::time_us;
 use millrace::client::{Ends, RecordBatch, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
@@ -44,9 +44,10 @@ pub(super) struct Arguments {
     /// (the last N records).
     #[arg(long, default_value = "start", allow_negative_numbers = true, value_parser = position)]
     from: Position,
-    /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, or a
-    /// number since 1970 with its unit (s, ms, us). A plain number counts microseconds.
+    /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, an
+    /// age such as 1h30m, now, or a number since 1970 with its unit (s, ms, us, ns).
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
     /// Begin at the cursor of this name, and move it past the printed records: once a second, and
     /// at the end. A new cursor begins at --from or --from-time.
@@ -59,6 +60,7 @@ pub(super) struct Arguments {
     entry: Option<String>,
     /// With --entry, the end of the time range, inclusive.
     #[arg(long, value_name = "TIME", requires = "entry", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     to_time: Option<u64>,
     /// Stop before this offset; default: the current end of the log. Without --follow, fails if the
     /// log ends earlier.
@@ -71,14 +73,14 @@ pub(super) struct Arguments {
     #[arg(long)]
     follow: bool,
     /// Which records may be returned; default: committed in a set, local in a mesh.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     level: Option<At>,
     /// How a record is printed.
-    #[arg(long, value_enum, default_value_t = Format::Raw)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Raw)]
     format: Format,
     /// Timeout for connecting and for each request, milliseconds. With --follow, an idle log never
     /// times out.
-    #[arg(long, default_value_t = 10_000, value_parser = whole(1, MS_MOST))]
+    #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
     timeout_ms: u64,
 }
 
@@ -110,7 +112,7 @@ impl Position {
 }
 
 pub(super) fn position(text: &str) -> Result<Position, String> {
-    let position = match (text, text.strip_prefix('-')) {
+    let position = match (&*text.to_ascii_lowercase(), text.strip_prefix('-')) {
         ("start", _) => Ok(Position::Start),
         ("end", _) => Ok(Position::BeforeEnd(0)),
         (_, Some(records)) => records.parse().map(Position::BeforeEnd),

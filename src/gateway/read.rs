@@ -66,7 +66,9 @@ impl Order {
             ));
         }
         let time = query.bytes("from_time").map(String::from_utf8_lossy);
-        let time = time.map(|text| time::time_us(&text)).transpose();
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time = time.map(|text| time::bound_us(&text, now.as_micros() as u64));
+        let time = time.transpose();
         let time = time.map_err(|why| Refusal::bad(format!("`from_time` {why}")))?;
         let cursor = query.bytes("cursor").map(String::from_utf8_lossy);
         let cursor = cursor.map(|name| From::Cursor(name.into_owned()));
