@@ -113,6 +113,14 @@ pub enum Fault {
     FoundAmongVoters,
     /// Answer reads on a node that does not hold the log.
     IdleReadsEmpty,
+    /// Confirm a read without asking a majority.
+    ConfirmAlone,
+    /// Confirm a read by the answer to a heartbeat that was sent before the read came.
+    ConfirmByEarlierHeartbeat,
+    /// Serve a confirmed read before the new leader knows its high watermark.
+    ConfirmBeforeFirstCommit,
+    /// Refuse conditions and list cursors without asking a majority.
+    AnswerUnconfirmed,
     /// In a resized cluster, take a missing roster from the configuration.
     RosterFromConfiguration,
     /// Delete a copy by a roster that is older than its last block.
@@ -128,7 +136,7 @@ impl Fault {
     pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
 
     /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: [(Fault, &'static str); 56] = [
+    pub const ALL: &'static [(Fault, &'static str)] = &[
         (Fault::AckEarly, "ack_early"),
         (Fault::IgnoreShortWrite, "ignore_short_write"),
         (Fault::EraseFirstFirst, "erase_first_first"),
@@ -182,6 +190,10 @@ impl Fault {
         (Fault::LearnerCounts, "learner_counts"),
         (Fault::FoundAmongVoters, "found_among_voters"),
         (Fault::IdleReadsEmpty, "idle_reads_empty"),
+        (Fault::ConfirmAlone, "confirm_alone"),
+        (Fault::ConfirmByEarlierHeartbeat, "confirm_by_earlier_ping"),
+        (Fault::ConfirmBeforeFirstCommit, "confirm_before_commit"),
+        (Fault::AnswerUnconfirmed, "answer_unconfirmed"),
         (Fault::RosterFromConfiguration, "roster_from_configuration"),
         (Fault::DeleteByOldRoster, "delete_by_old_roster"),
         (

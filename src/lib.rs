@@ -58,6 +58,7 @@
 //! | choose durability, compression and timeouts | [`ProducerConfig`] |
 //! | append several records, all or none | [`Producer::transaction`] |
 //! | start at an offset or a time, or after a record | [`ReaderConfig`] |
+//! | see every acknowledged record (a linearizable read) | [`ReaderConfig::confirmed`] |
 //! | read without copying each record | [`Reader::next_batch`] |
 //! | connect with TLS or a token | [`Credentials`] |
 //! | combine the logs of a mesh, where every node takes writes | [`merge`] |

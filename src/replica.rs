@@ -11,6 +11,7 @@
 pub mod admit;
 
 mod config;
+mod confirming;
 mod copying;
 mod election;
 mod follower;
@@ -32,6 +33,7 @@ mod view;
 pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Pulses, Refused, SendRun};
 pub use config::{Config, Membership};
+pub use confirming::{Confirmation, Ticket};
 pub use follower::PAUSED_THERE;
 pub use fresh_epoch::fresh_epoch;
 pub use leader::empty_run;
@@ -797,6 +799,16 @@ impl Replica {
     /// Whether this new leader of a set may hold acknowledged records above its high watermark.
     pub fn awaits_first_commit(&self) -> bool {
         !self.state.config().mesh && self.leader.awaits_first_commit(&self.state)
+    }
+
+    /// Asks a majority whether this node still leads. Call it only as leader, and poll afterwards.
+    pub fn ticket(&mut self) -> Ticket {
+        self.leader.ticket(&self.state)
+    }
+
+    /// What the majority has answered so far.
+    pub fn confirmation(&self, ticket: Ticket) -> Confirmation {
+        self.leader.confirmation(ticket, &self.state)
     }
 
     /// Whether this leader is handing over. It takes no appends meanwhile.

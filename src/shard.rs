@@ -12,6 +12,7 @@
 mod answers;
 mod appends;
 pub mod config;
+mod confirming;
 mod cursors;
 mod disk;
 pub mod event;
@@ -47,6 +48,7 @@ use crate::wire::summary::Summary;
 use crate::wire::topology::Version;
 use appends::Appends;
 pub use config::{LinkConfig, LogSettings};
+use confirming::Unconfirmed;
 use disk::DiskWatch;
 pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
 use loading::{Loading, Purpose};
@@ -93,6 +95,7 @@ struct Context {
     replica: Replica,
     star: Star,
     loads: Loading,
+    unconfirmed: Unconfirmed,
     counters: Counters,
     actions: VecDeque<Action>,
     committed_offset: Offset,
@@ -101,6 +104,15 @@ struct Context {
 
 /// An error code for a client, with the two numbers that explain it.
 type Refusal = (Code, [u64; 2]);
+
+fn error_of((code, detail): Refusal) -> Body {
+    let error = Error {
+        code: code.number(),
+        detail: detail[0],
+        detail_two: detail[1],
+    };
+    error.into()
+}
 
 impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
@@ -115,6 +127,7 @@ impl ReplicatedLog {
                 star: Star::new(config.star.clone(), config.replica()),
                 config,
                 loads: Loading::default(),
+                unconfirmed: Unconfirmed::default(),
                 counters: Counters::default(),
                 actions: VecDeque::new(),
                 committed_offset: Offset(0),
@@ -189,6 +202,7 @@ impl ReplicatedLog {
                 .flatten(),
             self.appends.poll_timeout(),
             self.reads.poll_timeout(),
+            self.cx.unconfirmed.poll_timeout(),
             self.disk.poll_timeout(&self.cx),
             self.handover_until,
         ];
@@ -309,12 +323,14 @@ impl ReplicatedLog {
             Event::Append { .. } => self.appends.on_append(cx, now, &event, buffers),
             Event::Cursor(order) => self.appends.on_cursor(cx, now, order, buffers),
             Event::Read { .. } => self.reads.on_read(cx, now, &event, buffers),
+            Event::ConfirmedRead { .. } => reads::on_confirmed_read(cx, now, &event),
             Event::Find { request, timestamp } => self.reads.on_find(cx, request, timestamp),
             Event::Blocks(wanted) => self.reads.on_blocks(cx, wanted, buffers),
             Event::ClientGone { connection } => {
                 self.appends.forget(cx, connection);
                 self.reads.forget(connection);
                 cx.loads.forget(connection);
+                cx.unconfirmed.forget(connection);
             }
             Event::Disk { ticket, result } => cx.log.on_disk(now, ticket, result, buffers),
             Event::PeerUp {
@@ -396,6 +412,7 @@ impl ReplicatedLog {
             }
             self.appends.answer(&mut self.cx, now);
             idle &= !self.pump_star(now, buffers);
+            idle &= !confirming::advance(&mut self.cx, &mut self.reads, now, buffers);
         }
         self.trimming.advance(&mut self.cx, now);
         self.reads.retry(&mut self.cx, buffers);
@@ -967,12 +984,7 @@ impl Context {
     }
 
     fn refuse(&mut self, request: Request, code: Code, detail: [u64; 2]) {
-        let body = Error {
-            code: code.number(),
-            detail: detail[0],
-            detail_two: detail[1],
-        };
-        self.reply(request, body.into(), None);
+        self.reply(request, error_of((code, detail)), None);
     }
 
     fn send(&mut self, connection: ConnectionId, body: Body, parts: Vec<Part>) {

@@ -90,6 +90,9 @@ enum At {
     Committed,
     /// All records that the node holds, including uncommitted ones.
     Local,
+    /// Committed records, including all that were acknowledged at quorum before the command began
+    /// (linearizable). Reads at the leader, which a majority confirms.
+    Confirmed,
 }
 
 /// A value of `--from`.
@@ -189,6 +192,7 @@ fn config(arguments: &Arguments) -> ReaderConfig {
     match arguments.level {
         Some(At::Committed) => config.level(ReadLevel::Committed),
         Some(At::Local) => config.level(ReadLevel::Local),
+        Some(At::Confirmed) => config.confirmed(),
         None => config,
     }
 }
@@ -230,7 +234,7 @@ fn begin(
 fn may_be_behind(arguments: &Arguments, cluster: &MetadataOk) -> bool {
     let is_committed = match arguments.level {
         Some(At::Committed) => true,
-        Some(At::Local) => false,
+        Some(At::Local | At::Confirmed) => false,
         None => cluster.default_read_level == ReadLevel::Committed.number(),
     };
     let in_set = cluster.origins.len() == 1;
@@ -250,7 +254,7 @@ fn print_all(
     let has_cursor = arguments.cursor.is_some();
     let mut next = first;
     let mut left = arguments.count.unwrap_or(u64::MAX);
-    let mut is_first = true;
+    let (mut is_first, mut is_cut_off) = (true, false);
     while left > 0 && arguments.to.is_none_or(|to| next < to) {
         if commits.is_due() {
             commits.commit(reader, out)?;
@@ -258,7 +262,11 @@ fn print_all(
         if is_interrupted() {
             return Ok(ExitCode::from(INTERRUPTED_CODE));
         }
-        let batch = match next_batch(arguments, reader, committed, is_first)? {
+        let batch = next_batch(arguments, reader, committed, is_first)?;
+        if std::mem::replace(&mut is_cut_off, reader.is_cut_off()) != is_cut_off {
+            tell_cut_off(arguments.shard, is_cut_off);
+        }
+        let batch = match batch {
             Some(batch) => batch,
             None if arguments.follow => continue,
             None => return at_end(arguments, reader.ends(), next),
@@ -287,8 +295,8 @@ fn print_all(
 }
 
 /// The next batch. Returns `None` at the end of the log, but first waits until the node has all
-/// records that were committed when the command began. A following reader with a cursor gets
-/// `None` now and then, so that it can commit.
+/// records that were committed when the command began. A following reader gets `None` now and then,
+/// so that it can commit, and report that its node is cut off.
 fn next_batch(
     arguments: &Arguments,
     reader: &mut Reader,
@@ -297,9 +305,10 @@ fn next_batch(
 ) -> Result<Option<RecordBatch>, Failure> {
     let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
     loop {
-        let next = match &arguments.cursor {
-            Some(_) if arguments.follow => reader.next_batch_within(COMMIT_EVERY / 4),
-            _ => reader.next_batch(),
+        let next = if arguments.follow {
+            reader.next_batch_within(COMMIT_EVERY / 4)
+        } else {
+            reader.next_batch()
         };
         let (ends, failure) = match next {
             Ok(Some(batch)) => return Ok(Some(batch)),
@@ -392,6 +401,18 @@ fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCo
             Ok(ExitCode::SUCCESS)
         }
         None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// Reports that silence no longer means an idle log, or that it does again.
+fn tell_cut_off(shard: u16, is_cut_off: bool) {
+    if is_cut_off {
+        eprintln!(
+            "millrace: the node being read is cut off from the leader of shard {shard}, so new \
+             records may be missing; fix: if this lasts, see `millrace status`"
+        );
+    } else {
+        eprintln!("millrace: new records of shard {shard} can arrive again");
     }
 }
 

@@ -8,7 +8,8 @@
 //! The reader reports the end of the log only if a request sent after the application's call found
 //! no records; an earlier prefetch does not count. So the reader sees every record that was
 //! acknowledged before the call. In a secondary cluster of a star, it sees every record that its
-//! node had mirrored by then.
+//! node had mirrored by then. That holds only if the node is current. A *confirmed* reader makes
+//! sure of it: it reads where appends go, and a majority confirms each answer.
 
 use super::codec::{self, CodecError};
 use super::event::{Action, Event, Failure, Session};
@@ -21,8 +22,8 @@ use super::scouts::Moves;
 use crate::limits::{MAX_BLOCK_BYTES, SLOW_ATTEMPTS};
 use crate::types::{ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick, Time};
 use crate::wire::batch::{self, BatchPrefix};
-use crate::wire::body::{Body, Find, MetadataOk, Read, ReadOk};
-use crate::wire::code::{Code, Retry};
+use crate::wire::body::{Body, CONFIRMED, Find, MetadataOk, Read, ReadOk};
+use crate::wire::code::{CUT_OFF, Code, Retry};
 use crate::wire::record;
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -134,7 +135,10 @@ struct Question {
 pub struct Reading {
     hub: Hub,
     options: ReaderOptions,
+    is_confirmed: bool,
     node: Option<NodeId>,
+    /// The node last said that it gets no new records, although the log may grow elsewhere.
+    is_cut_off: bool,
     /// The next offset to request; none while the offset of a start time is being looked up.
     position: Option<Offset>,
     /// Epoch of the batch that ends at the position; 0 if none was read.
@@ -173,15 +177,31 @@ impl Reading {
     /// Creates a session that finds the cluster through any of `seeds`, each `host:port`. Panics if
     /// `seeds` is empty.
     pub fn new(seeds: Vec<String>, options: ReaderOptions) -> Reading {
-        assert!(!seeds.is_empty(), "no node to ask");
         let moves = match options.at {
             At::Leader => Moves::WhenGone,
             At::Node(_) | At::Seed | At::SeedOrLeader => Moves::Never,
         };
+        Reading::with_moves(seeds, options, moves)
+    }
+
+    /// As [`Reading::new`], for a reader whose answers a majority confirms. It ignores the level
+    /// and the node of `options`.
+    pub fn confirmed(seeds: Vec<String>, mut options: ReaderOptions) -> Reading {
+        options.at = At::Leader;
+        Reading {
+            is_confirmed: true,
+            ..Reading::with_moves(seeds, options, Moves::ToPrimary)
+        }
+    }
+
+    fn with_moves(seeds: Vec<String>, options: ReaderOptions, moves: Moves) -> Reading {
+        assert!(!seeds.is_empty(), "no node to ask");
         let mut reading = Reading {
             hub: Hub::new(seeds, moves),
             options,
+            is_confirmed: false,
             node: None,
+            is_cut_off: false,
             position: None,
             last_epoch: Epoch(0),
             last_batch: None,
@@ -254,6 +274,11 @@ impl Reading {
         self.ends
     }
 
+    /// Whether a following reader waits at a node that gets no new records.
+    pub fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
     /// The application wants the next batch.
     pub fn want(&mut self, now: Time) {
         let deadline = self.deadline(now);
@@ -299,22 +324,26 @@ impl Reading {
         now.plus_us(self.options.timeout_us.saturating_add(wait_us))
     }
 
-    fn ask(&mut self, now: Time) {
-        let node = match self.options.at {
-            At::Leader => self.hub.routes.leader(self.options.shard),
-            At::Node(node) => Some(node),
-            At::Seed | At::SeedOrLeader => self.node,
-        };
+    /// The connection to the node to read at. Starts searching or connecting if there is none.
+    fn connection(&mut self, now: Time) -> Option<ConnectionId> {
         let shard = self.options.shard;
-        let Some(node) = node else {
-            self.hub.refresh(now);
-            return;
-        };
-        let connection = match self.options.at {
-            At::Leader => self.hub.leader_connection(now, node, shard),
-            At::Node(_) | At::Seed | At::SeedOrLeader => self.hub.connection(now, node, shard),
-        };
-        let Some(connection) = connection else {
+        if self.is_cut_off && self.options.at == At::SeedOrLeader {
+            // Stay with the seed until the leader answers: this client may be cut off too.
+            let is_other = self.hub.routes.leader(shard) != self.node;
+            if is_other && self.hub.leader(now, shard).is_some() {
+                self.options.at = At::Leader;
+            }
+        }
+        match self.options.at {
+            At::Leader => self.hub.leader(now, shard),
+            At::Node(node) => self.hub.connection(now, node, shard),
+            At::Seed | At::SeedOrLeader => self.hub.connection(now, self.node?, shard),
+        }
+    }
+
+    fn ask(&mut self, now: Time) {
+        let shard = self.options.shard;
+        let Some(connection) = self.connection(now) else {
             return;
         };
         let is_find = self.position.is_none() && self.not_before.is_some();
@@ -353,6 +382,9 @@ impl Reading {
     }
 
     fn level(&self) -> u8 {
+        if self.is_confirmed {
+            return CONFIRMED;
+        }
         let known = self.hub.routes.cluster();
         let default = known.map_or(0, |known| known.default_read_level);
         self.options.level.map_or(default, ReadLevel::number)
@@ -368,6 +400,11 @@ impl Reading {
         }
         let is_end = matches!(&answer, Answer::Refused(it) if it.code == Some(Code::Timeout));
         let has_records = matches!(answer, Answer::Ok(..));
+        self.is_cut_off = is_end && matches!(&answer, Answer::Refused(it) if it.details == CUT_OFF);
+        if self.is_cut_off && matches!(self.options.at, At::Leader | At::SeedOrLeader) {
+            // Followers serve reads too, so a former leader never sends its readers on.
+            self.hub.refresh(now);
+        }
         match self.last_batch.as_mut().map(LastBatch::take) {
             // The node has not noticed, so it cannot tell where the logs part.
             Some(Held::Other(Offset(last_common))) if has_records || is_end => {
@@ -448,6 +485,10 @@ impl Reading {
         let offset = self.position.unwrap_or_default().0;
         let may_be_ahead = self.is_at_cursor || self.hub.is_in_star() && self.last_epoch.0 > 0;
         match (refusal.code, refusal.retry) {
+            (Some(Code::UnknownLevel), _) if self.is_confirmed => {
+                let (code, details) = (Some(Code::CannotConfirm), [0; 2]);
+                self.fail(Failure::Refused { code, details });
+            }
             (Some(Code::Truncated), _) => {
                 let last_common = one;
                 self.stick(Failure::Truncated { last_common });
@@ -460,7 +501,7 @@ impl Reading {
             // The node is behind the reader, which got its position from another node.
             // Retry: the node will catch up, or answer `Truncated` if a forced promotion dropped
             // those records. The refresh may also find a node that is further ahead.
-            (Some(Code::OutOfRange), _) if may_be_ahead && offset > two => {
+            (Some(Code::OutOfRange), _) if may_be_ahead && !self.is_confirmed && offset > two => {
                 self.hub.refresh(now);
                 self.pause(now, refusal);
             }
@@ -526,7 +567,8 @@ impl Reading {
         self.at_first = false;
         self.last_epoch = ok.last_epoch;
         self.last_batch = Some(LastBatch::new(tick, connection));
-        self.flowing = true;
+        // To fetch the end of the log ahead would cost a confirmation that no call can use.
+        self.flowing = !self.is_confirmed || self.options.follow || end < ok.high_watermark;
         Ok(())
     }
 

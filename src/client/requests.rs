@@ -108,8 +108,14 @@ impl<T> Requests<T> {
 
     fn refused(&mut self, now: Time, place: usize, refusal: &Refusal) {
         let (code, details) = (refusal.code, refusal.details);
-        // `Timeout` is the answer to a read at the end of the log.
-        if refusal.retry == Retry::Final || code == Some(Code::Timeout) {
+        // `Timeout` is the answer to a read at the end of the log. After the other two, the caller
+        // may prefer a read that is not confirmed.
+        let ends_read = matches!(self.open[place].body, Body::Read(_))
+            && matches!(
+                code,
+                Some(Code::Timeout | Code::NoMajority | Code::LeaseExpired)
+            );
+        if refusal.retry == Retry::Final || ends_read {
             return self.end(place, Err(Failure::Refused { code, details }));
         }
         let open = &mut self.open[place];

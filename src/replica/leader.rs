@@ -8,6 +8,7 @@
 //! once if any member has voted in a higher epoch. `opening.rs` has the election steps.
 
 use super::admit::{self, Hints, Run};
+use super::confirming::{Confirmation, Confirming, Ticket};
 use super::election::turn;
 use super::handover::{Handover, can_replace_leader};
 use super::member::{Member, Stage, has};
@@ -35,6 +36,7 @@ pub struct Leader {
     opening: Opening,
     handover: Handover,
     moves: Moves,
+    confirming: Confirming,
     /// When the nodes that do not hold the log get their next heartbeat.
     tell_idle_at: Time,
     /// First block of the open epoch.
@@ -97,6 +99,12 @@ impl Leader {
             let has_more = link.next() < send_end(state, log);
             let lacks_credit = has_more && link.lacks_credit(self.weight(link.next()));
             self.members[index].update_status(lacks_credit, state);
+        }
+        if self.is_open() && self.confirming.is_wanted() {
+            // A heartbeat ends a member's rest.
+            self.wake(state);
+            let ping = self.ping(state, log);
+            self.confirming.advance(ping, &self.members, state);
         }
         let is_over = |start| start != log.log_start() || !self.may_rest(state, log);
         if self.rest.is_some_and(is_over) {
@@ -199,6 +207,9 @@ impl Leader {
                 self.on_promised(position.promised, state);
             }
             Body::Pong(pong) => {
+                if pong.promised == epoch {
+                    self.confirming.on_pong(member.id(), pong, state);
+                }
                 if self.opening.has_won() && pong.promised <= epoch {
                     member.on_pong(pong, epoch, state);
                 }
@@ -367,6 +378,19 @@ impl Leader {
         if has_rested || self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
             self.compare(state.high_watermark(), state, log);
         }
+    }
+
+    pub fn ticket(&mut self, state: &State) -> Ticket {
+        assert!(self.is_open(), "only a leader asks to be confirmed");
+        self.confirming.ticket(self.epoch(), state)
+    }
+
+    pub fn confirmation(&self, ticket: Ticket, state: &State) -> Confirmation {
+        if !self.is_open() {
+            return Confirmation::Deposed;
+        }
+        self.confirming
+            .answer(ticket, self.epoch(), &self.members, state)
     }
 
     /// Whether pulses can replace the heartbeats, because those would carry no news.

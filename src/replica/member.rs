@@ -160,6 +160,11 @@ impl Member {
         [self.link.connection(), self.control].contains(&Some(connection))
     }
 
+    /// The connection that carries heartbeats.
+    pub fn heartbeat_connection(&self) -> Option<ConnectionId> {
+        self.control.or(self.link.connection())
+    }
+
     pub fn data_up(&mut self, connection: ConnectionId, state: &mut State) {
         self.end_handshake(Code::Replaced, state);
         self.link.up(state.now(), connection);
@@ -290,7 +295,7 @@ impl Member {
     /// Sends a heartbeat. In an open epoch, also reports the bytes sealed and any stop of the link.
     pub fn heartbeat(&mut self, ping: &Ping, bytes: u64, state: &mut State) {
         let (data, epoch) = (self.link.connection(), ping.epoch);
-        let Some(connection) = self.control.or(data) else {
+        let Some(connection) = self.heartbeat_connection() else {
             return;
         };
         state.send(connection, ping.clone());

@@ -22,7 +22,8 @@ use crate::star::NodeView;
 use crate::status::Slot;
 use crate::types::{Epoch, Level, LogId, NodeId, Offset, ReadLevel, ShardId};
 use crate::wire::body::{
-    Append, Blocks, Body, Cursor, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk, StatusOk,
+    Append, Blocks, Body, CONFIRMED, Cursor, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk,
+    StatusOk,
 };
 use crate::wire::capability::Capability;
 use crate::wire::code::Code;
@@ -378,6 +379,17 @@ async fn cursor(core: &Rc<Core>, connection: &Connection, body: Cursor, of: &Fra
 
 /// Handles a read; false if the connection ends.
 async fn read(core: &Rc<Core>, connection: &Connection, body: &Read, query: Query) -> bool {
+    let max_bytes = body.max_bytes.min(limits::MAX_BUFFER_BYTES as u32);
+    if body.level == CONFIRMED {
+        let event = |request| Event::ConfirmedRead {
+            request,
+            offset: body.offset,
+            max_bytes,
+            wait_ms: body.wait_ms,
+            last_epoch: body.last_epoch,
+        };
+        return submit_query(core, connection, query, event).await;
+    }
     let Some(level) = ReadLevel::from_number(body.level) else {
         let level = u64::from(body.level);
         connection.refuse(Code::UnknownLevel, [level, 0], query.correlation, query.log);
@@ -386,7 +398,7 @@ async fn read(core: &Rc<Core>, connection: &Connection, body: &Read, query: Quer
     let event = |request| Event::Read {
         request,
         offset: body.offset,
-        max_bytes: body.max_bytes.min(limits::MAX_BUFFER_BYTES as u32),
+        max_bytes,
         wait_ms: body.wait_ms,
         level,
         last_epoch: body.last_epoch,

@@ -392,6 +392,7 @@ fn request_of(event: &Event) -> Request {
     match event {
         Event::Append { request, .. }
         | Event::Read { request, .. }
+        | Event::ConfirmedRead { request, .. }
         | Event::Find { request, .. } => *request,
         Event::Blocks(wanted) => wanted.request,
         Event::Cursor(order) => order.request,

@@ -5,7 +5,9 @@
 //! written again: it waits for the block of the first copy, at the retry's own level. `pump` in
 //! `shard.rs` seals the block and replicates it.
 
-use super::{Context, CursorOrder, Event, Refusal, Request, Role, View, cursors};
+use super::{
+    Context, CursorOrder, Event, Refusal, Request, Role, View, confirming, cursors, error_of,
+};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::PENDING_APPENDS;
@@ -13,9 +15,9 @@ use crate::replica::Pending;
 use crate::types::{BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time};
 use crate::wal::{AppendRefusal, Common, Sequence};
 use crate::wire::batch::{self, BatchError, ClientHalf};
-use crate::wire::body::{AppendOk, CursorOk, Progress};
+use crate::wire::body::{AppendOk, Body, CursorOk, Progress};
 use crate::wire::code::Code;
-use crate::wire::cursors::{Entry, Operation};
+use crate::wire::cursors::{Entry, Operation, Position};
 use std::collections::VecDeque;
 
 /// The unanswered appends and cursor requests of one log.
@@ -65,13 +67,17 @@ struct Batch {
 struct Accepted {
     request: Request,
     arrived: Time,
+    deadline: Time,
     answer: Answer,
 }
 
 #[derive(Debug)]
 enum Answer {
     Appended(AppendOk),
-    Cursors(Result<Vec<Entry>, Refusal>),
+    /// The cursor request has written an entry.
+    Cursors(Vec<Entry>),
+    /// The request has written nothing, so its answer also waits for `confirming.rs`.
+    Unchanged(Result<Vec<Entry>, Refusal>),
 }
 
 impl Asked {
@@ -115,6 +121,15 @@ fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
         Common::Behind => Some((Code::NotReady, [0; 2])),
         Common::Same => None,
     }
+}
+
+fn cursors_ok(cx: &Context, entries: Vec<Entry>) -> Body {
+    let ok = CursorOk {
+        log_start: cx.log.log_start().offset,
+        high_watermark: cx.committed_offset,
+        entries,
+    };
+    ok.into()
 }
 
 impl Appends {
@@ -259,6 +274,12 @@ impl Appends {
         }
         match &one.what {
             What::Batch(batch) => self.try_append(cx, now, one.asked, batch, buffers),
+            // A new leader's high watermark may still be below acknowledged records.
+            What::Cursor(order)
+                if order.body.position == Position::End && cx.replica.awaits_first_commit() =>
+            {
+                false
+            }
             What::Cursor(order) => self.try_cursor(cx, now, one.asked, order, buffers),
         }
     }
@@ -285,8 +306,8 @@ impl Appends {
         // A retry of an accepted batch gets its first answer, although the log has grown.
         let is_new = sequence == Sequence::Next || faults::active(Fault::ConditionBeforeRetry);
         match sequence {
-            _ if is_new && let Some((code, detail)) = unmet(cx, batch) => {
-                cx.refuse(request, code, detail);
+            _ if is_new && let Some(refusal) = unmet(cx, batch) => {
+                self.await_log(cx, asked, Answer::Unchanged(Err(refusal)));
             }
             Sequence::Next => match cx
                 .log
@@ -331,26 +352,28 @@ impl Appends {
         order: &CursorOrder,
         buffers: &mut dyn Buffers,
     ) -> bool {
-        let entries = match order
+        let answer = match order
             .body
             .name
             .map(|name| (name, cursors::decide(cx, now, order, name)))
         {
-            None if order.body.operation == Operation::List => Ok(cx.log.cursors().all()),
-            None => Err((Code::NoSuchCursor, [0; 2])),
-            Some((_, Err(refusal))) => Err(refusal),
+            None if order.body.operation == Operation::List => {
+                Answer::Unchanged(Ok(cx.log.cursors().all()))
+            }
+            None => Answer::Unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+            Some((_, Err(refusal))) => Answer::Unchanged(Err(refusal)),
             Some((name, Ok(entry))) if entry == cx.log.cursors().get(name) => {
                 if faults::active(Fault::AnswerCommitAtOnce) {
                     asked.level = Level::Local;
                 }
-                Ok(entry.into_iter().collect())
+                Answer::Unchanged(Ok(entry.into_iter().collect()))
             }
             Some((name, Ok(entry))) => {
                 match cx
                     .log
                     .append_cursor(now, cx.replica.epoch(), name, entry, buffers)
                 {
-                    Ok(()) => Ok(entry.into_iter().collect()),
+                    Ok(()) => Answer::Cursors(entry.into_iter().collect()),
                     Err(AppendRefusal::Full) => return false,
                     Err(_) => {
                         cx.refuse(asked.request, Code::LogFailed, [0; 2]);
@@ -359,17 +382,23 @@ impl Appends {
                 }
             }
         };
-        // The answer may rest on any block so far: a retry may have found its own entry there.
+        self.await_log(cx, asked, answer);
+        true
+    }
+
+    /// Holds an answer that may rest on any block so far: a retry may have found its own entry
+    /// there, and a condition may have failed on a record that is never committed.
+    fn await_log(&mut self, cx: &Context, asked: Asked, answer: Answer) {
         let open = cx.log.open_block().map(|(_, header)| header.block);
         let last = open.or(cx.log.log_end().previous()).unwrap_or_default();
-        self.await_level(asked, last, Answer::Cursors(entries));
-        true
+        self.await_level(asked, last, answer);
     }
 
     fn await_level(&mut self, asked: Asked, block: BlockNo, answer: Answer) {
         let accepted = Accepted {
             request: asked.request,
             arrived: asked.arrived,
+            deadline: asked.deadline,
             answer,
         };
         let connection = asked.request.connection;
@@ -420,16 +449,16 @@ impl Appends {
                     self.latency.record(now.since_us(accepted.arrived));
                     cx.reply(accepted.request, ok.into(), None);
                 }
-                (Ok(()), Answer::Cursors(Ok(entries))) => {
-                    let ok = CursorOk {
-                        log_start: cx.log.log_start().offset,
-                        high_watermark: cx.committed_offset,
-                        entries,
-                    };
-                    cx.reply(accepted.request, ok.into(), None);
+                (Ok(()), Answer::Cursors(entries)) => {
+                    cx.reply(accepted.request, cursors_ok(cx, entries), None);
                 }
-                (Ok(()), Answer::Cursors(Err((code, detail)))) => {
-                    cx.refuse(accepted.request, code, detail);
+                (Ok(()), Answer::Unchanged(result)) => {
+                    let body = result.map_or_else(error_of, |entries| cursors_ok(cx, entries));
+                    confirming::reply(cx, accepted.request, body, accepted.deadline);
+                }
+                // The outcome of a refusal is known: nothing was written.
+                (Err(_), Answer::Unchanged(Err(_))) => {
+                    cx.refuse(accepted.request, Code::NotReady, [0; 2]);
                 }
                 (Err(code), _) => cx.refuse(accepted.request, code, [0; 2]),
             }

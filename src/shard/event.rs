@@ -86,6 +86,19 @@ pub enum Event {
         /// Epoch of the reader's last batch, which ends at `offset`; 0 if it names none.
         last_epoch: Epoch,
     },
+    /// As `Read` at `committed`, but only the leader answers, once a majority has confirmed it.
+    ConfirmedRead {
+        /// Where the answer goes.
+        request: Request,
+        /// First record wanted.
+        offset: Offset,
+        /// Largest payload; one batch may be larger.
+        max_bytes: u32,
+        /// How long to wait after the confirmation if there is nothing yet.
+        wait_ms: u32,
+        /// Epoch of the reader's last batch, which ends at `offset`; 0 if it names none.
+        last_epoch: Epoch,
+    },
     /// A client searches for a record by time.
     Find {
         /// Where the answer goes.

@@ -6,13 +6,14 @@
 //! client can always read its own acknowledged append from the same node. A read that finds no
 //! records yet waits for them. A reader may name the epoch of its last batch; if that batch is no
 //! longer in the log, the answer is `Truncated`. `answers.rs` limits the memory that answers hold.
+//! A *confirmed* read is a `committed` read that first waits in `confirming.rs`.
 
 use super::answers::Answers;
 use super::event::BlocksWanted;
 use super::loading::Purpose;
 use super::picking::Picked;
 use super::view::View;
-use super::{Context, Event, Part, Refusal, Request, Role};
+use super::{Context, Event, LinkStatus, Part, Refusal, Request, Role, confirming};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::{
@@ -22,7 +23,7 @@ use crate::star::MirrorState;
 use crate::types::{BlockNo, ConnectionId, Epoch, Offset, ReadLevel, Time};
 use crate::wal::{Common, From, Load, Loaded};
 use crate::wire::body::{BlocksOk, ReadOk};
-use crate::wire::code::{Code, MIRROR_DIVERGED, MIRROR_GAP, MIRROR_REMOVED};
+use crate::wire::code::{CUT_OFF, Code, MIRROR_DIVERGED, MIRROR_GAP, MIRROR_REMOVED};
 
 #[derive(Debug)]
 pub(super) struct Reads {
@@ -44,6 +45,7 @@ pub(super) struct Read {
     pub last_epoch: Epoch,
     pub max_bytes: u32,
     pub level: ReadLevel,
+    pub is_confirmed: bool,
 }
 
 /// A read that waits for records, or for room for its answer.
@@ -93,7 +95,21 @@ impl Reads {
             last_epoch,
             max_bytes,
             level,
+            is_confirmed: false,
         };
+        self.begin(cx, now, read, wait_ms, buffers);
+    }
+
+    /// Serves the read, or lets it wait for up to `wait_ms`.
+    pub fn begin(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        read: Read,
+        wait_ms: u32,
+        buffers: &mut dyn Buffers,
+    ) {
+        let request = read.request;
         if cx.loads.len() >= WAITING_READS {
             return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
         }
@@ -419,6 +435,9 @@ impl Reads {
                     None if may_be_acked && !waiting.follows => {
                         cx.refuse(read.request, Code::NotReady, [0; 2]);
                     }
+                    None if waiting.follows && is_cut_off(cx, now) => {
+                        cx.refuse(read.request, Code::Timeout, CUT_OFF);
+                    }
                     None => cx.refuse(read.request, Code::Timeout, [end.0, open_end.0]),
                 }
             } else if waiting.extended {
@@ -434,6 +453,46 @@ impl Reads {
 
     pub fn poll_timeout(&self) -> Option<Time> {
         self.waiting.iter().map(|waiting| waiting.deadline).min()
+    }
+}
+
+/// Handles an [`Event::ConfirmedRead`].
+pub(super) fn on_confirmed_read(cx: &mut Context, now: Time, event: &Event) {
+    let Event::ConfirmedRead {
+        request,
+        offset,
+        max_bytes,
+        wait_ms,
+        last_epoch,
+    } = *event
+    else {
+        unreachable!("only confirmed reads are dispatched here");
+    };
+    let read = Read {
+        request,
+        offset,
+        last_epoch,
+        max_bytes,
+        level: ReadLevel::Committed,
+        is_confirmed: true,
+    };
+    confirming::read(cx, now, read, wait_ms);
+}
+
+/// Whether the log may grow on other nodes, while this copy gets none of the new records.
+fn is_cut_off(cx: &Context, now: Time) -> bool {
+    match cx.role() {
+        Role::Leader => false,
+        Role::Opening => cx.replica.config().electing,
+        Role::Mirror => {
+            let status = cx.star.status(now, &cx.replica, &View(&cx.log));
+            status.mirror.map(|it| it.state) != Some(MirrorState::Replicating)
+        }
+        Role::Follower => cx.replica.following(now).is_none_or(|link| {
+            let is_silent = link.silence_us >= Some(cx.replica.config().election_timeout_us);
+            is_silent || link.status != LinkStatus::Replicating || cx.log.is_full()
+        }),
+        Role::Recovering | Role::Failed | Role::Idle => true,
     }
 }
 
@@ -460,12 +519,19 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
         Role::Opening | Role::Leader | Role::Follower | Role::Mirror | Role::Idle => {}
     }
     let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
+    // A confirmed read far past the end asks where the committed records end.
+    let named_end = if read.is_confirmed {
+        cx.committed_offset
+    } else {
+        end
+    };
+    let out_of_range = Some((Code::OutOfRange, [start.0, named_end.0]));
     if read.offset < start {
-        return Some((Code::OutOfRange, [start.0, end.0]));
+        return out_of_range;
     }
     match cx.log.common(read.last_epoch, read.offset) {
         Common::Parted(offset, epoch) => Some((Code::Truncated, [offset.0, u64::from(epoch.0)])),
-        _ if read.offset > end => Some((Code::OutOfRange, [start.0, end.0])),
+        _ if read.offset > end => out_of_range,
         // This replica has not caught up, so its records at the offset may be stale.
         Common::Behind => Some((Code::NotReady, [0; 2])),
         Common::Same => None,

@@ -69,6 +69,9 @@ use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 /// capabilities (`capability.rs`).
 pub const PROTOCOL: u16 = 4;
 
+/// The `level` of a `Read` that a majority confirms. Older nodes answer `UnknownLevel`.
+pub const CONFIRMED: u8 = 3;
+
 /// Flow-control credit that a receiver grants for one link. The limits are totals since the
 /// connection opened, not increments, and never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -461,7 +464,7 @@ frames! {
         max_bytes: u32,
         /// How long to wait if there is nothing yet.
         wait_ms: u32,
-        /// Number of the read level.
+        /// Number of the read level, or [`CONFIRMED`].
         level: u8,
         /// Epoch of the reader's last batch, the one that ends at `offset`; 0 if it names none. If
         /// that batch is no longer in the log the answer is `Truncated`.

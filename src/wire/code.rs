@@ -11,6 +11,9 @@ pub const MIRROR_DIVERGED: u64 = 1;
 pub const MIRROR_REMOVED: u64 = 2;
 /// The same for a mirror whose next records are trimmed everywhere.
 pub const MIRROR_GAP: u64 = 3;
+/// The details of `Timeout` for a reader that waits at a node that gets no new records. They cannot
+/// be the ends of a log, so older clients ignore them.
+pub const CUT_OFF: [u64; 2] = [u64::MAX, 0];
 
 /// Whether and where to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,6 +285,11 @@ codes! {
     NoTrimRight 86 Final "the caller may not add, change or remove a cursor's mark for trimming",
         "set node.admin_control = true on every node; with an access file, also set control = \
          true under the caller's name";
+    CannotConfirm 105 Final "a mesh, or a node of an older version, has no confirmed reads",
+        "in a mesh, read with level local at the origin, which has all that it acknowledged; in a \
+         set, upgrade the nodes";
+    NoMajority 106 Later "the leader cannot reach a majority to confirm the read",
+        "start the other nodes, or read with level committed";
 }
 
 impl Code {

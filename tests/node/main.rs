@@ -15,6 +15,7 @@ mod client;
 mod commands;
 mod conditions;
 mod config;
+mod confirmed;
 mod cores;
 mod cursors;
 mod damage;

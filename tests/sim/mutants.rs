@@ -17,7 +17,7 @@ fn rows() -> Vec<[&'static str; 3]> {
 #[test]
 fn every_fault_has_one_row() {
     let mut listed = Vec::from_iter(rows().into_iter().map(|[fault, ..]| fault));
-    let mut known = Fault::ALL.map(|(_, name)| name);
+    let mut known = Vec::from_iter(Fault::ALL.iter().map(|(_, name)| *name));
     listed.sort_unstable();
     known.sort_unstable();
     assert_eq!(listed, known, "give each fault one row in mutants.txt");

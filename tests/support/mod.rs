@@ -17,6 +17,7 @@ pub mod gateway;
 pub mod http;
 pub mod load;
 pub mod loadgen;
+mod network;
 mod node;
 pub mod ports;
 pub mod star;
@@ -28,6 +29,7 @@ pub use command::{
     append, assert_appended, die_with_us, fails, feed, finish, lines, lock_at_most, millrace,
     prints, read, refuses, succeeds, tail, text,
 };
+pub use network::Network;
 pub use node::{Node, Place};
 pub use wait::{PATIENCE, wait_until, wait_up_to};
 

@@ -269,6 +269,11 @@ impl Reader {
         self.inner.ends()
     }
 
+    /// See [`crate::Reader::is_cut_off`].
+    pub fn is_cut_off(&self) -> bool {
+        self.inner.is_cut_off()
+    }
+
     /// Continues from another position. Call it after `Truncated` and `OutOfRange`.
     pub fn seek(&mut self, start: Start) {
         self.inner.seek(start);
@@ -324,7 +329,12 @@ impl Cursors {
         wait(self.inner.delete(shard, name))
     }
 
-    /// The log start and the high watermark of a shard.
+    /// See [`crate::Cursors::confirmed_offsets`].
+    pub fn confirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        wait(self.inner.confirmed_offsets(shard))
+    }
+
+    /// The log start and the high watermark of a shard. See [`crate::Cursors::offsets`].
     pub fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
         wait(self.inner.offsets(shard))
     }

@@ -9,7 +9,7 @@ use super::tokio::{Engine, Machine};
 use super::{Credentials, Message};
 use crate::client::{Failure, Replied, Requests, Start};
 use crate::types::{Epoch, Offset, OriginId, ShardId};
-use crate::wire::body::{self, Body, CursorOk, Find, MetadataOk};
+use crate::wire::body::{self, Body, CONFIRMED, CursorOk, Find, MetadataOk};
 use crate::wire::code::Code;
 use crate::wire::cursors::{Marking, Name, Operation, Position};
 use std::fmt;
@@ -246,8 +246,45 @@ impl Cursors {
         }
     }
 
-    /// The log start and the high watermark of a shard. Released nodes answer this too.
+    /// The log start and the high watermark of a shard, as a majority confirms them: the end is
+    /// above every record that was acknowledged at `quorum` before the call. It fails where a
+    /// [confirmed read](ReaderConfig::confirmed) fails.
+    pub async fn confirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        let read = body::Read {
+            offset: Offset(u64::MAX),
+            max_bytes: 1,
+            wait_ms: 0,
+            level: CONFIRMED,
+            last_epoch: Epoch(0),
+        };
+        match self.ask(shard, read.into()).await.0 {
+            Err(Failure::Refused {
+                code: Some(Code::OutOfRange),
+                details: [start, end],
+            }) => Ok(start..end),
+            Err(Failure::Refused {
+                code: Some(Code::UnknownLevel),
+                ..
+            }) => Err(refused(Code::CannotConfirm)),
+            Err(failure) => Err(failure.into()),
+            Ok(_) => Err(wrong_answer()),
+        }
+    }
+
+    /// As [`confirmed_offsets`](Self::confirmed_offsets), but the leader answers alone where it
+    /// cannot be confirmed: in a mesh, in an older version, in a set without elections that lacks
+    /// its majority, and after a star's lease has expired.
     pub async fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        match self.confirmed_offsets(shard).await {
+            Err(Error::Failed(Failure::Refused {
+                code: Some(Code::CannotConfirm | Code::NoMajority | Code::LeaseExpired),
+                ..
+            })) => self.unconfirmed_offsets(shard).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn unconfirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
         let level = self.cluster().default_read_level;
         let (mut offset, mut start, mut is_last) = (u64::MAX, 0, false);
         loop {

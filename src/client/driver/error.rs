@@ -112,7 +112,7 @@ impl ErrorKind {
             RetentionFull | NoSpace => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
-            Unsupported | WrongVersion | NotFinalized => ErrorKind::Unsupported,
+            Unsupported | WrongVersion | NotFinalized | CannotConfirm => ErrorKind::Unsupported,
             _ => match code.retry() {
                 Retry::Later | Retry::Elsewhere => ErrorKind::Unavailable,
                 Retry::UnknownOutcome => ErrorKind::UnknownOutcome,
@@ -178,8 +178,8 @@ impl Error {
         }
     }
 
-    /// Where the log ended when a condition failed with [`ErrorKind::WrongOffset`]. Records below
-    /// that offset may not be committed yet.
+    /// Where the log ended when a condition failed with [`ErrorKind::WrongOffset`]. At a leader of
+    /// an older version, records below that offset may not be committed yet.
     pub fn log_end(&self) -> Option<u64> {
         match self {
             Error::Failed(Failure::Refused {

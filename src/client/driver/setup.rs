@@ -4,7 +4,9 @@
 
 use super::Credentials;
 use super::error::Error;
-use crate::client::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, RecordBatch, Start};
+use crate::client::{
+    At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Start,
+};
 use crate::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -240,6 +242,7 @@ pub struct ReaderConfig {
     pub(super) options: ReaderOptions,
     pub(super) last_epoch: Epoch,
     pub(super) cursor: Option<String>,
+    is_confirmed: bool,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -251,6 +254,7 @@ impl ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
             last_epoch: Epoch(0),
             cursor: None,
+            is_confirmed: false,
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
@@ -301,6 +305,18 @@ impl ReaderConfig {
         self
     }
 
+    /// Make reads linearizable: the reader reports the end of the log only after every record that
+    /// was acknowledged at `quorum` before the call. It reads at the leader, in a star at the
+    /// primary's, and each request costs that leader one round trip to a majority.
+    ///
+    /// Reading fails with the kind `Unsupported` in a mesh, and at a leader of an older version.
+    /// `connect` fails if the level is `Local`, or with `at_node` or `at_seed`.
+    #[doc(alias("linearizable", "consistent"))]
+    pub fn confirmed(mut self) -> ReaderConfig {
+        self.is_confirmed = true;
+        self
+    }
+
     /// Wait for new records at the end of the log. Default: return `None` there.
     pub fn follow(mut self) -> ReaderConfig {
         self.options.follow = true;
@@ -319,7 +335,8 @@ impl ReaderConfig {
         self
     }
 
-    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard.
+    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard,
+    /// or if a following reader finds it [cut off](crate::Reader::is_cut_off).
     pub fn at_seed_or_leader(mut self) -> ReaderConfig {
         self.options.at = At::SeedOrLeader;
         self
@@ -356,6 +373,23 @@ impl ReaderConfig {
     pub fn connect_timeout(mut self, timeout: Duration) -> ReaderConfig {
         self.connect_timeout = timeout;
         self
+    }
+
+    /// A new session with these settings.
+    pub(super) fn session(&self, seeds: Vec<String>) -> Result<Reading, Error> {
+        let options = self.options.clone();
+        if !self.is_confirmed {
+            return Ok(Reading::new(seeds, options).after(self.last_epoch));
+        }
+        let wrong = |rule, fix| Err(Error::Setting("confirmed", rule, fix));
+        if options.level == Some(ReadLevel::Local) {
+            return wrong("it returns only committed records", "leave the level out");
+        }
+        if matches!(options.at, At::Node(_) | At::Seed) {
+            let fix = "leave at_node and at_seed out";
+            return wrong("only the leader can confirm a read", fix);
+        }
+        Ok(Reading::confirmed(seeds, options).after(self.last_epoch))
     }
 }
 

@@ -618,7 +618,7 @@ impl Reader {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
         let name = config.cursor.as_deref().map(checked_name).transpose()?;
-        let session = Reading::new(seeds.clone(), config.options.clone()).after(config.last_epoch);
+        let session = config.session(seeds.clone())?;
         let engine =
             Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
         let mut reader = Reader {
@@ -733,6 +733,13 @@ impl Reader {
     /// does not report it.
     pub fn ends(&self) -> Option<Ends> {
         self.engine.lock().session.ends()
+    }
+
+    /// Whether this following reader waits at a node that gets no new records, such as a follower
+    /// without a leader. Silence then does not mean that the log is idle. A reader that is not tied
+    /// to its node goes on at the leader, once it can reach one.
+    pub fn is_cut_off(&self) -> bool {
+        self.engine.lock().session.is_cut_off()
     }
 
     /// Continues from another position. Call it after `Truncated` and `OutOfRange`.

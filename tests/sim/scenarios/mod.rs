@@ -9,12 +9,14 @@ pub mod mesh;
 
 mod changes;
 mod clocks;
+mod confirming;
 mod damage;
 mod election;
 mod failover;
 mod foreign;
 #[cfg(feature = "node")]
 mod links;
+mod lockstep;
 mod loss;
 mod moves;
 mod opening;
