@@ -1,6 +1,6 @@
 //! A replicated key-value store on shard 0, with one writer, snapshots and a cursor. A line
 //! `KEY=VALUE` of standard input writes, and `KEY` reads. A second copy takes over: the first one's
-//! next write fails. All copies need the same snapshot file, so keep it on shared storage.
+//! next write or read fails. All copies need the same snapshots, so keep them on shared storage.
 //!
 //! ```text
 //! printf 'colour=blue\ncolour\n' | cargo run --example key_value -- 127.0.0.1:7200 snapshot
@@ -8,34 +8,35 @@
 
 use millrace::blocking::{Cursors, Producer, Reader};
 use millrace::{CursorSetting, CursorsConfig, Expect, ProducerConfig, ReaderConfig};
-use std::{collections::BTreeMap, fs, io, io::Write, path::Path, time::Duration};
+use std::path::{Path, PathBuf};
+use std::{collections::BTreeMap, fs, io, io::Write, time::Duration};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 type Store = BTreeMap<String, String>;
 
 /// Carries out `input`. The nodes must be finalized, and have `node.admin_control`.
 pub fn run(nodes: &str, file: &Path, input: impl io::BufRead, mut out: impl Write) -> Result<()> {
-    let snapshot = match fs::read_to_string(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => "0\n".to_owned(),
-        text => text?,
-    };
-    let (first, pairs) = snapshot.split_once('\n').ok_or("this is no snapshot")?;
-    let mut store = Store::new();
-    pairs.lines().for_each(|pair| apply(&mut store, pair));
+    let file = &std::path::absolute(file)?;
+    let (first, mut store) = load(file)?;
 
     // This record moves the end of the log, so every condition of an earlier writer fails.
     let producer = Producer::connect(nodes, &ProducerConfig::new())?;
     let fence = producer.send(millrace::NewRecord::new("").shard(0))?;
     let mut end = fence.wait()?.offset.0 + 1;
-    let config = ReaderConfig::new(0).from_offset(first.parse()?).follow();
+    let config = ReaderConfig::new(0).from_offset(first).confirmed();
     let mut reader = Reader::connect(nodes, &config)?;
-    for _ in first.parse()?..end {
+    for _ in first..end {
         let message = reader.next_record()?.ok_or("the log has ended")?;
         apply(&mut store, &String::from_utf8(message.value)?);
     }
+    let cursors = Cursors::connect(nodes, &CursorsConfig::new())?;
     for line in input.lines() {
         let line = line?;
         if !line.contains('=') {
+            // The store is current only if the log still ends with this copy's last record.
+            if cursors.confirmed_offsets(0)?.end != end {
+                return Err("another copy has taken over".into());
+            }
             writeln!(out, "{}", store.get(&line).map_or("", String::as_str))?;
             continue;
         }
@@ -44,7 +45,10 @@ pub fn run(nodes: &str, file: &Path, input: impl io::BufRead, mut out: impl Writ
         end = write.commit_if(Expect::offset(end))?.offset.0 + 1;
         apply(&mut store, &line);
         if end % 1000 == 0 {
-            save(nodes, file, &store, end)?;
+            // Only a durable snapshot lets the log drop the records before it.
+            save(file, &store, end)?;
+            let setting = CursorSetting::offset(end).trim_after(Duration::from_secs(3600));
+            cursors.set(0, "snapshot", setting)?;
         }
     }
     Ok(())
@@ -54,16 +58,44 @@ fn apply(store: &mut Store, line: &str) {
     store.extend(line.split_once('=').map(|it| (it.0.into(), it.1.into())));
 }
 
-/// Makes a snapshot durable. Only then does it let the log drop the records before it.
-fn save(nodes: &str, file: &Path, store: &Store, end: u64) -> Result<()> {
+/// The snapshots, by the offset at which they end. Each is named `FILE.OFFSET`, so a copy that was
+/// paused cannot put its old snapshot in the place of a newer one.
+fn snapshots(file: &Path) -> Result<BTreeMap<u64, PathBuf>> {
+    let mut snapshots = BTreeMap::new();
+    for entry in fs::read_dir(file.parent().ok_or("no folder")?)? {
+        let path = entry?.path();
+        let end = path.extension().and_then(|it| it.to_str()?.parse().ok());
+        if let Some(end) = end.filter(|_| path.with_extension("") == file) {
+            snapshots.insert(end, path);
+        }
+    }
+    Ok(snapshots)
+}
+
+/// The newest snapshot, and the offset at which it ends.
+fn load(file: &Path) -> Result<(u64, Store)> {
+    let mut store = Store::new();
+    let Some((end, path)) = snapshots(file)?.pop_last() else {
+        return Ok((0, store));
+    };
+    let pairs = fs::read_to_string(path)?;
+    pairs.lines().for_each(|pair| apply(&mut store, pair));
+    Ok((end, store))
+}
+
+/// Makes a snapshot durable, then removes the older ones.
+fn save(file: &Path, store: &Store, end: u64) -> Result<()> {
     let pairs: String = store.iter().map(|(k, v)| format!("{k}={v}\n")).collect();
-    let new = std::path::absolute(file)?.with_extension(format!("{end}"));
-    fs::write(&new, format!("{end}\n{pairs}"))?;
+    let done = file.with_added_extension(end.to_string());
+    let new = done.with_added_extension("new");
+    fs::write(&new, pairs)?;
     fs::File::open(&new)?.sync_all()?;
-    fs::rename(&new, file)?;
-    fs::File::open(new.parent().ok_or("no folder")?)?.sync_all()?;
-    let setting = CursorSetting::offset(end).trim_after(Duration::from_secs(3600));
-    Cursors::connect(nodes, &CursorsConfig::new())?.set(0, "snapshot", setting)?;
+    fs::rename(&new, done)?;
+    fs::File::open(file.parent().ok_or("no folder")?)?.sync_all()?;
+    for (_, older) in snapshots(file)?.range(..end) {
+        // Another copy may have removed it.
+        let _ = fs::remove_file(older);
+    }
     Ok(())
 }
 

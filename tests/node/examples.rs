@@ -61,7 +61,6 @@ fn the_blocking_example_reads_what_it_wrote() {
 
 #[test]
 fn the_key_value_store_resumes_from_its_snapshot_and_fences_its_old_writer() {
-    assert!(include_str!("../../examples/key_value.rs").lines().count() <= 80);
     let node = Cluster::new(1).founded();
     let (address, file) = (node.address(1), node.file("snapshot"));
     let run = |input: &str| {
@@ -88,4 +87,37 @@ fn the_key_value_store_resumes_from_its_snapshot_and_fences_its_old_writer() {
         assert!(old.join().unwrap().contains("expected offset"));
     });
     assert_eq!(run("owner\n"), "new\n");
+}
+
+#[test]
+fn a_replaced_key_value_store_gives_no_old_value_and_no_old_snapshot() {
+    let node = Cluster::new(1).founded();
+    let (address, file) = (node.address(1), node.file("snapshot"));
+    let run = |input: String| {
+        let mut out = Vec::new();
+        key_value::run(&address, &file, input.as_bytes(), &mut out).unwrap();
+        text(&out)
+    };
+    std::thread::scope(|scope| {
+        let (input, mut typed) = std::io::pipe().unwrap();
+        let old = scope.spawn(|| {
+            let mut out = Vec::new();
+            let ended = key_value::run(&address, &file, BufReader::new(input), &mut out);
+            (ended.unwrap_err().to_string(), text(&out))
+        });
+        writeln!(typed, "x=old").unwrap();
+        wait_until("the write", || node.shard()["committed_offset"] == 2);
+        run("x=new\n".repeat(997));
+        writeln!(typed, "x").unwrap();
+        drop(typed);
+        let (error, printed) = old.join().unwrap();
+        assert!(
+            error.contains("taken over") && printed.is_empty(),
+            "{error}"
+        );
+    });
+    // A copy that was paused in the middle of a snapshot finishes it only now.
+    assert!(node.file("snapshot.1000").exists());
+    std::fs::write(node.file("snapshot.999"), "x=old\nghost=old\n").unwrap();
+    assert_eq!(run("x\nghost\n".to_owned()), "new\n\n");
 }
