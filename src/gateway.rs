@@ -149,6 +149,8 @@ impl Gateway {
         let mut config = ProducerConfig::new()
             .credentials(settings.credentials.clone())
             .codec(settings.codec)
+            // A request answers with its failures, and a client that has left wants no answer.
+            .on_failure(|_, _| {})
             .timeout(settings.timeout)
             .connect_timeout(settings.timeout);
         if let Some(level) = settings.level {

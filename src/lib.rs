@@ -39,7 +39,8 @@
 //! ```
 //!
 //! **End a producer with [`Producer::finish`].** `send` only queues a record, and records that are
-//! still queued when the runtime shuts down are lost.
+//! still queued when the runtime shuts down are lost. A failure that no [`Pending`] returns goes to
+//! standard error, or to [`ProducerConfig::on_failure`].
 //!
 //! Records with the same key go to the same shard, so they stay in order.
 //!

@@ -144,6 +144,17 @@ pub const PRODUCERS: usize = 1024;
 /// Bytes of unanswered appends on one connection. At this limit the node stops reading from it.
 pub const CONNECTION_APPEND_BYTES: usize = 16 << 20;
 
+/// Memory that a producer needs beside the encoded bytes: for the channel of each record's outcome,
+/// and for each batch's place in its queue. Both count against `max_held_bytes`, or tiny and
+/// compressed records would take many times that limit.
+pub const HELD_RECORD_BYTES: usize = 128;
+/// See [`HELD_RECORD_BYTES`].
+pub const HELD_BATCH_BYTES: usize = 384;
+
+/// Shortest time between two lines of a producer about failed records. A dead cluster fails every
+/// batch, which would flood standard error.
+pub const FAILURE_LINE_EVERY_US: u64 = 10_000_000;
+
 /// Default for a log's `answer_bytes`: two maximal answers, or 32 blocks of the default size.
 /// Further reads wait. A node uses a quarter of a core's memory instead.
 pub const READ_ANSWER_BYTES: usize = 2 * MAX_BUFFER_BYTES;

@@ -319,6 +319,8 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
         .max_batch_records(arguments.batch_records)
         .max_in_flight(arguments.in_flight as usize)
         .codec(arguments.codec.into())
+        // The command counts and prints its failures itself.
+        .on_failure(|_, _| {})
         .stop_at_failure();
     let level = arguments.level.as_deref().map(level).transpose()?;
     Ok(level.into_iter().fold(config, ProducerConfig::level))

@@ -12,6 +12,8 @@ mod cursors;
 #[cfg(feature = "client")]
 mod error;
 #[cfg(feature = "client")]
+mod failures;
+#[cfg(feature = "client")]
 mod frames;
 #[cfg(feature = "client")]
 mod setup;

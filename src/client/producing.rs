@@ -13,7 +13,10 @@ use super::hub::{Answer, Hub, News};
 use super::lane::{Done, Lane};
 use super::scouts::Moves;
 use super::stamps::Stamps;
-use crate::limits::{CONNECTION_APPEND_BYTES, MAX_BATCH_BYTES, MAX_BLOCK_RECORDS};
+use crate::limits::{
+    CONNECTION_APPEND_BYTES, HELD_BATCH_BYTES, HELD_RECORD_BYTES, MAX_BATCH_BYTES,
+    MAX_BLOCK_RECORDS,
+};
 use crate::types::schedule::{Timers, Turns};
 use crate::types::{ConnectionId, Epoch, Level, Offset, ShardId, Time};
 use crate::wire::body::{Append, AppendIf, Body, MetadataOk};
@@ -46,7 +49,7 @@ pub struct ProducerOptions {
     pub max_in_flight_batches: usize,
     /// Maximum bytes in flight. If nothing is in flight, a batch is sent whatever its size.
     pub max_in_flight_bytes: usize,
-    /// Maximum bytes of records without an outcome. At this limit `has_room` returns false.
+    /// Maximum memory for records without an outcome. At this limit `has_room` returns false.
     pub max_held_bytes: usize,
     /// After the first record that failed or whose outcome is unknown, nothing more is sent.
     pub stop_at_failure: bool,
@@ -104,6 +107,9 @@ pub struct Producing<T> {
     /// When the hub may dial again.
     wake_at: Option<Time>,
     held: usize,
+    /// Tokens and batches whose outcome the driver has not polled.
+    held_tokens: usize,
+    held_batches: usize,
     stamps: Stamps,
 }
 
@@ -132,6 +138,8 @@ impl<T> Producing<T> {
             done: VecDeque::new(),
             wake_at: None,
             held: 0,
+            held_tokens: 0,
+            held_batches: 0,
             stamps: Stamps::default(),
         }
     }
@@ -145,12 +153,21 @@ impl<T> Producing<T> {
 
     /// The next batch outcome. Outcomes are returned in the order in which they became known.
     pub fn poll_done(&mut self) -> Option<Done<T>> {
-        self.done.pop_front()
+        let done = self.done.pop_front()?;
+        self.held_tokens -= done.tokens.len();
+        self.held_batches -= 1;
+        Some(done)
     }
 
     /// Whether a record of `bytes` would find room now.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.held == 0 || self.held + bytes <= self.options.max_held_bytes
+        let beside = self.held_tokens * HELD_RECORD_BYTES + self.held_batches * HELD_BATCH_BYTES;
+        self.held == 0 || self.held + beside + bytes <= self.options.max_held_bytes
+    }
+
+    /// How many records have no outcome yet. A transaction counts as one.
+    pub fn held_records(&self) -> usize {
+        self.held_tokens
     }
 
     /// Records and batches that have no outcome yet, in bytes.
@@ -217,6 +234,8 @@ impl<T> Producing<T> {
         let is_compact = self.hub.is_compact();
         let lane = &mut self.lanes[place];
         let before = lane.open.as_ref().map_or(0, |open| open.builder.len());
+        self.held_tokens += 1;
+        self.held_batches += usize::from(lane.open.is_none());
         let open = lane
             .open
             .get_or_insert_with(|| Open::new(now, self.generation, what, is_compact));
@@ -316,6 +335,8 @@ impl<T> Producing<T> {
         }
         open.tokens.push(token);
         self.held += open.builder.len();
+        self.held_tokens += 1;
+        self.held_batches += 1;
         self.lanes[place].open = Some(open);
         self.seal(place);
         self.lanes[place].set_condition(condition);
@@ -357,6 +378,21 @@ impl<T> Producing<T> {
     pub fn is_flushed(&self, flush: u64) -> bool {
         let mut oldest = self.lanes.iter().filter_map(Lane::oldest_generation);
         oldest.all(|oldest| oldest >= flush)
+    }
+
+    /// Times out every record that has no outcome. Later records are sent as usual.
+    pub fn time_out(&mut self) {
+        let problem = match self.hub.problem() {
+            "" => "the program did not wait for the producer".to_owned(),
+            problem => problem.to_owned(),
+        };
+        for place in 0..self.lanes.len() {
+            if self.lanes[place].open.is_some() {
+                self.seal(place);
+            }
+            self.change(place, |lane| lane.expire(Time(u64::MAX), &problem));
+        }
+        self.stop_if_failed();
     }
 
     /// Changes a lane, keeps the sums over all lanes, and collects the outcomes.

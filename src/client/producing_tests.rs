@@ -96,6 +96,10 @@ impl Run {
         while self.world.step(&mut self.session) {}
         self.settle();
         assert_eq!(self.session.held_bytes(), 0);
+        assert_eq!(
+            (self.session.held_tokens, self.session.held_batches),
+            (0, 0)
+        );
         assert_eq!(self.session.under_way, (0, 0));
     }
 
@@ -922,4 +926,48 @@ fn a_transaction_may_fill_a_batch_but_not_exceed_it() {
     run.pushed.push(ShardId(0));
     run.finish();
     assert_eq!(run.world.logs[0].batches[1].len(), 1 << 20);
+}
+
+#[test]
+fn tiny_and_compressed_records_count_with_their_bookkeeping() {
+    for (codec, max_batch_records) in [(Codec::None, 1), (Codec::None, 500), (Codec::Zstd, 500)] {
+        let max_held_bytes = 1 << 20;
+        let options = ProducerOptions {
+            codec,
+            max_batch_records,
+            max_held_bytes,
+            ..options()
+        };
+        let mut run = Run::new(1, 1, options);
+        let (record, mut records) = (NewRecord::new("0123456789"), 0);
+        while run.session.has_room(record.encoded_len()) {
+            run.session.push(run.world.now, &record, 0).unwrap();
+            records += 1;
+        }
+        let batches = records / max_batch_records as usize;
+        let beside = records * HELD_RECORD_BYTES + batches * HELD_BATCH_BYTES;
+        assert!(beside <= max_held_bytes, "{records} records");
+        assert!(beside > max_held_bytes / 2, "only {records} records");
+    }
+}
+
+#[test]
+fn a_producer_goes_on_after_its_records_were_timed_out() {
+    for seed in 0..20 {
+        let options = ProducerOptions {
+            max_batch_records: 2,
+            ..options()
+        };
+        let mut run = Run::new(2, seed, options);
+        (0..41).for_each(|number| run.push(number % 2));
+        (0..seed).for_each(|_| run.step());
+        run.session.time_out();
+        run.settle();
+        assert_eq!(run.outcomes.len(), 41);
+        let acked = run.acked();
+        (0..10).for_each(|number| run.push(number % 2));
+        run.finish();
+        run.check();
+        assert_eq!(run.acked(), acked + 10, "seed {seed}");
+    }
 }

@@ -27,6 +27,7 @@ mod json_lines;
 mod library;
 mod mesh;
 mod preflight;
+mod producer_failures;
 mod protocol;
 mod released_api;
 mod restore;

@@ -88,6 +88,13 @@ impl Node {
         unsafe { libc::kill(self.pid(), signal) };
     }
 
+    /// Suspends the node, and waits until all its threads stand still.
+    pub fn freeze(&self) {
+        self.signal(libc::SIGSTOP);
+        // SAFETY: the child is ours, and a null pointer asks for no status.
+        unsafe { libc::waitpid(self.pid(), std::ptr::null_mut(), libc::WUNTRACED) };
+    }
+
     /// Sets how many files the node may have open. Returns the previous limit.
     pub fn limit_files(&self, most: u64) -> u64 {
         let (pid, files) = (self.pid(), libc::RLIMIT_NOFILE);

@@ -64,6 +64,8 @@ impl Writer {
         let node = [self.source.base().node.clone()];
         let config = ProducerConfig::new()
             .credentials(self.source.base().credentials.clone())
+            // A request answers with its failures, and standard error may block.
+            .on_failure(|_, _| {})
             .timeout(APPEND)
             .connect_timeout(APPEND);
         let connect = || Producer::connect(node, &config);

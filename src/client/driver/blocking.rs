@@ -42,7 +42,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The future outcome of one record. Dropping it does not cancel the append.
+/// The future outcome of one record. Dropping it does not cancel the append, and a failure then
+/// goes to [`ProducerConfig::on_failure`].
 #[derive(Debug)]
 pub struct Pending(Mutex<Option<driver::Pending>>);
 
@@ -130,6 +131,17 @@ impl Producer {
         wait(self.inner.flush());
     }
 
+    /// Like [`flush`](Producer::flush), but waits at most `most`. Returns whether every record has
+    /// its outcome. The producer goes on sending the others.
+    pub fn flush_within(&self, most: Duration) -> bool {
+        wait_until(self.inner.flush(), Instant::now().checked_add(most)).is_some()
+    }
+
+    /// How many records have no outcome yet. A transaction counts as one.
+    pub fn held_records(&self) -> usize {
+        self.inner.held_records()
+    }
+
     /// Flushes, and closes the connections if this is the last clone. It reports no failure;
     /// [`finish`](Producer::finish) does.
     pub fn close(self) {
@@ -143,6 +155,15 @@ impl Producer {
     /// itself returned is not repeated.
     pub fn finish(self) -> Result<(), Error> {
         wait(self.inner.finish())
+    }
+
+    /// Like [`finish`](Producer::finish), but waits at most `most`. Then all records without an
+    /// outcome time out, also those of other clones.
+    pub fn finish_within(self, most: Duration) -> Result<(), Error> {
+        if !self.flush_within(most) {
+            self.inner.time_out();
+        }
+        self.inner.first_failure()
     }
 }
 

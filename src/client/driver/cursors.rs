@@ -4,6 +4,7 @@
 
 use super::addresses::{Addresses, seeds};
 use super::error::Error;
+use super::failures::Failures;
 use super::setup::{ReaderConfig, random_id};
 use super::tokio::{Engine, Machine};
 use super::{Credentials, Message};
@@ -22,7 +23,7 @@ type Reply = (Result<Body, Failure>, bool);
 type Session = Requests<oneshot::Sender<Reply>>;
 
 impl Machine for Session {
-    fn settle(&mut self, _: &mut Option<Failure>) {
+    fn settle(&mut self, _: &mut Failures) {
         while let Some(replied) = self.poll_replied() {
             let Replied { token, .. } = replied;
             // The send fails only if the application dropped its call.

@@ -4,6 +4,7 @@
 
 use super::Credentials;
 use super::error::Error;
+use super::failures::Handler;
 use crate::client::{
     At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Start,
 };
@@ -110,6 +111,7 @@ pub struct ProducerConfig {
     options: ProducerOptions,
     /// No `linger` was set.
     pub(super) is_eager: bool,
+    pub(super) on_failure: Option<Handler>,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -130,6 +132,7 @@ impl ProducerConfig {
         ProducerConfig {
             options: ProducerOptions::new(1),
             is_eager: true,
+            on_failure: None,
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
@@ -185,7 +188,8 @@ impl ProducerConfig {
         self
     }
 
-    /// Maximum bytes of records without an outcome. `send` waits at this limit. Default: 32 MiB.
+    /// Maximum memory for records without an outcome. A record counts with its bytes in the batch
+    /// and 128 more, and a batch with 384 more. `send` waits at this limit. Default: 32 MiB.
     pub fn max_held_bytes(mut self, bytes: usize) -> ProducerConfig {
         self.options.max_held_bytes = bytes;
         self
@@ -195,6 +199,19 @@ impl ProducerConfig {
     /// record takes the place of a missing one. Default: each record has its own outcome.
     pub fn stop_at_failure(mut self) -> ProducerConfig {
         self.options.stop_at_failure = true;
+        self
+    }
+
+    /// Calls `handler` for failed records whose `Pending` was dropped without returning the error.
+    /// It gets the error and the number of records; a transaction counts as one. Default: a line on
+    /// standard error, at most every 10 s.
+    ///
+    /// The producer waits while `handler` runs, so `handler` must not block or use the producer.
+    pub fn on_failure(
+        mut self,
+        handler: impl Fn(Error, usize) + Send + Sync + 'static,
+    ) -> ProducerConfig {
+        self.on_failure = Some(Handler::new(handler));
         self
     }
 

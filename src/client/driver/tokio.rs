@@ -7,6 +7,7 @@
 use super::addresses::{Addresses, seeds};
 use super::cursors::{Held, checked_name};
 use super::error::Error;
+use super::failures::{FailedBatch, Failures};
 use super::frames::{Frames, READ_BYTES};
 use super::setup::{Clock, check_update, messages, wall_clock_us};
 use super::socket::Socket;
@@ -34,40 +35,57 @@ const RECEIVING_EVERY: Duration = Duration::from_millis(50);
 /// Most frames that share one write.
 const FRAMES_AT_ONCE: usize = 64;
 
-type Token = oneshot::Sender<Result<Ack, Failure>>;
+type Outcome = Result<Ack, Arc<FailedBatch>>;
+type Token = oneshot::Sender<Outcome>;
 type Outgoing = (Vec<u8>, Bytes);
 
 /// What the driver needs from a session beyond `Session`: delivering outcomes after each event.
 pub(super) trait Machine: Session + Send + 'static {
-    /// Delivers the outcomes, and notes the first failure among them.
-    fn settle(&mut self, first_failure: &mut Option<Failure>);
+    /// Delivers the outcomes, and reports the failures that no `Pending` waits for.
+    fn settle(&mut self, _: &mut Failures) {}
+    /// Times out the records that wait for their outcome.
+    fn give_up(&mut self) {}
     /// Whether no record waits for its outcome.
     fn is_idle(&self) -> bool;
 }
 
 impl Machine for Reading {
-    fn settle(&mut self, _: &mut Option<Failure>) {}
-
     fn is_idle(&self) -> bool {
         true
     }
 }
 
 impl Machine for Producing<Token> {
-    fn settle(&mut self, first_failure: &mut Option<Failure>) {
-        while let Some(done) = self.poll_done() {
-            if let Err(failure) = &done.outcome {
-                first_failure.get_or_insert_with(|| failure.clone());
-            }
+    fn settle(&mut self, failures: &mut Failures) {
+        let mut unseen: Vec<(Failure, usize)> = Vec::new();
+        while let Some(mut done) = self.poll_done() {
+            let outcome = done.outcome.map_err(|failure| {
+                failures.first.get_or_insert_with(|| failure.clone());
+                let records = done.tokens.len();
+                done.tokens.retain(|token| !token.is_closed());
+                let dropped = records - done.tokens.len();
+                match unseen.iter_mut().find(|(same, _)| *same == failure) {
+                    Some((_, count)) => *count += dropped,
+                    None => unseen.push((failure.clone(), dropped)),
+                }
+                FailedBatch::new(failure, done.tokens.len(), &failures.handler)
+            });
             for (token, number) in done.tokens.into_iter().zip(0..) {
                 // The send fails only if the application dropped its `Pending`.
-                let _ = token.send(done.outcome.clone().map(|batch| Ack {
+                let _ = token.send(outcome.clone().map(|batch| Ack {
                     shard: done.shard,
                     offset: Offset(batch.0 + number),
                     batch,
                 }));
             }
         }
+        for (failure, count) in unseen.into_iter().filter(|(_, count)| *count > 0) {
+            failures.handler.report(&failure, count);
+        }
+    }
+
+    fn give_up(&mut self) {
+        self.time_out();
     }
 
     fn is_idle(&self) -> bool {
@@ -85,8 +103,7 @@ struct Core<S> {
     links: BTreeMap<ConnectionId, Link>,
     /// The deadline that the timer task sleeps until.
     timer_at: Option<Time>,
-    /// The first outcome of a record that was not an ack.
-    first_failure: Option<Failure>,
+    failures: Failures,
     /// The application dropped its last handle. The session ends once no outcome is pending.
     dropped: bool,
     closed: bool,
@@ -115,6 +132,18 @@ impl<S: Machine> Drop for Starting<S> {
     }
 }
 
+/// Ends a session when its runtime drops the timer task, so that no record vanishes unreported.
+struct Running<S: Machine>(Arc<Engine<S>>);
+
+impl<S: Machine> Drop for Running<S> {
+    fn drop(&mut self) {
+        let mut core = self.0.lock();
+        self.0.shut(&mut core);
+        core.settle();
+        self.0.changed.notify_waiters();
+    }
+}
+
 impl<S: Machine> Engine<S> {
     /// Starts the session and waits until it knows the cluster.
     pub(super) async fn start(
@@ -127,7 +156,7 @@ impl<S: Machine> Engine<S> {
             session,
             links: BTreeMap::new(),
             timer_at: None,
-            first_failure: None,
+            failures: Failures::default(),
             dropped: false,
             closed: false,
         };
@@ -143,7 +172,11 @@ impl<S: Machine> Engine<S> {
         // The caller may give up while this waits.
         let mut starting = Starting(Some(Arc::clone(&engine)));
         engine.event(Event::Tick);
-        tokio::spawn(Arc::clone(&engine).keep_time());
+        let running = Running(Arc::clone(&engine));
+        tokio::spawn(async move {
+            Arc::clone(&running.0).keep_time().await;
+            drop(running);
+        });
         let known = engine.until(|core| {
             if let Some(failure) = core.session.fatal() {
                 return Some(Err(Error::Failed(failure.clone())));
@@ -243,7 +276,7 @@ impl<S: Machine> Engine<S> {
                 Action::Close(connection) => core.close(connection),
             }
         }
-        core.session.settle(&mut core.first_failure);
+        core.settle();
         if core.dropped && core.session.is_idle() {
             self.shut(core);
         }
@@ -362,7 +395,14 @@ impl<S: Machine> Engine<S> {
     }
 }
 
-impl<S> Core<S> {
+impl<S: Machine> Core<S> {
+    fn settle(&mut self) {
+        if self.closed {
+            self.session.give_up();
+        }
+        self.session.settle(&mut self.failures);
+    }
+
     fn close(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.remove(&connection) {
             link.tasks.iter().for_each(AbortHandle::abort);
@@ -371,8 +411,9 @@ impl<S> Core<S> {
 }
 
 /// The future outcome of one record. It resolves within the producer's timeout, unless a slow line
-/// is still moving. Dropping it does not cancel the append.
-pub struct Pending(oneshot::Receiver<Result<Ack, Failure>>);
+/// is still moving. Dropping it does not cancel the append, and a failure then goes to
+/// [`ProducerConfig::on_failure`].
+pub struct Pending(oneshot::Receiver<Outcome>);
 
 impl fmt::Debug for Pending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -384,9 +425,11 @@ impl Future for Pending {
     type Output = Result<Ack, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // A dropped sender means that the runtime shut down: the outcome is unknown.
-        let outcome = Pin::new(&mut self.0).poll(context);
-        outcome.map(|outcome| outcome.unwrap_or(Err(Failure::Unknown)).map_err(Into::into))
+        Pin::new(&mut self.0).poll(context).map(|sent| match sent {
+            Ok(outcome) => outcome.map_err(|failed| failed.take_error()),
+            // Only a panic drops a sender.
+            Err(_) => Err(Failure::Unknown.into()),
+        })
     }
 }
 
@@ -394,8 +437,8 @@ impl Future for Pending {
 ///
 /// The records of a shard reach the log in the order of `send`, each once. Clones are cheap, and
 /// share connections, batches and limits. After the last clone is dropped, the producer runs in the
-/// background until every record has its outcome or the runtime shuts down. So end with
-/// [`finish`](Producer::finish), which waits for the outcomes.
+/// background until every record has its outcome. If the runtime shuts down first, the other records
+/// fail. So end with [`finish`](Producer::finish), which waits for the outcomes.
 #[derive(Clone)]
 #[doc(alias("Client", "Publisher"))]
 pub struct Producer {
@@ -420,6 +463,9 @@ impl Producer {
         }
         let engine =
             Engine::start(session, &names, config.connect_timeout, &config.credentials).await?;
+        if let Some(handler) = &config.on_failure {
+            engine.lock().failures.handler = handler.clone();
+        }
         let _closer = Arc::new(Closer(Arc::clone(&engine)));
         Ok(Producer { engine, _closer })
     }
@@ -492,6 +538,17 @@ impl Producer {
         self.engine.until(flushed).await;
     }
 
+    /// Like [`flush`](Producer::flush), but waits at most `most`. Returns whether every record has
+    /// its outcome. The producer goes on sending the others.
+    pub async fn flush_within(&self, most: Duration) -> bool {
+        tokio::time::timeout(most, self.flush()).await.is_ok()
+    }
+
+    /// How many records have no outcome yet. A transaction counts as one.
+    pub fn held_records(&self) -> usize {
+        self.engine.lock().session.held_records()
+    }
+
     /// Flushes, and closes the connections if this is the last clone. It reports no failure;
     /// [`finish`](Producer::finish) does.
     pub async fn close(self) {
@@ -505,7 +562,24 @@ impl Producer {
     /// itself returned is not repeated.
     pub async fn finish(self) -> Result<(), Error> {
         self.flush().await;
-        let failure = self.engine.lock().first_failure.clone();
+        self.first_failure()
+    }
+
+    /// Like [`finish`](Producer::finish), but waits at most `most`. Then all records without an
+    /// outcome time out, also those of other clones.
+    pub async fn finish_within(self, most: Duration) -> Result<(), Error> {
+        if !self.flush_within(most).await {
+            self.time_out();
+        }
+        self.first_failure()
+    }
+
+    pub(super) fn time_out(&self) {
+        self.engine.call(|session, _| session.time_out());
+    }
+
+    pub(super) fn first_failure(&self) -> Result<(), Error> {
+        let failure = self.engine.lock().failures.first.clone();
         failure.map_or(Ok(()), |failure| Err(failure.into()))
     }
 }
