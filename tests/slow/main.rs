@@ -15,6 +15,7 @@ mod elections;
 mod failover;
 mod forward;
 mod health;
+mod history;
 mod hostile;
 mod hung_core;
 mod hung_disk;
