@@ -8,6 +8,7 @@ mod addresses;
 #[cfg(feature = "client")]
 pub mod blocking;
 #[cfg(feature = "client")]
+mod confirming;
 mod cursors;
 #[cfg(feature = "client")]
 mod error;

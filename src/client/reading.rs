@@ -438,7 +438,9 @@ impl Reading {
                 // A node that reports the log's ends always sends `held >= readable`. Ignore any
                 // other detail numbers.
                 let said = held.0 > 0 && readable <= held;
-                self.ends = said.then_some(Ends { readable, held });
+                if !self.is_cut_off {
+                    self.ends = said.then_some(Ends { readable, held });
+                }
                 self.ended(now, asked);
             }
             Answer::Refused(refusal) => self.refused(now, &refusal),

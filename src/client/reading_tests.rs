@@ -67,6 +67,16 @@ impl Run {
     }
 }
 
+#[test]
+fn a_confirmed_reader_never_falls_back_at_an_older_leader() {
+    let mut run = Run::new(committed());
+    run.session = Reading::confirmed(vec!["host:100".to_owned()], committed());
+    run.add(&[(1, "a")]);
+    run.world.refuse_next = Some(Code::UnknownLevel);
+    let (code, details) = (Some(Code::CannotConfirm), [0; 2]);
+    assert_eq!(run.next(), Next::Failed(Failure::Refused { code, details }));
+}
+
 fn committed() -> ReaderOptions {
     ReaderOptions::new(ShardId(0))
 }

@@ -188,7 +188,7 @@ pub(super) struct World {
     pub(super) drops: Vec<&'static str>,
     /// Nodes that answer nothing.
     pub(super) hung: Vec<usize>,
-    /// What the next append is refused with.
+    /// What the next append or read is refused with.
     pub(super) refuse_next: Option<Code>,
     /// The topology that each of the `SITES` knows.
     pub(super) topologies: [Option<Topology>; 3],
@@ -516,7 +516,7 @@ impl World {
         if self.faults.network && self.dice.one_in(15) {
             return refuse([Code::NotReady, Code::Overloaded][self.dice.below(2)], 0, 0);
         }
-        if matches!(body, Body::Append(_))
+        if matches!(body, Body::Append(_) | Body::Read(_))
             && let Some(code) = self.refuse_next.take()
         {
             return refuse(code, 0, 0);

@@ -7,13 +7,13 @@
 mod clients;
 mod model;
 
-use crate::support::{Cluster, Network, finish, wait_until};
+use crate::support::{Cluster, Network, wait_until};
 use clients::{Client, Modes};
 use millrace::Level;
 use model::{History, Verdicts};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const CLIENTS: u64 = 8;
 /// The calls before each fault, at its start and during it. This bounds the checker's work.
@@ -76,13 +76,7 @@ impl Rig {
         let mut first = client_at(self.set.leader(0));
         (0..clients::FIRST_RECORDS).for_each(|_| first.append(None));
         first.set_cursor(1);
-        wait_until("node 1 leads, and is cut off", || {
-            self.network.heal();
-            finish(self.set.command("promote 0 1"));
-            self.set.wait_until_equal();
-            self.network.cut_off(1);
-            self.set.leads(1, 0)
-        });
+        self.network.cut_off_leader(&self.set, 1);
         let mut current = client_at(self.wait_for_other_leader(1));
         current.append(None);
         current.set_cursor(2);
@@ -133,6 +127,7 @@ impl Rig {
     /// Lets the clients call at random while the faults come one after the other.
     fn call_under_faults(&mut self, history: &History, faults: &[Fault]) {
         let (permits, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let began = Instant::now();
         let take = || permits.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
         let let_call = |calls| {
             permits.store(calls, Relaxed);
@@ -156,6 +151,7 @@ impl Rig {
             for fault in faults {
                 let_call(CALLS);
                 let leader = self.set.leader(0);
+                println!("{:.1?}: {fault:?}, led by node {leader}", began.elapsed());
                 // The fault strikes while calls are under way.
                 permits.store(CALLS, Relaxed);
                 wait_until("the first call", || permits.load(Relaxed) < CALLS);

@@ -4,7 +4,9 @@
 //! with their tests.
 
 use crate::support::star::star;
-use crate::support::{Cluster, copies, fails, finish, succeeds, text, wait_until};
+use crate::support::{
+    Cluster, Network, append, assert_appended, copies, fails, finish, succeeds, text, wait_until,
+};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -75,6 +77,24 @@ fn a_backup_from_a_node_that_is_behind_is_incomplete() {
     set.start_node(1);
     set.wait_until_led();
     assert!(succeeds(backup(&set)).contains("offsets 0 to 1000,"));
+}
+
+#[test]
+fn a_backup_from_a_deposed_leader_is_incomplete() {
+    let mut set = Cluster::new(3).shards(1);
+    let network = Network::of(&mut set);
+    // Node 1 never steps down by itself.
+    set.set_node(1, "cluster.election_timeout_ms = 600000");
+    set.set_node(1, "link.rpc_timeout_ms = 2000");
+    set.start_all();
+    set.append(0..100);
+    network.cut_off_leader(&set, 1);
+    wait_until("another node leads", || set.leads(2, 0) || set.leads(3, 0));
+    let successor = if set.leads(2, 0) { 2 } else { 3 };
+    assert_appended(&append(&set.address(successor), 0, "newer\n", &[]));
+    [2, 3].into_iter().for_each(|node| set.kill(node));
+    fails(backup(&set), &["no leader confirmed the end"]);
+    assert!(set.leads(1, 0));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! In a blocked direction, bytes and the end of a connection wait until it is open again, as they
 //! do when packets are dropped. Clients learn the proxies' addresses too, but are never blocked.
 
-use super::{Cluster, ports};
+use super::{Cluster, finish, ports, wait_until};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -61,6 +61,17 @@ impl Network {
     pub fn cut_off(&self, node: usize) {
         let pairs = (1..=self.nodes).flat_map(|other| [(node, other), (other, node)]);
         self.shared.change(|state| state.blocked.extend(pairs));
+    }
+
+    /// Makes a node the leader of shard 0, and cuts it off while it is.
+    pub fn cut_off_leader(&self, cluster: &Cluster, node: usize) {
+        wait_until("the node leads, and is cut off", || {
+            self.heal();
+            finish(cluster.command(&format!("promote 0 {node}")));
+            cluster.wait_until_equal();
+            self.cut_off(node);
+            cluster.leads(node, 0)
+        });
     }
 
     pub fn heal(&self) {

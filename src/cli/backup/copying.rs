@@ -145,7 +145,12 @@ impl OneLog {
         patience: &mut Duration,
     ) -> Result<(), Stopped> {
         let log = self.held().log;
-        let leads = leads(client.cluster(), log);
+        let mut leads = leads(client.cluster(), log);
+        // A deposed leader may not know that it is, and its high watermark would be stale.
+        let node_failed = |error| Stopped::Node(explain(&error));
+        if leads.is_some() && !client.is_confirmed_leader(log).map_err(node_failed)? {
+            leads = None;
+        }
         // After a gap the target stays: retention may be faster than this copy, without end.
         let mut target = self.target.filter(|_| self.has_new_gap);
         loop {

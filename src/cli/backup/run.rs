@@ -9,6 +9,7 @@ use super::{Arguments, damaged, print};
 use crate::cli::Failure;
 use crate::cli::credentials::credentials;
 use millrace::client::driver::blocking::Client;
+use millrace::limits::STAR_START_MS;
 use millrace::offline::backup::Backup;
 use millrace::types::{LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::body::MetadataOk;
@@ -24,7 +25,8 @@ use time::format_description::well_known::Rfc3339;
 /// Total time spent retrying one node's temporary errors.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long to wait for leaders after all nodes were asked. An election takes less.
-const LEADER_PATIENCE: Duration = Duration::from_secs(4);
+/// A primary that has just started also confirms nothing until it has asked the other clusters.
+const LEADER_PATIENCE: Duration = Duration::from_millis(STAR_START_MS + 1000);
 
 pub(super) struct Run<'a> {
     directory: &'a Path,

@@ -3,6 +3,7 @@
 //! `requests.rs` finds the leader and retries. The reader's side is in `tokio.rs`.
 
 use super::addresses::{Addresses, seeds};
+use super::confirming::{ends_in, ends_request, is_unconfirmable};
 use super::error::Error;
 use super::failures::Failures;
 use super::setup::{ReaderConfig, random_id};
@@ -10,7 +11,7 @@ use super::tokio::{Engine, Machine};
 use super::{Credentials, Message};
 use crate::client::{Failure, Replied, Requests, Start};
 use crate::types::{Epoch, Offset, OriginId, ShardId};
-use crate::wire::body::{self, Body, CONFIRMED, CursorOk, Find, MetadataOk};
+use crate::wire::body::{self, Body, CursorOk, Find, MetadataOk};
 use crate::wire::code::Code;
 use crate::wire::cursors::{Marking, Name, Operation, Position};
 use std::fmt;
@@ -251,25 +252,8 @@ impl Cursors {
     /// above every record that was acknowledged at `quorum` before the call. It fails where a
     /// [confirmed read](ReaderConfig::confirmed) fails.
     pub async fn confirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
-        let read = body::Read {
-            offset: Offset(u64::MAX),
-            max_bytes: 1,
-            wait_ms: 0,
-            level: CONFIRMED,
-            last_epoch: Epoch(0),
-        };
-        match self.ask(shard, read.into()).await.0 {
-            Err(Failure::Refused {
-                code: Some(Code::OutOfRange),
-                details: [start, end],
-            }) => Ok(start..end),
-            Err(Failure::Refused {
-                code: Some(Code::UnknownLevel),
-                ..
-            }) => Err(refused(Code::CannotConfirm)),
-            Err(failure) => Err(failure.into()),
-            Ok(_) => Err(wrong_answer()),
-        }
+        let outcome = self.ask(shard, ends_request().into()).await.0;
+        ends_in(outcome.map_err(Into::into))
     }
 
     /// As [`confirmed_offsets`](Self::confirmed_offsets), but the leader answers alone where it
@@ -277,10 +261,7 @@ impl Cursors {
     /// its majority, and after a star's lease has expired.
     pub async fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
         match self.confirmed_offsets(shard).await {
-            Err(Error::Failed(Failure::Refused {
-                code: Some(Code::CannotConfirm | Code::NoMajority | Code::LeaseExpired),
-                ..
-            })) => self.unconfirmed_offsets(shard).await,
+            Err(error) if is_unconfirmable(&error) => self.unconfirmed_offsets(shard).await,
             outcome => outcome,
         }
     }
@@ -443,12 +424,12 @@ fn only(mut cursors: Vec<Cursor>) -> Result<Cursor, Error> {
     cursors.pop().ok_or_else(wrong_answer)
 }
 
-fn refused(code: Code) -> Error {
+pub(super) fn refused(code: Code) -> Error {
     let (code, details) = (Some(code), [0; 2]);
     Failure::Refused { code, details }.into()
 }
 
-fn wrong_answer() -> Error {
+pub(super) fn wrong_answer() -> Error {
     Error::Protocol(
         "the leader".to_owned(),
         "its answer does not fit the request",

@@ -3,6 +3,7 @@
 //! It needs no session and no thread: it uses one socket and never retries.
 
 use crate::client::Failure;
+use crate::client::driver::confirming::{ends_in, ends_request, is_unconfirmable};
 use crate::client::driver::error::Error;
 use crate::client::driver::frames::{Frames, READ_BYTES};
 use crate::client::driver::setup::CONNECT_TIMEOUT;
@@ -87,6 +88,16 @@ impl Client {
         }
     }
 
+    /// Whether a majority confirms that this node leads the log, or the log needs no confirmation.
+    pub fn is_confirmed_leader(&mut self, log: LogId) -> Result<bool, Error> {
+        let outcome = self.line.ask(log, ends_request());
+        match ends_in(outcome.map(|(body, _)| body)) {
+            Ok(_) => Ok(true),
+            Err(error @ Error::Failed(_)) => Ok(is_unconfirmable(&error)),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Committed blocks of a log from `first` on, each padded to 4096 bytes: as many as fit into
     /// `max_bytes`, at least one. Empty if `first` is trimmed or not committed yet. The caller must
     /// check the blocks. An older node refuses the request with `Unsupported`.
@@ -115,6 +126,8 @@ impl Line {
             let bad = |what| Error::Protocol(self.address.clone(), what);
             match self.frames.next().map_err(bad)? {
                 Some((_, Body::Progress(_), _)) => continue,
+                // A late answer to a request that has timed out.
+                Some((number, ..)) if (1..self.asked).contains(&number) => continue,
                 Some((_, Body::Error(error), _)) => {
                     return Err(Error::Failed(Failure::Refused {
                         code: Code::from_number(error.code),
