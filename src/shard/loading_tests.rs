@@ -41,6 +41,7 @@ fn purpose(number: u64) -> Purpose {
             last_epoch: Epoch(0),
             max_bytes: 1,
             level: ReadLevel::Local,
+            is_confirmed: false,
         }),
     }
 }
