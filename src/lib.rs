@@ -39,7 +39,8 @@
 //! ```
 //!
 //! **End a producer with [`Producer::finish`].** `send` only queues a record, and records that are
-//! still queued when the runtime shuts down are lost.
+//! still queued when the runtime shuts down are lost. A failure that no [`Pending`] returns goes to
+//! standard error, or to [`ProducerConfig::on_failure`].
 //!
 //! Records with the same key go to the same shard, so they stay in order.
 //!
@@ -58,6 +59,7 @@
 //! | choose durability, compression and timeouts | [`ProducerConfig`] |
 //! | append several records, all or none | [`Producer::transaction`] |
 //! | start at an offset or a time, or after a record | [`ReaderConfig`] |
+//! | see every acknowledged record (a linearizable read) | [`ReaderConfig::confirmed`] |
 //! | read without copying each record | [`Reader::next_batch`] |
 //! | connect with TLS or a token | [`Credentials`] |
 //! | combine the logs of a mesh, where every node takes writes | [`merge`] |

@@ -11,12 +11,12 @@ use super::credentials::credentials;
 use super::cursor::{self, COMMIT_EVERY, Commits};
 use super::nodes::Nodes;
 use super::print::{Format, Shown};
+use super::times::{milliseconds, time_us};
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::OutOfRange;
 use millrace::client::driver::blocking::Reader;
 use millrace::client::driver::{ClientError, ReaderConfig};
-use millrace::client::time::time_us;
 use millrace::client::{Ends, RecordBatch, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
@@ -44,9 +44,10 @@ pub(super) struct Arguments {
     /// (the last N records).
     #[arg(long, default_value = "start", allow_negative_numbers = true, value_parser = position)]
     from: Position,
-    /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, or a
-    /// number since 1970 with its unit (s, ms, us). A plain number counts microseconds.
+    /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, an
+    /// age such as 1h30m, now, or a number since 1970 with its unit (s, ms, us, ns).
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
     /// Begin at the cursor of this name, and move it past the printed records: once a second, and
     /// at the end. A new cursor begins at --from or --from-time.
@@ -59,6 +60,7 @@ pub(super) struct Arguments {
     entry: Option<String>,
     /// With --entry, the end of the time range, inclusive.
     #[arg(long, value_name = "TIME", requires = "entry", value_parser = time_us)]
+    #[arg(allow_hyphen_values = true)]
     to_time: Option<u64>,
     /// Stop before this offset; default: the current end of the log. Without --follow, fails if the
     /// log ends earlier.
@@ -71,14 +73,14 @@ pub(super) struct Arguments {
     #[arg(long)]
     follow: bool,
     /// Which records may be returned; default: committed in a set, local in a mesh.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     level: Option<At>,
     /// How a record is printed.
-    #[arg(long, value_enum, default_value_t = Format::Raw)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Raw)]
     format: Format,
     /// Timeout for connecting and for each request, milliseconds. With --follow, an idle log never
     /// times out.
-    #[arg(long, default_value_t = 10_000, value_parser = whole(1, MS_MOST))]
+    #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
     timeout_ms: u64,
 }
 
@@ -88,6 +90,9 @@ enum At {
     Committed,
     /// All records that the node holds, including uncommitted ones.
     Local,
+    /// Committed records, including all that were acknowledged at quorum before the command began
+    /// (linearizable). Reads at the leader, which a majority confirms.
+    Confirmed,
 }
 
 /// A value of `--from`.
@@ -110,7 +115,7 @@ impl Position {
 }
 
 pub(super) fn position(text: &str) -> Result<Position, String> {
-    let position = match (text, text.strip_prefix('-')) {
+    let position = match (&*text.to_ascii_lowercase(), text.strip_prefix('-')) {
         ("start", _) => Ok(Position::Start),
         ("end", _) => Ok(Position::BeforeEnd(0)),
         (_, Some(records)) => records.parse().map(Position::BeforeEnd),
@@ -187,6 +192,7 @@ fn config(arguments: &Arguments) -> ReaderConfig {
     match arguments.level {
         Some(At::Committed) => config.level(ReadLevel::Committed),
         Some(At::Local) => config.level(ReadLevel::Local),
+        Some(At::Confirmed) => config.confirmed(),
         None => config,
     }
 }
@@ -228,7 +234,7 @@ fn begin(
 fn may_be_behind(arguments: &Arguments, cluster: &MetadataOk) -> bool {
     let is_committed = match arguments.level {
         Some(At::Committed) => true,
-        Some(At::Local) => false,
+        Some(At::Local | At::Confirmed) => false,
         None => cluster.default_read_level == ReadLevel::Committed.number(),
     };
     let in_set = cluster.origins.len() == 1;
@@ -248,7 +254,7 @@ fn print_all(
     let has_cursor = arguments.cursor.is_some();
     let mut next = first;
     let mut left = arguments.count.unwrap_or(u64::MAX);
-    let mut is_first = true;
+    let (mut is_first, mut is_cut_off) = (true, false);
     while left > 0 && arguments.to.is_none_or(|to| next < to) {
         if commits.is_due() {
             commits.commit(reader, out)?;
@@ -256,7 +262,11 @@ fn print_all(
         if is_interrupted() {
             return Ok(ExitCode::from(INTERRUPTED_CODE));
         }
-        let batch = match next_batch(arguments, reader, committed, is_first)? {
+        let batch = next_batch(arguments, reader, committed, is_first)?;
+        if std::mem::replace(&mut is_cut_off, reader.is_cut_off()) != is_cut_off {
+            tell_cut_off(arguments.shard, is_cut_off);
+        }
+        let batch = match batch {
             Some(batch) => batch,
             None if arguments.follow => continue,
             None => return at_end(arguments, reader.ends(), next),
@@ -285,8 +295,8 @@ fn print_all(
 }
 
 /// The next batch. Returns `None` at the end of the log, but first waits until the node has all
-/// records that were committed when the command began. A following reader with a cursor gets
-/// `None` now and then, so that it can commit.
+/// records that were committed when the command began. A following reader gets `None` now and then,
+/// so that it can commit, and report that its node is cut off.
 fn next_batch(
     arguments: &Arguments,
     reader: &mut Reader,
@@ -295,9 +305,10 @@ fn next_batch(
 ) -> Result<Option<RecordBatch>, Failure> {
     let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
     loop {
-        let next = match &arguments.cursor {
-            Some(_) if arguments.follow => reader.next_batch_within(COMMIT_EVERY / 4),
-            _ => reader.next_batch(),
+        let next = if arguments.follow {
+            reader.next_batch_within(COMMIT_EVERY / 4)
+        } else {
+            reader.next_batch()
         };
         let (ends, failure) = match next {
             Ok(Some(batch)) => return Ok(Some(batch)),
@@ -390,6 +401,18 @@ fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCo
             Ok(ExitCode::SUCCESS)
         }
         None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// Reports that silence no longer means an idle log, or that it does again.
+fn tell_cut_off(shard: u16, is_cut_off: bool) {
+    if is_cut_off {
+        eprintln!(
+            "millrace: the node being read is cut off from the leader of shard {shard}, so new \
+             records may be missing; fix: if this lasts, see `millrace status`"
+        );
+    } else {
+        eprintln!("millrace: new records of shard {shard} can arrive again");
     }
 }
 

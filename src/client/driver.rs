@@ -8,9 +8,12 @@ mod addresses;
 #[cfg(feature = "client")]
 pub mod blocking;
 #[cfg(feature = "client")]
+mod confirming;
 mod cursors;
 #[cfg(feature = "client")]
 mod error;
+#[cfg(feature = "client")]
+mod failures;
 #[cfg(feature = "client")]
 mod frames;
 #[cfg(feature = "client")]

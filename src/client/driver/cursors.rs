@@ -3,7 +3,9 @@
 //! `requests.rs` finds the leader and retries. The reader's side is in `tokio.rs`.
 
 use super::addresses::{Addresses, seeds};
+use super::confirming::{ends_in, ends_request, is_unconfirmable};
 use super::error::Error;
+use super::failures::Failures;
 use super::setup::{ReaderConfig, random_id};
 use super::tokio::{Engine, Machine};
 use super::{Credentials, Message};
@@ -22,7 +24,7 @@ type Reply = (Result<Body, Failure>, bool);
 type Session = Requests<oneshot::Sender<Reply>>;
 
 impl Machine for Session {
-    fn settle(&mut self, _: &mut Option<Failure>) {
+    fn settle(&mut self, _: &mut Failures) {
         while let Some(replied) = self.poll_replied() {
             let Replied { token, .. } = replied;
             // The send fails only if the application dropped its call.
@@ -246,8 +248,25 @@ impl Cursors {
         }
     }
 
-    /// The log start and the high watermark of a shard. Released nodes answer this too.
+    /// The log start and the high watermark of a shard, as a majority confirms them: the end is
+    /// above every record that was acknowledged at `quorum` before the call. It fails where a
+    /// [confirmed read](ReaderConfig::confirmed) fails.
+    pub async fn confirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        let outcome = self.ask(shard, ends_request().into()).await.0;
+        ends_in(outcome.map_err(Into::into))
+    }
+
+    /// As [`confirmed_offsets`](Self::confirmed_offsets), but the leader answers alone where it
+    /// cannot be confirmed: in a mesh, in an older version, in a set without elections that lacks
+    /// its majority, and after a star's lease has expired.
     pub async fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        match self.confirmed_offsets(shard).await {
+            Err(error) if is_unconfirmable(&error) => self.unconfirmed_offsets(shard).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn unconfirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
         let level = self.cluster().default_read_level;
         let (mut offset, mut start, mut is_last) = (u64::MAX, 0, false);
         loop {
@@ -405,12 +424,12 @@ fn only(mut cursors: Vec<Cursor>) -> Result<Cursor, Error> {
     cursors.pop().ok_or_else(wrong_answer)
 }
 
-fn refused(code: Code) -> Error {
+pub(super) fn refused(code: Code) -> Error {
     let (code, details) = (Some(code), [0; 2]);
     Failure::Refused { code, details }.into()
 }
 
-fn wrong_answer() -> Error {
+pub(super) fn wrong_answer() -> Error {
     Error::Protocol(
         "the leader".to_owned(),
         "its answer does not fit the request",

@@ -4,7 +4,10 @@
 
 use super::Credentials;
 use super::error::Error;
-use crate::client::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, RecordBatch, Start};
+use super::failures::Handler;
+use crate::client::{
+    At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Start,
+};
 use crate::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -108,6 +111,7 @@ pub struct ProducerConfig {
     options: ProducerOptions,
     /// No `linger` was set.
     pub(super) is_eager: bool,
+    pub(super) on_failure: Option<Handler>,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -128,6 +132,7 @@ impl ProducerConfig {
         ProducerConfig {
             options: ProducerOptions::new(1),
             is_eager: true,
+            on_failure: None,
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
@@ -183,7 +188,8 @@ impl ProducerConfig {
         self
     }
 
-    /// Maximum bytes of records without an outcome. `send` waits at this limit. Default: 32 MiB.
+    /// Maximum memory for records without an outcome. A record counts with its bytes in the batch
+    /// and 128 more, and a batch with 384 more. `send` waits at this limit. Default: 32 MiB.
     pub fn max_held_bytes(mut self, bytes: usize) -> ProducerConfig {
         self.options.max_held_bytes = bytes;
         self
@@ -193,6 +199,19 @@ impl ProducerConfig {
     /// record takes the place of a missing one. Default: each record has its own outcome.
     pub fn stop_at_failure(mut self) -> ProducerConfig {
         self.options.stop_at_failure = true;
+        self
+    }
+
+    /// Calls `handler` for failed records whose `Pending` was dropped without returning the error.
+    /// It gets the error and the number of records; a transaction counts as one. Default: a line on
+    /// standard error, at most every 10 s.
+    ///
+    /// The producer waits while `handler` runs, so `handler` must not block or use the producer.
+    pub fn on_failure(
+        mut self,
+        handler: impl Fn(Error, usize) + Send + Sync + 'static,
+    ) -> ProducerConfig {
+        self.on_failure = Some(Handler::new(handler));
         self
     }
 
@@ -240,6 +259,7 @@ pub struct ReaderConfig {
     pub(super) options: ReaderOptions,
     pub(super) last_epoch: Epoch,
     pub(super) cursor: Option<String>,
+    is_confirmed: bool,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -251,6 +271,7 @@ impl ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
             last_epoch: Epoch(0),
             cursor: None,
+            is_confirmed: false,
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
@@ -301,6 +322,18 @@ impl ReaderConfig {
         self
     }
 
+    /// Make reads linearizable: the reader reports the end of the log only after every record that
+    /// was acknowledged at `quorum` before the call. It reads at the leader, in a star at the
+    /// primary's, and each request costs that leader one round trip to a majority.
+    ///
+    /// Reading fails with the kind `Unsupported` in a mesh, and at a leader of an older version.
+    /// `connect` fails if the level is `Local`, or with `at_node` or `at_seed`.
+    #[doc(alias("linearizable", "consistent"))]
+    pub fn confirmed(mut self) -> ReaderConfig {
+        self.is_confirmed = true;
+        self
+    }
+
     /// Wait for new records at the end of the log. Default: return `None` there.
     pub fn follow(mut self) -> ReaderConfig {
         self.options.follow = true;
@@ -319,7 +352,8 @@ impl ReaderConfig {
         self
     }
 
-    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard.
+    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard,
+    /// or if a following reader finds it [cut off](crate::Reader::is_cut_off).
     pub fn at_seed_or_leader(mut self) -> ReaderConfig {
         self.options.at = At::SeedOrLeader;
         self
@@ -356,6 +390,23 @@ impl ReaderConfig {
     pub fn connect_timeout(mut self, timeout: Duration) -> ReaderConfig {
         self.connect_timeout = timeout;
         self
+    }
+
+    /// A new session with these settings.
+    pub(super) fn session(&self, seeds: Vec<String>) -> Result<Reading, Error> {
+        let options = self.options.clone();
+        if !self.is_confirmed {
+            return Ok(Reading::new(seeds, options).after(self.last_epoch));
+        }
+        let wrong = |rule, fix| Err(Error::Setting("confirmed", rule, fix));
+        if options.level == Some(ReadLevel::Local) {
+            return wrong("it returns only committed records", "leave the level out");
+        }
+        if matches!(options.at, At::Node(_) | At::Seed) {
+            let fix = "leave at_node and at_seed out";
+            return wrong("only the leader can confirm a read", fix);
+        }
+        Ok(Reading::confirmed(seeds, options).after(self.last_epoch))
     }
 }
 

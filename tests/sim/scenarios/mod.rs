@@ -9,6 +9,7 @@ pub mod mesh;
 
 mod changes;
 mod clocks;
+mod confirming;
 mod damage;
 mod doubts;
 mod election;
@@ -16,6 +17,7 @@ mod failover;
 mod foreign;
 #[cfg(feature = "node")]
 mod links;
+mod lockstep;
 mod loss;
 mod moves;
 mod opening;
