@@ -9,6 +9,7 @@ mod addresses;
 pub mod blocking;
 #[cfg(feature = "client")]
 mod confirming;
+#[cfg(feature = "client")]
 mod cursors;
 #[cfg(feature = "client")]
 mod error;
