@@ -98,10 +98,10 @@ fn scaled(number: &str, times: u64, per: u64) -> Option<u64> {
     u64::try_from(product / u128::from(per)).ok()
 }
 
-#[cfg(feature = "node")]
+#[cfg(feature = "times")]
 pub use text::{bound_us, record_us};
 
-#[cfg(feature = "node")]
+#[cfg(feature = "times")]
 mod text {
     use super::{CLOCK_UNITS, SECOND, SECONDS_OF_CLOCKS};
     use super::{check_us, duration_us, scaled, split_number};

@@ -1,10 +1,14 @@
 //! Converts arguments from Python. Each error names the argument, the rule and the fix.
 
 use crate::problem::{Problem, invalid};
+use crate::times;
+use crate::values::{Reduced, reduce};
 use millrace::{NewRecord, ShardId};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyByteArray, PyBytes, PyDict, PyInt, PyMapping, PyMemoryView, PyString};
+use pyo3::types::{
+    IntoPyDict, PyBool, PyByteArray, PyBytes, PyDict, PyInt, PyMapping, PyMemoryView, PyString,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ pub type Any<'py> = Bound<'py, PyAny>;
 /// Longer durations could overflow the client's clock.
 const SECONDS_MAX: f64 = 1e9;
 
-fn wrong_type(name: &str, value: &Any<'_>, wanted: &str) -> PyErr {
+pub fn wrong_type(name: &str, value: &Any<'_>, wanted: &str) -> PyErr {
     match value.get_type().name() {
         Ok(found) => PyTypeError::new_err(format!("{name}: got {found}; fix: pass {wanted}")),
         Err(error) => error,
@@ -40,13 +44,25 @@ pub fn optional<T: TryFrom<u64>>(name: &str, value: Option<&Any<'_>>) -> PyResul
     value.map(|value| number(name, value)).transpose()
 }
 
+/// A number of seconds, or a `timedelta`.
+pub fn seconds(name: &str, value: &Any<'_>) -> PyResult<Duration> {
+    let seconds = value.extract::<f64>();
+    let seconds = seconds.or_else(|_| value.call_method0("total_seconds")?.extract());
+    let seconds = seconds.map_err(|_| wrong_type(name, value, "seconds, as a float"))?;
+    if !(0.0..=SECONDS_MAX).contains(&seconds) {
+        let fix = format!("pass 0 to {SECONDS_MAX} seconds");
+        return Err(invalid(name, &format!("{value} is out of range"), &fix).into());
+    }
+    Ok(Duration::from_secs_f64(seconds))
+}
+
 pub fn text(name: &str, value: &Any<'_>) -> PyResult<String> {
     value
         .extract()
         .map_err(|_| wrong_type(name, value, "a str"))
 }
 
-fn bytes(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
+pub fn bytes(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
     if let Ok(bytes) = value.cast::<PyBytes>() {
         Ok(bytes.as_bytes().to_vec())
     } else if let Ok(text) = value.cast::<PyString>() {
@@ -70,19 +86,24 @@ pub fn new_record(
 ) -> PyResult<NewRecord> {
     let mut record = NewRecord::new(bytes("value", value)?);
     record.shard = optional("shard", shard)?.map(ShardId);
-    record.timestamp_us = optional("timestamp_us", timestamp_us)?;
+    record.timestamp_us = timestamp_us.map(times::of_record).transpose()?;
     if let Some(key) = key {
         record.key = bytes("key", key)?;
     }
     if let Some(labels) = labels {
-        let mapping = labels.cast::<PyMapping>();
-        let mapping = mapping.map_err(|_| wrong_type("labels", labels, "a dict"))?;
-        for item in mapping.items()? {
-            let (name, value): (Any<'_>, Any<'_>) = item.extract()?;
-            record = record.label(bytes("label name", &name)?, bytes("label value", &value)?);
-        }
+        record.labels = label_pairs(labels)?;
     }
     Ok(record)
+}
+
+pub fn label_pairs(labels: &Any<'_>) -> PyResult<Vec<(Vec<u8>, Vec<u8>)>> {
+    let mapping = labels.cast::<PyMapping>();
+    let mapping = mapping.map_err(|_| wrong_type("labels", labels, "a dict"))?;
+    let pair = |item: Any<'_>| {
+        let (name, value): (Any<'_>, Any<'_>) = item.extract()?;
+        Ok((bytes("label name", &name)?, bytes("label value", &value)?))
+    };
+    mapping.items()?.into_iter().map(pair).collect()
 }
 
 pub fn addresses(nodes: &Any<'_>) -> PyResult<Vec<String>> {
@@ -103,24 +124,29 @@ impl<'py> Settings<'_, 'py> {
     }
 
     pub fn is_set(&self, name: &str) -> PyResult<bool> {
-        self.get(name).map_or(Ok(false), |value| value.is_truthy())
+        match self.get(name) {
+            None => Ok(false),
+            // "false" and "0" would count as true.
+            Some(value) if value.is_instance_of::<PyString>() && is_no(&text(name, &value)?) => {
+                Err(wrong_type(name, &value, "True or False"))
+            }
+            Some(value) => value.is_truthy(),
+        }
     }
 
     pub fn number<T: TryFrom<u64>>(&self, name: &str) -> PyResult<Option<T>> {
         optional(name, self.get(name).as_ref())
     }
 
+    pub fn time_us(&self) -> PyResult<Option<u64>> {
+        self.get("time_us")
+            .as_ref()
+            .map(times::of_start)
+            .transpose()
+    }
+
     pub fn seconds(&self, name: &str) -> PyResult<Option<Duration>> {
-        let Some(value) = self.get(name) else {
-            return Ok(None);
-        };
-        let seconds = value.extract::<f64>();
-        let seconds = seconds.map_err(|_| wrong_type(name, &value, "seconds, as a float"))?;
-        if !(0.0..=SECONDS_MAX).contains(&seconds) {
-            let fix = format!("pass 0 to {SECONDS_MAX} seconds");
-            return Err(invalid(name, &format!("{value} is out of range"), &fix).into());
-        }
-        Ok(Some(Duration::from_secs_f64(seconds)))
+        self.get(name).map(|it| seconds(name, &it)).transpose()
     }
 
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> PyResult<Option<T>> {
@@ -128,7 +154,9 @@ impl<'py> Settings<'_, 'py> {
             return Ok(None);
         };
         let word = text(name, &value)?;
-        if let Some((_, choice)) = choices.iter().find(|(known, _)| *known == word) {
+        let mut choices_left = choices.iter();
+        if let Some((_, choice)) = choices_left.find(|(known, _)| known.eq_ignore_ascii_case(&word))
+        {
             return Ok(Some(*choice));
         }
         let known: Vec<_> = choices.iter().map(|(known, _)| known).collect();
@@ -141,10 +169,15 @@ impl<'py> Settings<'_, 'py> {
             return Ok(millrace::Credentials::default());
         };
         match value.cast::<Credentials>() {
-            Ok(credentials) => Ok(credentials.get().0.clone()),
+            Ok(credentials) => Ok(credentials.get().client.clone()),
             Err(_) => Err(wrong_type("credentials", &value, "a millrace.Credentials")),
         }
     }
+}
+
+fn is_no(word: &str) -> bool {
+    let words = ["0", "false", "no", "off"];
+    words.iter().any(|no| no.eq_ignore_ascii_case(word.trim()))
 }
 
 /// Calls a builder method if there is a value for it.
@@ -164,7 +197,12 @@ impl<T> With for T {}
 /// `ca_file` switches TLS on. `cert_file` and `key_file` add a client certificate. These PEM files
 /// are read again for each connection. `token` or `token_file` adds a token of `millrace token new`.
 #[pyclass(frozen, module = "millrace")]
-pub struct Credentials(millrace::Credentials);
+pub struct Credentials {
+    client: millrace::Credentials,
+    /// The arguments, for `pickle`.
+    files: [(&'static str, Option<PathBuf>); 4],
+    token: Option<String>,
+}
 
 #[pymethods]
 impl Credentials {
@@ -177,6 +215,12 @@ impl Credentials {
         token: Option<&str>,
         token_file: Option<PathBuf>,
     ) -> Result<Credentials, Problem> {
+        let files = [
+            ("ca_file", ca_file.clone()),
+            ("cert_file", cert_file.clone()),
+            ("key_file", key_file.clone()),
+            ("token_file", token_file.clone()),
+        ];
         let tls = match (ca_file, cert_file, key_file) {
             (None, None, None) => Ok(millrace::Credentials::default()),
             (Some(ca), None, None) => millrace::Credentials::tls(ca),
@@ -192,6 +236,16 @@ impl Credentials {
             (None, Some(file)) => tls.and_then(|tls| tls.token_file(file)),
             _ => return Err(invalid("token", "token_file is set too", "pass only one")),
         };
-        Ok(Credentials(credentials.map_err(millrace::Error::from)?))
+        Ok(Credentials {
+            client: credentials.map_err(millrace::Error::from)?,
+            files,
+            token: token.map(str::to_owned),
+        })
+    }
+
+    fn __reduce__<'py>(this: &Bound<'py, Self>) -> Reduced<'py> {
+        let keywords = this.get().files.clone().into_py_dict(this.py())?;
+        keywords.set_item("token", &this.get().token)?;
+        reduce(this, keywords)
     }
 }

@@ -4,56 +4,12 @@ use crate::arguments::{Any, Settings, With, addresses, number, text};
 use crate::call::{Step, spawn, start};
 use crate::problem::{Problem, invalid};
 use crate::process::{Local, Stage};
+use crate::values::Cursor;
 use millrace::{CursorSetting, CursorsConfig, Epoch};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString};
 use std::sync::Arc;
 use tokio::sync::Mutex;
-
-/// A name with the next offset to read in one shard.
-#[pyclass(frozen, get_all, eq, module = "millrace")]
-#[derive(PartialEq)]
-pub struct Cursor {
-    name: String,
-    shard: u16,
-    /// The next record to read.
-    offset: u64,
-    /// Epoch of the record before `offset`; 0 if that is not known.
-    epoch: u32,
-    /// Committed records from `offset` on, including missed ones.
-    lag: u64,
-    /// Records from `offset` on that retention has removed.
-    missed: u64,
-    /// When `offset` last changed, microseconds since the Unix epoch.
-    moved_us: u64,
-    /// The age of the cursor's mark in seconds, if it has one.
-    trim_after: Option<u64>,
-}
-
-#[pymethods]
-impl Cursor {
-    fn __repr__(&self) -> String {
-        format!(
-            "Cursor(name='{}', shard={}, offset={}, lag={})",
-            self.name, self.shard, self.offset, self.lag
-        )
-    }
-}
-
-impl From<millrace::Cursor> for Cursor {
-    fn from(cursor: millrace::Cursor) -> Cursor {
-        Cursor {
-            name: cursor.name,
-            shard: cursor.shard.0,
-            offset: cursor.offset.0,
-            epoch: cursor.epoch.0,
-            lag: cursor.lag,
-            missed: cursor.missed,
-            moved_us: cursor.moved_us,
-            trim_after: cursor.trim_after.map(|age| age.as_secs()),
-        }
-    }
-}
 
 #[pyclass(frozen, module = "millrace._native")]
 pub struct Cursors {
@@ -120,9 +76,17 @@ impl Cursors {
         })
     }
 
-    fn offsets(&self, shard: &Any<'_>) -> Step {
-        self.request(shard, |cursors, shard| async move {
-            cursors.offsets(shard).await.map(|it| (it.start, it.end))
+    #[pyo3(signature = (shard, **settings))]
+    fn offsets(&self, shard: &Any<'_>, settings: Option<&Bound<'_, PyDict>>) -> Step {
+        let levels = [("committed", false), ("confirmed", true)];
+        let is_confirmed = Settings(settings).choice("level", &levels)? == Some(true);
+        self.request(shard, move |cursors, shard| async move {
+            let offsets = if is_confirmed {
+                cursors.confirmed_offsets(shard).await
+            } else {
+                cursors.offsets(shard).await
+            };
+            offsets.map(|it| (it.start, it.end))
         })
     }
 
@@ -158,7 +122,7 @@ impl Cursors {
 
 fn setting(settings: &Settings<'_, '_>) -> PyResult<CursorSetting> {
     let epoch = settings.number("epoch")?.map(Epoch);
-    let to = match (settings.get("offset"), settings.number("time_us")?) {
+    let to = match (settings.get("offset"), settings.time_us()?) {
         (Some(offset), None) if !offset.is_instance_of::<PyString>() => Some(
             CursorSetting::offset(number("offset", &offset)?).with(epoch, CursorSetting::epoch),
         ),

@@ -7,10 +7,14 @@
 mod arguments;
 mod call;
 mod cursors;
+mod ledger;
 mod problem;
 mod process;
 mod producer;
 mod reader;
+mod times;
+mod values;
+mod watch;
 
 #[pyo3::pymodule(gil_used = true)]
 mod _native {
@@ -18,9 +22,12 @@ mod _native {
     use crate::{
         arguments::Credentials,
         call::{Bell, Call},
-        cursors::{Cursor, Cursors},
-        producer::{Ack, Draft, Outcome, Producer},
-        reader::{Reader, Record},
+        cursors::Cursors,
+        ledger::Outcome,
+        producer::{Draft, Producer},
+        reader::Reader,
+        values::{Ack, Cursor, Record},
+        watch::Watch,
     };
 
     #[pymodule_export]

@@ -1,5 +1,6 @@
 //! Errors as plain Rust values, and their conversion to the exceptions of `_errors.py`.
 
+use crate::ledger::Ledger;
 use millrace::{Error, ErrorKind, Failure};
 use pyo3::prelude::*;
 use std::sync::Arc;
@@ -14,17 +15,47 @@ pub enum Problem {
 
 /// An error of the Rust client.
 pub struct Reported {
-    error: Error,
+    error: Arc<Error>,
     was_raised: AtomicBool,
+    /// Gets the error if Python never does.
+    ledger: Option<Arc<Ledger>>,
+}
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        if let Some(ledger) = &self.ledger
+            && !*self.was_raised.get_mut()
+        {
+            ledger.dropped(Arc::clone(&self.error), 1);
+        }
+    }
 }
 
 impl Problem {
-    /// Whether Python has got this problem, or a clone of it, as an exception.
-    pub fn was_raised(&self) -> bool {
-        matches!(self, Problem::Client(it) if it.was_raised.load(Ordering::Relaxed))
+    fn client(error: Arc<Error>, ledger: Option<Arc<Ledger>>) -> Problem {
+        Problem::Client(Arc::new(Reported {
+            error,
+            was_raised: AtomicBool::new(false),
+            ledger,
+        }))
     }
 
-    fn exception(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+    /// The failure of a record in `ledger`.
+    pub fn watched(error: Error, ledger: Arc<Ledger>) -> Problem {
+        Problem::client(Arc::new(error), Some(ledger))
+    }
+
+    /// The client's error, unless Python has got it, or a clone of it, as an exception.
+    pub fn unseen(&self) -> Option<Arc<Error>> {
+        match self {
+            Problem::Client(it) if !it.was_raised.load(Ordering::Relaxed) => {
+                Some(Arc::clone(&it.error))
+            }
+            _ => None,
+        }
+    }
+
+    pub fn exception(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         let errors = py.import("millrace._errors")?;
         let reported = match self {
             Problem::Invalid(text) => return errors.call_method1("InvalidInput", (text,)),
@@ -32,7 +63,7 @@ impl Problem {
             Problem::Client(reported) => reported,
         };
         reported.was_raised.store(true, Ordering::Relaxed);
-        let error = &reported.error;
+        let error = &*reported.error;
         let exception = errors.call_method1(class_of(error.kind()), (error.to_string(),))?;
         if let Some(log_end) = error.log_end() {
             exception.setattr("log_end", log_end)?;
@@ -51,7 +82,7 @@ impl Problem {
     }
 }
 
-fn class_of(kind: ErrorKind) -> &'static str {
+pub fn class_of(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::Unavailable => "Unavailable",
         ErrorKind::UnknownOutcome => "UnknownOutcome",
@@ -79,8 +110,13 @@ pub fn invalid(name: &str, rule: &str, fix: &str) -> Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        let was_raised = AtomicBool::new(false);
-        Problem::Client(Arc::new(Reported { error, was_raised }))
+        Arc::new(error).into()
+    }
+}
+
+impl From<Arc<Error>> for Problem {
+    fn from(error: Arc<Error>) -> Problem {
+        Problem::client(error, None)
     }
 }
 

@@ -1,134 +1,21 @@
-//! The producer, and the outcomes of its records.
-//!
-//! The Rust client remembers its first failure, whether or not the application has handled it.
-//! Python's `close` raises only a failure that nobody has seen, so a ledger here keeps every outcome
-//! until it is acknowledged or raised.
+//! The producer and its transactions. `ledger.rs` has the outcomes of their records.
 
-use crate::arguments::{Any, Settings, With, addresses, new_record, number, optional};
+use crate::arguments::{Any, Settings, With, addresses, new_record, number, optional, seconds};
 use crate::call::{Step, poll_now, spawn, start};
+use crate::ledger::{Ledger, Progress};
 use crate::problem::{Problem, invalid};
 use crate::process::{Local, Stage, runtime};
-use millrace::{Codec, Epoch, Expect, Failure, Level, NewRecord, ProducerConfig};
+use crate::watch::Watch;
+use millrace::{Codec, Epoch, Expect, Level, NewRecord, ProducerConfig};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
-
-/// The ledger is not swept below this length.
-const SWEEP_MIN: usize = 256;
-
-/// Confirms that a record is in the log and has reached the producer's ack level.
-#[pyclass(frozen, get_all, eq, hash, module = "millrace")]
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Ack {
-    shard: u16,
-    offset: u64,
-}
-
-#[pymethods]
-impl Ack {
-    fn __repr__(&self) -> String {
-        format!("Ack(shard={}, offset={})", self.shard, self.offset)
-    }
-}
-
-enum Progress {
-    Queued(millrace::Pending),
-    Committing(JoinHandle<millrace::Result<millrace::Ack>>),
-    Done(Result<Ack, Problem>),
-}
-
-impl Progress {
-    fn done(outcome: millrace::Result<millrace::Ack>) -> Progress {
-        Progress::Done(outcome.map_err(Problem::from).map(|ack| Ack {
-            shard: ack.shard.0,
-            offset: ack.offset.0,
-        }))
-    }
-
-    async fn outcome(&mut self) -> Result<Ack, Problem> {
-        loop {
-            *self = Progress::done(match self {
-                Progress::Queued(pending) => pending.await,
-                Progress::Committing(task) => task.await.unwrap_or(Err(Failure::Unknown.into())),
-                Progress::Done(outcome) => return outcome.clone(),
-            });
-        }
-    }
-}
-
-/// Only the holder of the lock polls, so no waiter loses its wake-up to another one.
-type Entry = Arc<Mutex<Progress>>;
-
-fn peek(entry: &Entry) -> Poll<Result<Ack, Problem>> {
-    match entry.try_lock() {
-        Ok(mut progress) => poll_now(&mut pin!(progress.outcome())),
-        Err(_) => Poll::Pending,
-    }
-}
-
-/// The future outcome of a record or a transaction.
-#[pyclass(frozen, module = "millrace._native")]
-pub struct Outcome(Local<Entry>);
-
-#[pymethods]
-impl Outcome {
-    fn done(&self) -> PyResult<bool> {
-        Ok(peek(self.0.get()?).is_ready())
-    }
-
-    fn get(&self, py: Python<'_>) -> Step {
-        let entry = Arc::clone(self.0.get()?);
-        start(py, async move { entry.lock().await.outcome().await })
-    }
-}
-
-/// The outcomes that `close` may have to raise, oldest first.
-#[derive(Default)]
-struct Ledger {
-    entries: Vec<Entry>,
-    sweep_at: usize,
-}
-
-impl Ledger {
-    fn add(&mut self, progress: Progress) -> Outcome {
-        if self.entries.len() >= self.sweep_at {
-            self.sweep();
-        }
-        let entry = Arc::new(Mutex::new(progress));
-        self.entries.push(Arc::clone(&entry));
-        Outcome(Local::new(entry))
-    }
-
-    fn sweep(&mut self) {
-        // Nobody can see a failure whose `Outcome` was dropped, so no later one can be the first.
-        let mut has_first = false;
-        self.entries.retain(|entry| match peek(entry) {
-            _ if has_first => false,
-            Poll::Pending => true,
-            Poll::Ready(Err(problem)) if !problem.was_raised() => {
-                has_first = Arc::strong_count(entry) == 1;
-                true
-            }
-            Poll::Ready(_) => false,
-        });
-        self.sweep_at = SWEEP_MIN.max(2 * self.entries.len());
-    }
-
-    async fn first_unseen(&mut self) -> Result<(), Problem> {
-        let mut first = None;
-        for entry in &self.entries {
-            let problem = entry.lock().await.outcome().await.err();
-            first = first.or(problem.filter(|problem| !problem.was_raised()));
-        }
-        self.entries.clear();
-        first.map_or(Ok(()), Err)
-    }
-}
 
 /// The records of a transaction that has not been sent.
 #[pyclass(module = "millrace._native")]
@@ -168,41 +55,99 @@ impl Draft {
     }
 }
 
-struct State {
-    stage: Stage<millrace::Producer>,
-    ledger: Ledger,
+/// A connected producer. Once dropped, it lives on until its records have their outcomes, so that
+/// the ledger can still wait for them.
+struct Open {
+    producer: Arc<millrace::Producer>,
+    runtime: Handle,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        if self.producer.held_records() > 0 {
+            let producer = Arc::clone(&self.producer);
+            self.runtime.spawn(async move { producer.flush().await });
+        }
+    }
+}
+
+struct Shared {
+    nodes: Vec<String>,
+    config: ProducerConfig,
+    ledger: Arc<Ledger>,
+    /// The lock is fair, so records that wait for room keep the order of their calls.
+    stage: Mutex<Stage<Open>>,
+}
+
+impl Shared {
+    async fn close(&self) -> Result<(), Problem> {
+        *self.stage.lock().await = Stage::Closed;
+        self.ledger.close().await
+    }
+
+    /// Like `close`, but the records that have no outcome after `most` time out.
+    async fn close_within(&self, mut most: Duration) -> Result<(), Problem> {
+        let mut close = pin!(self.close());
+        // A send that waits for room queues its record only after the earlier ones have timed out.
+        loop {
+            if let Ok(closed) = tokio::time::timeout(most, close.as_mut()).await {
+                return closed;
+            }
+            most = Duration::ZERO;
+            if let Some(producer) = self.ledger.producer() {
+                // The ledger gets the failures too.
+                let _ = Arc::unwrap_or_clone(producer).finish_within(most).await;
+            }
+        }
+    }
 }
 
 #[pyclass(frozen, module = "millrace._native")]
 pub struct Producer {
-    nodes: Vec<String>,
-    config: ProducerConfig,
+    /// Names the producer in the failures of its `Watch`.
+    #[pyo3(get)]
+    id: u64,
     stops_at_failure: bool,
-    /// The lock is fair, so records that wait for room keep the order of their calls.
-    state: Local<Arc<Mutex<State>>>,
+    shared: Local<Arc<Shared>>,
 }
 
 #[pymethods]
 impl Producer {
     #[new]
-    #[pyo3(signature = (nodes, **settings))]
-    fn new(nodes: &Any<'_>, settings: Option<&Bound<'_, PyDict>>) -> PyResult<Producer> {
-        let (stage, ledger) = (Stage::New, Ledger::default());
+    #[pyo3(signature = (nodes, watch, **settings))]
+    fn new(
+        nodes: &Any<'_>,
+        watch: &Watch,
+        settings: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Producer> {
+        let ledger = watch.new_ledger()?;
+        let unseen = Arc::clone(&ledger);
+        let on_failure = move |error, count| unseen.dropped(Arc::new(error), count);
         Ok(Producer {
-            nodes: addresses(nodes)?,
-            config: config(&Settings(settings))?,
+            id: ledger.id(),
             stops_at_failure: Settings(settings).is_set("stop_at_failure")?,
-            state: Local::new(Arc::new(Mutex::new(State { stage, ledger }))),
+            shared: Local::new(Arc::new(Shared {
+                nodes: addresses(nodes)?,
+                config: config(&Settings(settings))?.on_failure(on_failure),
+                ledger,
+                stage: Mutex::new(Stage::New),
+            })),
         })
     }
 
     /// Returns the number of shards.
     fn connect(&self, py: Python<'_>) -> Step {
-        let (state, nodes, config) = (self.state()?, self.nodes.clone(), self.config.clone());
+        let shared = self.shared()?;
         spawn(py, async move {
-            let connect = millrace::Producer::connect(nodes, &config);
-            let stage = &mut state.lock().await.stage;
-            Ok(stage.connect(connect).await?.cluster().leaders.len())
+            let connect = async {
+                let producer = millrace::Producer::connect(&shared.nodes, &shared.config).await?;
+                let (producer, runtime) = (Arc::new(producer), Handle::current());
+                shared.ledger.set_producer(&producer);
+                Ok(Open { producer, runtime })
+            };
+            let mut stage = shared.stage.lock().await;
+            let open = stage.connect(connect).await?;
+            Ok(open.producer.cluster().leaders.len())
         })
     }
 
@@ -217,18 +162,19 @@ impl Producer {
         let record = || new_record(value, key, labels, timestamp_us, shard);
         let first_try = record()?;
         // Most sends need not wait. They skip the cost of a future that can move to another thread.
-        if let Ok(mut state) = self.state.get()?.try_lock() {
-            let sent = poll_now(&mut pin!(state.stage.client()?.send(first_try)));
+        let shared = self.shared.get()?;
+        if let Ok(mut stage) = shared.stage.try_lock() {
+            let sent = poll_now(&mut pin!(stage.client()?.producer.send(first_try)));
             if let Poll::Ready(pending) = sent {
                 let progress = Progress::Queued(pending.map_err(Problem::from)?);
-                return state.ledger.add(progress).into_py_any(value.py());
+                return shared.ledger.add(progress).into_py_any(value.py());
             }
         }
-        let (record, state) = (record()?, self.state()?);
+        let (record, shared) = (record()?, self.shared()?);
         start(value.py(), async move {
-            let mut state = state.lock().await;
-            let pending = state.stage.client()?.send(record).await?;
-            Ok(state.ledger.add(Progress::Queued(pending)))
+            let mut stage = shared.stage.lock().await;
+            let pending = stage.client()?.producer.send(record).await?;
+            Ok(shared.ledger.add(Progress::Queued(pending)))
         })
     }
 
@@ -241,7 +187,7 @@ impl Producer {
         if_epoch: Option<&Any<'_>>,
         will_wait: bool,
     ) -> Step {
-        let (py, state) = (draft.py(), self.state()?);
+        let (py, shared) = (draft.py(), self.shared()?);
         let (expect, runtime) = (condition(if_offset, if_epoch)?, runtime(py)?);
         // The Rust client refuses this too, but its message names Rust's methods.
         if expect.is_some() && !will_wait && !self.stops_at_failure {
@@ -255,17 +201,18 @@ impl Producer {
             Draft { shard, records }
         };
         start(py, async move {
-            let mut state = state.lock().await;
-            let producer = state.stage.client()?.clone();
+            let mut stage = shared.stage.lock().await;
+            let producer = Arc::clone(&stage.client()?.producer);
             let progress = match expect {
                 None => Progress::Queued(draft.into_transaction(&producer).send().await?),
                 Some(expect) if will_wait => {
+                    let ledger = Arc::clone(&shared.ledger);
                     let mut commit = Box::pin(async move {
-                        draft.into_transaction(&producer).commit_if(expect).await
+                        ledger.watched(draft.into_transaction(&producer).commit_if(expect).await)
                     });
                     // The first poll queues the records, ahead of those of later calls.
                     match poll_now(&mut commit) {
-                        Poll::Ready(outcome) => Progress::done(outcome),
+                        Poll::Ready(outcome) => Progress::Done(outcome),
                         Poll::Pending => Progress::Committing(runtime.spawn(commit)),
                     }
                 }
@@ -273,37 +220,37 @@ impl Producer {
                     Progress::Queued(draft.into_transaction(&producer).send_if(expect).await?)
                 }
             };
-            Ok(state.ledger.add(progress))
+            Ok(shared.ledger.add(progress))
         })
     }
 
     fn flush(&self, py: Python<'_>) -> Step {
-        let state = self.state()?;
+        let shared = self.shared()?;
         start(py, async move {
-            let producer = state.lock().await.stage.client()?.clone();
+            let producer = Arc::clone(&shared.stage.lock().await.client()?.producer);
             producer.flush().await;
             Ok(())
         })
     }
 
     /// Waits for all outcomes, and raises the first failure that nobody has seen.
-    fn close(&self, py: Python<'_>) -> Step {
-        let Ok(state) = self.state() else {
+    #[pyo3(signature = (timeout=None))]
+    fn close(&self, py: Python<'_>, timeout: Option<&Any<'_>>) -> Step {
+        let most = timeout.map(|it| seconds("timeout", it)).transpose()?;
+        let Ok(shared) = self.shared() else {
             return Ok(py.None());
         };
-        start(py, async move {
-            let mut state = state.lock().await;
-            if let Stage::Open(producer) = std::mem::replace(&mut state.stage, Stage::Closed) {
-                producer.close().await;
-            }
-            state.ledger.first_unseen().await
-        })
+        match most {
+            None => start(py, async move { shared.close().await }),
+            // A timer needs the runtime.
+            Some(most) => spawn(py, async move { shared.close_within(most).await }),
+        }
     }
 }
 
 impl Producer {
-    fn state(&self) -> Result<Arc<Mutex<State>>, Problem> {
-        self.state.get().cloned()
+    fn shared(&self) -> Result<Arc<Shared>, Problem> {
+        self.shared.get().cloned()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The reader, and the records that it returns.
+//! The reader. `values.rs` has the records that it returns.
 //!
 //! `fetch` only fills an inbox, and `__next__` takes a record out without waiting. So a cancelled
 //! read loses no record. The inbox notes the last record taken, and `commit` goes no further.
@@ -7,61 +7,17 @@ use crate::arguments::{Any, Settings, With, addresses, number, optional, text};
 use crate::call::{Step, spawn, start};
 use crate::problem::{Problem, invalid};
 use crate::process::{Local, Stage, lock};
+use crate::times;
+use crate::values::Record;
 use millrace::{Epoch, Failure, Message, Offset, ReadLevel, ReaderConfig, RecordBatch, Start};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict};
+use pyo3::types::PyDict;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use tokio::sync::{Mutex, MutexGuard, Notify};
-
-/// One record as read.
-#[pyclass(frozen, module = "millrace")]
-pub struct Record {
-    #[pyo3(get)]
-    shard: u16,
-    #[pyo3(get)]
-    offset: u64,
-    /// Epoch of the leader that accepted the record.
-    #[pyo3(get)]
-    epoch: u32,
-    /// Record time, microseconds since the Unix epoch.
-    #[pyo3(get)]
-    timestamp_us: u64,
-    /// Whether this only changes the labels of the earlier record with the same key and time.
-    #[pyo3(get)]
-    is_update: bool,
-    #[pyo3(get)]
-    value: Py<PyBytes>,
-    key: Vec<u8>,
-    labels: Vec<(Vec<u8>, Vec<u8>)>,
-}
-
-#[pymethods]
-impl Record {
-    /// Empty if the record has no key.
-    #[getter]
-    fn key(&self) -> &[u8] {
-        &self.key
-    }
-
-    #[getter]
-    fn labels<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let labels = PyDict::new(py);
-        for (name, value) in &self.labels {
-            labels.set_item(name, value)?;
-        }
-        Ok(labels)
-    }
-
-    fn __repr__(&self, py: Python<'_>) -> String {
-        let Record { shard, offset, .. } = self;
-        let (key, value) = (PyBytes::new(py, &self.key), self.value.bind(py));
-        format!("Record(shard={shard}, offset={offset}, key={key:?}, value={value:?})")
-    }
-}
 
 #[derive(Default)]
 struct Inbox {
@@ -202,16 +158,7 @@ impl Reader {
             return Ok(None);
         };
         inbox.position = Some((Offset(message.offset.0 + 1), message.epoch));
-        Ok(Some(Record {
-            shard: message.shard.0,
-            offset: message.offset.0,
-            epoch: message.epoch.0,
-            timestamp_us: message.timestamp_us,
-            is_update: inbox.is_update,
-            value: PyBytes::new(py, &message.value).unbind(),
-            key: message.key,
-            labels: message.labels,
-        }))
+        Ok(Some(Record::of(py, message, inbox.is_update)))
     }
 
     fn position(&self) -> PyResult<Option<u64>> {
@@ -245,7 +192,8 @@ impl Reader {
     }
 
     fn seek(&self, py: Python<'_>, offset: Option<&Any<'_>>, time_us: Option<&Any<'_>>) -> Step {
-        let to = start_of(optional("offset", offset)?, optional("time_us", time_us)?)?;
+        let time_us = time_us.map(times::of_start).transpose()?;
+        let to = start_of(optional("offset", offset)?, time_us)?;
         let shared = self.shared()?;
         start(py, async move {
             let mut stage = shared.borrow().await;
@@ -284,24 +232,33 @@ fn start_of(offset: Option<u64>, time_us: Option<u64>) -> Result<Start, Problem>
 
 fn config(shard: u16, settings: &Settings<'_, '_>) -> PyResult<ReaderConfig> {
     use ReaderConfig as C;
-    let levels = [
-        ("committed", ReadLevel::Committed),
-        ("local", ReadLevel::Local),
+    let levels: [(_, fn(C) -> C); 3] = [
+        ("committed", |config| config.level(ReadLevel::Committed)),
+        ("confirmed", C::confirmed),
+        ("local", |config| config.level(ReadLevel::Local)),
     ];
     let cursor = settings.get("cursor").map(|name| text("cursor", &name));
     let mut config = C::new(shard)
         .credentials(settings.credentials()?)
         .with(cursor.transpose()?, C::cursor)
-        .with(settings.choice("level", &levels)?, C::level)
+        .with(settings.choice("level", &levels)?, |config, set| {
+            set(config)
+        })
         .with(settings.number("node")?, C::at_node)
         .with(settings.number("origin")?, C::origin)
         .with(settings.number("max_bytes")?, C::max_bytes)
         .with(settings.seconds("timeout")?, C::timeout)
         .with(settings.seconds("connect_timeout")?, C::connect_timeout);
+    // The Rust client refuses this too, but its message names Rust's methods.
+    let is_confirmed = |level: Any<'_>| level.to_string().eq_ignore_ascii_case("confirmed");
+    if settings.get("node").is_some() && settings.get("level").is_some_and(is_confirmed) {
+        let rule = "only the leader can confirm a read";
+        return Err(invalid("node", rule, "leave node out, or choose another level").into());
+    }
     if settings.is_set("follow")? {
         config = config.follow();
     }
-    let start = start_of(settings.number("offset")?, settings.number("time_us")?)?;
+    let start = start_of(settings.number("offset")?, settings.time_us()?)?;
     match (start, settings.number("epoch")?) {
         (Start::Offset(offset), epoch) => Ok(config.resume(offset.0, Epoch(epoch.unwrap_or(0)))),
         (_, Some(_)) => Err(invalid("epoch", "it needs offset", "pass both").into()),

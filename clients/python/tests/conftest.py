@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -52,13 +52,18 @@ def free_address() -> str:
 
 
 class Node:
-    """A cluster of one node."""
+    """A cluster of one node, or the node `number` of the set `addresses`."""
 
-    def __init__(self, folder: Path, *settings: str) -> None:
-        self.address = free_address()
+    def __init__(
+        self, folder: Path, *settings: str, addresses: Sequence[str] = (), number: int = 1
+    ) -> None:
+        addresses = addresses or [free_address()]
+        self.address = addresses[number - 1]
         self.output = folder / "node.log"
-        command = [program(), "serve", "--node-id", "1", "--cluster-id", "1"]
-        command += ["--data-dir", str(folder / "data"), "--nodes", f"1={self.address}"]
+        command = [program(), "serve", "--node-id", str(number), "--cluster-id", "1"]
+        command += ["--data-dir", str(folder / "data")]
+        for node, address in enumerate(addresses, 1):
+            command += ["--nodes", f"{node}={address}"]
         for setting in ("log.segment_bytes=4194304", *settings):
             command += ["--set", setting]
         with self.output.open("w") as output:

@@ -1,6 +1,7 @@
 """The features, each in both interfaces."""
 
 import contextlib
+import pickle
 import re
 import subprocess
 import time
@@ -178,19 +179,60 @@ def test_cursors_are_listed_set_and_deleted(api: Any, nodes: str, shard: int) ->
         assert cursors.set(shard, "a", "end", trim_after=3600).trim_after == 3600
         assert [(it.name, it.offset) for it in cursors.list(shard)] == [("a", 10), ("b", 4)]
         assert cursors.set(shard, "a", "start", no_trim=True).trim_after is None
-        assert cursors.set(shard, "a", time_us=time.time_ns()).offset == 10
+        assert cursors.set(shard, "a", time_us=time.time_ns() // 1000).offset == 10
         cursors.delete(shard, "a")
         for call in cursors.get, cursors.delete:
             with pytest.raises(millrace.NotFound):
                 call(shard, "a")
 
 
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+    """A set of two. It holds no elections, so node 1 stays the leader without its majority."""
+    addresses = [free_address(), free_address()]
+    with contextlib.ExitStack() as stack:
+        both = []
+        for number in 1, 2:
+            folder = tmp_path_factory.mktemp("pair")
+            node = Node(folder, "cluster.shards=1", addresses=addresses, number=number)
+            both.append(stack.enter_context(contextlib.closing(node)))
+        yield both
+
+
+def test_confirmed_read_needs_a_majority(api: Any, pair: list[Node]) -> None:
+    nodes = pair[0].address
+    with millrace.Producer(nodes) as producer:
+        offset = producer.send(b"acked").result().offset
+    with (
+        api.Reader(nodes, 0, offset=offset, level="confirmed") as it,
+        api.Cursors(nodes) as cursors,
+    ):
+        assert [record.value for record in it] == [b"acked"]
+        assert cursors.offsets(0, level="confirmed") == range(offset + 1)
+    with (
+        api.Reader(nodes, 0, offset=offset) as committed,
+        api.Reader(nodes, 0, offset=offset, level="confirmed", timeout=0.5) as confirmed,
+        api.Cursors(nodes, timeout=0.5) as cursors,
+        pair[1].paused(),
+    ):
+        assert next(committed).value == b"acked"
+        with pytest.raises(millrace.Unavailable):
+            next(confirmed)
+        with pytest.raises(millrace.Error):
+            cursors.offsets(0, level="confirmed")
+
+
 BAD_INPUT = [
+    ("Reader(nodes, 1, level='confirmed', node=1)", millrace.InvalidInput, "leave node out"),
+    ("cursors.offsets(1, level='local')", millrace.InvalidInput, "confirmed"),
     ("Producer('localhost').__enter__()", millrace.InvalidInput, "host:port"),
     ("Producer(7200)", TypeError, "nodes: got int"),
     ("Producer(nodes, level='all')", millrace.InvalidInput, "quorum"),
     ("Producer(nodes, timeout=float('nan'))", millrace.InvalidInput, "timeout: nan"),
     ("Producer(nodes, credentials='ca.pem')", TypeError, "millrace.Credentials"),
+    ("Producer(nodes, on_failure='log')", TypeError, "on_failure"),
+    ("Reader(nodes, 1, follow='false')", TypeError, "True or False"),
+    ("producer.close(timeout=-1)", millrace.InvalidInput, "timeout: -1"),
     ("producer.send({})", TypeError, "value: got dict"),
     ("producer.send(b'', labels={'a': 1})", TypeError, "label value: got int"),
     ("producer.send(b'', shard=-1)", millrace.InvalidInput, "0 to 65535"),
@@ -254,7 +296,7 @@ def test_credentials(api: Any, secured: tuple[str, Path]) -> None:
     nodes, folder = secured
     ca, token = folder / "ca.pem", folder / "token"
     sensor = millrace.Credentials(ca_file=ca, token_file=token)
-    with api.Producer(nodes, credentials=sensor) as producer:
+    with api.Producer(nodes, credentials=pickle.loads(pickle.dumps(sensor))) as producer:
         offset = producer.send("secret").result().offset
     app = millrace.Credentials(
         ca_file=ca, cert_file=folder / "app.pem", key_file=folder / "app.key"

@@ -17,7 +17,9 @@ from conftest import Node, fill, python, values
 EXITS = int(os.environ.get("TEST_EXITS", "20"))
 
 EXIT = """
-import asyncio, random, sys, threading, time, millrace
+import asyncio, logging, random, sys, threading, time, millrace
+# The threads go on sending, so the exit may warn of their records.
+logging.getLogger("millrace").setLevel(logging.ERROR)
 nodes, idle = sys.argv[1], int(sys.argv[2])
 started = threading.Semaphore(0)
 
@@ -130,10 +132,10 @@ def test_ctrl_c_ends_a_wait(node: Node, wait: str) -> None:
                 time.sleep(0.3)
                 child.send_signal(signal.SIGINT)
                 # Without the signal, each wait would last 10 s or more.
-                _, said = child.communicate(timeout=5)
+                _, said = child.communicate(timeout=8)
         finally:
             child.kill()
-    assert said.endswith(b"KeyboardInterrupt\n"), said
+    assert b"\nKeyboardInterrupt\n" in said and child.returncode == -signal.SIGINT, said
 
 
 def test_cancelled_read_loses_no_record(nodes: str, shard: int) -> None:

@@ -26,6 +26,7 @@ from ._errors import (
     Unsupported,
     WrongOffset,
 )
+from ._labels import Labels
 from ._native import VERSION, Ack, Credentials, Cursor, Record
 
 __version__ = VERSION
@@ -41,6 +42,7 @@ __all__ = [
     "Error",
     "Failed",
     "InvalidInput",
+    "Labels",
     "LogFull",
     "NotFound",
     "OutOfRange",

@@ -1,29 +1,24 @@
 """What the blocking classes and those for asyncio share: settings, and calls that never wait."""
 
+import inspect
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Literal
 
+from . import _failures
 from . import _native as native
-from ._errors import InvalidInput
+from ._errors import Error
 from ._native import Credentials
+from ._waiting import Seconds
 
 Data = bytes | bytearray | memoryview | str
 Labels = Mapping[str, Data] | Mapping[bytes, Data]
 Nodes = str | list[str] | tuple[str, ...]
+# An int counts microseconds since 1970. A str is a time as the command line takes it.
+Time = int | str | datetime
 
 # How long a `with` block waits for its client after Ctrl-C or a cancellation, in seconds.
 INTERRUPTED_CLOSE_TIMEOUT = 1.0
-
-
-def check_timeout(timeout: float) -> None:
-    if not isinstance(timeout, int | float):
-        raise TypeError(f"timeout: got {type(timeout).__name__}; fix: pass seconds, as a float")
-    if not timeout >= 0:
-        raise InvalidInput(f"timeout: {timeout} is out of range; fix: pass 0 or more seconds")
-
-
-def timed_out(timeout: float | None) -> TimeoutError:
-    return TimeoutError(f"no result within {timeout} s; fix: call again, or pass a longer timeout")
 
 
 class Client:
@@ -45,19 +40,31 @@ class Producer(Client):
         *,
         level: Literal["local", "leader", "quorum"] | None = None,
         codec: Literal["none", "zstd", "auto"] | None = None,
-        linger: float | None = None,
+        linger: Seconds | None = None,
         max_batch_records: int | None = None,
         max_batch_bytes: int | None = None,
         max_in_flight: int | None = None,
         max_held_bytes: int | None = None,
         stop_at_failure: bool = False,
-        timeout: float | None = None,
-        connect_timeout: float | None = None,
+        on_failure: _failures.OnFailure | None = None,
+        timeout: Seconds | None = None,
+        connect_timeout: Seconds | None = None,
         credentials: Credentials | None = None,
     ) -> None:
-        """`nodes` is "host:port,host:port" or a list. Times are seconds; None is the default."""
+        """`nodes` is "host:port,host:port" or a list. Times are seconds; None is the default.
+
+        `on_failure(error, count)` gets the failures that no `result` or `commit` has raised, once
+        their `Pending` is dropped. It runs on any thread. By default they are logged.
+        """
+        if on_failure is not None and (
+            not callable(on_failure) or inspect.iscoroutinefunction(on_failure)
+        ):
+            raise TypeError("on_failure: not a plain function; fix: pass one of (error, count)")
+        self._on_failure = on_failure
+        reporter = _failures.reporter()
         self._native = native.Producer(
             nodes,
+            reporter.watch,
             level=level,
             codec=codec,
             linger=linger,
@@ -70,7 +77,11 @@ class Producer(Client):
             connect_timeout=connect_timeout,
             credentials=credentials,
         )
+        reporter.owners[self._native.id] = self
         self._created()
+
+    def _failed(self, error: Error, count: int) -> None:
+        _failures.deliver(self._on_failure, error, count)
 
 
 class Pending:
@@ -95,7 +106,7 @@ class Transaction:
         *,
         key: Data | None = None,
         labels: Labels | None = None,
-        timestamp_us: int | None = None,
+        timestamp_us: Time | None = None,
     ) -> None:
         """Adds a record. The limits of a batch are checked when the transaction is sent."""
         self._draft.push(value, key, labels, timestamp_us)
@@ -111,21 +122,22 @@ class Reader(Client):
         *,
         offset: int | None = None,
         epoch: int | None = None,
-        time_us: int | None = None,
+        time_us: Time | None = None,
         cursor: str | None = None,
         follow: bool = False,
-        level: Literal["committed", "local"] | None = None,
+        level: Literal["committed", "confirmed", "local"] | None = None,
         node: int | None = None,
         origin: int | None = None,
         max_bytes: int | None = None,
-        timeout: float | None = None,
-        connect_timeout: float | None = None,
+        timeout: Seconds | None = None,
+        connect_timeout: Seconds | None = None,
         credentials: Credentials | None = None,
     ) -> None:
         """Starts at `cursor` if that exists, else at `offset`, `time_us` or the oldest record.
 
         `epoch` is that of the record before `offset`. If the log has dropped that record, reading
-        raises `Truncated`. With `follow`, the reader waits at the end of the log.
+        raises `Truncated`. With `follow`, the reader waits at the end of the log. At the level
+        `confirmed`, it misses no record that was acknowledged at `quorum` before a call.
         """
         self._native = native.Reader(
             nodes,
@@ -159,8 +171,8 @@ class Cursors(Client):
         nodes: Nodes,
         *,
         origin: int | None = None,
-        timeout: float | None = None,
-        connect_timeout: float | None = None,
+        timeout: Seconds | None = None,
+        connect_timeout: Seconds | None = None,
         credentials: Credentials | None = None,
     ) -> None:
         """In a mesh, `origin` is the node whose logs are meant."""

@@ -1,41 +1,17 @@
-"""The blocking classes. Several threads may share a client."""
+"""The blocking classes. Several threads, or greenlets of gevent, may share a client."""
 
 import contextlib
-import math
-import time
-from typing import TYPE_CHECKING, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Literal
 
-from . import _base
-from ._base import Data, Labels
+from . import _base, _failures
+from ._base import Data, Labels, Time
 from ._errors import Error
-from ._native import Ack, Call, Cursor, Outcome, Record
+from ._native import Ack, Cursor, Outcome, Record
+from ._waiting import Seconds, seconds
+from ._waiting import wait as _wait
 
 if TYPE_CHECKING:
     from typing_extensions import Self
-
-T = TypeVar("T")
-
-# Python runs signal handlers only between two waits. In seconds.
-_SIGNALS_EVERY = 0.1
-
-
-@overload
-def _wait(step: Call[T], timeout: float | None = None) -> T: ...
-@overload
-def _wait(step: T | Call[T], timeout: float | None = None) -> T: ...
-def _wait(step: T | Call[T], timeout: float | None = None) -> T:
-    """Waits for a native call. An interrupt or a timeout cancels the call."""
-    if not isinstance(step, Call):
-        return step
-    call = step
-    try:
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
-        while isinstance(step := call.wait(min(_SIGNALS_EVERY, deadline - time.monotonic())), Call):
-            if time.monotonic() >= deadline:
-                raise _base.timed_out(timeout)
-        return step
-    finally:
-        call.cancel()
 
 
 class _Client(_base.Client):
@@ -43,11 +19,7 @@ class _Client(_base.Client):
         self.shards = _wait(self._native.connect())
 
     def close(self) -> None:
-        """Closes the connections.
-
-        A producer first waits for all outcomes, and raises the first failure that nobody has seen.
-        A reader does not commit.
-        """
+        """Closes the connections. A reader does not commit."""
         _wait(self._native.close())
 
     def __enter__(self) -> "Self":
@@ -66,10 +38,9 @@ class Pending(_base.Pending):
 
     __slots__ = ()
 
-    def result(self, timeout: float | None = None) -> Ack:
+    def result(self, timeout: Seconds | None = None) -> Ack:
         """Waits for the ack, or raises the failure. After `TimeoutError`, the append goes on."""
-        if timeout is not None:
-            _base.check_timeout(timeout)
+        timeout = seconds(timeout)
         return _wait(self._outcome.get(), timeout)
 
 
@@ -96,7 +67,7 @@ class Transaction(_base.Transaction):
 class Producer(_base.Producer, _Client):
     """Appends records. The records of a shard reach the log in the order of `send`, each once.
 
-    Use `with`, or call `close`: records that are still queued when the process exits are lost.
+    Use `with`, or call `close`: an exit waits only 1 s for the records that are still queued.
     """
 
     def send(
@@ -105,7 +76,7 @@ class Producer(_base.Producer, _Client):
         *,
         key: Data | None = None,
         labels: Labels | None = None,
-        timestamp_us: int | None = None,
+        timestamp_us: Time | None = None,
         shard: int | None = None,
     ) -> Pending:
         """Queues a record. Waits only while the producer holds `max_held_bytes`.
@@ -122,9 +93,23 @@ class Producer(_base.Producer, _Client):
         """Starts a transaction. Nothing is sent before its `commit` or `send`."""
         return Transaction(self._native, shard)
 
-    def flush(self) -> None:
-        """Waits until every record sent so far has an outcome. It reports no failure."""
-        _wait(self._native.flush())
+    def flush(self, timeout: Seconds | None = None) -> None:
+        """Waits until every record sent so far has an outcome. It raises no failure of a record.
+
+        After `TimeoutError`, the appends go on.
+        """
+        timeout = seconds(timeout)
+        _wait(self._native.flush(), timeout)
+
+    def close(self, timeout: Seconds | None = None) -> None:
+        """Waits for all outcomes, and raises the first failure that nobody has seen.
+
+        The records that have no outcome after `timeout` fail, or their outcome is unknown.
+        """
+        try:
+            _wait(self._native.close(seconds(timeout)))
+        finally:
+            _failures.report()
 
 
 class Reader(_base.Reader, _Client):
@@ -141,10 +126,9 @@ class Reader(_base.Reader, _Client):
             if not _wait(self._native.fetch()):
                 raise StopIteration
 
-    def read(self, timeout: float | None = None) -> Record | None:
+    def read(self, timeout: Seconds | None = None) -> Record | None:
         """The next record, or None at the end of the log. Raises `TimeoutError` after `timeout`."""
-        if timeout is not None:
-            _base.check_timeout(timeout)
+        timeout = seconds(timeout)
         while True:
             for record in self._native:
                 return record
@@ -155,7 +139,7 @@ class Reader(_base.Reader, _Client):
         """Moves the cursor past the records returned so far, or only past `record`."""
         _wait(self._native.commit(record))
 
-    def seek(self, offset: int | None = None, *, time_us: int | None = None) -> None:
+    def seek(self, offset: int | None = None, *, time_us: Time | None = None) -> None:
         """Continues at `offset`, at `time_us`, or else at the oldest record."""
         _wait(self._native.seek(offset, time_us))
 
@@ -178,8 +162,8 @@ class Cursors(_base.Cursors, _Client):
         offset: int | Literal["start", "end"] | None = None,
         *,
         epoch: int | None = None,
-        time_us: int | None = None,
-        trim_after: float | None = None,
+        time_us: Time | None = None,
+        trim_after: Seconds | None = None,
         no_trim: bool = False,
     ) -> Cursor:
         """Creates or moves a cursor, also backwards. Its reader's next commit fails.
@@ -194,6 +178,11 @@ class Cursors(_base.Cursors, _Client):
         """Deletes a cursor. Raises `NotFound` if there is none of this name."""
         _wait(self._native.delete(shard, name))
 
-    def offsets(self, shard: int) -> range:
-        """The offsets from the log start to the high watermark."""
-        return range(*_wait(self._native.offsets(shard)))
+    def offsets(
+        self, shard: int, *, level: Literal["committed", "confirmed"] | None = None
+    ) -> range:
+        """The offsets from the log start to the high watermark.
+
+        At the level `confirmed`, it fails unless a majority confirms the leader's answer.
+        """
+        return range(*_wait(self._native.offsets(shard, level=level)))

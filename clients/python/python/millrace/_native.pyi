@@ -4,7 +4,9 @@ from typing import Generic, TypeAlias, TypeVar, final
 
 from typing_extensions import Self
 
-from ._base import Data, Labels, Nodes
+from . import _labels
+from ._base import Data, Labels, Nodes, Time
+from ._errors import Error
 
 __all__ = [
     "VERSION",
@@ -19,6 +21,7 @@ __all__ = [
     "Producer",
     "Reader",
     "Record",
+    "Watch",
 ]
 
 _T = TypeVar("_T")
@@ -41,6 +44,7 @@ class Credentials:
 
 @final
 class Ack:
+    def __new__(cls, shard: int, offset: int) -> Self: ...
     @property
     def shard(self) -> int: ...
     @property
@@ -48,6 +52,18 @@ class Ack:
 
 @final
 class Record:
+    def __new__(
+        cls,
+        value: Data,
+        *,
+        key: Data | None = None,
+        labels: Labels | None = None,
+        shard: int | None = None,
+        offset: int | None = None,
+        epoch: int | None = None,
+        timestamp_us: int | None = None,
+        is_update: bool = False,
+    ) -> Self: ...
     @property
     def shard(self) -> int: ...
     @property
@@ -61,12 +77,24 @@ class Record:
     @property
     def value(self) -> bytes: ...
     @property
-    def labels(self) -> dict[bytes, bytes]: ...
+    def labels(self) -> _labels.Labels: ...
     @property
     def is_update(self) -> bool: ...
 
 @final
 class Cursor:
+    def __new__(
+        cls,
+        name: str,
+        *,
+        shard: int | None = None,
+        offset: int | None = None,
+        epoch: int | None = None,
+        lag: int | None = None,
+        missed: int | None = None,
+        moved_us: int | None = None,
+        trim_after: int | None = None,
+    ) -> Self: ...
     @property
     def name(self) -> str: ...
     @property
@@ -106,26 +134,37 @@ class Outcome:
 class Draft:
     def __new__(cls, shard: int) -> Self: ...
     def push(
-        self, value: Data, key: Data | None, labels: Labels | None, timestamp_us: int | None
+        self, value: Data, key: Data | None, labels: Labels | None, timestamp_us: Time | None
     ) -> None: ...
 
 @final
+class Watch:
+    def __new__(cls) -> Self: ...
+    def wait(self) -> object: ...
+    def take(self) -> list[tuple[int, Error, int]]: ...
+    def flush(self) -> object: ...
+    def held_records(self) -> int: ...
+    def post_held(self) -> None: ...
+
+@final
 class Producer:
-    def __new__(cls, nodes: Nodes, **settings: object) -> Self: ...
+    def __new__(cls, nodes: Nodes, watch: Watch, **settings: object) -> Self: ...
+    @property
+    def id(self) -> int: ...
     def connect(self) -> int | Call[int]: ...
     def send(
         self,
         value: Data,
         key: Data | None,
         labels: Labels | None,
-        timestamp_us: int | None,
+        timestamp_us: Time | None,
         shard: int | None,
     ) -> Outcome | Call[Outcome]: ...
     def send_draft(
         self, draft: Draft, if_offset: int | None, if_epoch: int | None, will_wait: bool
     ) -> Outcome | Call[Outcome]: ...
     def flush(self) -> object: ...
-    def close(self) -> object: ...
+    def close(self, timeout: float | None = None) -> object: ...
 
 @final
 class Reader:
@@ -136,7 +175,7 @@ class Reader:
     def __next__(self) -> Record: ...
     def position(self) -> int | None: ...
     def commit(self, record: Record | None) -> object: ...
-    def seek(self, offset: int | None, time_us: int | None) -> object: ...
+    def seek(self, offset: int | None, time_us: Time | None) -> object: ...
     def close(self) -> object: ...
 
 @final
@@ -147,5 +186,7 @@ class Cursors:
     def get(self, shard: int, name: str) -> Cursor | Call[Cursor]: ...
     def set(self, shard: int, name: str, **settings: object) -> Cursor | Call[Cursor]: ...
     def delete(self, shard: int, name: str) -> object: ...
-    def offsets(self, shard: int) -> tuple[int, int] | Call[tuple[int, int]]: ...
+    def offsets(
+        self, shard: int, **settings: object
+    ) -> tuple[int, int] | Call[tuple[int, int]]: ...
     def close(self) -> object: ...

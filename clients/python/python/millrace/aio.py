@@ -12,10 +12,11 @@ import weakref
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from . import _base
-from ._base import Data, Labels
+from . import _base, _failures
+from ._base import Data, Labels, Time
 from ._errors import Error
 from ._native import Ack, Bell, Call, Cursor, Outcome, Record
+from ._waiting import Seconds, seconds, timed_out
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -69,7 +70,7 @@ async def _wait(step: T | Call[T], timeout: float | None = None) -> T:
             await future
             step = call.poll(waiters.bell, token)
         if isinstance(step, Call):
-            raise _base.timed_out(timeout)
+            raise timed_out(timeout)
         return step
     finally:
         call.cancel()
@@ -87,11 +88,7 @@ class _Client(_base.Client):
         return self
 
     async def close(self) -> None:
-        """Closes the connections.
-
-        A producer first waits for all outcomes, and raises the first failure that nobody has seen.
-        A reader does not commit.
-        """
+        """Closes the connections. A reader does not commit."""
         await _wait(self._native.close())
 
     async def __aenter__(self) -> "Self":
@@ -121,10 +118,9 @@ class Pending(_base.Pending):
     def __await__(self) -> Generator[Any, None, Ack]:
         return self.result().__await__()
 
-    async def result(self, timeout: float | None = None) -> Ack:
+    async def result(self, timeout: Seconds | None = None) -> Ack:
         """Waits for the ack, or raises the failure. After `TimeoutError`, the append goes on."""
-        if timeout is not None:
-            _base.check_timeout(timeout)
+        timeout = seconds(timeout)
         return await _wait(self._outcome.get(), timeout)
 
 
@@ -151,7 +147,7 @@ class Transaction(_base.Transaction):
 class Producer(_base.Producer, _Client):
     """Appends records. The records of a shard reach the log in the order of `send`, each once.
 
-    Use `async with`, or await `close`: records that are still queued at exit are lost.
+    Use `async with`, or await `close`: an exit waits only 1 s for the records still queued.
     """
 
     _sends_left = _SENDS_PER_CHECK
@@ -162,7 +158,7 @@ class Producer(_base.Producer, _Client):
         *,
         key: Data | None = None,
         labels: Labels | None = None,
-        timestamp_us: int | None = None,
+        timestamp_us: Time | None = None,
         shard: int | None = None,
     ) -> Pending:
         """Queues a record. Waits only while the producer holds `max_held_bytes`.
@@ -183,9 +179,23 @@ class Producer(_base.Producer, _Client):
         """Starts a transaction. Nothing is sent before its `commit` or `send`."""
         return Transaction(self._native, shard)
 
-    async def flush(self) -> None:
-        """Waits until every record sent so far has an outcome. It reports no failure."""
-        await _wait(self._native.flush())
+    async def flush(self, timeout: Seconds | None = None) -> None:
+        """Waits until every record sent so far has an outcome. It raises no failure of a record.
+
+        After `TimeoutError`, the appends go on.
+        """
+        timeout = seconds(timeout)
+        await _wait(self._native.flush(), timeout)
+
+    async def close(self, timeout: Seconds | None = None) -> None:
+        """Waits for all outcomes, and raises the first failure that nobody has seen.
+
+        The records that have no outcome after `timeout` fail, or their outcome is unknown.
+        """
+        try:
+            await _wait(self._native.close(seconds(timeout)))
+        finally:
+            _failures.report()
 
 
 class Reader(_base.Reader, _Client):
@@ -203,10 +213,9 @@ class Reader(_base.Reader, _Client):
             if not await _wait(self._native.fetch()):
                 raise StopAsyncIteration
 
-    async def read(self, timeout: float | None = None) -> Record | None:
+    async def read(self, timeout: Seconds | None = None) -> Record | None:
         """The next record, or None at the end of the log. Raises `TimeoutError` after `timeout`."""
-        if timeout is not None:
-            _base.check_timeout(timeout)
+        timeout = seconds(timeout)
         while True:
             for record in self._native:
                 return record
@@ -218,7 +227,7 @@ class Reader(_base.Reader, _Client):
         """Moves the cursor past the records returned so far, or only past `record`."""
         await _wait(self._native.commit(record))
 
-    async def seek(self, offset: int | None = None, *, time_us: int | None = None) -> None:
+    async def seek(self, offset: int | None = None, *, time_us: Time | None = None) -> None:
         """Continues at `offset`, at `time_us`, or else at the oldest record."""
         await _wait(self._native.seek(offset, time_us))
 
@@ -241,8 +250,8 @@ class Cursors(_base.Cursors, _Client):
         offset: int | Literal["start", "end"] | None = None,
         *,
         epoch: int | None = None,
-        time_us: int | None = None,
-        trim_after: float | None = None,
+        time_us: Time | None = None,
+        trim_after: Seconds | None = None,
         no_trim: bool = False,
     ) -> Cursor:
         """Creates or moves a cursor, also backwards. Its reader's next commit fails.
@@ -259,6 +268,11 @@ class Cursors(_base.Cursors, _Client):
         """Deletes a cursor. Raises `NotFound` if there is none of this name."""
         await _wait(self._native.delete(shard, name))
 
-    async def offsets(self, shard: int) -> range:
-        """The offsets from the log start to the high watermark."""
-        return range(*await _wait(self._native.offsets(shard)))
+    async def offsets(
+        self, shard: int, *, level: Literal["committed", "confirmed"] | None = None
+    ) -> range:
+        """The offsets from the log start to the high watermark.
+
+        At the level `confirmed`, it fails unless a majority confirms the leader's answer.
+        """
+        return range(*await _wait(self._native.offsets(shard, level=level)))

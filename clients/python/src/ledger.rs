@@ -1,0 +1,179 @@
+//! The outcomes of a producer's records, and the failures among them that nobody has seen.
+//!
+//! A failure counts as seen once Python has raised it. If its `Outcome` is dropped before that, it
+//! goes to the `Board` of `watch.rs`, and Python logs it. `close` raises the first unseen failure.
+//! The ledger keeps nothing for a record whose `Outcome` was dropped.
+
+use crate::call::{Step, poll_now, start};
+use crate::problem::Problem;
+use crate::process::{Local, lock};
+use crate::values::Ack;
+use crate::watch::Board;
+use millrace::{Error, ErrorKind, Failure};
+use pyo3::prelude::*;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::task::Poll;
+use tokio::task::JoinHandle;
+
+/// The list of entries is not swept below this length.
+const SWEEP_MIN: usize = 256;
+
+pub enum Progress {
+    Queued(millrace::Pending),
+    Committing(JoinHandle<Result<Ack, Problem>>),
+    Done(Result<Ack, Problem>),
+}
+
+/// Only the holder of the lock polls, so no waiter loses its wake-up to another one.
+type Entry = tokio::sync::Mutex<Progress>;
+
+/// The future outcome of a record or a transaction.
+#[pyclass(frozen, module = "millrace._native")]
+pub struct Outcome(Local<(Arc<Ledger>, Arc<Entry>)>);
+
+#[pymethods]
+impl Outcome {
+    fn done(&self) -> PyResult<bool> {
+        let (ledger, entry) = self.0.get()?;
+        Ok(ledger.peek(entry).is_ready())
+    }
+
+    fn get(&self, py: Python<'_>) -> Step {
+        let (ledger, entry) = self.0.get()?.clone();
+        start(py, async move { ledger.outcome(&entry).await })
+    }
+}
+
+/// The entries that Python may still hold, oldest first.
+#[derive(Default)]
+struct Entries {
+    all: Vec<Weak<Entry>>,
+    sweep_at: usize,
+}
+
+pub struct Ledger {
+    /// Names the producer on the board.
+    id: u64,
+    board: Arc<Board>,
+    producer: OnceLock<Weak<millrace::Producer>>,
+    entries: Mutex<Entries>,
+    /// The first failure whose `Outcome` was dropped unseen.
+    first_dropped: Mutex<Option<Arc<Error>>>,
+    is_closed: AtomicBool,
+}
+
+impl Ledger {
+    pub fn new(id: u64, board: Arc<Board>) -> Ledger {
+        Ledger {
+            id,
+            board,
+            producer: OnceLock::new(),
+            entries: Mutex::default(),
+            first_dropped: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+        }
+    }
+
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn set_producer(&self, producer: &Arc<millrace::Producer>) {
+        self.producer.get_or_init(|| Arc::downgrade(producer));
+    }
+
+    /// The Rust client, while it is open or has records without an outcome.
+    pub fn producer(&self) -> Option<Arc<millrace::Producer>> {
+        self.producer.get()?.upgrade()
+    }
+
+    pub fn add(self: &Arc<Self>, progress: Progress) -> Outcome {
+        let entry = Arc::new(Entry::new(progress));
+        let mut entries = lock(&self.entries);
+        if entries.all.len() >= entries.sweep_at {
+            entries.all.retain(|entry| entry.strong_count() > 0);
+            entries.sweep_at = SWEEP_MIN.max(2 * entries.all.len());
+        }
+        entries.all.push(Arc::downgrade(&entry));
+        Outcome(Local::new((Arc::clone(self), entry)))
+    }
+
+    /// Converts an outcome. A failure comes back to `dropped` unless Python raises it.
+    pub fn watched(
+        self: &Arc<Self>,
+        outcome: millrace::Result<millrace::Ack>,
+    ) -> Result<Ack, Problem> {
+        let watched = |error| Problem::watched(error, Arc::clone(self));
+        outcome.map(Ack::from).map_err(watched)
+    }
+
+    /// Takes the failure of `count` records that nobody can see any more.
+    pub fn dropped(&self, error: Arc<Error>, count: usize) {
+        let mut first = lock(&self.first_dropped);
+        if first.as_deref().is_none_or(is_consequence) {
+            *first = Some(Arc::clone(&error));
+        }
+        self.board.post(self.id, error, count);
+    }
+
+    async fn outcome(self: &Arc<Self>, entry: &Entry) -> Result<Ack, Problem> {
+        let mut progress = entry.lock().await;
+        loop {
+            *progress = Progress::Done(match &mut *progress {
+                Progress::Queued(pending) => self.watched(pending.await),
+                Progress::Committing(task) => {
+                    let panicked = |_| self.watched(Err(Failure::Unknown.into()));
+                    task.await.unwrap_or_else(panicked)
+                }
+                Progress::Done(outcome) => return outcome.clone(),
+            });
+        }
+    }
+
+    fn peek(self: &Arc<Self>, entry: &Entry) -> Poll<Result<Ack, Problem>> {
+        poll_now(&mut pin!(self.outcome(entry)))
+    }
+
+    fn held(&self) -> Vec<Arc<Entry>> {
+        let entries = lock(&self.entries);
+        entries.all.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Posts the unseen failures of the outcomes that Python still holds.
+    pub fn post_held(self: &Arc<Self>) {
+        for entry in self.held() {
+            if let Poll::Ready(Err(problem)) = self.peek(&entry)
+                && let Some(error) = problem.unseen()
+            {
+                self.board.post(self.id, error, 1);
+            }
+        }
+    }
+
+    /// Waits for all outcomes. The first call fails with the first failure that nobody has seen.
+    pub async fn close(self: &Arc<Self>) -> Result<(), Problem> {
+        if let Some(producer) = self.producer() {
+            producer.flush().await;
+        }
+        let mut held = None;
+        for entry in self.held() {
+            let problem = self.outcome(&entry).await.err();
+            held = held.or(problem.filter(|problem| problem.unseen().is_some()));
+        }
+        if self.is_closed.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        match (lock(&self.first_dropped).take(), held) {
+            (Some(dropped), Some(held)) if is_consequence(&dropped) => Err(held),
+            (Some(dropped), _) => Err(dropped.into()),
+            (None, held) => held.map_or(Ok(()), Err),
+        }
+    }
+}
+
+/// Whether another record's failure caused this one.
+fn is_consequence(error: &Error) -> bool {
+    error.kind() == ErrorKind::Stopped
+}
