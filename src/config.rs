@@ -201,6 +201,13 @@ pub struct Retention {
     pub age_s: Option<u64>,
 }
 
+impl Retention {
+    /// The limit in bytes, of either kind.
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.trim_bytes.or(self.refuse_bytes)
+    }
+}
+
 /// `[link]`.
 #[derive(Clone, Debug)]
 pub struct Link {

@@ -85,6 +85,16 @@ pub enum Fault {
     AnswerCommitAtOnce,
     /// Trim up to a marked cursor whose entry is not committed.
     TrimByUncommittedCursor,
+    /// Count blocks without records against the limit of retention.
+    CountBookkeeping,
+    /// Write every commit, however much space blocks without records take.
+    UnboundedCommits,
+    /// Hold a change in memory that moves a cursor back.
+    HoldSetback,
+    /// On a full disk, trim by an answered commit although the cursor was set back since.
+    TrimPastSetback,
+    /// Carry out a cursor request whatever its stamp says.
+    IgnoreStamp,
     /// After a restore, open the epoch that follows the backup's last one.
     RestoreReusesEpoch,
     /// Go from copying to the new voters without a joint step.
@@ -176,6 +186,11 @@ impl Fault {
         (Fault::ConditionBeforeRetry, "condition_before_retry"),
         (Fault::AnswerCommitAtOnce, "answer_commit_at_once"),
         (Fault::TrimByUncommittedCursor, "trim_by_uncommitted_cursor"),
+        (Fault::CountBookkeeping, "count_bookkeeping"),
+        (Fault::UnboundedCommits, "unbounded_commits"),
+        (Fault::HoldSetback, "hold_setback"),
+        (Fault::TrimPastSetback, "trim_past_setback"),
+        (Fault::IgnoreStamp, "ignore_stamp"),
         (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
         (Fault::SkipJoint, "skip_joint"),
         (Fault::VoteForOlderRoster, "vote_for_older_roster"),

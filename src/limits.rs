@@ -195,6 +195,20 @@ pub fn cursors_of(block_bytes: usize) -> usize {
     (block_bytes >> 10).min(CURSORS)
 }
 
+/// The allowance for blocks without records, in a log with this limit. Commits take at most twice
+/// as much, so a large log needs a quarter more than its limit. The least is 8,192 lone commits.
+pub fn bookkeeping_allowance(limit_bytes: u64) -> u64 {
+    (limit_bytes / 8).max(32 << 20)
+}
+
+/// Above the allowance, the pause between two writes of cursor changes begins at this.
+pub const HELD_PAUSE_MS: u64 = 100;
+/// The pause doubles this many times on the way to twice the allowance, so it ends at 55 minutes.
+pub const HELD_PAUSE_STEPS: u64 = 16;
+
+/// `status` warns from this share of the limit of `hard` retention on, in percent.
+pub const NEAR_LIMIT_PERCENT: u64 = 80;
+
 /// Appends of one log that are accepted and not yet answered.
 pub const PENDING_APPENDS: usize = 65_536;
 

@@ -19,7 +19,7 @@ mod status;
 pub use backoff::Backoff;
 pub use pacing::Pace;
 pub use pulses::{LastPulse, Pulses};
-pub use status::{Cause, LinkStatus, LinkView, Refused};
+pub use status::{Cause, LinkStatus, LinkView, PEER_FULL, Refused};
 
 use crate::limits::LINK_QUEUE_BYTES;
 use crate::types::{BlockNo, ConnectionId, Lent, NodeId, Time};
@@ -530,6 +530,11 @@ impl Link {
     /// Whether the link is started, not paused, and the receiver accepts blocks.
     pub fn is_healthy(&self) -> bool {
         self.mode() != Mode::Idle && self.pause_cause().is_none() && self.flow.peer_busy.is_none()
+    }
+
+    /// Whether the receiver has refused a run because its disk is full.
+    pub fn is_peer_full(&self) -> bool {
+        matches!(self.flow.peer_busy, Some((_, Cause::PeerFull)))
     }
 
     fn pause_cause(&self) -> Option<Cause> {

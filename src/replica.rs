@@ -816,6 +816,11 @@ impl Replica {
         self.leader.hands_over()
     }
 
+    /// As leader: whether no majority takes further blocks, and a follower's disk is full.
+    pub fn waits_for_space(&self) -> bool {
+        !self.state.config().mesh && self.leader.waits_for_space(&self.state)
+    }
+
     /// The promise in the checkpoint.
     pub fn promise(&self) -> Promise {
         self.state.promise()

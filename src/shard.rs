@@ -16,6 +16,7 @@ mod confirming;
 mod cursors;
 mod disk;
 pub mod event;
+mod held;
 mod loading;
 mod picking;
 mod reads;
@@ -23,6 +24,7 @@ mod repair;
 pub mod restored;
 mod retention;
 mod runs;
+mod stamps;
 pub mod status;
 mod view;
 
@@ -34,6 +36,7 @@ use crate::replica::{self, LogView, Promise, Replica, SaveToken, SendRun, ServeF
 use crate::star::{self, Star, change};
 use crate::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
 pub use crate::wal::config::Config as WalConfig;
+pub use crate::wal::least_remembered;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
 use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, SaveId, State};
@@ -51,12 +54,14 @@ pub use config::{LinkConfig, LogSettings};
 use confirming::Unconfirmed;
 use disk::DiskWatch;
 pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
+use held::Held;
 use loading::{Loading, Purpose};
 use reads::Reads;
 use repair::Repair;
 use retention::Trimming;
 use runs::{block_parts, rewrite_headers, sound_blocks, spoil_padding};
-pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role};
+use stamps::Stamps;
+pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role, Size};
 use std::collections::VecDeque;
 use view::View;
 
@@ -96,6 +101,8 @@ struct Context {
     star: Star,
     loads: Loading,
     unconfirmed: Unconfirmed,
+    held: Held,
+    stamps: Stamps,
     counters: Counters,
     actions: VecDeque<Action>,
     committed_offset: Offset,
@@ -128,6 +135,8 @@ impl ReplicatedLog {
                 config,
                 loads: Loading::default(),
                 unconfirmed: Unconfirmed::default(),
+                held: Held::default(),
+                stamps: Stamps::default(),
                 counters: Counters::default(),
                 actions: VecDeque::new(),
                 committed_offset: Offset(0),
@@ -168,6 +177,9 @@ impl ReplicatedLog {
         self.cx.replica.look(now);
         self.cx.log.look(now);
         self.cx.star.look(now);
+        if matches!(event, Event::Promote { .. } | Event::Stop) {
+            held::write_all(&mut self.cx, now, true, buffers);
+        }
         self.dispatch(now, event, buffers);
         self.disk.check(&mut self.cx, now);
         self.continue_stop(now, buffers);
@@ -201,6 +213,7 @@ impl ReplicatedLog {
                 .then(|| self.trimming.poll_timeout(&self.cx))
                 .flatten(),
             self.appends.poll_timeout(),
+            held::poll_timeout(&self.cx),
             self.reads.poll_timeout(),
             self.cx.unconfirmed.poll_timeout(),
             self.disk.poll_timeout(&self.cx),
@@ -308,7 +321,12 @@ impl ReplicatedLog {
                 ..self.cx.counters
             },
             granted: replica.granted(),
-            cursors: log.cursors().sealed().collect(),
+            cursors: held::applied(&self.cx, log.cursors().sealed()),
+            size: Size {
+                record_bytes: log.record_bytes(),
+                bookkeeping_bytes: log.bookkeeping_bytes(),
+                refuse_bytes: self.cx.config.wal.retention.refuse_bytes,
+            },
             links: replica.links(now, &view),
             roster: replica.roster().cloned(),
             obstacle: replica.obstacle(),
@@ -401,6 +419,7 @@ impl ReplicatedLog {
             }
             self.open_epoch(now, buffers);
             self.appends.retry(&mut self.cx, now, buffers);
+            held::advance(&mut self.cx, now, buffers);
             self.cx.log.seal_if_due(now, buffers);
             while let Some(output) = self.cx.log.poll_output() {
                 idle = false;
@@ -520,6 +539,7 @@ impl ReplicatedLog {
             Output::Delete => self.delete(),
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
+                (cx.held, cx.stamps) = Default::default();
                 self.open_epoch(now, buffers);
             }
             Output::Truncate { from } => {
@@ -535,6 +555,7 @@ impl ReplicatedLog {
             Output::Fenced { epoch } => {
                 self.opening = None;
                 cx.log.discard_open();
+                cx.held = Held::default();
                 self.appends.abandon();
                 let text = format!("lost the leadership of epoch {epoch}");
                 cx.notice(Message::EpochLost, text);
@@ -950,6 +971,15 @@ impl Context {
                 replica::Role::Failed => Role::Failed,
             },
         }
+    }
+
+    /// Whether new blocks wait for a handover, or for a topology. Otherwise appends to a busy disk
+    /// could starve the topology.
+    fn holds_appends_back(&mut self) -> bool {
+        let topology = self
+            .star
+            .topology_to_append(&self.replica, &View(&self.log));
+        topology.is_some() || self.replica.hands_over()
     }
 
     fn list(&mut self, listed: Listed) {

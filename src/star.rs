@@ -933,12 +933,15 @@ impl Star {
         // The report that would show the lag may wait behind a block on a slow line.
         let least = u64::from(self.sources.is_receiving());
         let lag = leader.map(|it| it.committed_offset.0.saturating_sub(reached.0).max(least));
+        // A leader that this mirror cannot copy from may have another log.
+        let is_comparable = !matches!(state, MirrorState::NoSource | MirrorState::Diverged(_));
         MirrorView {
             state,
             cause,
             since_us: now.since_us(since),
             source: self.mirror.source().map(|it| it.0),
-            lag_records: lag,
+            lag_records: lag.filter(|lag| is_comparable || *lag > 0),
+            hears_leader: leader.is_some(),
         }
     }
 }

@@ -18,7 +18,7 @@ pub use bucket::{Bucket, Task};
 pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Following, Granted, Log, LogCounters, Role,
-    ScrubPass,
+    ScrubPass, Size,
 };
 pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};

@@ -14,6 +14,7 @@ pub mod op;
 pub mod output;
 
 mod arrange;
+mod bookkeeping;
 mod cursors;
 mod damage;
 mod disk;
@@ -78,5 +79,5 @@ pub use output::{
     AppendRefusal, Appended, Common, Damage, From, Health, Held, Load, Loaded, Output, ReadError,
     Recovered, Refusal, RepairRefusal, SaveId, ScrubReport, State, Torn, Wanted,
 };
-pub use producers::Sequence;
+pub use producers::{Sequence, least_remembered};
 pub use recent::InMemory;

@@ -48,7 +48,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
-          description: "On a full disk appends are refused. Make room, use a larger disk, or set log.retention."
+          description: "On a full disk appends are refused. Make room, use a larger disk, or set log.retention if old records may be deleted."
 
       - alert: MillraceDiskFull
         expr: max by (job, instance) (millrace_shard_disk_full) == 1
@@ -56,6 +56,22 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           description: "The node refuses appends, and takes no more from its leaders. It goes on by itself once there is room."
+
+      - alert: MillraceLogNearLimit
+        expr: millrace_shard_record_bytes / millrace_shard_limit_bytes >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} holds {{ $value | humanizePercentage }} of its limit"
+          description: "At the limit it refuses appends. `millrace cursor list` shows whether its consumer reads."
+
+      - alert: MillraceLogAtLimit
+        expr: millrace_shard_record_bytes >= millrace_shard_limit_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Shard {{ $labels.shard }} has reached its limit, and refuses appends"
+          description: "Let its marked cursors read on, or raise log.retention_bytes."
 
       - alert: MillraceOpenFilesLow
         expr: millrace_open_files / millrace_open_files_limit > 0.8

@@ -33,6 +33,8 @@ tests:
       - {series: 'millrace_disk_free_bytes{job="millrace", instance="c"}', values: '400e9-100e6x60'}
       - {series: 'millrace_disk_size_bytes{job="millrace", instance="c"}', values: '1000e9x60'}
       - {series: 'millrace_shard_disk_full{job="millrace", instance="b", origin="1", shard="0"}', values: '1x60'}
+      - {series: 'millrace_shard_record_bytes{job="millrace", instance="b", origin="1", shard="0"}', values: '100x60'}
+      - {series: 'millrace_shard_limit_bytes{job="millrace", instance="b", origin="1", shard="0"}', values: '100x60'}
       - {series: 'millrace_open_files{job="millrace", instance="b"}', values: '900x60'}
       - {series: 'millrace_open_files_limit{job="millrace", instance="b"}', values: '1024x60'}
       - {series: 'millrace_shard_faulty_blocks{job="millrace", instance="b", origin="1", shard="0"}', values: '3x60'}
@@ -49,6 +51,8 @@ tests:
           - {labels: '{alertname="MillraceDiskFullSoon", instance="b"}', value: 1}
           - {labels: '{alertname="MillraceDiskFullSoon", instance="c"}', value: 1}
           - {labels: '{alertname="MillraceDiskFull", instance="b"}', value: 1}
+          - {labels: '{alertname="MillraceLogNearLimit", instance="b"}', value: 1}
+          - {labels: '{alertname="MillraceLogAtLimit", instance="b"}', value: 1}
           - {labels: '{alertname="MillraceOpenFilesLow", instance="b"}', value: 1}
           - {labels: '{alertname="MillraceDamage", instance="b"}', value: 1}
           - {labels: '{alertname="MillraceDiskHangs", instance="b"}', value: 1}

@@ -9,7 +9,9 @@ mod bucket;
 mod security;
 mod star;
 
-use crate::status::{LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot};
+use crate::status::{
+    LinkStatus, LinkUsage, LinkView, LogStatus, Role, ShardUsage, Snapshot, health,
+};
 use crate::status_json::Counters;
 use crate::types::{Buckets, LogId, NodeId};
 use prometheus_client::collector::Collector;
@@ -408,19 +410,16 @@ fn resources(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
 
 /// How far this node is behind the leader of each log. A log that this node leads has no sample.
 fn lag(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
-    let all = || look.cores.iter().flat_map(|core| core.usage.iter());
-    let blocks = all().filter_map(|(log, usage)| {
-        let blocks = usage.behind.blocks()?;
-        Some((of_log(*log), Sample::Whole(blocks)))
+    let known = look.shards.iter().filter_map(|shard| {
+        let behind = health::behind_of(look, shard.log)?;
+        Some((shard.log, health::blocks_behind(shard, behind)?, behind))
     });
+    let blocks = known.clone();
+    let blocks = blocks.map(|(log, blocks, _)| (of_log(log), Sample::Whole(blocks)));
     let help = "Blocks that the leader has committed and this follower lacks";
     page.gauge("shard_behind_blocks", None, help, blocks.collect())?;
     let now = Instant::now();
-    let ages = all().filter_map(|(log, usage)| {
-        usage.behind.blocks()?;
-        let age = usage.behind.age(now).as_secs_f64();
-        Some((of_log(*log), Sample::Real(age)))
-    });
+    let ages = known.map(|(log, _, it)| (of_log(log), Sample::Real(it.age(now).as_secs_f64())));
     let help = "Time since this follower first lacked its oldest missing committed block";
     page.gauge("shard_behind", Some(Unit::Seconds), help, ages.collect())
 }
@@ -464,6 +463,27 @@ fn cursors(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     )
 }
 
+/// The figures that are not known before a log's recovery has ended.
+fn recovered_shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
+    let known = |value: &dyn Fn(&LogStatus) -> Option<u64>| -> Rows {
+        let row = |shard: &LogStatus| Some((of_log(shard.log), Sample::Whole(value(shard)?)));
+        let recovered = look.shards.iter().filter(|it| it.recovered_end.is_some());
+        recovered.filter_map(row).collect()
+    };
+    for (name, help, value) in SHARD_GAUGES {
+        page.gauge(name, None, help, known(&|it| Some(value(it))))?;
+    }
+    let help = "Bytes of the log's files that retention counts";
+    let rows = known(&|it| Some(it.size.record_bytes));
+    page.gauge("shard_record", Some(Unit::Bytes), help, rows)?;
+    let help = "Bytes of the log's files that blocks without records take";
+    let rows = known(&|it| Some(it.size.bookkeeping_bytes));
+    page.gauge("shard_bookkeeping", Some(Unit::Bytes), help, rows)?;
+    let help = "Bytes of records at which this leader refuses appends; only with hard retention";
+    let rows = known(&|it| it.size.refuse_bytes.filter(|_| it.role == Role::Leader));
+    page.gauge("shard_limit", Some(Unit::Bytes), help, rows)
+}
+
 fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     let all = |value: fn(&LogStatus) -> u64| -> Rows {
         let row = |shard: &LogStatus| (of_log(shard.log), Sample::Whole(value(shard)));
@@ -487,9 +507,7 @@ fn shards(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     });
     let help = "This node's role for the log: 1 for the current role, 0 for the others";
     page.gauge("shard_role", None, help, rows.collect())?;
-    for (name, help, value) in SHARD_GAUGES {
-        page.gauge(name, None, help, all(*value))?;
-    }
+    recovered_shards(page, look)?;
     for (name, help, value) in SHARD_COUNTERS {
         page.counter(name, None, help, all(*value))?;
     }

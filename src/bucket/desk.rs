@@ -113,7 +113,7 @@ fn report(bucket: &Bucket, paces: &mut [Pace], waits: &mut Waits, passed_s: f64)
         let extent = Extent {
             start: log.log_start_offset.0,
             committed: log.committed_offset.0,
-            bytes: log.damage.bytes,
+            bytes: log.size.record_bytes,
         };
         logs.extend((log.log.origin == base.origin).then_some((log.log.shard.0, extent)));
     }

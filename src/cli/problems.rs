@@ -6,7 +6,9 @@
 use super::cluster::{Cluster, JOIN_FIX, LogId, Member, is_behind};
 use super::nodes::is_refusal;
 use super::table::cell;
+use millrace::limits::NEAR_LIMIT_PERCENT;
 use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
+use millrace::wire::code::Code;
 use std::collections::BTreeMap;
 
 /// Most logs listed by name in one line. Beyond that they are only counted.
@@ -82,6 +84,17 @@ pub(super) fn warnings(cluster: &Cluster) -> Vec<String> {
             found.add_log(member.id.to_string(), warning.clone());
         }
     }
+    for log in cluster.logs() {
+        let leader = cluster.leader(log).and_then(|it| cluster.replica(it, log));
+        if let Some(percent @ NEAR_LIMIT_PERCENT..100) = leader.and_then(percent_of_limit) {
+            found.add(format!(
+                "shard {} has reached {percent} percent of its limit, at which it refuses appends; \
+                 fix: {}",
+                cluster.name(log),
+                Code::RetentionFull.fix()
+            ));
+        }
+    }
     for (log @ (origin, shard), cursor) in cluster.cursors().filter(|(_, it)| it.missed > 0) {
         let origin = (!cluster.is_set).then(|| format!(" --origin {origin}"));
         found.add(format!(
@@ -95,6 +108,14 @@ pub(super) fn warnings(cluster: &Cluster) -> Vec<String> {
         ));
     }
     found.lines("node")
+}
+
+/// How much of the limit of `hard` retention a leader has used.
+fn percent_of_limit(replica: &Log) -> Option<u64> {
+    let size = replica.size.filter(|_| replica.role == Role::Leader)?;
+    size.record_bytes
+        .saturating_mul(100)
+        .checked_div(size.refuse_bytes?)
 }
 
 impl Problems {
@@ -136,7 +157,7 @@ fn node_problems(found: &mut Problems, member: &Member, status: &Status) {
     }
     if status.counters.disk_nearly_full {
         found.add(format!(
-            "the disk of node {} is nearly full: free space, or bound the logs with log.retention",
+            "the disk of node {} is nearly full: free space, or use a larger disk",
             member.id
         ));
     }
@@ -202,8 +223,15 @@ fn replica_problems(found: &mut Problems, cluster: &Cluster, member: &Member, re
     }
     if replica.disk_full {
         add(format!(
-            "the disk of node {id} is full, so it takes no records: free space, or bound the logs \
-             with log.retention"
+            "the disk of node {id} is full, so it takes no records: {}",
+            Code::NoSpace.fix()
+        ));
+    }
+    if percent_of_limit(replica).is_some_and(|percent| percent >= 100) {
+        add(format!(
+            "node {id} refuses appends: {}; fix: {}",
+            Code::RetentionFull.text(),
+            Code::RetentionFull.fix()
         ));
     }
     let ranges = replica.damage.faulty.iter();

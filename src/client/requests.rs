@@ -1,8 +1,9 @@
 //! A session for single requests to the leaders of logs, such as those about cursors.
 //!
 //! Requests go where appends go: to the leader in the star's primary, and in a mesh to the log's
-//! origin. Each is repeated until it is answered or times out, so it must be safe to repeat.
-//! `hub.rs` has the connections.
+//! origin. Each is repeated until it is answered or times out, and a copy may arrive late. So a
+//! request to open, set or delete a cursor first fetches a stamp, which lets only one copy take
+//! effect (`shard/stamps.rs`). All others are safe to repeat. `hub.rs` has the connections.
 
 use super::event::{Action, Event, Failure, Session};
 use super::hub::{Answer, Hub, News};
@@ -10,8 +11,9 @@ use super::pauses::pause_us;
 use super::routes::Refusal;
 use super::scouts::Moves;
 use crate::types::{NodeId, OriginId, ShardId, Time};
-use crate::wire::body::{Body, MetadataOk};
+use crate::wire::body::{Body, CursorIf, MetadataOk};
 use crate::wire::code::{Code, Retry};
+use crate::wire::cursors::{Operation, Stamp};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -32,6 +34,8 @@ struct Open<T> {
     token: T,
     shard: ShardId,
     body: Body,
+    /// None if the request needs no stamp, or the leader is too old to know them.
+    stamp: Option<Stamp>,
     deadline: Time,
     retry_at: Time,
     tries: u32,
@@ -39,6 +43,18 @@ struct Open<T> {
     sent: Option<u64>,
     was_repeated: bool,
     refusal: (Option<Code>, [u64; 2]),
+}
+
+impl<T> Open<T> {
+    /// Whether the attempt in flight can take effect.
+    fn may_act(&self) -> bool {
+        self.sent.is_some() && self.stamp != Some(Stamp::NONE)
+    }
+}
+
+fn needs_stamp(body: &Body) -> bool {
+    let Body::Cursor(it) = body else { return false };
+    !matches!(it.operation, Operation::Commit | Operation::List)
 }
 
 /// See the module. `T` is a token that the driver gets back with the outcome.
@@ -76,6 +92,7 @@ impl<T> Requests<T> {
         self.open.push(Open {
             token,
             shard,
+            stamp: needs_stamp(&body).then_some(Stamp::NONE),
             body,
             deadline: now.plus_us(self.timeout_us),
             retry_at: now,
@@ -108,6 +125,22 @@ impl<T> Requests<T> {
 
     fn refused(&mut self, now: Time, place: usize, refusal: &Refusal) {
         let (code, details) = (refusal.code, refusal.details);
+        let open = &mut self.open[place];
+        match code.filter(|_| open.stamp.is_some()) {
+            // The change may be the work of an earlier attempt, with that of others on top.
+            Some(Code::CursorChanged | Code::Unsupported) if open.was_repeated => {
+                return self.end(place, Err(Failure::Unknown));
+            }
+            Some(Code::CursorChanged) => {
+                (open.sent, open.stamp) = (None, Some(Stamp::from_details(details)));
+                return;
+            }
+            Some(Code::Unsupported) => {
+                (open.sent, open.stamp) = (None, None);
+                return;
+            }
+            _ => {}
+        }
         // `Timeout` is the answer to a read at the end of the log. After the other two, the caller
         // may prefer a read that is not confirmed.
         let ends_read = matches!(self.open[place].body, Body::Read(_))
@@ -122,7 +155,7 @@ impl<T> Requests<T> {
         if refusal.retry != Retry::Elsewhere || open.tries > 0 {
             open.retry_at = now.plus_us(pause_us(refusal, open.tries));
         }
-        open.was_repeated |= refusal.retry == Retry::UnknownOutcome;
+        open.was_repeated |= refusal.retry == Retry::UnknownOutcome && open.may_act();
         open.tries = open.tries.saturating_add(1);
         (open.sent, open.refusal) = (None, (code, details));
     }
@@ -141,14 +174,18 @@ impl<T> Requests<T> {
             let left_ms = open.deadline.since_us(now) / 1000;
             body.timeout_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).max(1);
         }
-        let ask = |to| self.hub.ask(now, to, log, open.body.clone(), Bytes::new());
+        let body = match (open.body.clone(), open.stamp) {
+            (Body::Cursor(request), Some(stamp)) => CursorIf { stamp, request }.into(),
+            (body, _) => body,
+        };
+        let ask = |to| self.hub.ask(now, to, log, body, Bytes::new());
         open.sent = connection.map(ask);
     }
 
     fn pump(&mut self, now: Time) {
         while let Some(place) = self.open.iter().position(|it| it.deadline <= now) {
             let open = &self.open[place];
-            let may_be_in = open.was_repeated || open.sent.is_some();
+            let may_be_in = open.was_repeated || open.may_act();
             let failure = match &open.body {
                 Body::Cursor(body) if may_be_in && body.name.is_some() => Failure::Unknown,
                 _ => Failure::NotTaken {
@@ -195,7 +232,9 @@ impl<T> Session for Requests<T> {
         lost.extend(self.hub.tick(now));
         for number in lost {
             if let Some(place) = self.place_of(number) {
-                (self.open[place].sent, self.open[place].was_repeated) = (None, true);
+                let open = &mut self.open[place];
+                open.was_repeated |= open.may_act();
+                open.sent = None;
             }
         }
         self.pump(now);

@@ -43,6 +43,9 @@ impl LinkStatus {
     }
 }
 
+/// The text of [`Cause::PeerFull`].
+pub const PEER_FULL: &str = "the follower's disk is full";
+
 /// Why a connection was refused: the error code and its details.
 pub type Refused = (Code, [u64; 2]);
 
@@ -99,7 +102,7 @@ impl Cause {
             }
             Cause::Refused((code, details)) => &format!("refused: {}", code.explain(details)),
             Cause::Credit => "credit exhausted",
-            Cause::PeerFull => "the follower's disk is full",
+            Cause::PeerFull => PEER_FULL,
             Cause::PeerTruncates => "the follower is truncating or repairing its log",
             Cause::Peer(PauseReason::SlowDisk) => "follower: slow_disk",
             Cause::Peer(PauseReason::HighLoad) => "follower: high_load",

@@ -856,6 +856,12 @@ impl Leader {
         self.handover.successor().is_some()
     }
 
+    pub fn waits_for_space(&self, state: &State) -> bool {
+        let takes = |node| self.member(node).is_none_or(|it| it.link().is_healthy());
+        self.members.iter().any(|it| it.link().is_peer_full())
+            && !state.config().has_majority(takes)
+    }
+
     pub fn can_promote(&self, to: NodeId, state: &State, log: &dyn LogView) -> bool {
         let able = |member| self.handover.can_begin(member, state, log);
         self.is_open() && self.member(to).is_some_and(able)

@@ -135,7 +135,13 @@ impl<T> Pending<T> {
 
     /// Answers every append with `code`: `Unknown` on stepping down, `LogFailed` on a disk error.
     pub fn end_all(&mut self, code: Code) {
-        while let Some(&id) = self.waiting.keys().next() {
+        self.end_some(code, |_| true);
+    }
+
+    /// Answers the appends that `is_meant` picks with `code`.
+    pub fn end_some(&mut self, code: Code, is_meant: impl Fn(&T) -> bool) {
+        let meant = self.waiting.iter().filter(|(_, it)| is_meant(&it.token));
+        for id in meant.map(|(id, _)| *id).collect::<Vec<u64>>() {
             self.answer(id, Err(code));
         }
     }

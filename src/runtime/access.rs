@@ -77,7 +77,7 @@ pub(super) fn take_token(core: &Core, connection: &Connection, token: &str) -> b
 pub(super) fn need_of(body: &Body, log: LogId) -> Option<Need> {
     match body {
         Body::Append(_) | Body::AppendIf(_) => Some(Need::Append(Some(log.shard.0))),
-        Body::Read(_) | Body::Find(_) | Body::Blocks(_) | Body::Cursor(_) => {
+        Body::Read(_) | Body::Find(_) | Body::Blocks(_) | Body::Cursor(_) | Body::CursorIf(_) => {
             Some(Need::Read(Some(log.shard.0)))
         }
         Body::Status(_) => Some(Need::Status),

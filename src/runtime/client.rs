@@ -27,7 +27,7 @@ use crate::wire::body::{
 };
 use crate::wire::capability::Capability;
 use crate::wire::code::Code;
-use crate::wire::cursors::Operation;
+use crate::wire::cursors::{Operation, Stamp};
 use crate::wire::frame::FrameHeader;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -102,11 +102,7 @@ async fn handle(
             let versions = [u64::from(PROTOCOL), u64::from(body.protocol)];
             connection.refuse(Code::WrongVersion, versions, correlation, log);
         }
-        Some(Ok(Body::Metadata(_))) => {
-            let payload = core.node.members.finalized().to_payload();
-            let head = Body::from(metadata(core)).encode(correlation, log, payload.len());
-            connection.send([head, payload].concat());
-        }
+        Some(Ok(Body::Metadata(_))) => connection.send(metadata_frame(core, query)),
         Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
         Some(Ok(Body::Read(body))) => return Ok(read(core, connection, &body, query).await),
@@ -123,7 +119,12 @@ async fn handle(
             let event = |request| Event::Blocks(wanted(request));
             return Ok(submit_query(core, connection, query, event).await);
         }
-        Some(Ok(Body::Cursor(body))) => return Ok(cursor(core, connection, body, &header).await),
+        Some(Ok(Body::Cursor(body))) => {
+            return Ok(cursor(core, connection, body, None, &header).await);
+        }
+        Some(Ok(Body::CursorIf(it))) => {
+            return Ok(cursor(core, connection, it.request, Some(it.stamp), &header).await);
+        }
         Some(Ok(Body::Token(body))) => {
             return Ok(access::take_token(core, connection, &body.token));
         }
@@ -161,16 +162,24 @@ async fn turn_away(
 
 /// Whether a frame is a request for a log.
 fn needs_seat(incoming: &Incoming) -> bool {
-    use Body::{Append, AppendIf, Blocks, Cursor, Find, Read};
+    use Body::{Append, AppendIf, Blocks, Cursor, CursorIf, Find, Read};
     matches!(
         incoming.body,
         Some(Ok(Append(_)
             | AppendIf(_)
             | Cursor(_)
+            | CursorIf(_)
             | Read(_)
             | Find(_)
             | Blocks(_)))
     )
+}
+
+/// The answer to `Metadata`.
+fn metadata_frame(core: &Core, query: Query) -> Vec<u8> {
+    let payload = core.node.members.finalized().to_payload();
+    let head = Body::from(metadata(core)).encode(query.correlation, query.log, payload.len());
+    [head, payload].concat()
 }
 
 /// The answer to `Status`.
@@ -349,7 +358,13 @@ async fn append(
 }
 
 /// Handles a request about cursors, from a client that may read; false if the connection ends.
-async fn cursor(core: &Rc<Core>, connection: &Connection, body: Cursor, of: &FrameHeader) -> bool {
+async fn cursor(
+    core: &Rc<Core>,
+    connection: &Connection,
+    body: Cursor,
+    stamp: Option<Stamp>,
+    of: &FrameHeader,
+) -> bool {
     let (correlation, log, node) = (of.correlation, of.log, &core.node);
     let changes = body.operation != Operation::List;
     if changes && !access::allows(core, connection, Need::Cursor(body.name), of) {
@@ -371,6 +386,7 @@ async fn cursor(core: &Rc<Core>, connection: &Connection, body: Cursor, of: &Fra
             correlation,
         },
         body,
+        stamp,
         is_finalized: node.members.finalized().has(Capability::Cursors),
         may_mark: node.config.node.admin_control && has_control,
     };

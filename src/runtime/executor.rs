@@ -148,6 +148,11 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         held_blocks: memory::held_blocks(node.core_bytes, logs),
         reader_cache_bytes: limits::READER_CACHE_BYTES,
         answer_bytes: node.core_bytes / 4,
+        bookkeeping_allowance: config
+            .log
+            .retention
+            .limit_bytes()
+            .map(limits::bookkeeping_allowance),
         retention: Retention {
             trim_bytes: config.log.retention.trim_bytes,
             refuse_bytes: config.log.retention.refuse_bytes,

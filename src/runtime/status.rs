@@ -143,7 +143,7 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
     let leader = status.leader.map(|leader| leader.0);
     let behind = |usage: &ShardUsage| {
         Some(json::Behind {
-            blocks: usage.behind.blocks()?,
+            blocks: health::blocks_behind(status, &usage.behind)?,
             seconds: usage.behind.age(Instant::now()).as_secs_f64(),
         })
     };
@@ -180,6 +180,11 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
         },
         damage: damage(&status.damage),
         granted: granted(&status.granted),
+        size: status.recovered_end.map(|_| json::Size {
+            record_bytes: status.size.record_bytes,
+            bookkeeping_bytes: status.size.bookkeeping_bytes,
+            refuse_bytes: status.size.refuse_bytes,
+        }),
         cursors: cursors(status),
         roster: super::resize::roster(status),
         cpu_s: usage.map_or(0, |usage| usage.cpu_ns) as f64 / 1e9,
@@ -279,6 +284,7 @@ fn mirror(view: &MirrorView) -> json::Mirror {
             node: it.node.0,
         }),
         lag_records: view.lag_records,
+        hears_leader: Some(view.hears_leader),
     }
 }
 

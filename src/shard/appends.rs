@@ -5,9 +5,9 @@
 //! written again: it waits for the block of the first copy, at the retry's own level. `pump` in
 //! `shard.rs` seals the block and replicates it.
 
-use super::{
-    Context, CursorOrder, Event, Refusal, Request, Role, View, confirming, cursors, error_of,
-};
+use super::cursors::{self, Outcome};
+use super::held::{self, Release};
+use super::{Context, CursorOrder, Event, Refusal, Request, Role, View, confirming, error_of};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::PENDING_APPENDS;
@@ -17,7 +17,7 @@ use crate::wal::{AppendRefusal, Common, Sequence};
 use crate::wire::batch::{self, BatchError, ClientHalf};
 use crate::wire::body::{AppendOk, Body, CursorOk, Progress};
 use crate::wire::code::Code;
-use crate::wire::cursors::{Entry, Operation, Position};
+use crate::wire::cursors::{Entry, Position};
 use std::collections::VecDeque;
 
 /// The unanswered appends and cursor requests of one log.
@@ -29,6 +29,8 @@ pub(super) struct Appends {
     pending: Pending<Accepted>,
     latency: Buckets,
     stopped: bool,
+    /// Whether the log was last seen to wait for space.
+    is_blocked: bool,
 }
 
 /// A checked request that is not in the log yet.
@@ -76,6 +78,8 @@ enum Answer {
     Appended(AppendOk),
     /// The cursor request has written an entry.
     Cursors(Vec<Entry>),
+    /// Its entry is not committed (`held.rs`), so its answer also waits for `confirming.rs`.
+    Held(Vec<Entry>, Option<Release>),
     /// The request has written nothing, so its answer also waits for `confirming.rs`.
     Unchanged(Result<Vec<Entry>, Refusal>),
 }
@@ -250,13 +254,12 @@ impl Appends {
         }
     }
 
-    /// As `refusal`. A commit may be what lets a full log be trimmed, and a list writes nothing.
+    /// As `refusal`. A cursor may be what lets a full log or disk be trimmed.
     fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refusal> {
-        self.refusal(cx).filter(|(code, _)| match (what, code) {
-            (What::Cursor(_), Code::RetentionFull) => false,
-            (What::Cursor(order), Code::NoSpace) => order.body.operation != Operation::List,
-            _ => true,
-        })
+        match (what, self.refusal(cx)?) {
+            (What::Cursor(_), (Code::RetentionFull | Code::NoSpace, _)) => None,
+            (_, refusal) => Some(refusal),
+        }
     }
 
     /// Puts a request into the open block, or refuses it. Returns false if it has to wait.
@@ -267,9 +270,7 @@ impl Appends {
         one: &Waiting,
         buffers: &mut dyn Buffers,
     ) -> bool {
-        // A waiting star topology goes first. Otherwise appends to a busy disk could starve it.
-        let topology = cx.star.topology_to_append(&cx.replica, &View(&cx.log));
-        if topology.is_some() || cx.replica.hands_over() {
+        if cx.holds_appends_back() {
             return false;
         }
         match &one.what {
@@ -315,7 +316,8 @@ impl Appends {
             {
                 Ok(at) => {
                     cx.counters.appends += 1;
-                    self.await_level(asked, at.block, appended(at.base_offset, at.block, epoch));
+                    let answer = appended(at.base_offset, at.block, epoch);
+                    self.await_level(asked, at.block, answer);
                 }
                 Err(AppendRefusal::Full) => return false,
                 Err(_) => cx.refuse(request, Code::LogFailed, [0; 2]),
@@ -352,37 +354,32 @@ impl Appends {
         order: &CursorOrder,
         buffers: &mut dyn Buffers,
     ) -> bool {
-        let answer = match order
-            .body
-            .name
-            .map(|name| (name, cursors::decide(cx, now, order, name)))
-        {
-            None if order.body.operation == Operation::List => {
-                Answer::Unchanged(Ok(cx.log.cursors().all()))
+        let answer = match cursors::carry_out(cx, now, order, buffers) {
+            Outcome::Waits => return false,
+            Outcome::Refused((code, detail)) => {
+                cx.refuse(asked.request, code, detail);
+                return true;
             }
-            None => Answer::Unchanged(Err((Code::NoSuchCursor, [0; 2]))),
-            Some((_, Err(refusal))) => Answer::Unchanged(Err(refusal)),
-            Some((name, Ok(entry))) if entry == cx.log.cursors().get(name) => {
+            Outcome::Written(entries) => Answer::Cursors(entries),
+            Outcome::Held(entries) => Answer::Held(entries, held::release(cx)),
+            // The retry of a held commit must free space too.
+            Outcome::Unchanged(Ok(entries)) if held::is_short_of_space(cx) => {
+                Answer::Held(entries, held::release(cx))
+            }
+            Outcome::Unchanged(result) => {
                 if faults::active(Fault::AnswerCommitAtOnce) {
                     asked.level = Level::Local;
                 }
-                Answer::Unchanged(Ok(entry.into_iter().collect()))
-            }
-            Some((name, Ok(entry))) => {
-                match cx
-                    .log
-                    .append_cursor(now, cx.replica.epoch(), name, entry, buffers)
-                {
-                    Ok(()) => Answer::Cursors(entry.into_iter().collect()),
-                    Err(AppendRefusal::Full) => return false,
-                    Err(_) => {
-                        cx.refuse(asked.request, Code::LogFailed, [0; 2]);
-                        return true;
-                    }
-                }
+                Answer::Unchanged(result)
             }
         };
-        self.await_log(cx, asked, answer);
+        if held::is_blocked(cx) {
+            // Forward changes in the blocks that wait for space count as held.
+            let last = cx.log.cursors().setbacks_end().previous();
+            self.await_level(asked, last.unwrap_or_default(), answer);
+        } else {
+            self.await_log(cx, asked, answer);
+        }
         true
     }
 
@@ -408,6 +405,12 @@ impl Appends {
 
     /// Moves waiting requests into the log while there is room.
     pub fn retry(&mut self, cx: &mut Context, now: Time, buffers: &mut dyn Buffers) {
+        let was_blocked = core::mem::replace(&mut self.is_blocked, held::is_blocked(cx));
+        if self.is_blocked && !was_blocked {
+            // These would wait for the space that they are to free. Their retries will not.
+            let is_cursor = |it: &Accepted| !matches!(it.answer, Answer::Appended(_));
+            self.pending.end_some(Code::Unknown, is_cursor);
+        }
         while let Some(first) = self.waiting.pop_front() {
             if let Some(refusal) = self.refusal_of(cx, &first.what) {
                 first.refuse(cx, refusal);
@@ -451,6 +454,10 @@ impl Appends {
                 }
                 (Ok(()), Answer::Cursors(entries)) => {
                     cx.reply(accepted.request, cursors_ok(cx, entries), None);
+                }
+                (Ok(()), Answer::Held(entries, release)) => {
+                    let answer = (cursors_ok(cx, entries), release);
+                    confirming::reply_held(cx, accepted.request, answer, accepted.deadline);
                 }
                 (Ok(()), Answer::Unchanged(result)) => {
                     let body = result.map_or_else(error_of, |entries| cursors_ok(cx, entries));

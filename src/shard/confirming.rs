@@ -4,6 +4,7 @@
 //! nor does a refused condition or a cursor request that changes nothing. A deposed leader would
 //! answer those from a stale log. `replica/confirming.rs` asks the majority.
 
+use super::held::Release;
 use super::reads::{Read, Reads};
 use super::{Context, Refusal, Request, Role, View};
 use crate::buffers::Buffers;
@@ -33,6 +34,8 @@ enum What {
     Read(Read, u32),
     /// An answer that is already decided.
     Answer(Box<Body>),
+    /// The same for a change of a cursor that is not committed, with the trim that it allows.
+    Change(Box<(Body, Option<Release>)>),
 }
 
 impl Unconfirmed {
@@ -62,9 +65,40 @@ pub(super) fn reply(cx: &mut Context, request: Request, body: Body, deadline: Ti
     hold(cx, request, What::Answer(Box::new(body)), deadline);
 }
 
+/// As [`reply`], for a change that this leader only holds (`held.rs`). It has taken effect here, so
+/// without a majority its outcome is unknown.
+pub(super) fn reply_held(
+    cx: &mut Context,
+    request: Request,
+    answer: (Body, Option<Release>),
+    deadline: Time,
+) {
+    match cx.replica.config().electing {
+        true => hold(cx, request, What::Change(Box::new(answer)), deadline),
+        false => send_change(cx, request, answer),
+    }
+}
+
+fn send_change(cx: &mut Context, request: Request, (body, release): (Body, Option<Release>)) {
+    release.into_iter().for_each(|it| cx.held.on_answer(it));
+    cx.reply(request, body, None);
+}
+
+fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refusal) {
+    match what {
+        What::Change(_) => cx.refuse(request, Code::Unknown, [0; 2]),
+        What::Read(..) | What::Answer(_) => cx.refuse(request, code, detail),
+    }
+}
+
 fn hold(cx: &mut Context, request: Request, what: What, deadline: Time) {
     if cx.unconfirmed.0.len() >= WAITING_READS {
-        return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+        return refuse(
+            cx,
+            request,
+            &what,
+            (Code::Overloaded, [WAITING_READS as u64, 0]),
+        );
     }
     cx.unconfirmed.0.push(Held {
         request,
@@ -91,22 +125,32 @@ pub(super) fn advance(
         !cx.replica.awaits_first_commit() || faults::active(Fault::ConfirmBeforeFirstCommit);
     let mut has_new_ticket = false;
     for mut held in std::mem::take(&mut cx.unconfirmed.0) {
-        if let Some((code, detail)) = refusal {
-            cx.refuse(held.request, code, detail);
+        if let Some(refusal) = refusal {
+            refuse(cx, held.request, &held.what, refusal);
             continue;
         }
         has_new_ticket |= held.ticket.is_none();
         let ticket = *held.ticket.get_or_insert_with(|| cx.replica.ticket());
-        match cx.replica.confirmation(ticket) {
-            Confirmation::Confirmed if knows_end => match held.what {
-                What::Read(read, wait_ms) => reads.begin(cx, now, read, wait_ms, buffers),
-                What::Answer(body) => cx.reply(held.request, *body, None),
-            },
-            Confirmation::NoMajority => cx.refuse(held.request, Code::NoMajority, [0; 2]),
-            Confirmation::Deposed => cx.refuse(held.request, Code::NotReady, [0; 2]),
-            _ if held.deadline <= now => cx.refuse(held.request, Code::NotReady, [0; 2]),
-            Confirmation::Confirmed | Confirmation::Pending => cx.unconfirmed.0.push(held),
-        }
+        // A first block may wait for the very space that a change is to free.
+        let may_answer = knows_end || matches!(held.what, What::Change(_));
+        let code = match cx.replica.confirmation(ticket) {
+            Confirmation::Confirmed if may_answer => {
+                match held.what {
+                    What::Read(read, wait_ms) => reads.begin(cx, now, read, wait_ms, buffers),
+                    What::Answer(body) => cx.reply(held.request, *body, None),
+                    What::Change(answer) => send_change(cx, held.request, *answer),
+                }
+                continue;
+            }
+            Confirmation::NoMajority => Code::NoMajority,
+            Confirmation::Deposed => Code::NotReady,
+            _ if held.deadline <= now => Code::NotReady,
+            Confirmation::Confirmed | Confirmation::Pending => {
+                cx.unconfirmed.0.push(held);
+                continue;
+            }
+        };
+        refuse(cx, held.request, &held.what, (code, [0; 2]));
     }
     has_new_ticket
 }

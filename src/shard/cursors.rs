@@ -2,25 +2,90 @@
 //!
 //! The decision sees the open block and uncommitted blocks too. So `appends.rs` holds every answer,
 //! even a refusal, until the blocks so far have reached the ack level. `wal/cursors.rs` has the
-//! table.
+//! table, `held.rs` writes the changes, and `stamps.rs` shuts late copies of a request out.
 
 use super::event::CursorOrder;
-use super::{Context, Refusal};
+use super::{Context, Refusal, held, stamps};
+use crate::buffers::Buffers;
 use crate::limits::cursors_of;
 use crate::types::{Epoch, Offset, Time};
-use crate::wal::Common;
+use crate::wal::{AppendRefusal, Common};
 use crate::wire::body::Cursor;
 use crate::wire::code::Code;
 use crate::wire::cursors::{Entry, Marking, Name, Operation, Position};
 
+/// What became of a request.
+pub(super) enum Outcome {
+    /// It must wait for room in the open block.
+    Waits,
+    /// It has changed nothing, and its refusal rests on no block.
+    Refused(Refusal),
+    /// It has changed nothing, and gets this answer.
+    Unchanged(Result<Vec<Entry>, Refusal>),
+    /// Its change is in the log. The entry is missing after a deletion.
+    Written(Vec<Entry>),
+    /// Its change is only in this leader's memory.
+    Held(Vec<Entry>),
+}
+
+/// Decides a request, and stores its change.
+pub(super) fn carry_out(
+    cx: &mut Context,
+    now: Time,
+    order: &CursorOrder,
+    buffers: &mut dyn Buffers,
+) -> Outcome {
+    let (body, unchanged) = (&order.body, Outcome::Unchanged);
+    let name = match (body.name, body.operation) {
+        (Some(name), _) => name,
+        (None, Operation::List) => return unchanged(Ok(held::applied(cx, cx.log.cursors().all()))),
+        (None, _) => return unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+    };
+    let before = held::cursor(cx, name);
+    if let Some(stamp) = order.stamp {
+        // A copy that finds the work of an earlier copy gets the same answer.
+        match (body.operation, before) {
+            (Operation::Delete, None) => return unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+            (Operation::Open | Operation::Set, Some(it))
+                if it.holder == body.holder && it.holder != 0 =>
+            {
+                return unchanged(Ok(vec![it]));
+            }
+            _ if stamps::is_stale(cx, name, stamp) => {
+                return Outcome::Refused((Code::CursorChanged, stamps::current(cx).details()));
+            }
+            _ => {}
+        }
+    }
+    let after = decide(cx, now, order, name);
+    let change = after.ok().filter(|after| *after != before);
+    match change.map(|after| held::store(cx, now, name, after, buffers)) {
+        None | Some(Ok(())) => {}
+        Some(Err(AppendRefusal::Full)) => return Outcome::Waits,
+        Some(Err(AppendRefusal::NoSpace)) => return Outcome::Refused((Code::NoSpace, [0; 2])),
+        Some(Err(_)) => return Outcome::Refused((Code::LogFailed, [0; 2])),
+    }
+    // A refusal counts too: a later copy might pass, after its client has given up.
+    if !matches!(body.operation, Operation::Commit | Operation::List) {
+        cx.stamps.note(name, change.unwrap_or(before).is_some());
+    }
+    match change {
+        None => unchanged(after.map(Vec::from_iter)),
+        Some(after) if after == cx.log.cursors().get(name) => {
+            Outcome::Written(Vec::from_iter(after))
+        }
+        Some(after) => Outcome::Held(Vec::from_iter(after)),
+    }
+}
+
 /// The named cursor after the request; none if the request deletes it.
-pub(super) fn decide(
+fn decide(
     cx: &Context,
     now: Time,
     order: &CursorOrder,
     name: Name,
 ) -> Result<Option<Entry>, Refusal> {
-    let (body, before) = (&order.body, cx.log.cursors().get(name));
+    let (body, before) = (&order.body, held::cursor(cx, name));
     let refuse = |code| Err((code, [0; 2]));
     let after = match (body.operation, before) {
         (Operation::List, _) => before,
@@ -48,7 +113,8 @@ pub(super) fn decide(
         (Operation::Set, _) => {
             let entry = before.map_or_else(|| new(cx, now, order, name), Ok)?;
             Some(Entry {
-                holder: 0,
+                // No reader knows the id of a request.
+                holder: order.stamp.map_or(0, |_| body.holder),
                 trim_after_s: match body.marking {
                     Marking::Keep => entry.trim_after_s,
                     Marking::Replace => body.trim_after_s,

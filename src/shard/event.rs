@@ -43,6 +43,8 @@ pub struct CursorOrder {
     pub request: Request,
     /// What the client wants.
     pub body: crate::wire::body::Cursor,
+    /// The stamp of a `CursorIf`.
+    pub stamp: Option<crate::wire::cursors::Stamp>,
     /// Whether the node is finalized with the capability `cursors`.
     pub is_finalized: bool,
     /// Whether the client may add, change and remove marks.

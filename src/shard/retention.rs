@@ -2,6 +2,9 @@
 //!
 //! A leader or a mirror trims by its own retention settings (`wal/retention.rs`) and by the marked
 //! cursors. A follower trims to its leader's log start.
+//!
+//! A cursor counts once its entry is committed. While disks are too full for that, the leader's
+//! answer to the reader is enough (`held.rs`): a trim needs no space.
 
 use super::{Context, Role};
 use crate::faults::{self, Fault};
@@ -23,7 +26,8 @@ pub(super) struct Trimming {
 
 impl Trimming {
     pub fn advance(&mut self, cx: &mut Context, now: Time) {
-        let mark = self.committed_mark(cx);
+        self.note_committed_mark(cx);
+        let mark = self.mark(cx);
         let (to, decides) = match cx.role() {
             Role::Leader | Role::Mirror => {
                 (cx.log.retention_point(now, mark, cx.star.needed()), true)
@@ -55,15 +59,20 @@ impl Trimming {
 
     /// As leader or mirror: when the oldest segment is old enough to go.
     pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
-        cx.log.retention_timeout(self.committed)
+        cx.log.retention_timeout(self.mark(cx))
     }
 
-    /// What the marked cursors allow for certain. A later entry that allows less counts at once.
-    fn committed_mark(&mut self, cx: &Context) -> Option<Mark> {
+    fn mark(&self, cx: &Context) -> Option<Mark> {
+        let marks = cx.held.mark().into_iter().chain(self.committed);
+        marks.max_by_key(|mark| mark.offset)
+    }
+
+    /// Notes what the committed cursors allow. A later entry that allows less counts at once.
+    fn note_committed_mark(&mut self, cx: &Context) {
         let decides = || matches!(cx.role(), Role::Leader | Role::Mirror);
         let Some(newest) = cx.log.cursors().mark().filter(|_| decides()) else {
             (self.noted, self.committed) = (None, None);
-            return None;
+            return;
         };
         let (end, committed_end) = (cx.log.log_end(), cx.replica.high_watermark());
         if end <= committed_end || faults::active(Fault::TrimByUncommittedCursor) {
@@ -75,7 +84,6 @@ impl Trimming {
             self.committed = Some(mark);
         }
         self.noted.get_or_insert((end, newest));
-        self.committed
     }
 
     fn check_tick(&mut self, cx: &mut Context, now: Time) {

@@ -3,7 +3,7 @@
 //! It holds numbers and enums; the code that displays them chooses the words. End positions are
 //! exclusive and times are in microseconds. The leader measures lag, per link.
 
-pub use crate::link::LinkStatus;
+pub use crate::link::{LinkStatus, PEER_FULL};
 pub use crate::replica::{Account, Following, LinkView, Obstacle, PAUSED_THERE, Refused};
 use crate::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset};
 
@@ -79,7 +79,9 @@ pub struct LogStatus {
     pub damage: DamageView,
     /// Credit that this node granted the leader, and how much of it is in use.
     pub granted: Account,
-    /// The cursors, as of the last sealed block.
+    /// What its files hold, and may hold.
+    pub size: Size,
+    /// The cursors, as of the last sealed block, with the changes that the leader holds.
     pub cursors: Vec<crate::wire::cursors::Entry>,
     /// This leader's links to its followers.
     pub links: Vec<LinkView>,
@@ -89,6 +91,17 @@ pub struct LogStatus {
     pub obstacle: Option<Obstacle>,
     /// Its part in a star.
     pub star: crate::star::Status,
+}
+
+/// The bytes of a log's files, without the unused part of the newest one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Bytes that retention counts.
+    pub record_bytes: u64,
+    /// Bytes that blocks without records take.
+    pub bookkeeping_bytes: u64,
+    /// With `hard` retention, the `record_bytes` at which this node refuses appends as leader.
+    pub refuse_bytes: Option<u64>,
 }
 
 /// Damage in the files of a log. Times in microseconds.

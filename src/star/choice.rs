@@ -113,7 +113,7 @@ impl<'a> Choice<'a> {
     /// Why this node's disk takes no blocks, with the fix.
     pub fn stall(&self) -> Option<&'static str> {
         if self.log.is_full() {
-            Some("this node's disk is full; fix: free space, or set log.retention")
+            Some("this node's disk is full; fix: free space, or use a larger disk")
         } else if self.log.damaged_from().is_some() {
             Some("blocks on this node's disk are damaged; fix: if it lasts, see `millrace scrub`")
         } else if self.replica.is_disk_hung() {

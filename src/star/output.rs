@@ -192,6 +192,8 @@ pub struct MirrorView {
     pub since_us: u64,
     /// The node that feeds it.
     pub source: Option<Peer>,
-    /// Records that the primary has committed and this node lacks; none if the primary is silent.
+    /// Records that the primary has committed and this node lacks; none if that is not known.
     pub lag_records: Option<u64>,
+    /// Whether it is connected to the primary's leader.
+    pub hears_leader: bool,
 }

@@ -1,6 +1,6 @@
 //! A node's health: one line for each problem, with its fix.
 //!
-//! A node is healthy if every core reports and every log is open and has space. In a set (a cluster
+//! A node is healthy if every core reports and every log is open and has room. In a set (a cluster
 //! that commits by majority), each log on the node must also be able to commit as a leader, or hear
 //! its leader and keep up as a follower. In a mesh, each node accepts appends alone, so a lost link
 //! does not make it unhealthy. Neither does another node's lag. In a star, a mirror (a secondary
@@ -9,9 +9,10 @@
 //! [`reasons`] serves `/healthz`, [`unready`] serves `/readyz`, and [`hung`] serves `/livez`.
 
 use super::{Behind, BucketReport, LinkStatus, LinkView, LogStatus, Role, Snapshot};
-use crate::shard::status::PAUSED_THERE;
+use crate::shard::status::{PAUSED_THERE, PEER_FULL};
 use crate::star::MirrorState;
 use crate::types::{LogId, NodeId};
+use crate::wire::code::Code;
 use crate::wire::message::Message;
 use std::time::{Duration, Instant};
 
@@ -75,10 +76,11 @@ pub fn reasons(snapshot: &Snapshot, now: Instant) -> Vec<String> {
         }
         if shard.is_full {
             reasons.push(format!(
-                "log {log} has no space: its disk is full and appends are refused; fix: free \
-                 space, or set log.retention"
+                "log {log} has no space: its disk is full and appends are refused; fix: {}",
+                Code::NoSpace.fix()
             ));
         }
+        reasons.extend(at_limit(shard));
     }
     reasons
 }
@@ -152,6 +154,28 @@ fn node_flag(snapshot: &Snapshot, node: Option<NodeId>) -> String {
     let id = node.map_or(snapshot.status.node, |node| node.0);
     let address = snapshot.status.address_of(id);
     address.map_or_else(String::new, |address| format!(" --node {address}"))
+}
+
+/// Checks whether this leader refuses appends because of `hard` retention.
+fn at_limit(shard: &LogStatus) -> Option<String> {
+    let (log, held) = (shard.log, shard.size.record_bytes);
+    let most = shard.size.refuse_bytes?;
+    (shard.role == Role::Leader && held >= most).then(|| {
+        format!(
+            "log {log} refuses appends: it holds {held} bytes, and its limit is {most}; fix: {}",
+            Code::RetentionFull.fix()
+        )
+    })
+}
+
+/// The committed blocks that a follower or mirror lacks. None if it lacks none that it knows of,
+/// but hears nothing of new ones.
+pub fn blocks_behind(shard: &LogStatus, behind: &Behind) -> Option<u64> {
+    let hears = match (&shard.star.mirror, &shard.following) {
+        (Some(mirror), _) if shard.role == Role::Mirror => mirror.lag_records.is_some(),
+        (_, following) => following.as_ref().and_then(|it| it.silence_us) < Some(GONE_US),
+    };
+    behind.blocks().filter(|blocks| hears || *blocks > 0)
 }
 
 fn damaged(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
@@ -230,7 +254,8 @@ fn stale_mirror(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<
     ))
 }
 
-fn behind_of(snapshot: &Snapshot, log: LogId) -> Option<&Behind> {
+/// What the cores have seen of a log's lag.
+pub fn behind_of(snapshot: &Snapshot, log: LogId) -> Option<&Behind> {
     let mut cores = snapshot.cores.iter();
     cores.find_map(|core| core.usage.get(&log).map(|usage| &usage.behind))
 }
@@ -239,7 +264,7 @@ fn behind_of(snapshot: &Snapshot, log: LogId) -> Option<&Behind> {
 fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
     let gone = |link: &&LinkView| {
         let takes_nothing = matches!(link.status, LinkStatus::Disconnected | LinkStatus::Paused);
-        takes_nothing && link.since_us >= GONE_US
+        (takes_nothing || link.cause == PEER_FULL) && link.since_us >= GONE_US
     };
     let tally = |votes: &dyn Fn(&&LinkView) -> bool, nodes: usize| {
         (
@@ -265,6 +290,12 @@ fn cannot_commit(snapshot: &Snapshot, shard: &LogStatus) -> Option<String> {
         Some(link) => {
             let (here, there) = (snapshot.status.node, node_flag(snapshot, Some(link.peer)));
             format!("`millrace link resume {here}{there}`")
+        }
+        None if shard.links.iter().any(|link| link.cause == PEER_FULL) => {
+            format!(
+                "on the followers whose disk is full, {}",
+                Code::NoSpace.fix()
+            )
         }
         None => "start the other nodes, and check that this node reaches them".to_owned(),
     };

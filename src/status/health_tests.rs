@@ -73,6 +73,7 @@ fn shard(role: Role) -> LogStatus {
         roster: None,
         obstacle: None,
         cursors: Vec::new(),
+        size: Default::default(),
         log: LogId {
             origin: OriginId(7),
             shard: ShardId(0),
@@ -314,6 +315,7 @@ fn a_stopped_mirror_and_a_refusing_leader_are_reported() {
         let mut log = shard(Role::Mirror);
         log.star.topology = Some(Default::default());
         log.star.mirror = Some(crate::star::MirrorView {
+            hears_leader: false,
             state,
             cause: state.cause(),
             since_us,

@@ -44,7 +44,7 @@ pub struct Log {
     pub verified_end: u64,
     /// The link to the leader; `None` on the leader.
     pub following: Option<Following>,
-    /// How far the node is behind the leader; `None` on the leader.
+    /// How far the node is behind the leader; `None` on the leader, and if it cannot know.
     pub behind: Option<Behind>,
     /// Time since the node last heard from the leader.
     pub leader_silence_us: Option<u64>,
@@ -64,12 +64,27 @@ pub struct Log {
     pub cpu_s: f64,
     /// Counters since the start.
     pub counters: LogCounters,
+    /// What its files hold, and may hold. Older nodes do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<Size>,
     /// Its cursors, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cursors: Vec<Cursor>,
     /// Which nodes hold it, in a resized cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roster: Option<super::Roster>,
+}
+
+/// The bytes of a log's files, without the unused part of the newest one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Size {
+    /// Bytes that retention counts.
+    pub record_bytes: u64,
+    /// Bytes that blocks without records take.
+    pub bookkeeping_bytes: u64,
+    /// With `hard` retention, the `record_bytes` at which the node refuses appends as leader.
+    pub refuse_bytes: Option<u64>,
 }
 
 /// A named read position in a log.

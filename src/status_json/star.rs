@@ -87,8 +87,11 @@ pub struct Mirror {
     pub since_ms: u64,
     /// The node that sends it blocks.
     pub source: Option<Source>,
-    /// Records that it lacks; `None` unless it is connected to the primary's leader.
+    /// Records that it lacks; `None` if that is not known.
     pub lag_records: Option<u64>,
+    /// Whether it is connected to the primary's leader. Older nodes report a lag just then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hears_leader: Option<bool>,
 }
 
 /// The state of a mirror.

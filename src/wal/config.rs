@@ -37,6 +37,8 @@ pub struct Config {
     pub answer_bytes: usize,
     /// What the log keeps.
     pub retention: Retention,
+    /// Bytes of blocks without records above which cursor changes are written less often.
+    pub bookkeeping_allowance: Option<u64>,
     /// Boot id of the running kernel.
     pub boot_id: [u8; 16],
     /// Whether a completed write survives a power loss (`sync = dsync`, or a protected cache). If
@@ -92,6 +94,7 @@ impl Config {
             reader_cache_bytes: limits::RECENT_BYTES,
             answer_bytes: limits::READ_ANSWER_BYTES,
             retention: Retention::default(),
+            bookkeeping_allowance: None,
             boot_id: [0; 16],
             writes_survive: true,
             reuses_files: true,

@@ -4,6 +4,7 @@
 //! Blocks enter by [`Files::push`], and leave by a trim, a truncation or a reset. `log.rs` decides
 //! when each of these happens. Read `writer.rs` for how blocks become durable.
 
+use super::bookkeeping;
 use super::config::Config;
 use super::damage::Damages;
 use super::disk::{Disk, Purpose, Work};
@@ -18,6 +19,7 @@ use super::segments::{Segment, Segments};
 use super::steps::{Step, Steps};
 use super::writer::{Job, Writer};
 use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
 use crate::limits::SEGMENT_HEADER;
 use crate::types::{BlockNo, BufferId, Tick, Time};
 use crate::wire::block::BlockHeader;
@@ -38,6 +40,8 @@ pub(super) struct Files {
     pub(super) steps: Steps,
     pub(super) reader: Reader,
     committed: BlockNo,
+    /// Bytes of bookkeeping in the sealed segments.
+    sealed_bookkeeping: u64,
     /// The checkpoint save that lists the newest damage. The durable end does not advance until
     /// this save is done.
     damage_save: SaveId,
@@ -62,6 +66,7 @@ impl Files {
             steps: Steps::default(),
             reader: Reader::default(),
             committed: BlockNo(0),
+            sealed_bookkeeping: 0,
             damage_save: SaveId(0),
             reuse_save: None,
             frees_next: false,
@@ -81,6 +86,7 @@ impl Files {
             let tick = header.last_tick.min(Tick(now.0));
             if header.first_in_segment || self.segments.is_empty() {
                 self.segments.roll(tail.segment(self.config.log), tick, now);
+                self.count_bookkeeping();
             }
             let len = header.padded_len();
             let (segment, position) = self.segments.place(&bytes[start..start + len]);
@@ -103,6 +109,26 @@ impl Files {
         self.index
             .forget_oldest(self.config.held_blocks, self.committed_end());
         self.relieve(0);
+    }
+
+    /// Call it whenever the sealed segments have changed.
+    pub(super) fn count_bookkeeping(&mut self) {
+        let of_sealed = |(one, next)| bookkeeping::of_sealed(one, next, &self.index);
+        self.sealed_bookkeeping = self.segments.sealed().map(of_sealed).sum();
+    }
+
+    /// See `Log::bookkeeping_bytes`.
+    pub(super) fn bookkeeping_bytes(&self) -> u64 {
+        self.sealed_bookkeeping + bookkeeping::of_newest(&self.segments, &self.index)
+    }
+
+    /// The bytes that retention counts: the used part of the files, without the bookkeeping.
+    pub(super) fn record_bytes(&self) -> u64 {
+        let used = self.segments.used_bytes();
+        match faults::active(Fault::CountBookkeeping) {
+            true => used,
+            false => used.saturating_sub(self.bookkeeping_bytes()),
+        }
     }
 
     /// Advances the durable end over the finished writes. Returns whether the end moved.
@@ -350,6 +376,7 @@ impl Files {
         self.reuse_save = self.reuse_save.or(reuses.then_some(saved));
         self.steps.push(Work::Trim, [Step::Saved(saved)]);
         self.free_below(start.block, reuses);
+        self.count_bookkeeping();
     }
 
     fn free_below(&mut self, start: BlockNo, reuses: bool) {
@@ -399,6 +426,7 @@ impl Files {
     pub(super) fn truncate(&mut self, tail: Tail, end: u64) {
         self.index.truncate(tail);
         self.segments.truncate(tail.next, end);
+        self.count_bookkeeping();
         self.writer.restart_at(&tail);
         self.disk.release(self.recent.truncate(tail.next));
         self.committed = self.committed.min(tail.next);

@@ -111,6 +111,8 @@ pub(super) struct Index {
     cursors: VecDeque<(Spot, u32)>,
     /// The latest record time of each segment whose blocks were all seen.
     latest: BTreeMap<BlockNo, u64>,
+    /// Padded bytes of the blocks without records, for each segment whose blocks were all seen.
+    empty: BTreeMap<BlockNo, u64>,
     /// Ranges that recovery skipped and in which the epoch changes, so their blocks' epochs are
     /// unknown. Each is given by the tails before and after it.
     hidden: Vec<(Tail, Tail)>,
@@ -145,6 +147,14 @@ impl Index {
         } else if let Some(latest) = self.latest.get_mut(&segment) {
             *latest = header.max_timestamp.max(*latest);
         }
+        if header.block == segment {
+            self.empty.insert(segment, 0);
+        }
+        if header.record_count == 0
+            && let Some(empty) = self.empty.get_mut(&segment)
+        {
+            *empty += header.padded_len() as u64;
+        }
         self.note_spot(Spot {
             block: header.block,
             segment,
@@ -170,6 +180,7 @@ impl Index {
     pub(super) fn skip_to(&mut self, segment: BlockNo, tail: Tail) {
         self.held.clear();
         self.latest.remove(&segment);
+        self.empty.remove(&segment);
         // Epochs count from 1.
         if self.tail.epoch.max(Epoch(1)) < tail.epoch {
             self.hidden.push((self.tail, tail));
@@ -251,6 +262,15 @@ impl Index {
     /// Records a segment's latest record time. The caller must have seen all its blocks.
     pub(super) fn note_latest(&mut self, segment: BlockNo, latest: u64) {
         self.latest.insert(segment, latest);
+    }
+
+    /// Padded bytes of a segment's blocks without records, if they are known.
+    pub(super) fn empty_bytes(&self, segment: BlockNo) -> Option<u64> {
+        self.empty.get(&segment).copied()
+    }
+
+    pub(super) fn note_empty_bytes(&mut self, segment: BlockNo, bytes: u64) {
+        self.empty.insert(segment, bytes);
     }
 
     fn first_held(&self) -> BlockNo {
@@ -382,6 +402,14 @@ impl Index {
     }
 
     pub(super) fn truncate(&mut self, tail: Tail) {
+        let next_segment = self.empty.split_off(&tail.next).into_keys().next();
+        let cut = tail.next.max(self.first_held()).0..next_segment.unwrap_or(self.tail.next).0;
+        let cut = cut.filter_map(|block| self.held(BlockNo(block)));
+        let empty = cut.filter(|held| held.base_offset == held.end_offset);
+        let cut_bytes: u64 = empty.map(|held| held.padded_len() as u64).sum();
+        if let Some(bytes) = self.empty.values_mut().next_back() {
+            *bytes = bytes.saturating_sub(cut_bytes);
+        }
         let kept = tail.next.0.saturating_sub(self.first_held().0);
         self.held
             .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
@@ -403,6 +431,7 @@ impl Index {
         self.spots = self.spots.split_off(&start.block);
         self.hidden.retain(|(_, after)| after.next > start.block);
         self.latest = self.latest.split_off(&start.block);
+        self.empty = self.empty.split_off(&start.block);
         self.cursors.retain(|(spot, _)| spot.block >= start.block);
         while self.epochs.len() > 1 && self.epochs[1].1 <= start.block {
             self.epochs.pop_front();

@@ -428,15 +428,28 @@ impl Log {
         Ok(appended)
     }
 
-    /// As leader: puts a cursor's new entry, or its deletion, into the open block.
+    /// As leader: puts a cursor's new entry, or its deletion, into the open block. On a full disk
+    /// it gets a block of its own in the newest segment. An urgent change may then take half of the
+    /// room that is reserved there.
     pub fn append_cursor(
         &mut self,
         now: Time,
         epoch: Epoch,
-        name: Name,
-        entry: Option<Entry>,
+        (name, entry): (Name, Option<Entry>),
+        is_urgent: bool,
         buffers: &mut dyn Buffers,
     ) -> Result<(), AppendRefusal> {
+        if self.is_full() {
+            let kept = self.files.segments.reserved_bytes() / if is_urgent { 2 } else { 1 };
+            if self.waits_for_space() || !self.files.segments.fits(DISK_ALIGNMENT + kept) {
+                return Err(AppendRefusal::NoSpace);
+            }
+            let mut open = self.small_block(now, epoch, buffers)?;
+            let added = open.add_cursor(now, name, entry, &mut self.files, buffers);
+            assert!(added.is_some(), "an empty block takes one entry");
+            open.seal(&mut self.files, buffers);
+            return Ok(());
+        }
         let bytes = (DISK_ALIGNMENT, self.files.config.block_bytes());
         loop {
             self.ensure_open(now, epoch, bytes, 0, buffers)?;
@@ -457,19 +470,30 @@ impl Log {
         epoch: Epoch,
         buffers: &mut dyn Buffers,
     ) -> Result<BlockNo, AppendRefusal> {
-        if self.is_ready()
-            && !(self.seal_open(buffers) && self.files.writer.may_write(DISK_ALIGNMENT))
-        {
-            return Err(AppendRefusal::Full);
-        }
-        self.ensure_open(now, epoch, (DISK_ALIGNMENT, DISK_ALIGNMENT), 0, buffers)?;
-        let (block, mut open) = (self.log_end(), self.open.take().expect("just opened"));
+        let mut open = self.small_block(now, epoch, buffers)?;
+        let block = self.log_end();
         if open.header().batch_count < 2 {
             // A snapshot and a topology may fill the block.
             open.add_own(now, Kind::Local, &[], buffers);
         }
         open.seal(&mut self.files, buffers);
         Ok(block)
+    }
+
+    /// Opens a block of the smallest size, which the caller must seal at once.
+    fn small_block(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        buffers: &mut dyn Buffers,
+    ) -> Result<OpenBlock, AppendRefusal> {
+        if self.is_ready()
+            && !(self.seal_open(buffers) && self.files.writer.may_write(DISK_ALIGNMENT))
+        {
+            return Err(AppendRefusal::Full);
+        }
+        self.ensure_open(now, epoch, (DISK_ALIGNMENT, DISK_ALIGNMENT), 0, buffers)?;
+        Ok(self.open.take().expect("just opened"))
     }
 
     /// As leader: appends and seals a block with a new topology, unless the disk is busy.
@@ -751,9 +775,26 @@ impl Log {
     /// As leader: `[bytes used, limit]` if the log has reached the size at which appends fail.
     pub fn retention_refuses(&self) -> Option<[u64; 2]> {
         let most = self.files.config.retention.refuse_bytes?;
-        let open = self.open.as_ref().map(|open| open.header().padded_len());
-        let held = self.bytes() + open.unwrap_or(0) as u64;
+        let held = self.record_bytes();
         (held >= most).then_some([held, most])
+    }
+
+    /// The bytes that count against a limit: [`Log::bytes`] and the open block, without the
+    /// bookkeeping.
+    pub fn record_bytes(&self) -> u64 {
+        let open = self.open.as_ref().map(OpenBlock::header);
+        let open = open.filter(|header| header.record_count > 0);
+        self.files.record_bytes() + open.map_or(0, |header| header.padded_len() as u64)
+    }
+
+    /// The part of [`Log::bytes`] that blocks without records take.
+    pub fn bookkeeping_bytes(&self) -> u64 {
+        self.files.bookkeeping_bytes()
+    }
+
+    /// Whether a cursor that moves between these offsets leaves a segment behind.
+    pub fn ends_segment(&self, from: Offset, to: Offset) -> bool {
+        self.files.segments.begins_between(from, to)
     }
 }
 
@@ -850,6 +891,11 @@ impl Log {
     /// Whether the last attempt to get space failed. Blocks that need a new file wait for it.
     pub fn is_full(&self) -> bool {
         self.files.disk.is_full()
+    }
+
+    /// Whether the disk is full, and an accepted block may have to wait for the next file.
+    pub fn waits_for_space(&self) -> bool {
+        self.is_full() && (self.open.is_some() || self.files.segments.needs_file())
     }
 
     /// Start time of the oldest pending disk operation that appends, votes or elections wait for.

@@ -183,6 +183,8 @@ pub struct Appended {
 pub enum AppendRefusal {
     /// The open block is full. The caller retries after the next disk completion or release.
     Full,
+    /// The disk is full, and the newest segment has no room to spare.
+    NoSpace,
     /// The log is not open, or is truncating.
     Closed,
     /// The log failed.

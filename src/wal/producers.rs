@@ -78,10 +78,12 @@ impl Producers {
 
     /// How many producers fit into a snapshot.
     fn most(&self) -> usize {
-        let topologies = usize::from(self.topology.is_some());
-        let tables = usize::from(!self.cursors.is_empty());
-        let reserved = topologies * (BATCH_HEADER + TOPOLOGY_BYTES)
-            + tables * (BATCH_HEADER + cursors::max_len(self.most_cursors()));
+        self.most_beside(self.topology.is_some(), !self.cursors.is_empty())
+    }
+
+    fn most_beside(&self, has_topology: bool, has_cursors: bool) -> usize {
+        let reserved = usize::from(has_topology) * (BATCH_HEADER + TOPOLOGY_BYTES)
+            + usize::from(has_cursors) * (BATCH_HEADER + cursors::max_len(self.most_cursors()));
         (self.room.saturating_sub(reserved) / producers::max_len(1)).clamp(1, PRODUCERS)
     }
 
@@ -213,6 +215,11 @@ impl Producers {
         producer.note(half, batch, tick);
         self.sealed.insert(half.producer_id, producer);
     }
+}
+
+/// How many producers a log with blocks of this size remembers, even with cursors and in a star.
+pub fn least_remembered(block_bytes: usize) -> usize {
+    Producers::new(block_bytes).most_beside(true, true)
 }
 
 fn unknown(half: &ClientHalf) -> Producer {

@@ -191,6 +191,17 @@ fn one_producer_more_makes_the_oldest_leave() {
     rig.check_table("with as many producers as there may be");
 }
 
+/// `guarantees.md` has these figures.
+#[test]
+fn small_blocks_remember_fewer_producers() {
+    for (block_kib, expected) in [(64, 304), (128, 660), (192, 1016), (196, PRODUCERS)] {
+        assert_eq!(
+            super::producers::least_remembered(block_kib << 10),
+            expected
+        );
+    }
+}
+
 /// A snapshot that leaves no room for the batch gets its own block, and the batch follows.
 #[test]
 fn the_largest_snapshot_and_the_largest_batch_share_a_segment() {

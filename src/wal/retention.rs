@@ -1,15 +1,17 @@
 //! Decides which segments a leader trims, by bytes, by age and by marked cursors. Followers trim
 //! what it trimmed.
 //!
-//! Only whole, committed segments are trimmed. Each node measures a segment's age itself, from the
-//! moment when the next segment began on that node. Neither ticks nor record times count, because
-//! they come from other clocks.
+//! Only whole, committed segments are trimmed, and only the bytes of records count against a limit
+//! (`bookkeeping.rs`). Each node measures a segment's age itself, from the moment when the next
+//! segment began on that node. Neither ticks nor record times count, because they come from other
+//! clocks.
 //!
 //! Running time is monotonic, so it always counts. Only the wall clock can tell how long a node was
 //! stopped, and a step of that clock looks like a stop. So the two longest stops never count: the
 //! clock may have been behind when the segment was sealed, and may be ahead now. Errors in between
 //! cancel out. `summary.rs` carries the ages over a restart.
 
+use super::bookkeeping;
 use super::cursors::Mark;
 use super::files::Files;
 use super::segments::Segment;
@@ -20,12 +22,19 @@ use crate::types::{BlockNo, Time};
 /// What a log keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Total size of the segment files above which the oldest are trimmed, bytes.
+    /// Bytes of records in segment files above which the oldest are trimmed.
     pub trim_bytes: Option<u64>,
-    /// Bytes of segment files at which appends are refused.
+    /// Bytes of records in segment files at which appends are refused.
     pub refuse_bytes: Option<u64>,
     /// A segment is trimmed when its last block reaches this age, microseconds.
     pub age_us: Option<u64>,
+}
+
+impl Retention {
+    /// The limit in bytes, of either kind.
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.trim_bytes.or(self.refuse_bytes)
+    }
 }
 
 /// A lower bound for the age of a sealed segment. All times are by this node's clock.
@@ -98,15 +107,22 @@ fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> 
 
 /// The new log start that retention calls for, or `None` if there is nothing to trim.
 pub(super) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
-    let most = files.config.retention.trim_bytes;
-    let mut bytes = files.segments.bytes();
+    let (retention, segment_bytes) = (files.config.retention, files.config.segment_bytes);
+    let (mut bytes, mut record_bytes) = (files.segments.bytes(), files.record_bytes());
     let mut point = None;
     for (one, next) in trimmable(files) {
         let is_young = first_due(next, mark, files).is_none_or(|due| due > now);
-        if most.is_none_or(|most| bytes <= most) && is_young {
+        let is_over = retention.limit_bytes().is_some_and(|most| bytes > most);
+        // Records need whole files, so the rest of the limit holds none.
+        let is_pushed_out = |most: u64| record_bytes > most - most % segment_bytes;
+        let may_go = one.header.base_offset == next.header.base_offset
+            || retention.trim_bytes.is_some_and(is_pushed_out);
+        if is_young && !(is_over && may_go) {
             break;
         }
         bytes -= one.len;
+        let records = one.len - bookkeeping::of_sealed(one, next, &files.index);
+        record_bytes = record_bytes.saturating_sub(records);
         point = Some(next.base());
     }
     point

@@ -17,7 +17,7 @@ use super::retention::Age;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
-use crate::types::{BlockNo, FileId, Tick, Time};
+use crate::types::{BlockNo, FileId, Offset, Tick, Time};
 use crate::wire::block;
 use crate::wire::segment::{self, SegmentHeader};
 use std::collections::VecDeque;
@@ -122,6 +122,17 @@ impl Segments {
         self.list.iter().zip(self.list.iter().skip(1))
     }
 
+    pub(super) fn last(&self) -> Option<&Segment> {
+        self.list.back()
+    }
+
+    /// Whether a segment begins after the record at `from`, and no later than the one at `to`.
+    pub(super) fn begins_between(&self, from: Offset, to: Offset) -> bool {
+        let list = &self.list;
+        let after = list.get(list.partition_point(|one| one.header.base_offset <= from));
+        after.is_some_and(|one| one.header.base_offset <= to)
+    }
+
     /// The first block of the newest segment, and the number of segments before it.
     pub(super) fn newest(&self) -> Option<(BlockNo, usize)> {
         Some((self.list.back()?.base(), self.list.len() - 1))
@@ -146,8 +157,13 @@ impl Segments {
     /// the newest file is reserved, so that a leader can open an epoch on a full disk.
     pub(super) fn takes_records(&self, padded: usize) -> bool {
         let is_next_there = matches!(self.next, Next::Ready(_)) && !self.needs_file();
+        is_next_there || self.fits(padded + self.reserved_bytes())
+    }
+
+    /// Bytes of that reserve.
+    pub(super) fn reserved_bytes(&self) -> usize {
         let an_eighth = self.segment_bytes / 8 / DISK_ALIGNMENT as u64 * DISK_ALIGNMENT as u64;
-        is_next_there || self.fits(padded + an_eighth.min(CONTROL_ROOM) as usize)
+        an_eighth.min(CONTROL_ROOM) as usize
     }
 
     pub(super) fn bytes(&self) -> u64 {

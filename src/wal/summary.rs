@@ -1,10 +1,12 @@
-//! Carries over a restart what a log knows of its sealed segments: their ages (`retention.rs`), and
-//! their latest record times, which spare a search by time from reading them.
+//! Carries over a restart what a log knows of its sealed segments: their ages (`retention.rs`),
+//! their bookkeeping (`bookkeeping.rs`), and their latest record times, which spare a search by
+//! time from reading them.
 //!
 //! The shell stores the summary in a file of its own, and nothing waits for that. An entry counts
-//! only for the very blocks that it was made of. A summary that is old, lost or damaged delays
-//! trims and slows the first search, but changes no answer. The format is in `wire/summary.rs`.
+//! only for the very blocks that it was made of. Without it, trims by age are later, the first
+//! search is slower, and bookkeeping is estimated. The format is in `wire/summary.rs`.
 
+use super::bookkeeping;
 use super::files::Files;
 use super::retention::Age;
 use super::segments::Segment;
@@ -52,6 +54,7 @@ impl Summaries {
             None => self.ages_from_ticks(files),
         };
         files.segments.restore(ages, self.started);
+        files.count_bookkeeping();
         files.index.cap_ticks(Tick(self.started.0));
     }
 
@@ -65,6 +68,9 @@ impl Summaries {
             };
             if entry.max_timestamp < u64::MAX {
                 files.index.note_latest(one.base(), entry.max_timestamp);
+            }
+            if entry.bookkeeping_bytes < u64::MAX {
+                bookkeeping::restore(one, entry.bookkeeping_bytes, &mut files.index);
             }
             let age = Age {
                 sealed_at: entry.sealed_at,
@@ -126,6 +132,7 @@ impl Summaries {
             sealed_at: next.age_before.sealed_at,
             running_us: next.age_before.running_us(now),
             stops_us: next.age_before.stops_us,
+            bookkeeping_bytes: bookkeeping::of_sealed(one, next, &files.index),
         };
         Some(Summary {
             saved_at: now,

@@ -50,6 +50,7 @@
 //! | 0x50 | AppendIf | client -> node | AppendOk, Error | one batch |
 //! | 0x51 | Cursor | client -> node | CursorOk, Error | |
 //! | 0x52 | CursorOk | node -> client | | |
+//! | 0x53 | CursorIf | client -> node | CursorOk, Error | |
 //!
 //! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
 //! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
@@ -196,6 +197,16 @@ macro_rules! frames {
             }
         }
     };
+}
+
+impl Field for Cursor {
+    fn put(&self, out: &mut Vec<u8>) {
+        Body::Cursor(self.clone()).put_fields(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Cursor, BodyError> {
+        Cursor::take_fields(from)
+    }
 }
 
 impl Body {
@@ -697,6 +708,13 @@ frames! {
         high_watermark: Offset,
         /// The named cursor, or all for a list; none after a deletion.
         entries: Vec<cursors::Entry>,
+    }
+    /// As `Cursor`, unless the cursor was opened, set or deleted since the stamp.
+    CursorIf 0x53 {
+        /// From the error `CursorChanged`.
+        stamp: cursors::Stamp,
+        /// To set a cursor, `holder` is a random id of the request.
+        request: Cursor,
     }
 }
 

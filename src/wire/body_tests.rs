@@ -163,6 +163,17 @@ fn cursor_bodies() -> Vec<Body> {
         moved_us: U64,
         trim_after_s: None,
     };
+    let set = Cursor {
+        operation: cursors::Operation::Set,
+        name: Some(name),
+        position: cursors::Position::End,
+        offset: OFFSET,
+        epoch: E1,
+        holder: U64,
+        marking: cursors::Marking::Replace,
+        trim_after_s: Some(D),
+        timeout_ms: C,
+    };
     vec![
         AppendIf {
             level: 3,
@@ -171,18 +182,7 @@ fn cursor_bodies() -> Vec<Body> {
             epoch: E1,
         }
         .into(),
-        Cursor {
-            operation: cursors::Operation::Set,
-            name: Some(name),
-            position: cursors::Position::End,
-            offset: OFFSET,
-            epoch: E1,
-            holder: U64,
-            marking: cursors::Marking::Replace,
-            trim_after_s: Some(D),
-            timeout_ms: C,
-        }
-        .into(),
+        set.clone().into(),
         CursorOk {
             log_start: Offset(1),
             high_watermark: OFFSET,
@@ -190,6 +190,11 @@ fn cursor_bodies() -> Vec<Body> {
                 offset: Offset(2),
                 ..entry
             }],
+        }
+        .into(),
+        CursorIf {
+            stamp: cursors::Stamp::from_details([U64, 7]),
+            request: set,
         }
         .into(),
     ]

@@ -127,7 +127,7 @@ codes! {
         "run `millrace status` on that node for the cause and the fix";
     NoSpace 19 Later
         "the disk is full",
-        "free space or set retention";
+        "free space, or let a marked cursor pass the oldest segment";
     Unknown 20 UnknownOutcome
         "the outcome is not known: the batch may be in the log once",
         "read the log to find out";
@@ -199,7 +199,8 @@ codes! {
          one port per core in the firewall, counting up from the port in that address";
     RetentionFull 40 Final
         "the log has reached its size limit (log.retention = hard)",
-        "raise log.retention_bytes, or set log.retention = fifo, and restart the node";
+        "raise log.retention_bytes and restart the nodes, or let the marked cursors read on: \
+         `millrace cursor list` shows their lag";
     BlocksDamaged 41 Later
         "the blocks are damaged on this node's disk and being fetched from another node",
         "retry; see `millrace scrub` for what is damaged, and whether the other nodes are up";
@@ -285,6 +286,8 @@ codes! {
     NoTrimRight 86 Final "the caller may not add, change or remove a cursor's mark for trimming",
         "set node.admin_control = true on every node; with an access file, also set control = \
          true under the caller's name";
+    CursorChanged 100 Later "the cursor may have been opened, set or deleted since the stamp",
+        "repeat the request with the new stamp, unless an earlier copy may have arrived";
     CannotConfirm 105 Final "a mesh, or a node of an older version, has no confirmed reads",
         "in a mesh, read with level local at the origin, which has all that it acknowledged; in a \
          set, upgrade the nodes";

@@ -15,7 +15,7 @@ use super::body::BodyError;
 use super::bytes::position_fits;
 use super::field::Field;
 use crate::limits::{CURSOR_NAME_BYTES, CURSORS};
-use crate::types::{Epoch, Offset};
+use crate::types::{BlockNo, Epoch, Offset};
 use core::fmt;
 
 const ENTRY: [u8; 4] = *b"MRCE";
@@ -84,12 +84,20 @@ pub struct Entry {
     pub offset: Offset,
     /// Epoch of the record before it; 0 if that is not known.
     pub epoch: Epoch,
-    /// The random id of the reader that may commit; 0 for none.
+    /// The random id of the reader that may commit, or of the last request to set it; 0 for none.
     pub holder: u64,
     /// When the offset last changed, by the leader's clock: microseconds since the Unix epoch.
     pub moved_us: u64,
     /// If the cursor is *marked*: the age at which segments before it are trimmed.
     pub trim_after_s: Option<u32>,
+}
+
+impl Entry {
+    /// Whether this entry keeps the mark of `before`, and is not behind it. If such a change is
+    /// lost, no record is skipped or trimmed early.
+    pub fn is_forward_from(&self, before: &Entry) -> bool {
+        self.offset >= before.offset && self.trim_after_s == before.trim_after_s
+    }
 }
 
 impl Field for Entry {
@@ -158,6 +166,47 @@ impl Change {
             _ => return None,
         };
         from.is_empty().then_some(change)
+    }
+}
+
+/// A moment of a log, as its leader names it: see `shard/stamps.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// How many requests to open, set or delete it had decided, modulo 2^32.
+    pub count: u32,
+    /// Its high watermark.
+    pub committed_end: BlockNo,
+}
+
+impl Stamp {
+    /// Always stale, so a request with it only fetches a stamp.
+    pub const NONE: Stamp = Stamp::from_details([0; 2]);
+
+    /// The stamp that the error `CursorChanged` carries.
+    pub const fn from_details([first, second]: [u64; 2]) -> Stamp {
+        Stamp {
+            epoch: Epoch(first as u32),
+            count: (first >> 32) as u32,
+            committed_end: BlockNo(second),
+        }
+    }
+
+    /// The stamp as the details of that error.
+    pub fn details(self) -> [u64; 2] {
+        let first = u64::from(self.count) << 32 | u64::from(self.epoch.0);
+        [first, self.committed_end.0]
+    }
+}
+
+impl Field for Stamp {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.details().iter().for_each(|number| number.put(out));
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Stamp, BodyError> {
+        Ok(Stamp::from_details([u64::take(from)?, u64::take(from)?]))
     }
 }
 

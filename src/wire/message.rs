@@ -115,7 +115,7 @@ messages! {
         "see the fix in the line";
     DiskFull 20 Error
         "there is no space for the next segment file: appends are refused, replication goes on",
-        "free space or set retention; the log resumes by itself";
+        "free space, or let a marked cursor pass the oldest segment; the log resumes by itself";
     DiskHasSpace 21 Info
         "the log takes appends again",
         "";
@@ -220,7 +220,7 @@ messages! {
          SIGTERM";
     DiskSpaceLow 45 Warn
         "the disk of the data directory is nearly full",
-        "free space, use a larger disk, or set log.retention";
+        "free space, use a larger disk, or set log.retention if old records may be deleted";
     OpenFilesLow 46 Warn
         "this process is close to its limit of open files",
         "raise the limit (LimitNOFILE in systemd, ulimit -n) and restart, or use larger segments \
@@ -244,6 +244,9 @@ messages! {
     CopyDeleted 76 Info
         "this node no longer holds the log, and deletes its copy",
         "";
+    CommitsHeld 89 Warn
+        "the leader writes commits of cursors late; if it fails, readers get some records again",
+        "free space if a disk is full; otherwise let the readers commit less often";
 }
 
 impl Message {

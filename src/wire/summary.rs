@@ -4,7 +4,7 @@
 //! ```text
 //! offset size field
 //!      0    4 magic "MRSM"
-//!      4    1 version
+//!      4    1 version        2
 //!      5    3 zero
 //!      8    4 crc            whole file, this field as zero
 //!     12    8 saved_at       this node's clock, microseconds
@@ -17,6 +17,7 @@
 //!     36    8 running_us     how long this node has run since then
 //!     44    8 longest_stop   longest stop of this node since then, by its clock, microseconds
 //!     52    8 second_stop    the second longest
+//!     60    8 bookkeeping    bytes of its file that blocks without records take; not in version 1
 //! ```
 //!
 //! `wal/summary.rs` says how the file is used.
@@ -25,10 +26,11 @@ use super::bytes::{all_zero, crc_with_zeroed, put, u32_at, u64_at};
 use crate::types::{BlockNo, Time};
 
 const MAGIC: [u8; 4] = *b"MRSM";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const CRC: usize = 8;
 const HEADER: usize = 20;
-const ENTRY: usize = 60;
+const ENTRY: usize = 68;
+const ENTRY_OF_VERSION_1: usize = 60;
 
 /// The contents of a summary file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,6 +58,8 @@ pub struct Entry {
     pub running_us: u64,
     /// The two longest stops of the node since `sealed_at`, the longer one first.
     pub stops_us: [u64; 2],
+    /// Bytes of its file that blocks without records take; `u64::MAX` if that is unknown.
+    pub bookkeeping_bytes: u64,
 }
 
 /// The bytes of the file.
@@ -74,6 +78,7 @@ pub fn encode(summary: &Summary) -> Vec<u8> {
         put(bytes, 36, &entry.running_us.to_le_bytes());
         put(bytes, 44, &entry.stops_us[0].to_le_bytes());
         put(bytes, 52, &entry.stops_us[1].to_le_bytes());
+        put(bytes, 60, &entry.bookkeeping_bytes.to_le_bytes());
     }
     let crc = crc_with_zeroed(&bytes, CRC);
     put(&mut bytes, CRC, &crc.to_le_bytes());
@@ -82,12 +87,18 @@ pub fn encode(summary: &Summary) -> Vec<u8> {
 
 /// Reads a file. Returns `None` if it is damaged or has an unknown version.
 pub fn decode(bytes: &[u8]) -> Option<Summary> {
-    let (entries, rest) = bytes.get(HEADER..)?.as_chunks::<ENTRY>();
-    let is_known = bytes[..4] == MAGIC && bytes[4] == VERSION && all_zero(&bytes[5..CRC]);
-    if !is_known || !rest.is_empty() || crc_with_zeroed(bytes, CRC) != u32_at(bytes, CRC) {
+    let entry_len = match *bytes.get(4)? {
+        1 => ENTRY_OF_VERSION_1,
+        VERSION => ENTRY,
+        _ => return None,
+    };
+    let entries = bytes.get(HEADER..)?.chunks_exact(entry_len);
+    let is_known = bytes[..4] == MAGIC && all_zero(&bytes[5..CRC]);
+    let is_whole = entries.remainder().is_empty();
+    if !is_known || !is_whole || crc_with_zeroed(bytes, CRC) != u32_at(bytes, CRC) {
         return None;
     }
-    let entry = |bytes: &[u8; ENTRY]| Entry {
+    let entry = |bytes: &[u8]| Entry {
         base: BlockNo(u64_at(bytes, 0)),
         end: BlockNo(u64_at(bytes, 8)),
         last_crc: u32_at(bytes, 16),
@@ -95,10 +106,14 @@ pub fn decode(bytes: &[u8]) -> Option<Summary> {
         sealed_at: Time(u64_at(bytes, 28)),
         running_us: u64_at(bytes, 36),
         stops_us: [u64_at(bytes, 44), u64_at(bytes, 52)],
+        bookkeeping_bytes: match entry_len {
+            ENTRY => u64_at(bytes, 60),
+            _ => u64::MAX,
+        },
     };
     Some(Summary {
         saved_at: Time(u64_at(bytes, 12)),
-        segments: entries.iter().map(entry).collect(),
+        segments: entries.map(entry).collect(),
     })
 }
 

@@ -17,10 +17,19 @@ fn golden_bytes_are_written_and_read() {
             sealed_at: Time(1_700_000_000_000_000),
             running_us: 500_000_000,
             stops_us: [70_000_000, 20_000_000],
+            bookkeeping_bytes: 0x1_3000,
         }],
     };
     assert_eq!(encode(&summary), golden::bytes(GOLDEN));
     assert_eq!(decode(&golden::bytes(GOLDEN)), Some(summary));
+}
+
+#[test]
+fn version_1_is_read_without_bookkeeping() {
+    let old = golden::bytes(include_str!("../../tests/data/wire/summary-1.txt"));
+    let mut expected = decode(&golden::bytes(GOLDEN)).unwrap();
+    expected.segments[0].bookkeeping_bytes = u64::MAX;
+    assert_eq!(decode(&old), Some(expected));
 }
 
 #[test]
@@ -45,7 +54,7 @@ fn random_files_with_a_right_crc_are_refused_or_written_as_read() {
         bytes[random() % len] = random() as u8;
         golden::reseal(&mut bytes, CRC);
         if let Some(summary) = decode(&bytes) {
-            assert_eq!(encode(&summary), bytes);
+            assert!(encode(&summary) == bytes || bytes[4] == 1);
             accepted += 1;
         }
     }

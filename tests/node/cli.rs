@@ -345,7 +345,7 @@ fn a_log_that_is_full_says_so_at_once() {
         "RetentionFull",
         "bytes held: ",
         ", bound: 8388608)",
-        "fix: raise log.retention_bytes, or set log.retention = fifo",
+        "fix: raise log.retention_bytes and restart the nodes, or let the marked cursors read on",
     ];
     let lines = "head -c 12000000 /dev/zero | tr '\\0' a | fold -w 100000";
     ends(&case.append(lines, Stdio::piped()), 1, &words);

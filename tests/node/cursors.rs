@@ -1,7 +1,9 @@
 //! Cursors on real nodes: readers, commands, rights, meshes and stars.
 //!
 //! `cursors/storage.rs` follows the table through segments, restarts and trims.
+//! `cursors/requests.rs` has requests that are repeated, late or refused.
 
+mod requests;
 mod storage;
 
 use crate::support::star::{record, star};

@@ -29,6 +29,7 @@ mod ordinary_user;
 mod package;
 mod pki;
 mod procedures;
+mod queues;
 mod reach;
 mod repair;
 mod resize;

@@ -146,12 +146,11 @@ pub(super) fn bucket(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
 fn whole(page: &mut Page<'_>, bucket: &BucketReport) -> fmt::Result {
     let one = |value: u64| vec![(Labels::new(), Sample::Whole(value))];
     let help = "Committed records that the index of the bucket does not have yet";
-    page.gauge(
-        "bucket_index_lag_records",
-        None,
-        help,
-        one(bucket.index_lag),
-    )?;
+    let lag = match bucket.problem {
+        Some(_) if bucket.index_lag == 0 => Vec::new(),
+        _ => one(bucket.index_lag),
+    };
+    page.gauge("bucket_index_lag_records", None, help, lag)?;
     let help = "1 while the index of the bucket cannot be used, or does not follow a log";
     let closed = u64::from(bucket.problem.is_some() || bucket.stuck.is_some());
     page.gauge("bucket_closed", None, help, one(closed))?;

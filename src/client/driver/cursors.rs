@@ -218,9 +218,12 @@ impl Cursors {
         found.ok_or_else(|| refused(Code::NoSuchCursor))
     }
 
-    /// Creates or moves a cursor, also backwards. Its reader's next commit fails.
+    /// Creates or moves a cursor, also backwards. Its reader's next commit fails. The
+    /// request takes effect at most once, also if the error's kind is `UnknownOutcome`.
     pub async fn set(&self, shard: u16, name: &str, to: CursorSetting) -> Result<Cursor, Error> {
-        let body = request(Operation::Set, Some(checked_name(name)?));
+        let mut body = request(Operation::Set, Some(checked_name(name)?));
+        // The leader knows a repeated request by this id.
+        body.holder = random_id();
         let body = self.placed(shard, body, to).await?;
         only(self.order(shard, body).await?)
     }

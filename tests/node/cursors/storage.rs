@@ -3,7 +3,7 @@
 use super::{consume, cursors, offset_of, reader, single};
 use crate::support::http::get;
 use crate::support::star::record;
-use crate::support::{Cluster, fails, succeeds, wait_until};
+use crate::support::{Cluster, fails, finish, succeeds, text, wait_until};
 use millrace::types::Level;
 use millrace::wire::body::{Append, Body};
 use millrace::wire::record::{BatchBuilder, Record};
@@ -152,6 +152,48 @@ fn commit_passes_a_full_log() {
     let end = consume(&node, "queue").len() as u64;
     assert_eq!(offset_of(&node, "queue"), end);
     wait_until("the log has room again", || append().is_ok());
+}
+
+#[test]
+fn commits_do_not_fill_a_hard_log_and_its_limit_is_announced() {
+    let mut node = single("log = { retention = 'hard', retention_bytes = 4194304 }");
+    node.append(0..1200);
+    let mut consumer = reader(&node, "a");
+    while consumer.next_record().unwrap().is_some() {
+        consumer.commit().unwrap();
+    }
+    let record_bytes = |node: &Cluster| node.shard()["size"]["record_bytes"].as_u64().unwrap();
+    let counted = record_bytes(&node);
+    node.stop_all();
+    node.start_all();
+    node.wait_until_led();
+    assert!(counted < 2 << 20 && record_bytes(&node).abs_diff(counted) < 8192);
+    assert!(!succeeds(node.command("status")).contains("limit"));
+    let mut end = 1200;
+    while record_bytes(&node) < 3_400_000 {
+        node.append(end..end + 100);
+        end += 100;
+    }
+    assert!(succeeds(node.command("status")).contains("percent of its limit"));
+    assert_eq!(get(&node, 1, "/healthz").0, 200);
+    assert!((0..1000).any(|_| node.try_append() == "RetentionFull" || {
+        let _ = node.producer().send(record(0, 0)).unwrap().wait();
+        false
+    }));
+    wait_until("the node is unwell", || get(&node, 1, "/healthz").0 == 503);
+    assert_eq!(get(&node, 1, "/readyz").0, 200);
+    assert!(
+        get(&node, 1, "/metrics")
+            .1
+            .contains("millrace_shard_limit_bytes{")
+    );
+    let output = finish(node.command("status"));
+    let said = text(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(
+        said.contains("refuses appends") && !said.contains("fifo"),
+        "{said}"
+    );
 }
 
 #[test]

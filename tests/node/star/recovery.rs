@@ -1,5 +1,6 @@
 //! The ways back to a working star: after new addresses, lost disks, and rival promotions.
 
+use crate::support::http::get;
 use crate::support::star::star;
 use crate::support::{Cluster, fails, finish, millrace, succeeds, text, wait_until};
 use std::fs;
@@ -67,6 +68,14 @@ fn no_fix_empties_the_secondary_of_a_founder_that_lost_its_disk() {
     b.wait("the cause", |shard| {
         shard["star"]["mirror"].to_string().contains(advice[0])
     });
+    // The mirror hears a leader, but of another log.
+    let metrics = get(&b, 1, "/metrics").1;
+    for unknown in [
+        "millrace_mirror_lag_records{",
+        "millrace_shard_behind_blocks{",
+    ] {
+        assert!(!metrics.contains(unknown), "{metrics}");
+    }
     // The new logs reach the secondary's topology version.
     b.stop_all();
     a.apply(&[]);

@@ -81,6 +81,7 @@ impl Lockstep {
             Event::Cursor(Box::new(CursorOrder {
                 request,
                 body,
+                stamp: None,
                 is_finalized: true,
                 may_mark: false,
             }))

@@ -10,6 +10,7 @@ pub mod mesh;
 mod changes;
 mod clocks;
 mod confirming;
+mod cursors;
 mod damage;
 mod election;
 mod failover;

@@ -34,7 +34,10 @@ pub enum ClientRequest {
         condition: Option<(Offset, Epoch)>,
     },
     /// Read or change cursors.
-    Cursor(millrace::wire::body::Cursor),
+    Cursor(
+        millrace::wire::body::Cursor,
+        Option<millrace::wire::cursors::Stamp>,
+    ),
     /// Find the first batch with a record at or after a timestamp.
     Find {
         /// The timestamp to search for.

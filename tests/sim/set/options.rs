@@ -144,6 +144,8 @@ pub struct Options {
     pub pool: Option<usize>,
     /// What the logs keep.
     pub retention: Retention,
+    /// Bytes of blocks without records above which leaders hold commits.
+    pub bookkeeping_allowance: Option<u64>,
     /// Clients that append and read.
     pub clients: usize,
     /// How many clients number their batches and retry each until it is in the log.
@@ -211,6 +213,7 @@ impl Options {
             batch_timeout_us: 5_000,
             pool: None,
             retention: Retention::default(),
+            bookkeeping_allowance: None,
             clients: 3,
             producers: 2,
             scrub_bytes_per_s: 64 << 20,
@@ -255,6 +258,13 @@ impl Options {
             options.client_every_us = 300_000;
         }
         options
+    }
+
+    /// Whether a leader may lack room for a cursor's change, and hold it (`cursors.md`).
+    pub fn may_hold_commits(&self) -> bool {
+        let lacks_space = [Fault::FullDisk, Fault::NoSpace, Fault::ShortWrite];
+        self.bookkeeping_allowance.is_some()
+            || lacks_space.iter().any(|it| self.faults.contains(it))
     }
 
     /// Whether cursors get marks. Nothing else trims the log then, so every trim can be judged.

@@ -67,6 +67,8 @@ pub struct World {
     pub refusals: BTreeMap<u16, u64>,
     /// Heartbeats that the logs have sent.
     pub pings: u64,
+    /// The latest answer about cursors, for directed runs.
+    pub last_cursor_answer: Option<millrace::wire::body::Body>,
     /// The cursors of the committed log.
     pub cursors: super::world_cursors::Model,
     /// The appends that have a condition: offset and epoch, and how their producer numbered them.
@@ -163,6 +165,7 @@ impl World {
             acks_by: vec![0; members],
             refusals: BTreeMap::new(),
             pings: 0,
+            last_cursor_answer: None,
             cursors: Default::default(),
             conditions: BTreeMap::new(),
             resizing: None,

@@ -311,7 +311,7 @@ impl World {
                     condition: *condition,
                 }
             }
-            ClientRequest::Cursor(body) => cursor_event(to, body),
+            ClientRequest::Cursor(body, stamp) => cursor_event(to, body, *stamp),
             ClientRequest::Read {
                 offset,
                 max_bytes,
@@ -557,10 +557,15 @@ impl World {
     }
 }
 
-fn cursor_event(request: Request, body: &millrace::wire::body::Cursor) -> Event {
+fn cursor_event(
+    request: Request,
+    body: &millrace::wire::body::Cursor,
+    stamp: Option<millrace::wire::cursors::Stamp>,
+) -> Event {
     Event::Cursor(Box::new(millrace::shard::CursorOrder {
         request,
         body: body.clone(),
+        stamp,
         is_finalized: true,
         may_mark: true,
     }))

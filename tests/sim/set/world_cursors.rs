@@ -7,7 +7,7 @@ use super::client::{ClientRequest, Waiting};
 use super::world::World;
 use crate::checks::facts::{BatchId, BlockFacts};
 use crate::checks::verdict::{Checked, Name, ensure};
-use millrace::shard::LogStatus;
+use millrace::shard::{LogStatus, Role};
 use millrace::types::{Epoch, Offset};
 use millrace::wire::batch;
 use millrace::wire::body::{Body, Cursor};
@@ -122,7 +122,7 @@ impl World {
             timeout_ms: *rng.pick(&[20, 200, 2_000]),
         };
         for _ in 0..=u64::from(rng.below(3) == 0) {
-            let request = ClientRequest::Cursor(new.clone());
+            let request = ClientRequest::Cursor(new.clone(), None);
             self.request(client, request, Waiting::Cursor, new.timeout_ms);
         }
     }
@@ -132,6 +132,12 @@ impl World {
         while let Some(block) = self.checker.committed_block(self.cursors.end) {
             self.cursors.take_in(block)?;
             self.cursors.end += 1;
+        }
+        if self.options.may_hold_commits() && status.role == Role::Leader {
+            // "Commits without room": on a full disk, a held commit allows a trim.
+            let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
+            let held = marked.map(|it| it.offset.0).min().unwrap_or(0);
+            self.cursors.released = self.cursors.released.max(held);
         }
         let (start, released) = (status.log_start_offset.0, self.cursors.released);
         ensure(
@@ -144,6 +150,7 @@ impl World {
     /// A node answers a request about cursors.
     pub fn cursor_answered(&mut self, node: usize, body: &Body) -> Checked {
         self.observe(node)?;
+        self.last_cursor_answer = Some(body.clone());
         let Body::CursorOk(ok) = body else {
             return ensure(matches!(body, Body::Error(_)), Name::Stuck, || {
                 format!("node {node} answers a cursor request with {body:?}")
@@ -151,7 +158,14 @@ impl World {
         };
         self.report.cursor_answers += 1;
         let mut entries = ok.entries.iter();
-        let unknown = entries.find(|it| !self.cursors.past.iter().rev().any(|past| past == *it));
+        // "Commits without room": a forward change may be held.
+        let may_hold = self.options.may_hold_commits();
+        let is_known = |it: &Entry, past: &Entry| {
+            let is_same = (it.name, it.trim_after_s) == (past.name, past.trim_after_s);
+            it == past || may_hold && is_same && it.offset >= past.offset
+        };
+        let past = &self.cursors.past;
+        let unknown = entries.find(|it| !past.iter().rev().any(|past| is_known(it, past)));
         ensure(unknown.is_none(), Name::AckedBeforeDurable, || {
             format!("node {node} acknowledges {unknown:?}, which is not committed")
         })

@@ -168,7 +168,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         Body::Hello(_) if first => Owed::EndOfPeer,
         Body::Metadata(_) => Owed::Answer("MetadataOk"),
         Body::Append(_) | Body::AppendIf(_) => Owed::Answer("AppendOk"),
-        Body::Cursor(_) => Owed::Answer("CursorOk"),
+        Body::Cursor(_) | Body::CursorIf(_) => Owed::Answer("CursorOk"),
         Body::Read(_) => Owed::Answer("ReadOk"),
         Body::Find(_) => Owed::Answer("FindOk"),
         Body::Status(_) => Owed::Answer("StatusOk"),

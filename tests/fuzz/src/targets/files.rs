@@ -39,12 +39,14 @@ pub fn play(bytes: &[u8]) {
 
 /// The bytes as a summary, as they are and with a right start and CRC. It must round-trip.
 fn summary_file(bytes: &[u8]) {
-    let mut fixed = [b"MRSM\x01\0\0\0\0\0\0\0", bytes].concat();
+    let mut fixed = [b"MRSM\x02\0\0\0\0\0\0\0", bytes].concat();
     let crc = crc_with_zeroed(&fixed, 8);
     fixed[8..12].copy_from_slice(&crc.to_le_bytes());
     for bytes in [bytes, &fixed] {
         if let Some(read) = summary::decode(bytes) {
-            assert_eq!(summary::encode(&read), bytes);
+            let written = summary::encode(&read);
+            assert!(written == bytes || bytes[4] == 1);
+            assert_eq!(summary::decode(&written), Some(read));
         }
     }
 }
