@@ -15,8 +15,8 @@ use super::times::{milliseconds, time_us};
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::OutOfRange;
-use millrace::client::driver::blocking::Reader;
-use millrace::client::driver::{ClientError, ReaderConfig};
+use millrace::client::driver::blocking::{Cursors, Reader};
+use millrace::client::driver::{ClientError, CursorsConfig, ErrorKind, ReaderConfig};
 use millrace::client::{Ends, RecordBatch, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
@@ -156,6 +156,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 (None, _) => config.from_offset(first),
             };
             let origin = arguments.origin.unwrap_or(cluster.origin.0);
+            refuse_before_taking(arguments, name, origin, (first, &mut reader))?;
             reader = Reader::connect(nodes, &config.origin(origin).cursor(name))?;
             catch_signals();
             reader.position().map_or(first, |(offset, _)| offset.0)
@@ -174,6 +175,49 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     // What was read before a failure is printed too.
     commits.commit(&reader, &mut out)?;
     done
+}
+
+/// Refuses what the read would refuse once it holds the cursor. Opening a cursor takes it from its
+/// reader, or creates it. `reader` is at the place where a new cursor begins, `first` or later.
+fn refuse_before_taking(
+    arguments: &Arguments,
+    name: &str,
+    origin: u32,
+    (first, reader): (u64, &mut Reader),
+) -> Result<(), Failure> {
+    let patience = Duration::from_millis(arguments.timeout_ms);
+    let config = CursorsConfig::new()
+        .credentials(credentials())
+        .origin(origin);
+    let config = config.timeout(patience).connect_timeout(patience);
+    let cursors = Cursors::connect(&arguments.nodes.addresses, &config)?;
+    let first = match cursors.get(arguments.shard, name) {
+        Ok(it) if it.missed > 0 => {
+            let offset = it.offset.0;
+            return Err(missed(name, arguments.shard, offset, offset + it.missed));
+        }
+        Ok(cursor) => Some(cursor.offset.0),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+        Err(_) if arguments.from_time.is_some() && arguments.to.is_some() => {
+            let batch = reader.next_batch_within(patience / 10)?;
+            batch.map(|it| it.first().0)
+        }
+        Err(_) => Some(first),
+    };
+    if arguments.to.is_none() {
+        return Ok(());
+    }
+    let held = cursors.offsets(arguments.shard)?;
+    refuse_late_start(arguments, first.unwrap_or(held.end).max(held.start))
+}
+
+fn missed(name: &str, shard: u16, offset: u64, start: u64) -> Failure {
+    Failure::Failed(format!(
+        "cursor {name} has missed {} records: it is at offset {offset}, and the log now starts at \
+         {start}; fix: to go on without them, run `millrace cursor set {name} --shard {shard} \
+         --from start`",
+        start - offset
+    ))
 }
 
 /// Which log to read, where, and at which level.
@@ -316,13 +360,7 @@ fn next_batch(
             Err(ClientError::Failed(OutOfRange { offset, start, .. }))
                 if let Some(name) = arguments.cursor.as_ref().filter(|_| offset < start) =>
             {
-                return Err(Failure::Failed(format!(
-                    "cursor {name} has missed {} records: it is at offset {offset}, and the log \
-                     now starts at {start}; fix: to go on without them, run `millrace cursor set \
-                     {name} --shard {} --from start`",
-                    start - offset,
-                    arguments.shard
-                )));
+                return Err(missed(name, arguments.shard, offset, start));
             }
             // A node reports no end offsets for an empty log.
             Ok(None) => (reader.ends().unwrap_or(EMPTY), None),
