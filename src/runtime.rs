@@ -128,7 +128,7 @@ pub fn serve(
     let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
-    let finalized = identity::check(&config, true)?;
+    identity::check(&config, false)?;
     if identity::standing(&config).is_ok_and(|it| it.membership.has_removed(it.node)) {
         return Ok(removed());
     }
@@ -140,6 +140,8 @@ pub fn serve(
         addresses.iter().copied().map(preflight::bind).collect();
     let sockets = sockets?;
     let connections = preflight::descriptors(&config)?;
+    // This binds a blank directory to the settings, so a refusal must come before it.
+    let finalized = identity::check(&config, true)?;
     preflight::warn(&config, &addresses);
     let checked = Preflight {
         cpus,

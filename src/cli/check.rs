@@ -128,6 +128,11 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         checks.push(("members", members(config)));
         let is_running = identity::is_in_use(directory);
         checks.push(("logs", logs(config, is_running)));
+        let space = preflight::space(config).map(|warning| but(warning.as_slice()));
+        checks.push(("space", space));
+        if let Some(warning) = preflight::few_producers(config) {
+            checks.push(("producers", Ok(but(&[warning]))));
+        }
         if is_running {
             let note = "not checked: a node runs with this data directory";
             checks.push((

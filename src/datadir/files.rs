@@ -326,7 +326,7 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Bytes available to non-root users on the file system that holds `path`.
-pub(super) fn available(path: &Path) -> io::Result<u64> {
+pub(crate) fn available(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(path)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -4,8 +4,10 @@
 //! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
 mod logs;
+mod space;
 
-pub use logs::{stored_members, usable_files};
+pub use logs::{few_producers, stored_members, usable_files};
+pub use space::space;
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{AlignedBytes, create_directory};

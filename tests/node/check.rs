@@ -101,3 +101,13 @@ fn a_taken_port_of_the_bucket_fails_the_check() {
     let _held = TcpListener::bind(&address).unwrap();
     check(&single, 2, "bucket.listen");
 }
+
+#[test]
+fn a_refused_first_start_does_not_fix_the_settings() {
+    let mut single = Cluster::new(1).shards(2);
+    let taken = TcpListener::bind(single.address(1)).unwrap();
+    refuses(single.command_on(1, "serve"), &["the port must be free"]);
+    drop(taken);
+    single.set("cluster.shards = 3\nlog.max_block_bytes = 65536");
+    check(&single, 0, "may remember only 304 producers");
+}

@@ -7,8 +7,9 @@ use crate::config::{Config, ConfigError};
 use crate::datadir::files::refused_file;
 use crate::datadir::filesystem::check_same_mount;
 use crate::datadir::identity;
-use crate::limits::CHECKPOINT_COPY;
-use crate::types::{LogId, NodeId};
+use crate::limits::{BLOCK_HEADER, CHECKPOINT_COPY, PRODUCERS};
+use crate::shard::least_remembered;
+use crate::types::{LogId, NodeId, padded};
 use crate::wire::checkpoint::{self, Checkpoint};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::fs;
@@ -66,6 +67,18 @@ pub fn usable_files(config: &Config) -> Result<(), ConfigError> {
         }
     }
     Ok(())
+}
+
+/// A warning if the blocks are too small for a full table of producers.
+pub fn few_producers(config: &Config) -> Option<String> {
+    let (block, batch) = (config.log.max_block_bytes, config.log.max_batch_bytes);
+    let count = least_remembered(padded(block.max(BLOCK_HEADER + batch)));
+    (count < PRODUCERS).then(|| {
+        format!(
+            "a log may remember only {count} producers instead of {PRODUCERS}, so with more of \
+             them a retry can fail or be stored twice; fix: raise log.max_block_bytes to 262144"
+        )
+    })
 }
 
 fn directory_of(config: &Config, log: LogId) -> PathBuf {
