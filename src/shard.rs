@@ -344,12 +344,7 @@ impl ReplicatedLog {
             Event::ConfirmedRead { .. } => reads::on_confirmed_read(cx, now, &event),
             Event::Find { request, timestamp } => self.reads.on_find(cx, request, timestamp),
             Event::Blocks(wanted) => self.reads.on_blocks(cx, wanted, buffers),
-            Event::ClientGone { connection } => {
-                self.appends.forget(cx, connection);
-                self.reads.forget(connection);
-                cx.loads.forget(connection);
-                cx.unconfirmed.forget(connection);
-            }
+            Event::ClientGone { connection } => self.forget_client(connection),
             Event::Disk { ticket, result } => cx.log.on_disk(now, ticket, result, buffers),
             Event::PeerUp {
                 peer,
@@ -406,6 +401,13 @@ impl ReplicatedLog {
             Event::MemoryShort { bytes } => cx.log.relieve(bytes),
             Event::Stop => self.begin_stop(now, buffers),
         }
+    }
+
+    fn forget_client(&mut self, connection: ConnectionId) {
+        self.appends.forget(&mut self.cx, connection);
+        self.reads.forget(connection);
+        self.cx.loads.forget(connection);
+        self.cx.unconfirmed.forget(connection);
     }
 
     /// Passes outputs between the WAL and the replica until both are idle. Sealing happens here

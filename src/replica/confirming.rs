@@ -3,7 +3,7 @@
 //! A deposed leader may not know that it is deposed. So it takes a [`Ticket`], and sends a
 //! heartbeat with a *stamp* above those of all earlier heartbeats. Members return the stamp with
 //! their promise. Once a majority has returned it under this leader's epoch, no later epoch had
-//! committed anything when the ticket was taken (Ongaro, "Consensus: Bridging Theory and Practice").
+//! committed anything when the ticket was taken.
 //!
 //! A member has at most one such heartbeat in flight, so tickets that wait together share the next
 //! one. If it is lost, the next regular heartbeat replaces it. `shard/confirming.rs` holds the
