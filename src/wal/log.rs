@@ -605,6 +605,8 @@ impl Log {
     /// Blocks below `end` are committed, and are never truncated.
     pub fn note_committed(&mut self, end: BlockNo) {
         self.files.commit(end);
+        self.hints
+            .watch(self.files.disk.clock(), self.files.hints_lag());
     }
 }
 

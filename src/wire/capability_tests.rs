@@ -22,7 +22,7 @@ fn published_bits_keep_their_names() {
         (10, "doubts", "0.2.0"),
     ];
     assert_eq!(rows, published);
-    assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1110);
+    assert_eq!(Capabilities::HERE.bits(), 0b111_1111_1110);
 }
 
 #[test]
