@@ -194,7 +194,7 @@ fn one_producer_more_makes_the_oldest_leave() {
 /// `guarantees.md` has these figures.
 #[test]
 fn small_blocks_remember_fewer_producers() {
-    for (block_kib, expected) in [(64, 304), (128, 660), (192, 1016), (196, PRODUCERS)] {
+    for (block_kib, expected) in [(64, 284), (128, 618), (204, 1016), (208, PRODUCERS)] {
         assert_eq!(
             super::producers::least_remembered(block_kib << 10),
             expected

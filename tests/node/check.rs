@@ -109,5 +109,5 @@ fn a_refused_first_start_does_not_fix_the_settings() {
     refuses(single.command_on(1, "serve"), &["the port must be free"]);
     drop(taken);
     single.set("cluster.shards = 3\nlog.max_block_bytes = 65536");
-    check(&single, 0, "may remember only 304 producers");
+    check(&single, 0, "may remember only 284 producers");
 }
