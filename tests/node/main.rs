@@ -30,6 +30,7 @@ mod preflight;
 mod producer_failures;
 mod protocol;
 mod released_api;
+mod released_data;
 mod restore;
 mod salvage;
 mod set;

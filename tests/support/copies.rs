@@ -89,3 +89,14 @@ pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
     }
     found
 }
+
+/// Unpacks a folder of `tests/data` whose files are compressed with zstd.
+pub fn unpack(folder: &str, to: &Path) {
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
+    let from = from.join(folder);
+    for (path, packed) in files(&from) {
+        let path = to.join(path.strip_prefix(&from).unwrap_or(&path).with_extension(""));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, zstd::decode_all(&packed[..]).unwrap()).unwrap();
+    }
+}

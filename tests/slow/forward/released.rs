@@ -8,17 +8,6 @@
 use super::site::Site;
 use crate::support::{Cluster, assert_appended, copies, feed, prints, read, succeeds, text};
 use std::fs;
-use std::path::Path;
-
-fn unpack(name: &str, to: &Path) {
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/7a0d4cd");
-    let from = from.join(name);
-    for (path, packed) in copies::files(&from) {
-        let path = to.join(path.strip_prefix(&from).unwrap_or(&path).with_extension(""));
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, zstd::decode_all(&packed[..]).unwrap()).unwrap();
-    }
-}
 
 #[track_caller]
 fn assert_lines(cluster: &Cluster, end: usize) {
@@ -32,7 +21,7 @@ fn assert_lines(cluster: &Cluster, end: usize) {
 fn a_set_with_a_bucket_goes_on_and_its_backup_is_restored() {
     let mut site = Site::new(3);
     for node in site.edge.ids() {
-        unpack(&format!("node-{node}"), &site.edge.data(node));
+        copies::unpack(&format!("7a0d4cd/node-{node}"), &site.edge.data(node));
         succeeds(site.edge.command_on(node, "check"));
     }
     site.set_task("mode = 'paused'");
@@ -53,7 +42,7 @@ fn a_set_with_a_bucket_goes_on_and_its_backup_is_restored() {
         }
     }
 
-    unpack("backup", &site.edge.file("backup"));
+    copies::unpack("7a0d4cd/backup", &site.edge.file("backup"));
     let backup = site.edge.file("backup").display().to_string();
     let verify = ["backup", "--verify", &backup];
     assert!(prints(&verify, 0).contains("offsets 0 to 60, sound"));

@@ -1,0 +1,49 @@
+//! Files of a330931 open whole: a resized set with a cursor and reused files, and its backup.
+//!
+//! That program wrote `tests/data/a330931`; spare segments are left out. Its one shard went from
+//! three copies to two and back, and got 384 records under `fifo`: each is its offset, filled with
+//! dots to 60,000 bytes. The cursor `billing` was set to 380. After the backup, all nodes were
+//! killed, so the newest segments hold leftovers.
+
+use crate::support::{Cluster, assert_appended, copies, feed, prints, succeeds};
+
+const FIFO: &str = "log = { retention = 'fifo', retention_bytes = 8388608 }";
+
+#[track_caller]
+fn assert_whole(cluster: &Cluster) {
+    let kept: String = (288..384).map(|at| format!("{at:.<60000}\n")).collect();
+    for node in cluster.running() {
+        let address = cluster.address(node);
+        let mut read = crate::support::millrace();
+        read.args(["read", "--node", &address, "--shard", "0"]);
+        read.args(["--from", "288", "--to", "384"]);
+        assert!(succeeds(read) == kept, "node {node} has other records");
+    }
+    let cursors = succeeds(cluster.command("cursor list"));
+    assert!(
+        cursors.contains("billing") && cursors.contains("380"),
+        "{cursors}"
+    );
+}
+
+#[test]
+fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
+    let mut set = Cluster::new(3).shards(1).with(FIFO);
+    for node in set.ids() {
+        copies::unpack(&format!("a330931/node-{node}"), &set.data(node));
+    }
+    set.start_all();
+    set.wait_until_equal();
+    assert_whole(&set);
+    assert_appended(&feed(set.command("append --shard 0"), "384\n"));
+    for node in set.ids() {
+        assert!(!set.log(node).contains("Doubt"), "{}", set.log(node));
+    }
+
+    copies::unpack("a330931/backup", &set.file("backup"));
+    let backup = set.file("backup").display().to_string();
+    assert!(prints(&["backup", "--verify", &backup], 0).contains("offsets 288 to 384, sound"));
+    let single = Cluster::new(1).shards(1);
+    succeeds(single.command_on(1, &format!("restore --from {backup}")));
+    assert_whole(&single.started());
+}
