@@ -7,7 +7,7 @@ use crate::support::{
     Cluster, Network, die_with_us, fails, finish, millrace, succeeds, wait_until,
 };
 use millrace::blocking::{Cursors, Reader};
-use millrace::{CursorsConfig, ErrorKind, ReadLevel, ReaderConfig};
+use millrace::{CursorSetting, CursorsConfig, ErrorKind, ReadLevel, ReaderConfig};
 use std::fs::{self, File};
 use std::ops::Range;
 use std::process::Command;
@@ -59,6 +59,20 @@ fn confirmed_reads_and_ends_follow_a_handover() {
         let last_two = read_at(&address, "--level confirmed --from -2");
         assert_eq!(succeeds(last_two), lines(28..30));
     }
+}
+
+#[test]
+fn a_cursor_is_not_set_by_the_search_of_a_former_leader() {
+    let (set, network) = set_with_network();
+    set.finalize();
+    let cursors = Cursors::connect(set.addresses(), &CursorsConfig::new()).unwrap();
+    assert_eq!(cursors.offsets(0).unwrap(), 0..1);
+    let leader = set.leader(0);
+    network.cut_off(leader);
+    wait_until("the leader steps down", || !set.leads(leader, 0));
+    set.append(1..2);
+    let after_all_records = CursorSetting::time_us(u64::MAX / 2);
+    assert_eq!(cursors.set(0, "a", after_all_records).unwrap().offset.0, 2);
 }
 
 #[test]

@@ -316,7 +316,11 @@ impl Cursors {
             None => body.position = Position::End,
             Some(Start::First) => body.position = Position::Start,
             Some(Start::Offset(offset)) => (body.offset, body.epoch) = (offset, to.epoch),
-            Some(Start::Time(time_us)) => body.offset = self.find(shard, time_us).await?,
+            Some(Start::Time(time_us)) => {
+                // Any holder answers a search, so first make sure that this one is current.
+                self.offsets(shard).await?;
+                body.offset = self.find(shard, time_us).await?;
+            }
         }
         Ok(body)
     }

@@ -437,8 +437,8 @@ impl Future for Pending {
 ///
 /// The records of a shard reach the log in the order of `send`, each once. Clones are cheap, and
 /// share connections, batches and limits. After the last clone is dropped, the producer runs in the
-/// background until every record has its outcome. If the runtime shuts down first, the other records
-/// fail. So end with [`finish`](Producer::finish), which waits for the outcomes.
+/// background until every record has its outcome. If the runtime shuts down first, the other
+/// records fail. So end with [`finish`](Producer::finish), which waits for the outcomes.
 #[derive(Clone)]
 #[doc(alias("Client", "Publisher"))]
 pub struct Producer {
