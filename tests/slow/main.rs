@@ -11,6 +11,7 @@ mod broken_disk;
 mod chaos;
 mod clocks;
 mod cluster_script;
+mod crash_damage;
 mod elections;
 mod failover;
 mod forward;
