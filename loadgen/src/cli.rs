@@ -16,6 +16,7 @@ use millrace::types::whole;
 
 use crate::Failure;
 use crate::credentials::load;
+use crate::damage;
 use crate::lab;
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
@@ -31,6 +32,7 @@ use crate::lab::tokens::{self, TokensArgs};
 use crate::ledger::Ledger;
 use crate::nodes;
 use crate::proxy::{Proxy, Route, Trouble};
+use crate::random::Random;
 use crate::readers::command::{self as read, ReadArgs};
 use crate::report::Report;
 use crate::run::{self, RunArgs};
@@ -107,6 +109,15 @@ enum Command {
     Proxy(ProxyArgs),
     /// Build the disk image that a power loss would leave, from a write log
     Cut(CutArgs),
+    /// Damage the newest segment or the checkpoint of one log of a stopped node
+    Damage {
+        /// The node's data directory
+        #[arg(long)]
+        data: PathBuf,
+        /// Seed of the file, the place and the kind of damage
+        #[arg(long, default_value_t = 1, value_parser = whole(0, u64::MAX))]
+        seed: u64,
+    },
     /// Combine a run's report with its verification; exit 0 only if every check passes
     Summary(SummaryArgs),
 }
@@ -244,6 +255,7 @@ pub fn main() -> ExitCode {
         Command::StarStall(args) => star::stall::stall(&args),
         Command::Proxy(args) => proxy(&args),
         Command::Cut(args) => cut(&args),
+        Command::Damage { data, seed } => damage(&data, seed),
         Command::Summary(args) => summary(&args),
     };
     match result {
@@ -316,6 +328,17 @@ fn refuse_bad_data(all: &[PathBuf]) -> Result<(), Failure> {
         places.push((place, data));
     }
     Ok(())
+}
+
+fn damage(data: &Path, seed: u64) -> Result<bool, Failure> {
+    let done = damage::damage(data, &mut Random::new(seed));
+    let done = done.map_err(|error| Failure::BadInput(format!("--data: {error}")))?;
+    let none = "--data: it holds no log; fix: name a node's data directory";
+    println!(
+        "{}",
+        done.ok_or_else(|| Failure::BadInput(none.to_owned()))?
+    );
+    Ok(true)
 }
 
 fn tamper(args: &TamperArgs) -> Result<bool, Failure> {

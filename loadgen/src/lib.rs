@@ -8,12 +8,14 @@
 //! - `bench`, `sweep`, `stall`, `reconnect` and `star` run whole experiments on their own clusters.
 //! - `proxy` relays connections, and delays or breaks them.
 //! - `cut` builds the disk image that a power loss would leave.
+//! - `damage` damages a file of a crashed node, for its set to heal.
 //!
 //! The verifier uses only the engine's formats, so its proof does not depend on the code under
 //! test. Read `cli.rs` next.
 
 pub mod cli;
 pub mod credentials;
+pub mod damage;
 pub mod driver;
 pub mod exchange;
 pub mod keys;

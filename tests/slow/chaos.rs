@@ -66,8 +66,8 @@ fn run(flags: &[&str]) -> (String, String, Option<i32>) {
     (said, all, output.status.code())
 }
 
-/// Every answer to a client stays true through kills, suspensions, partitions, slow links and full
-/// disks under load.
+/// Every answer to a client stays true through kills, damage, suspensions, partitions, slow links
+/// and full disks, under load and with retention.
 #[test]
 fn what_clients_were_told_survives_everything() {
     let said = chaos(&["--seconds", "30", "--seed", "1"]);
@@ -78,6 +78,7 @@ fn what_clients_were_told_survives_everything() {
     ] {
         assert!(said.contains(line), "no `{}`", line.trim());
     }
+    assert!(said.contains("\nkill all, damage       1 "), "no blackout");
 }
 
 /// Leaders change one after the other under load, and no account of credit is wrong.

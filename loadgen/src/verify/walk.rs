@@ -169,6 +169,16 @@ fn checkpoint_of(folder: &Path, log: LogId) -> io::Result<Option<Checkpoint>> {
     Ok(own.max_by_key(|copy| copy.sequence))
 }
 
+/// The first blocks of the segments in a log's folder, ascending.
+pub fn segment_bases(folder: &Path) -> io::Result<Vec<BlockNo>> {
+    let mut bases = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        bases.extend(entry?.file_name().to_str().and_then(segment::base_of));
+    }
+    bases.sort_unstable();
+    Ok(bases)
+}
+
 /// A segment file before it is walked.
 struct SegmentFile {
     path: PathBuf,

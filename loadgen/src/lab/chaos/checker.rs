@@ -2,16 +2,17 @@
 //!
 //! The only input is a [`History`], so [`red`] and the tests can feed it false ones. The rules: an
 //! append acknowledged at `quorum` is in the log once, whole, at its offset. An append acknowledged
-//! at `leader` may be missing only if a node reported its truncation; it never moves or repeats. An
-//! unknown append is there at most once, a refused append never. A producer's records keep their
-//! order. Records read as committed stay. All nodes hold the same records. Read `history.rs` first.
+//! at `leader` may be missing only if a node reported its truncation or a disk was damaged soon
+//! after; it never moves or repeats. An unknown append is there at most once, a refused append
+//! never. A producer's records keep their order. Records read as committed stay. All nodes hold the
+//! same records. The trimmed part of a log is what its readers saw. Read `history.rs` first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use millrace::types::Level;
 
-use super::history::{Append, Content, Cut, End, History, Readback};
+use super::history::{Append, Content, Cut, End, History};
 
 /// Findings that are spelled out, of each kind.
 const TOLD: usize = 3;
@@ -60,8 +61,10 @@ pub struct Verdict {
     told: BTreeMap<Kind, Vec<String>>,
     /// Acknowledged appends that are proven: there once, whole, at their offset.
     pub proven: u64,
-    /// Appends acknowledged at `leader` that a change of leader has cut, as it may.
+    /// Appends acknowledged at `leader` that a change of leader or damage has cut, as it may.
     pub cut: u64,
+    /// Acknowledged appends that retention removed before a reader saw them.
+    pub unread: u64,
     /// Appends with an unknown end that are there.
     pub unknown_there: u64,
     /// Records in the logs, counted once for all nodes.
@@ -105,14 +108,30 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A log that all nodes agree on: the record of each offset.
-type Log = Vec<Content>;
+/// A log that all nodes agree on.
+#[derive(Default)]
+struct Log {
+    /// By offset.
+    records: BTreeMap<u64, Content>,
+    /// The first offset that any node still holds.
+    start: u64,
+    /// Trimmed offsets whose record is known only from its ack at `quorum`.
+    unread: BTreeSet<u64>,
+}
+
+impl Log {
+    /// Whether retention has removed this offset, and nobody has said what it held.
+    fn is_blank(&self, offset: u64) -> bool {
+        offset < self.start && !self.records.contains_key(&offset)
+    }
+}
 
 /// Judges a history.
 pub fn check(history: &History) -> Verdict {
     let mut verdict = Verdict::default();
-    let logs = agreed(&history.readbacks, &mut verdict);
-    verdict.records = logs.values().map(|log| log.len() as u64).sum();
+    let mut logs = agreed(history, &mut verdict);
+    fill_trimmed(history, &mut logs);
+    verdict.records = logs.values().map(|log| log.records.len() as u64).sum();
     let mut places = places(&logs);
     for producer in &history.producers {
         let mut last = BTreeMap::new();
@@ -120,7 +139,7 @@ pub fn check(history: &History) -> Verdict {
             let key = (producer.number, append.sequence);
             let found = places.remove(&key).unwrap_or_default();
             let name = format!("record {} of producer {}", append.sequence, producer.number);
-            one(append, &name, &found, (&logs, &history.cuts), &mut verdict);
+            one(append, &name, &found, &logs, history, &mut verdict);
             let Some(&(shard, offset)) = found.first() else {
                 continue;
             };
@@ -145,50 +164,89 @@ pub fn check(history: &History) -> Verdict {
     verdict
 }
 
-/// One log of each shard, as the first node holds it; every other readback must say the same.
-fn agreed(readbacks: &[Readback], verdict: &mut Verdict) -> BTreeMap<u16, Log> {
+/// One log of each shard. The readbacks must end alike, and agree wherever they overlap.
+fn agreed(history: &History, verdict: &mut Verdict) -> BTreeMap<u16, Log> {
     let mut logs: BTreeMap<u16, Log> = BTreeMap::new();
-    for readback in readbacks {
+    for readback in &history.readbacks {
         let place = format!(
             "shard {} at node {}, read {}",
             readback.shard, readback.node, readback.level
         );
-        let gap = readback.records.iter().zip(0..);
+        let start = match readback.records.first() {
+            Some((offset, _)) if history.trims => *offset,
+            _ => 0,
+        };
+        let gap = readback.records.iter().zip(start..);
         if let Some(((offset, _), expected)) = { gap }.find(|((offset, _), at)| offset != at) {
             verdict.add(Kind::Differing, || {
                 format!("{place}: got offset {offset}, expected {expected}")
             });
             continue;
         }
-        let log: Log = readback
-            .records
-            .iter()
-            .map(|(_, content)| *content)
-            .collect();
-        match logs.get(&readback.shard) {
-            None => drop(logs.insert(readback.shard, log)),
-            Some(first) if *first == log => {}
-            Some(first) => {
-                let pairs = first.iter().zip(&log);
-                let same = pairs.take_while(|(one, other)| one == other).count();
-                verdict.add(Kind::Differing, || {
-                    format!(
-                        "{place}: {} records, the first node has {}; equal up to offset {same}",
-                        log.len(),
-                        first.len()
-                    )
-                });
-            }
+        let log = logs.entry(readback.shard).or_insert_with(|| Log {
+            records: readback.records.iter().copied().collect(),
+            start,
+            ..Log::default()
+        });
+        let (end, agreed_end) = (
+            start + readback.records.len() as u64,
+            log.start + log.records.len() as u64,
+        );
+        let differs = |(offset, content): &&(u64, Content)| {
+            log.records.get(offset).is_some_and(|it| it != content)
+        };
+        let other = readback.records.iter().find(differs);
+        if other.is_some() || end != agreed_end {
+            let same = other.map_or(end.min(agreed_end), |(offset, _)| *offset);
+            verdict.add(Kind::Differing, || {
+                format!("{place}: ends at {end}, the first node at {agreed_end}; equal up to offset {same}")
+            });
+        } else if start < log.start {
+            log.records.extend(readback.records.iter().copied());
+            log.start = start;
         }
     }
     logs
+}
+
+/// Fills the trimmed part of each log: from the committed reads, and then from the acks at
+/// `quorum`. A later claim to a filled offset is then a contradiction, as in the rest of the log.
+fn fill_trimmed(history: &History, logs: &mut BTreeMap<u16, Log>) {
+    for reads in &history.reads {
+        let log = logs.entry(reads.shard).or_default();
+        for (offset, content) in &reads.records {
+            if log.is_blank(*offset) {
+                log.records.insert(*offset, *content);
+            }
+        }
+    }
+    for producer in &history.producers {
+        for append in producer
+            .appends
+            .iter()
+            .filter(|it| it.level == Level::Quorum)
+        {
+            let log = logs.entry(append.shard).or_default();
+            if let End::Acked(offset) = append.end
+                && log.is_blank(offset)
+            {
+                let content = Content {
+                    producer: producer.number,
+                    sequence: append.sequence,
+                    digest: append.digest,
+                };
+                log.records.insert(offset, content);
+                log.unread.insert(offset);
+            }
+        }
+    }
 }
 
 /// Where each record is, by producer and sequence.
 fn places(logs: &BTreeMap<u16, Log>) -> BTreeMap<(u32, u32), Vec<(u16, u64)>> {
     let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (shard, log) in logs {
-        for (content, offset) in log.iter().zip(0..) {
+        for (&offset, content) in &log.records {
             let key = (content.producer, content.sequence);
             places.entry(key).or_default().push((*shard, offset));
         }
@@ -201,7 +259,8 @@ fn one(
     append: &Append,
     name: &str,
     found: &[(u16, u64)],
-    (logs, cuts): (&BTreeMap<u16, Log>, &[Cut]),
+    logs: &BTreeMap<u16, Log>,
+    history: &History,
     verdict: &mut Verdict,
 ) {
     if found.len() > 1 {
@@ -210,20 +269,20 @@ fn one(
         });
     }
     for (shard, offset) in found {
-        let digest = logs[shard][*offset as usize].digest;
+        let digest = logs[shard].records[offset].digest;
         if digest != append.digest || *shard != append.shard {
             verdict.add(Kind::Stranger, || {
                 format!("{name}: offset {offset} of shard {shard} differs from the bytes sent")
             });
         }
     }
+    let log = logs.get(&append.shard);
     match (append.end, found.first()) {
+        (End::Acked(offset), None) if log.is_some_and(|log| log.is_blank(offset)) => {
+            verdict.unread += 1;
+        }
+        (End::Acked(offset), None) if may_be_cut(append, offset, history) => verdict.cut += 1,
         (End::Acked(offset), None) => {
-            let told = |cut: &Cut| cut.shard == append.shard && cut.offsets.contains(&offset);
-            if append.level != Level::Quorum && cuts.iter().any(told) {
-                verdict.cut += 1;
-                return;
-            }
             verdict.add(Kind::Missing, || {
                 let (shard, ended_us, level) = (append.shard, append.ended_us, append.level.name());
                 format!(
@@ -237,6 +296,9 @@ fn one(
                 format!("{name}: acknowledged at offset {offset}, is at {found:?}")
             });
         }
+        (End::Acked(offset), Some(_)) if log.is_some_and(|log| log.unread.contains(&offset)) => {
+            verdict.unread += 1;
+        }
         (End::Acked(_), Some(_)) => verdict.proven += 1,
         (End::Failed, Some(at)) => {
             verdict.add(Kind::Refused, || {
@@ -248,17 +310,26 @@ fn one(
     }
 }
 
+/// "Levels" in `docs/guarantees.md`: an ack at `leader` holds "if the leader's disk survives", and
+/// "records that only the old leader held are dropped, and a log line names them".
+fn may_be_cut(append: &Append, offset: u64, history: &History) -> bool {
+    let names_it = |cut: &Cut| cut.shard == append.shard && cut.offsets.contains(&offset);
+    let mut damages = history.damages_us.iter();
+    append.level != Level::Quorum
+        && (history.cuts.iter().any(names_it) || damages.any(|it| it.contains(&append.ended_us)))
+}
+
 /// Holds what was read as committed against the logs.
 fn reads(history: &History, logs: &BTreeMap<u16, Log>, verdict: &mut Verdict) {
     for reads in &history.reads {
-        let log = logs.get(&reads.shard).map_or(&[][..], Vec::as_slice);
+        let log = &logs[&reads.shard].records;
         for refusal in &reads.refusals {
             verdict.add(Kind::Contradicted, || {
                 format!("shard {} at {}: {refusal}", reads.shard, reads.place)
             });
         }
         for (offset, content) in &reads.records {
-            if log.get(*offset as usize) != Some(content) {
+            if log.get(offset) != Some(content) {
                 verdict.add(Kind::Contradicted, || {
                     let (shard, place) = (reads.shard, &reads.place);
                     format!("offset {offset} of shard {shard}, read as committed at {place}")
@@ -276,7 +347,7 @@ pub fn red(history: &History) -> [(&'static str, bool); 2] {
     if let Some(producer) = invented.producers.first_mut() {
         let shard = producer.appends.first().map_or(0, |append| append.shard);
         for readback in history.readbacks.iter().filter(|one| one.shard == shard) {
-            end = end.max(readback.records.len() as u64);
+            end = end.max(readback.records.last().map_or(0, |(offset, _)| offset + 1));
         }
         let sequence = producer
             .appends
@@ -300,10 +371,12 @@ pub fn red(history: &History) -> [(&'static str, bool); 2] {
         .producers
         .iter()
         .flat_map(|producer| &producer.appends);
-    let victim = { victims }.find_map(|append| match append.end {
+    let victims = victims.filter_map(|append| match append.end {
         End::Acked(offset) if append.level == Level::Quorum => Some((append.shard, offset)),
         _ => None,
     });
+    // An earlier one may have been trimmed.
+    let victim = victims.max_by_key(|(_, offset)| *offset);
     if let Some((shard, offset)) = victim {
         for readback in removed
             .readbacks
@@ -312,8 +385,8 @@ pub fn red(history: &History) -> [(&'static str, bool); 2] {
         {
             readback.records.retain(|(at, _)| *at != offset);
             // Renumber the later records to close the gap.
-            for (at, (place, _)) in readback.records.iter_mut().enumerate() {
-                *place = at as u64;
+            for (place, _) in &mut readback.records {
+                *place -= u64::from(*place > offset);
             }
         }
     }

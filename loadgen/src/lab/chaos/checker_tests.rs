@@ -51,7 +51,7 @@ fn sound() -> History {
             readback(1, "local"),
             readback(2, "local"),
         ],
-        cuts: Vec::new(),
+        ..History::default()
     }
 }
 
@@ -187,4 +187,53 @@ fn lies_about_a_history_are_found_out() {
     // Nothing was acknowledged, so nothing can be taken away: that must not count as found.
     let empty = History::default();
     assert_eq!(red(&empty).map(|(_, is_found)| is_found), [false, false]);
+}
+
+#[test]
+fn damage_excuses_only_recent_acks_at_leader() {
+    let lost = |level, damage_us| {
+        move |history: &mut History| {
+            let append = &mut history.producers[0].appends[2];
+            (append.end, append.level) = (End::Acked(3), level);
+            everywhere(history, |records| records.truncate(3));
+            history.damages_us.push(damage_us);
+        }
+    };
+    finds(lost(Level::Leader, 15..25), Kind::Missing, 0);
+    finds(lost(Level::Leader, 21..25), Kind::Missing, 1);
+    finds(lost(Level::Quorum, 15..25), Kind::Missing, 1);
+}
+
+/// Retention has removed offsets 0 to 2. The reader has seen the first two of them.
+fn trim(history: &mut History) {
+    history.trims = true;
+    everywhere(history, |records| drop(records.drain(..3)));
+}
+
+#[test]
+fn trimmed_records_are_judged_by_what_readers_saw() {
+    let verdict = finds(trim, Kind::Missing, 0);
+    assert_eq!((verdict.proven, verdict.unread), (2, 1));
+    let replaced = |history: &mut History| {
+        trim(history);
+        history.producers[0].appends[3].end = End::Acked(1);
+    };
+    finds(replaced, Kind::Missing, 1);
+    let acked_twice = |history: &mut History| {
+        trim(history);
+        history.producers[0].appends[3].end = End::Acked(2);
+    };
+    finds(acked_twice, Kind::Missing, 1);
+}
+
+#[test]
+fn a_log_begins_above_zero_only_with_retention() {
+    let starts_late = |trims| {
+        move |history: &mut History| {
+            history.trims = trims;
+            history.readbacks[2].records.remove(0);
+        }
+    };
+    finds(starts_late(true), Kind::Differing, 0);
+    finds(starts_late(false), Kind::Differing, 1);
 }

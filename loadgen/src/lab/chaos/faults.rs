@@ -1,17 +1,20 @@
-//! Injects the faults of a chaos run, one or two at a time.
+//! Injects the faults of a chaos run. They overlap, and may hit a majority.
 //!
-//! Kinds come from a shuffled deck, so each gets its turn; targets and times come from the seed. At
-//! most a minority of the nodes is impaired, counting nodes that are still catching up. At most one
-//! network fault is active. A fault ends when its time is over, or by [`Faults::heal`]. Read
-//! `net.rs` and `fleet.rs` next.
+//! Kinds come from a shuffled deck, so each gets its turn; targets and times come from the seed.
+//! [`Faults::may_hit`] has every combination that is left out, with the words of the manual that
+//! allow it. A fault ends when its time is over, or by [`Faults::heal`]. Read `net.rs` and
+//! `fleet.rs` next.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use millrace::status_json::Role;
 
 use super::fleet::Fleet;
+use super::load::Setting;
 use super::net::{Net, Way};
 use crate::Failure;
 use crate::lab::child::Child;
@@ -20,8 +23,6 @@ use crate::lab::{Paths, rest};
 use crate::proxy::{Proxy, Trouble};
 use crate::random::Random;
 
-/// At one time.
-const MOST: usize = 2;
 const STEP: Duration = Duration::from_millis(50);
 /// Between two looks at nodes that are to catch up, and the lag at which they have.
 const LOOK: Duration = Duration::from_millis(400);
@@ -32,6 +33,8 @@ const CHANGE: Duration = Duration::from_secs(6);
 const PROMOTION: Duration = Duration::from_secs(30);
 /// How long a star without faults may take until every mirror replicates.
 const SETTLED: Duration = Duration::from_secs(60);
+/// How long a record may take to reach a second disk, or its ack to be noticed, without a fault.
+const SPREAD_US: u64 = 3_000_000;
 /// By how much a clock is off, milliseconds.
 const CLOCKS_MS: [i64; 8] = [
     -86_400_000,
@@ -51,6 +54,10 @@ pub enum Kind {
     Kill,
     /// The same to the leader of a shard.
     LeaderKill,
+    /// A node is killed, and one of its newest files is damaged.
+    Damage,
+    /// The same, while all other nodes of its cluster are killed too. They return in any order.
+    Blackout,
     /// SIGSTOP and SIGCONT.
     Pause,
     /// Nothing passes between a node and one or all others.
@@ -81,9 +88,11 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds for a star.
-    pub const STAR: [Kind; 11] = [
+    pub const STAR: [Kind; 13] = [
         Kind::Kill,
         Kind::LeaderKill,
+        Kind::Damage,
+        Kind::Blackout,
         Kind::Pause,
         Kind::Partition,
         Kind::OneWay,
@@ -96,9 +105,11 @@ impl Kind {
     ];
 
     /// The kinds for one cluster.
-    pub const ALL: [Kind; 10] = [
+    pub const ALL: [Kind; 12] = [
         Kind::Kill,
         Kind::LeaderKill,
+        Kind::Damage,
+        Kind::Blackout,
         Kind::Pause,
         Kind::Partition,
         Kind::OneWay,
@@ -114,6 +125,8 @@ impl Kind {
         match self {
             Kind::Kill => "kill and restart",
             Kind::LeaderKill => "kill of a leader",
+            Kind::Damage => "kill and damage",
+            Kind::Blackout => "kill all, damage",
             Kind::Pause => "stop and go on",
             Kind::Partition => "partition",
             Kind::OneWay => "one-way partition",
@@ -133,7 +146,8 @@ impl Kind {
     /// The shortest and the longest that it lasts, milliseconds.
     fn lasts_ms(self) -> [u64; 2] {
         match self {
-            Kind::Kill | Kind::LeaderKill | Kind::BlankDisk => [1_000, 4_000],
+            Kind::Kill | Kind::LeaderKill | Kind::Damage | Kind::BlankDisk => [1_000, 4_000],
+            Kind::Blackout => [100, 4_000],
             Kind::Pause => [500, 6_000],
             Kind::Partition | Kind::OneWay | Kind::LineCut => [1_000, 7_000],
             Kind::SlowLink | Kind::Corruption => [2_000, 6_000],
@@ -147,6 +161,23 @@ impl Kind {
             self,
             Kind::Partition | Kind::OneWay | Kind::SlowLink | Kind::Corruption
         )
+    }
+
+    /// Whether it ends or suspends a process.
+    fn is_of_process(self) -> bool {
+        use Kind::*;
+        matches!(
+            self,
+            Kill | LeaderKill | Damage | Blackout | Pause | Clock | BlankDisk | Replace
+        )
+    }
+
+    /// Whether a node cannot have both at once: it has one process, one ballast file and one table
+    /// of network rules.
+    fn clashes_with(self, other: Kind) -> bool {
+        self == other
+            || self.is_of_process() && other.is_of_process()
+            || self.is_of_network() && other.is_of_network()
     }
 
     /// Whether it counts as the failure of a node.
@@ -191,9 +222,22 @@ enum Undo {
 struct Active {
     event: usize,
     kind: Kind,
-    impaired: Option<u16>,
+    node: u16,
     until: Instant,
     undo: Undo,
+}
+
+impl Active {
+    fn impaired(&self) -> Option<u16> {
+        self.kind.impairs().then_some(self.node)
+    }
+
+    fn concerns(&self, node: u16) -> bool {
+        match &self.undo {
+            Undo::Direct(pair, _) => pair.contains(&node),
+            _ => self.node == node,
+        }
+    }
 }
 
 /// What is done, and what was.
@@ -208,7 +252,19 @@ pub struct Faults<'a> {
     active: Vec<Active>,
     /// Nodes that have not caught up again.
     behind: Vec<u16>,
+    /// Nodes that lost their disks, and have not caught up since.
+    blank: Vec<u16>,
+    /// The one node whose disk gets damaged.
+    damaged: Option<u16>,
     looked: Instant,
+    /// When all nodes were last well.
+    calm_us: u64,
+    /// What each running node last said about its reused files.
+    reused_by: BTreeMap<u16, u64>,
+    /// Trimmed segment files that logs got back as they were.
+    pub reused: u64,
+    /// For each damage, the times of the acks that only the damaged disk may have held.
+    pub damages_us: Vec<Range<u64>>,
     /// All that was done.
     pub events: Vec<Event>,
     /// Bytes that were changed between nodes.
@@ -222,20 +278,25 @@ impl<'a> Faults<'a> {
         net: &'a Net,
         paths: &'a Paths,
         star: Option<&'a Star>,
-        seed: u64,
-        start: Instant,
+        setting: &Setting,
     ) -> Faults<'a> {
         Faults {
             fleet,
             net,
             paths,
             star,
-            random: Random::new(seed),
-            start,
+            random: Random::new(setting.seed),
+            start: setting.start,
             deck: Vec::new(),
             active: Vec::new(),
             behind: Vec::new(),
-            looked: start,
+            blank: Vec::new(),
+            damaged: setting.damaged,
+            looked: setting.start,
+            calm_us: 0,
+            reused_by: BTreeMap::new(),
+            reused: 0,
+            damages_us: Vec::new(),
             events: Vec::new(),
             flips: 0,
         }
@@ -250,7 +311,7 @@ impl<'a> Faults<'a> {
             self.fleet.fallen()?;
             self.undo_due(false)?;
             self.look()?;
-            if Instant::now() >= next && self.active.len() < MOST && self.deal()? {
+            if Instant::now() >= next && self.deal()? {
                 let pause_ms = match self.events.last().map(|event| event.kind) {
                     // Leave the next leader alone until the gap has been measured.
                     Some(Kind::LeaderKill) => [4_000, 5_000],
@@ -316,10 +377,47 @@ impl<'a> Faults<'a> {
 
     /// Nodes that nothing is done to.
     fn well(&self) -> Vec<u16> {
-        let impaired = |node: &u16| self.active.iter().any(|one| one.impaired == Some(*node));
-        let ids = self.fleet.ids();
-        ids.filter(|node| !impaired(node) && !self.behind.contains(node))
-            .collect()
+        let mut well = self.unimpaired();
+        well.retain(|node| !self.behind.contains(node));
+        well
+    }
+
+    /// Nodes that are well, or catching up.
+    fn unimpaired(&self) -> Vec<u16> {
+        let impaired = |node: &u16| self.active.iter().any(|one| one.impaired() == Some(*node));
+        self.fleet.ids().filter(|node| !impaired(node)).collect()
+    }
+
+    fn is_free_for(&self, kind: Kind, node: u16) -> bool {
+        let mut active = self.active.iter();
+        !active.any(|one| one.concerns(node) && one.kind.clashes_with(kind))
+    }
+
+    /// Whether this fault may hit this node now.
+    fn may_hit(&self, kind: Kind, node: u16) -> bool {
+        let is_well = self.well().contains(&node);
+        let is_under_way = |kind| self.active.iter().any(|one| one.kind == kind);
+        let is_allowed = match kind {
+            // `docs/guarantees.md`: `quorum` survives "a crash of any nodes together with any
+            // damage to one disk", and "the loss of any minority of disks".
+            Kind::Damage | Kind::Blackout => {
+                let cluster = self.fleet.cluster_of(node);
+                let is_other_disk = |other: &u16| *other != node && cluster.contains(other);
+                self.damaged == Some(node) && !self.blank.iter().any(is_other_disk)
+            }
+            // The same minority, and `docs/replace.md`: "The other nodes run."
+            Kind::BlankDisk | Kind::Replace => is_well && self.has_room(node),
+            // The time without an ack is judged. `docs/guarantees.md`: "A leader steps down if it
+            // gets no answer from a majority."
+            Kind::LeaderKill => is_well && self.has_room(node) && self.behind.is_empty(),
+            // These are an operator's commands, which need the nodes that they name.
+            Kind::Promotion => is_well,
+            Kind::Switch => is_well && !is_under_way(Kind::LineCut) && !is_under_way(kind),
+            Kind::Restore => self.active.is_empty() && self.behind.is_empty(),
+            Kind::LineCut => !is_under_way(kind),
+            _ => true,
+        };
+        is_allowed && self.is_free_for(kind, node)
     }
 
     /// Whether the cluster of `node` keeps its majority if one more node fails.
@@ -347,18 +445,14 @@ impl<'a> Faults<'a> {
                 let other = self.random.below(last as u64 + 1) as usize;
                 self.deck.swap(last, other);
             }
+            // Even a short run gets a blackout, at a time when the logs write into reused files.
+            if self.events.is_empty() {
+                self.deck.retain(|kind| *kind != Kind::Blackout);
+                self.deck.insert(3, Kind::Blackout);
+            }
         }
         for index in 0..self.deck.len() {
-            let kind = self.deck[index];
-            let taken = self.active.iter().any(|one| match kind {
-                Kind::LineCut => one.kind == kind,
-                Kind::Switch => matches!(one.kind, Kind::LineCut | Kind::Switch),
-                Kind::Restore => true,
-                _ => kind.is_of_network() && one.kind.is_of_network(),
-            });
-            // A leader dies with all others in their places: what comes then is its own doing.
-            let alone = !matches!(kind, Kind::LeaderKill | Kind::Restore) || self.behind.is_empty();
-            if !taken && alone && self.begin(kind)? {
+            if self.begin(self.deck[index])? {
                 self.deck.remove(index);
                 return Ok(true);
             }
@@ -367,23 +461,25 @@ impl<'a> Faults<'a> {
     }
 
     fn begin(&mut self, kind: Kind) -> Result<bool, Failure> {
-        let mut well = self.well();
-        well.retain(|node| !kind.impairs() || self.has_room(*node));
+        let targets = self.fleet.ids().filter(|node| self.may_hit(kind, *node));
+        let targets: Vec<u16> = targets.collect();
         let needs_leader = matches!(kind, Kind::LeaderKill | Kind::Promotion | Kind::Switch);
-        let leaders = self.leaders(if needs_leader { &well } else { &[] });
-        if well.is_empty() || needs_leader && leaders.is_empty() {
+        let leaders = self.leaders(if needs_leader { &targets } else { &[] });
+        if targets.is_empty() || needs_leader && leaders.is_empty() {
             return Ok(false);
         }
         let node = if leaders.is_empty() {
-            self.random.pick(&well)
+            self.random.pick(&targets)
         } else {
             self.random.pick(&leaders).1
         };
-        well.retain(|other| *other != node && self.fleet.cluster_of(node).contains(other));
-        if well.is_empty() {
+        let is_pair = matches!(kind, Kind::SlowLink | Kind::Corruption | Kind::Promotion);
+        let is_partner = |other: &u16| *other != node && (!is_pair || targets.contains(other));
+        let others: Vec<u16> = self.fleet.cluster_of(node).filter(is_partner).collect();
+        if others.is_empty() {
             return Ok(false);
         }
-        let other = self.random.pick(&well);
+        let other = self.random.pick(&others);
         let led: Vec<u16> = match kind {
             Kind::LeaderKill => leaders
                 .iter()
@@ -397,19 +493,12 @@ impl<'a> Faults<'a> {
         if !led.is_empty() {
             text = format!("{text}, which led {led:?}");
         }
-        let lasts_ms = self.between(kind.lasts_ms());
+        let lasts_ms = self.activate(kind, node, undo);
         say(&format!(
             "{:>7.1} s  {}: {text}, {lasts_ms} ms",
             from_us as f64 / 1e6,
             kind.name()
         ));
-        self.active.push(Active {
-            event: self.events.len(),
-            kind,
-            impaired: kind.impairs().then_some(node),
-            until: Instant::now() + Duration::from_millis(lasts_ms),
-            undo,
-        });
         self.events.push(Event {
             kind,
             text,
@@ -419,6 +508,44 @@ impl<'a> Faults<'a> {
             is_done: false,
         });
         Ok(true)
+    }
+
+    /// Notes how to undo a part of the event that begins. Returns how long that part lasts.
+    fn activate(&mut self, kind: Kind, node: u16, undo: Undo) -> u64 {
+        let lasts_ms = self.between(kind.lasts_ms());
+        self.active.push(Active {
+            event: self.events.len(),
+            kind,
+            node,
+            until: Instant::now() + Duration::from_millis(lasts_ms),
+            undo,
+        });
+        lasts_ms
+    }
+
+    /// Kills a node, in a blackout with all others that run, and then damages its disk.
+    fn crash_and_damage(&mut self, kind: Kind, node: u16) -> Result<(String, Undo), Failure> {
+        let dies =
+            |one: &u16| *one == node || kind == Kind::Blackout && self.is_free_for(kind, *one);
+        let dying: Vec<u16> = self.fleet.cluster_of(node).filter(dies).collect();
+        // A kill takes a while, and no node may react to another's death.
+        for one in &dying {
+            self.fleet.signal(*one, libc::SIGSTOP)?;
+        }
+        for &one in &dying {
+            self.fleet.kill(one)?;
+            if one != node {
+                self.activate(kind, one, Undo::Start(one));
+            }
+        }
+        let done = self.fleet.damage(node, &mut self.random)?;
+        let acked_us = self.calm_us.saturating_sub(SPREAD_US)..self.now_us() + SPREAD_US;
+        self.damages_us.extend(done.is_some().then_some(acked_us));
+        let done = done.unwrap_or_else(|| "no file yet".to_owned());
+        Ok((
+            format!("nodes {dying:?}; node {node}: {done}"),
+            Undo::Start(node),
+        ))
     }
 
     /// Does it.
@@ -435,6 +562,7 @@ impl<'a> Faults<'a> {
                 self.fleet.kill(node)?;
                 (name, Undo::Start(node))
             }
+            Kind::Damage | Kind::Blackout => self.crash_and_damage(kind, node)?,
             Kind::Pause => {
                 self.fleet.signal(node, libc::SIGSTOP)?;
                 (name, Undo::GoOn(node))
@@ -510,6 +638,7 @@ impl<'a> Faults<'a> {
 
     fn lose_disks(&mut self, kind: Kind, node: u16) -> Result<(String, Undo), Failure> {
         let name = format!("node {node}");
+        self.blank.push(node);
         if kind == Kind::BlankDisk {
             self.fleet.erase(node)?;
             return Ok((name, Undo::Start(node)));
@@ -521,6 +650,7 @@ impl<'a> Faults<'a> {
         let secondary = 3 - primary;
         self.fleet.restore(primary, secondary)?;
         self.behind.extend(star::nodes_of(secondary));
+        self.blank = self.behind.clone();
         Ok((format!("cluster {secondary}"), Undo::Started))
     }
 
@@ -591,9 +721,9 @@ impl<'a> Faults<'a> {
             }
             let one = self.active.remove(index);
             self.events[one.event].is_done = true;
+            self.behind.extend(one.impaired());
             self.undo(one.undo, one.event)?;
             self.events[one.event].to_us = self.now_us();
-            self.behind.extend(one.impaired);
         }
         Ok(())
     }
@@ -605,6 +735,11 @@ impl<'a> Faults<'a> {
             Undo::Clear(node) => self.net.clear(node),
             Undo::Direct(pair, proxy) => {
                 self.flips += proxy.flips();
+                // Another fault may have silenced the link.
+                if self.events[event].kind == Kind::Corruption && proxy.flips() == 0 {
+                    self.events[event].is_done = false;
+                    self.deck.push(Kind::Corruption);
+                }
                 pair.iter().try_for_each(|node| self.net.clear(*node))
             }
             Undo::Free(node) => self.fleet.free(node),
@@ -631,20 +766,26 @@ impl<'a> Faults<'a> {
         }
     }
 
-    /// Which nodes have caught up.
+    /// Which nodes have caught up, and how many files they have reused.
     fn look(&mut self) -> Result<(), Failure> {
-        if self.behind.is_empty() || self.looked.elapsed() < LOOK {
+        if self.active.is_empty() && self.behind.is_empty() {
+            self.calm_us = self.now_us();
+        }
+        if self.looked.elapsed() < LOOK {
             return Ok(());
         }
         self.looked = Instant::now();
-        let mut there = self.well();
-        there.extend(&self.behind);
-        let mut late = Vec::new();
+        let there = self.unimpaired();
+        let mut late: Vec<u16> = self.fleet.ids().filter(|it| !there.contains(it)).collect();
+        let (mut led, mut logs) = (0, 0);
         for node in &there {
             let Ok(status) = self.fleet.status(*node) else {
                 late.push(*node);
                 continue;
             };
+            led += status.leads().len();
+            logs = logs.max(status.0.shards.len());
+            self.note_reused(*node, status.0.counters.segments_provided_reused);
             // Who is disturbed now is nobody else's delay.
             for link in status.links() {
                 let peer = self.fleet.cluster_of(*node).start() - 1 + link.peer as u16;
@@ -669,8 +810,19 @@ impl<'a> Faults<'a> {
                 }
             }
         }
-        self.behind.retain(|node| late.contains(node));
+        // Only a leader knows who is behind.
+        if led >= logs {
+            self.behind.retain(|node| late.contains(node));
+            self.blank.retain(|node| late.contains(node));
+        }
         Ok(())
+    }
+
+    fn note_reused(&mut self, node: u16, count: Option<u64>) {
+        let count = count.unwrap_or(0);
+        let before = self.reused_by.insert(node, count).unwrap_or(0);
+        // A node that has restarted counts from 0.
+        self.reused += count.checked_sub(before).unwrap_or(count);
     }
 }
 

@@ -17,16 +17,24 @@ use std::time::{Duration, Instant};
 
 use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
+use crate::damage;
 use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
 use crate::lab::{Paths, go_on, space};
 use crate::nodes::NodeStatus;
 use crate::proxy::{Proxy, Trouble};
+use crate::random::Random;
+use crate::verify::walk;
 
 /// Bytes of a node's file system; its image takes what is used of it.
 const DISK_BYTES: u64 = 8 << 30;
-/// Small, so that the logs roll.
-const SEGMENT_BYTES: u64 = 8 << 20;
+/// Small, so that the logs roll, and get their trimmed files back within seconds.
+const SEGMENT_BYTES: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 256 << 10;
+/// The segments that retention keeps. In a star they must outlast a cut line and a restore: "A
+/// mirror that was away too long stops" (`docs/star.md`).
+const KEPT_SEGMENTS: u64 = 4;
+const KEPT_SEGMENTS_OF_STAR: u64 = 128;
 /// How long a node may take to end when it is asked to.
 const STOP: Duration = Duration::from_secs(30);
 /// How long `replace`, `backup` or `restore` may take.
@@ -160,6 +168,51 @@ impl Fleet {
         self.ids().try_for_each(write).map_err(Failure::failed)
     }
 
+    fn kept_segments(&self) -> u64 {
+        if self.is_star {
+            KEPT_SEGMENTS_OF_STAR
+        } else {
+            KEPT_SEGMENTS
+        }
+    }
+
+    /// The logs of stopped nodes that have lost more than `fifo` may trim: "the oldest segments
+    /// above `log.retention_bytes`" (`docs/operations.md`).
+    pub fn trimmed_too_far(&self) -> io::Result<Vec<String>> {
+        let mut found = Vec::new();
+        for data in self.data() {
+            for folder in walk::logs(&data)?.into_values() {
+                let bases = walk::segment_bases(&folder)?;
+                let is_trimmed = bases.first().is_some_and(|first| first.0 > 0);
+                // A truncation may have removed the newest segment since the last trim.
+                if is_trimmed && (bases.len() as u64) < self.kept_segments() - 1 {
+                    let (folder, count) = (folder.display(), bases.len());
+                    found.push(format!(
+                        "{folder}: retention has left only {count} segments"
+                    ));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Damages a file of a node that is down. Returns what it did, if there was a file.
+    pub fn damage(&self, node: u16, random: &mut Random) -> Result<Option<String>, Failure> {
+        let data = self.disk(node).join("data");
+        if !data.exists() {
+            return Ok(None);
+        }
+        damage::damage(&data, random).map_err(Failure::failed)
+    }
+
+    /// Has a node read its logs, and repair the damage that no start or read has met.
+    pub fn scrub(&self, node: u16) -> Result<(), Failure> {
+        let mut command = Command::new(self.paths.bin.join("millrace"));
+        command.args(["scrub", "--now", "--node", &Net::address(node)]);
+        let child = child::Child::start(&mut command, &self.paths.work, "scrub", COMMAND);
+        star::output(child?).map(drop)
+    }
+
     /// Whether clocks can be wrong.
     pub fn has_clocks(&self) -> bool {
         self.faulty.is_some()
@@ -210,10 +263,12 @@ impl Fleet {
         let mut text = format!(
             "[node]\nid = {id}\ndata_dir = {:?}\nadmin = \"{}:{ADMIN}\"\nadmin_control = true\n\
              [cores]\ncpus = [{}]\n[log]\nsegment_bytes = {SEGMENT_BYTES}\n\
+             max_block_bytes = {BLOCK_BYTES}\nretention = \"fifo\"\nretention_bytes = {}\n\
              [cluster]\nid = {cluster}\n",
             self.disk(node).join("data"),
             Net::host(node),
             (node - 1) % cpus,
+            self.kept_segments() * SEGMENT_BYTES,
         );
         for (id, other) in (1..).zip(self.cluster_of(node)) {
             let port = self.ports[usize::from(other) - 1];

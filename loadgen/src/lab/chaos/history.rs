@@ -141,6 +141,10 @@ pub struct History {
     pub readbacks: Vec<Readback>,
     /// Of every node.
     pub cuts: Vec<Cut>,
+    /// For each damage to a disk: the times of the acks that only this disk may have held.
+    pub damages_us: Vec<Range<u64>>,
+    /// Whether retention is on, so that a log may begin above offset 0.
+    pub trims: bool,
 }
 
 impl History {

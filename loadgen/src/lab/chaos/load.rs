@@ -44,6 +44,8 @@ pub struct Setting {
     pub is_star: bool,
     /// Whether a node may lose a copy and get it again.
     pub moves_copies: bool,
+    /// The node whose disk gets damaged.
+    pub damaged: Option<u16>,
     /// Shards.
     pub shards: u16,
     /// In every value.
@@ -288,9 +290,16 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                     reads.records.extend(seen);
                 }
                 Ok(None) => thread::sleep(PAUSE),
+                // Retention does not wait for a reader.
+                Err(ClientError::Failed(Refusal::OutOfRange { offset, start, .. }))
+                    if offset < start =>
+                {
+                    reader.seek(Start::Offset(Offset(start)));
+                }
                 Err(error) => {
                     let next = reads.records.last().map_or(0, |(offset, _)| offset + 1);
-                    let may_lose_copy = setting.is_star || setting.moves_copies;
+                    let may_lose_copy =
+                        setting.is_star || setting.moves_copies || node == setting.damaged;
                     refused(&mut reads, &error, may_lose_copy && node.is_some());
                     // Goes on all the same: what comes then is held against the log too. A seek
                     // after a mere timeout would make the reader forget its last batch.
@@ -309,7 +318,8 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
 }
 
 /// A committed record that is truncated or past the log end contradicts an earlier read. The
-/// exception is the end of a node that `may_lose_disk`, and then copies the log again.
+/// exception is the end of a node that `may_lose_disk`: "a follower may be behind" while it copies
+/// the log again ("Reads" in `docs/guarantees.md`).
 fn refused(reads: &mut Reads, error: &ClientError, may_lose_disk: bool) {
     let cut = match error {
         ClientError::Failed(Refusal::Truncated { .. }) => true,
@@ -328,10 +338,7 @@ pub fn read_back(
     shard: u16,
     level: ReadLevel,
 ) -> Result<Readback, Failure> {
-    let config = ReaderConfig::new(shard)
-        .from_offset(0)
-        .level(level)
-        .timeout(LAST_PATIENCE);
+    let config = ReaderConfig::new(shard).level(level).timeout(LAST_PATIENCE);
     let (addresses, config) = setting.at_node(node, config);
     let named = |error: ClientError| {
         Failure::Failed(format!(

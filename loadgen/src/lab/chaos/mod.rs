@@ -1,8 +1,8 @@
 //! `loadgen chaos`: real nodes, real faults, and a checker that knows neither.
 //!
 //! Nodes run in network namespaces that `scripts/chaos` made, on small disks of their own. Clients
-//! append and read while `faults.rs` disturbs one or two nodes at a time, never more than a
-//! minority. Then all is healed, every log is read back from every node, the nodes are stopped and
+//! append and read while `faults.rs` disturbs the nodes and damages one disk, and retention trims
+//! the logs. Then all is healed, every log is read back from every node, the nodes are stopped and
 //! their files compared. `checker.rs` checks the records. This file checks the times: how long a
 //! shard was without an ack, and whether the cluster settled. Read `history.rs` next.
 
@@ -131,6 +131,8 @@ struct Seen {
     history: History,
     events: Vec<Event>,
     flips: u64,
+    /// Trimmed segment files that logs got back.
+    reused: u64,
     /// What the checker says.
     verdict: Verdict,
     /// Whether it finds out what was changed on purpose.
@@ -252,6 +254,21 @@ fn settle(fleet: &Fleet, star: Option<&Star>) -> Result<(Vec<Account>, Vec<Strin
     Ok((accounts, failures))
 }
 
+/// The load begins now.
+fn setting(args: &ChaosArgs, fleet: &Fleet, seed: u64, run: u32) -> Setting {
+    Setting {
+        addresses: fleet.addresses(),
+        is_star: args.star,
+        moves_copies: args.resize,
+        damaged: Some(1 + (seed % fleet.ids().len() as u64) as u16),
+        shards: args.size(),
+        run,
+        seed,
+        start: Instant::now(),
+        over: Arc::default(),
+    }
+}
+
 fn disturbed(
     args: &ChaosArgs,
     paths: &Paths,
@@ -260,29 +277,25 @@ fn disturbed(
     seed: u64,
     run: u32,
 ) -> Result<Seen, Failure> {
-    let addresses = fleet.addresses();
-    led(&addresses)?;
+    led(&fleet.addresses())?;
     let star = args.star.then(|| fleet.found_star()).transpose()?;
-    let setting = Setting {
-        addresses,
-        is_star: args.star,
-        moves_copies: args.resize,
-        shards: args.size(),
-        run,
-        seed,
-        start: Instant::now(),
-        over: Arc::default(),
-    };
+    let setting = setting(args, fleet, seed, run);
     let (rate, gap_ms) = rate_and_gap(args);
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
     rest(BEFORE)?;
-    let mut faults = Faults::new(fleet, net, paths, star.as_ref(), seed, setting.start);
+    let mut faults = Faults::new(fleet, net, paths, star.as_ref(), &setting);
     let mover = Mover {
         paths,
         setting: &setting,
     };
     let (tail, moves) = inject_beside(args, &mut faults, &mover, run)?;
-    let (events, flips) = (std::mem::take(&mut faults.events), faults.flips);
+    let Faults {
+        events,
+        flips,
+        reused,
+        damages_us,
+        ..
+    } = faults;
     let mut lines = star.as_ref().map_or(Ok(moves), recovery)?;
     rest(AFTER)?;
     setting.end();
@@ -290,23 +303,20 @@ fn disturbed(
     say("all is healed; waiting for the last answers");
     let (producers, reads) = clients.finish();
     let (accounts, mut failures) = settle(fleet, star.as_ref())?;
+    setting.damaged.map_or(Ok(()), |node| fleet.scrub(node))?;
     let readbacks = read_back(&setting, fleet)?;
     let mut history = History {
         producers,
         reads,
         readbacks,
         cuts: cuts(fleet)?,
+        damages_us,
+        trims: true,
     };
     if let Some(tail) = tail {
         lines += &tail.line(tail.write_off(&mut history));
     }
-    fleet.stop()?;
-    let files = verify::verify(&Ledger::default(), &fleet.data(), &Progress::default());
-    let files = files.map_err(Failure::failed)?;
-    failures.extend(files.findings.iter().map(ToString::to_string));
-    if !files.replicas_identical {
-        failures.push("the segments of the nodes differ".to_owned());
-    }
+    let compared_bytes = compare_files(fleet, &mut failures)?;
     say("checking");
     Ok(Seen {
         seed,
@@ -326,8 +336,22 @@ fn disturbed(
         events,
         flips,
         failures,
-        compared_bytes: files.totals.compared_bytes,
+        reused,
+        compared_bytes,
     })
+}
+
+/// Stops the nodes and checks their files. Returns how many bytes were compared.
+fn compare_files(fleet: &mut Fleet, failures: &mut Vec<String>) -> Result<u64, Failure> {
+    fleet.stop()?;
+    let files = verify::verify(&Ledger::default(), &fleet.data(), &Progress::default());
+    let files = files.map_err(Failure::failed)?;
+    failures.extend(files.findings.iter().map(ToString::to_string));
+    if !files.replicas_identical {
+        failures.push("the segments of the nodes differ".to_owned());
+    }
+    failures.extend(fleet.trimmed_too_far().map_err(Failure::failed)?);
+    Ok(files.totals.compared_bytes)
 }
 
 /// Reads every log from every node, at both levels. The reads run in parallel, because each fetches

@@ -125,7 +125,7 @@ fn findings(seen: &Seen) -> Findings {
     }
 }
 
-/// Kinds of faults that came about too seldom, or that did nothing.
+/// Kinds of faults that came about too seldom.
 fn kinds(seen: &Seen, failures: &mut Vec<String>) {
     let done = |kind: Kind| {
         let events = seen.events.iter();
@@ -142,9 +142,6 @@ fn kinds(seen: &Seen, failures: &mut Vec<String>) {
             let name = kind.name();
             failures.push(format!("{name} happened {times} times, not {least}"));
         }
-    }
-    if done(Kind::Corruption).next().is_some() && seen.flips == 0 {
-        failures.push("the corruption fault changed no bytes".to_owned());
     }
 }
 
@@ -259,8 +256,9 @@ fn figures(seen: &Seen) -> String {
     format!(
         "appends     {} in {:.0} s: acked {} ({:.1} percent), refused {}, \
          unknown {} of which {} are there\n\
-         logs        {} records, {} acks proven, {} acks at `leader` cut by a change of leader; {} \
-         committed reads; {} bytes of segments compared; {} bytes changed on the way\n",
+         logs        {} records, {} acks proven, {} acks at `leader` cut as allowed; {} \
+         committed reads; {} bytes of segments compared; {} bytes changed on the way\n\
+         retention   {} files reused; {} acks trimmed before a reader saw them\n",
         grouped(made),
         seen.lasted_us as f64 / 1e6,
         grouped(acked),
@@ -273,7 +271,9 @@ fn figures(seen: &Seen) -> String {
         grouped(verdict.cut),
         grouped(reads as u64),
         grouped(seen.compared_bytes),
-        grouped(seen.flips)
+        grouped(seen.flips),
+        grouped(seen.reused),
+        grouped(verdict.unread)
     )
 }
 

@@ -28,6 +28,7 @@ pub fn start(star: &Star, rate: u64) -> Result<(Setting, Clients), Failure> {
         addresses: star.addresses[..usize::from(SIZE)].to_vec(),
         is_star: true,
         moves_copies: false,
+        damaged: None,
         shards: SIZE,
         run: RUN,
         seed: 1,
