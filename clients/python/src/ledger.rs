@@ -165,7 +165,9 @@ impl Ledger {
         if self.is_closed.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        match (lock(&self.first_dropped).take(), held) {
+        // Dropping `held` may take this lock too.
+        let dropped = lock(&self.first_dropped).take();
+        match (dropped, held) {
             (Some(dropped), Some(held)) if is_consequence(&dropped) => Err(held),
             (Some(dropped), _) => Err(dropped.into()),
             (None, held) => held.map_or(Ok(()), Err),
