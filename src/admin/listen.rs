@@ -5,23 +5,33 @@
 //! connection has a deadline. At the connection limit, a new connection replaces the connection
 //! whose deadline is nearest, so idle clients cannot lock out other clients.
 
-use super::secured::Secured;
+use super::secured::{Io, Secured};
 use crate::security::{Security, Session};
 use axum::Router;
-use axum::extract::connect_info::Connected;
-use axum::serve::IncomingStream;
+use axum::extract::ConnectInfo;
+use futures_lite::future::or;
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use socket2::SockRef;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{SetOnce, oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep};
 
+/// Connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
+const BACKLOG: i32 = 4096;
+/// What a plain connection may buffer in each direction. The longest address of a request fits.
+const PLAIN_BUFFER_BYTES: usize = 68 << 10;
 /// Pause after a failed `accept`, which usually means that no file descriptor is free.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
@@ -44,12 +54,14 @@ pub(crate) async fn serve(
     limits: Limits,
     security: Arc<Security>,
     router: Router,
-    stop: impl Future<Output = ()> + Send + 'static,
+    stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let listener = Listener::new(TcpListener::from_std(port)?, limits);
-    let router = router.into_make_service_with_connect_info::<Origin>();
-    let server = axum::serve(Port { listener, security }, router);
-    server.with_graceful_shutdown(stop).await
+    let open = |tcp| {
+        let origin = Origin::default();
+        let secured = Secured::new(tcp, security.clone(), origin.0.clone());
+        (secured, origin)
+    };
+    serve_each(port, limits, Builder::new(), router, stop, open).await
 }
 
 /// Like [`serve`], without TLS. Each request carries its connection's [`Activity`].
@@ -57,38 +69,63 @@ pub(crate) async fn serve_plain(
     port: std::net::TcpListener,
     limits: Limits,
     router: Router,
-    stop: impl Future<Output = ()> + Send + 'static,
+    stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let listener = Listener::new(TcpListener::from_std(port)?, limits);
-    let router = router.into_make_service_with_connect_info::<Activity>();
-    let server = axum::serve(PlainPort(listener), router);
-    server.with_graceful_shutdown(stop).await
-}
-
-pub(crate) struct PlainPort(Listener);
-
-impl axum::serve::Listener for PlainPort {
-    type Io = Bounded;
-    type Addr = Activity;
-
-    async fn accept(&mut self) -> (Bounded, Activity) {
-        let tcp = self.0.accept().await;
+    let open = |tcp: Bounded| {
         // A held connection has no timeout, so only this notices a client that has vanished.
-        let probes = socket2::TcpKeepalive::new().with_time(self.0.limits.timeout);
-        let _ = socket2::SockRef::from(&tcp.stream).set_tcp_keepalive(&probes);
+        let probes = socket2::TcpKeepalive::new().with_time(limits.timeout);
+        let _ = SockRef::from(&tcp.stream).set_tcp_keepalive(&probes);
         let activity = tcp.activity.clone();
         (tcp, activity)
-    }
-
-    fn local_addr(&self) -> io::Result<Activity> {
-        Ok(Activity::new())
-    }
+    };
+    let mut http = Builder::new();
+    http.max_buf_size(PLAIN_BUFFER_BYTES);
+    serve_each(port, limits, http, router, stop, open).await
 }
 
-impl Connected<IncomingStream<'_, PlainPort>> for Activity {
-    fn connect_info(stream: IncomingStream<'_, PlainPort>) -> Activity {
-        stream.remote_addr().clone()
-    }
+/// `open` gives a connection's stream, and the `ConnectInfo` of its requests.
+async fn serve_each<S: Io, I: Clone + Send + Sync + 'static>(
+    port: std::net::TcpListener,
+    limits: Limits,
+    mut http: Builder,
+    router: Router,
+    stop: impl Future<Output = ()>,
+    open: impl Fn(Bounded) -> (S, I),
+) -> io::Result<()> {
+    SockRef::from(&port).listen(BACKLOG)?;
+    let mut listener = Listener::new(TcpListener::from_std(port)?, limits);
+    // A client that has closed its sending side still waits for the answer.
+    http.half_close(true);
+    let (stopping, _) = watch::channel(());
+    let accepting = async {
+        loop {
+            let (stream, info) = open(listener.accept().await);
+            let router = TowerToHyperService::new(router.clone());
+            let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+                request.extensions_mut().insert(ConnectInfo(info.clone()));
+                router.call(request)
+            });
+            let connection = http.serve_connection(TokioIo::new(stream), service);
+            let mut stopping = stopping.subscribe();
+            // A connection's error is its client's concern.
+            tokio::spawn(async move {
+                let mut connection = pin!(connection);
+                let ended = async {
+                    let _ = connection.as_mut().await;
+                    true
+                };
+                if !or(ended, async { stopping.changed().await.is_err() }).await {
+                    connection.as_mut().graceful_shutdown();
+                    let _ = connection.await;
+                }
+            });
+        }
+    };
+    or(stop, accepting).await;
+    drop(listener);
+    stopping.send_replace(());
+    stopping.closed().await;
+    Ok(())
 }
 
 /// The connection that a request came on.
@@ -102,43 +139,18 @@ impl Origin {
     }
 }
 
-impl Connected<IncomingStream<'_, Port>> for Origin {
-    fn connect_info(stream: IncomingStream<'_, Port>) -> Origin {
-        stream.remote_addr().clone()
-    }
-}
-
-struct Port {
-    listener: Listener,
-    security: Arc<Security>,
-}
-
-impl axum::serve::Listener for Port {
-    type Io = Secured;
-    type Addr = Origin;
-
-    async fn accept(&mut self) -> (Secured, Origin) {
-        let (tcp, origin) = (self.listener.accept().await, Origin::default());
-        (
-            Secured::new(tcp, self.security.clone(), origin.0.clone()),
-            origin,
-        )
-    }
-
-    fn local_addr(&self) -> io::Result<Origin> {
-        Ok(Origin::default())
-    }
-}
-
-/// When a connection's timeout last started.
+/// What a connection and its requests know of each other.
 #[derive(Clone, Debug)]
-pub(crate) struct Activity(Arc<Times>);
+pub(crate) struct Activity(Arc<Shared>);
 
 #[derive(Debug)]
-struct Times {
+struct Shared {
     opened: Instant,
+    /// When the timeout last started.
     renewed_ms: AtomicU64,
     holds: AtomicU64,
+    hung_up: SetOnce<()>,
+    wants_reset: AtomicBool,
 }
 
 /// Keeps a connection from timing out, while it is the server that makes the client wait.
@@ -146,10 +158,12 @@ pub(crate) struct Hold(Activity);
 
 impl Activity {
     fn new() -> Activity {
-        Activity(Arc::new(Times {
+        Activity(Arc::new(Shared {
             opened: Instant::now(),
             renewed_ms: AtomicU64::new(0),
             holds: AtomicU64::new(0),
+            hung_up: SetOnce::new(),
+            wants_reset: AtomicBool::new(false),
         }))
     }
 
@@ -158,13 +172,28 @@ impl Activity {
         Hold(self.clone())
     }
 
+    /// Ends when the client of a held connection has closed it, or only its sending side.
+    pub(crate) async fn hung_up(&self) {
+        self.0.hung_up.wait().await;
+    }
+
+    /// Resets the connection unless the answer is completed, also if the process is killed. In
+    /// HTTP/1.0, which proxies speak, a plain close marks the end of a complete answer.
+    pub(crate) fn reset_unless_completed(&self) {
+        self.0.wants_reset.store(true, Ordering::Relaxed);
+    }
+
+    fn is_held(&self) -> bool {
+        self.0.holds.load(Ordering::Relaxed) > 0
+    }
+
     fn renew(&self) {
         let ms = self.0.opened.elapsed().as_millis() as u64;
         self.0.renewed_ms.store(ms, Ordering::Relaxed);
     }
 
     fn last(&self) -> Instant {
-        if self.0.holds.load(Ordering::Relaxed) > 0 {
+        if self.is_held() {
             return Instant::now();
         }
         self.0.opened + Duration::from_millis(self.0.renewed_ms.load(Ordering::Relaxed))
@@ -302,6 +331,9 @@ impl AsyncWrite for Bounded {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check(context)?;
+        if self.activity.0.wants_reset.swap(false, Ordering::Relaxed) {
+            SockRef::from(&self.stream).set_linger(Some(Duration::ZERO))?;
+        }
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
         let has_waited = std::mem::replace(&mut self.write_waits, written.is_pending());
         if written.is_ready() && (has_waited || self.limits.traffic_renews) {
@@ -312,11 +344,19 @@ impl AsyncWrite for Bounded {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check(context)?;
+        // The server does not read while it answers, but it flushes whenever it wakes.
+        if self.activity.is_held()
+            && let Poll::Ready(Ok(0) | Err(_)) =
+                self.stream.poll_peek(context, &mut ReadBuf::new(&mut [0]))
+        {
+            let _ = self.activity.0.hung_up.set(());
+        }
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check(context)?;
+        SockRef::from(&self.stream).set_linger(None)?;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
