@@ -8,12 +8,13 @@
 //! printed twice: as text with replacement characters, and exactly in a field that ends in
 //! `_base64`. Parsing a printed record gives the same key, labels, time and value.
 
-use super::NewRecord;
+use super::{NewRecord, time};
 use crate::types::ShardId;
 use crate::wire::record::Record;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::fmt;
@@ -95,11 +96,11 @@ pub fn max_line_bytes(batch_bytes: usize) -> usize {
 #[error("{cause}; fix: {fix}")]
 pub struct BadLine {
     cause: String,
-    fix: &'static str,
+    fix: Cow<'static, str>,
 }
 
-fn bad(cause: impl Into<String>, fix: &'static str) -> BadLine {
-    let cause = cause.into();
+fn bad(cause: impl Into<String>, fix: impl Into<Cow<'static, str>>) -> BadLine {
+    let (cause, fix) = (cause.into(), fix.into());
     BadLine { cause, fix }
 }
 
@@ -121,7 +122,8 @@ fn without_mark(line: &[u8]) -> &[u8] {
 /// Parses a line. A blank line has no record.
 ///
 /// Only `value` or `value_base64` is required, and `null` counts as absent. `offset` and `epoch`
-/// are ignored, because the log assigns them. A label update is refused.
+/// are ignored, because the log assigns them. A label update is refused. A value, key or label that
+/// is not a string is stored as the line spells it.
 pub fn parse(line: &[u8]) -> Result<Option<NewRecord>, BadLine> {
     if is_blank(line) {
         return Ok(None);
@@ -175,10 +177,12 @@ struct Fields {
     labels: Option<Labels>,
     labels_base64: Option<Labels>,
     shard: Option<u16>,
-    timestamp: Option<u64>,
+    timestamp: Option<String>,
     update: Option<bool>,
     value: Option<String>,
     value_base64: Option<String>,
+    /// The line has the fields that every printed record has.
+    is_printed: bool,
     /// The error to report if the parser has stopped at a field, and not at bad syntax.
     problem: Option<BadLine>,
 }
@@ -200,6 +204,8 @@ impl<'de> Visitor<'de> for &mut Fields {
             self.read(&name, &mut map)?;
             seen.push(name);
         }
+        let has = |field: &&str| seen.iter().any(|name| name == field);
+        self.is_printed = ["offset", "key", "labels"].iter().all(has);
         Ok(())
     }
 }
@@ -207,17 +213,12 @@ impl<'de> Visitor<'de> for &mut Fields {
 impl Fields {
     /// Reads the value of the field `name`.
     fn read<'de, M: MapAccess<'de>>(&mut self, name: &str, map: &mut M) -> Result<(), M::Error> {
-        let string = (
-            "a string",
-            "put it in quotes; in jq, `tojson` makes a string of any value",
-        );
+        let string = ("a string", "put it in quotes");
+        let any = ("Unicode text or other JSON", "use `value_base64`");
+        let scalar = ("a string or a number", "in jq, `tojson` makes a string");
         let pairs = (
-            "pairs of strings",
+            "pairs of strings or numbers",
             "write [[\"name\",\"value\"]] or {\"name\":\"value\"}",
-        );
-        let time = (
-            "a whole number, 0 or more",
-            "write microseconds since 1970, without quotes",
         );
         let shard = (
             "a whole number from 0 to 65535",
@@ -225,14 +226,17 @@ impl Fields {
         );
         let flag = ("true or false", "leave it out");
         let (read, (rule, fix)) = match name {
-            "key" => (map.next_value().map(|it| self.key = it), string),
+            "key" => (next_text::<_, false>(map).map(|it| self.key = it), scalar),
             "key_base64" => (map.next_value().map(|it| self.key_base64 = it), string),
             "labels" => (map.next_value().map(|it| self.labels = it), pairs),
             "labels_base64" => (map.next_value().map(|it| self.labels_base64 = it), pairs),
-            "shard" => (map.next_value().map(|it| self.shard = it), shard),
-            "timestamp" => (map.next_value().map(|it| self.timestamp = it), time),
+            "shard" => (next_shard(map).map(|it| self.shard = it), shard),
+            "timestamp" => (
+                next_text::<_, false>(map).map(|it| self.timestamp = it),
+                scalar,
+            ),
             "update" => (map.next_value().map(|it| self.update = it), flag),
-            "value" => (map.next_value().map(|it| self.value = it), string),
+            "value" => (next_text::<_, true>(map).map(|it| self.value = it), any),
             "value_base64" => (map.next_value().map(|it| self.value_base64 = it), string),
             "offset" | "epoch" => return map.next_value::<IgnoredAny>().map(drop),
             _ => {
@@ -254,14 +258,53 @@ impl Fields {
         let Some(value) = exact("value", self.value, self.value_base64)? else {
             return Err(bad("`value` is missing", "add it; an empty value is \"\""));
         };
+        let timestamp = self.timestamp.map(|it| timestamp_us(&it, self.is_printed));
         Ok(NewRecord {
             shard: self.shard.map(ShardId),
-            timestamp_us: self.timestamp,
+            timestamp_us: timestamp.transpose()?,
             key: exact("key", self.key, self.key_base64)?.unwrap_or_default(),
             labels: exact_labels(self.labels, self.labels_base64)?,
             value,
         })
     }
+}
+
+/// A printed record keeps its time, however unlikely that is. So any shard can be copied.
+fn timestamp_us(text: &str, is_printed: bool) -> Result<u64, BadLine> {
+    if is_printed && let Ok(time_us) = text.parse() {
+        return Ok(time_us);
+    }
+    time::record_us(text).map_err(|why| {
+        let (cause, fix) = why.split_once("; fix: ").unwrap_or((&why, "correct it"));
+        let fix = format!("{fix}; a date or a unit needs quotes");
+        bad(format!("`timestamp` {cause}"), fix)
+    })
+}
+
+/// The content of a string, or other JSON as it is spelled. `NESTED` allows objects and arrays.
+struct Text<const NESTED: bool>(String);
+
+impl<'de, const NESTED: bool> Deserialize<'de> for Text<NESTED> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Text<NESTED>, D::Error> {
+        let spelled = <&RawValue>::deserialize(from)?.get();
+        let text = match spelled.as_bytes() {
+            [b'"', ..] => serde_json::from_str(spelled).ok(),
+            [b'{' | b'[' | b'n', ..] if !NESTED => None,
+            _ => Some(spelled.to_owned()),
+        };
+        text.map(Text).ok_or_else(|| de::Error::custom("not text"))
+    }
+}
+
+fn next_text<'de, M: MapAccess<'de>, const NESTED: bool>(
+    map: &mut M,
+) -> Result<Option<String>, M::Error> {
+    Ok(map.next_value::<Option<Text<NESTED>>>()?.map(|it| it.0))
+}
+
+fn next_shard<'de, M: MapAccess<'de>>(map: &mut M) -> Result<Option<u16>, M::Error> {
+    let shard = next_text::<_, false>(map)?.map(|text| text.parse());
+    shard.transpose().map_err(de::Error::custom)
 }
 
 /// The bytes of a field that is given as text, in base64, or both ways. Both must agree, so that
@@ -332,15 +375,15 @@ impl<'de> Visitor<'de> for Labels {
     }
 
     fn visit_seq<S: SeqAccess<'de>>(mut self, mut pairs: S) -> Result<Labels, S::Error> {
-        while let Some(pair) = pairs.next_element()? {
-            self.0.push(pair);
+        while let Some((name, Text::<false>(value))) = pairs.next_element()? {
+            self.0.push((name, value));
         }
         Ok(self)
     }
 
     fn visit_map<M: MapAccess<'de>>(mut self, mut pairs: M) -> Result<Labels, M::Error> {
-        while let Some(pair) = pairs.next_entry()? {
-            self.0.push(pair);
+        while let Some((name, Text::<false>(value))) = pairs.next_entry()? {
+            self.0.push((name, value));
         }
         Ok(self)
     }

@@ -49,6 +49,13 @@ fn lines_from_other_programs_are_read() {
         ),
         (r#"{"value":"v","labels":{"z":"1","a":"2"}}"#, &labelled),
         (r#"{"value":"v","shard":2}"#, &plain.clone().shard(2)),
+        (r#"{"value":"v","shard":"2"}"#, &plain.clone().shard(2)),
+        (r#"{"value":"v","labels":{"z":1,"a":2}}"#, &labelled),
+        (r#"{"value":"v","key":17}"#, &plain.clone().key("17")),
+        (
+            r#"{"value": {"z": 1.50, "a":[12345678901234567890123]} }"#,
+            &NewRecord::new(r#"{"z": 1.50, "a":[12345678901234567890123]}"#),
+        ),
     ] {
         assert_eq!(parse(line.as_bytes()), Ok(Some(record.clone())), "{line}");
     }
@@ -71,7 +78,8 @@ fn bad_lines_name_their_cause() {
         (b"\xff\xfe{\0", "UTF-16"),
         (br#"{"key":"k"}"#, "`value` is missing"),
         (br#"{"value":null}"#, "`value` is missing"),
-        (br#"{"value":{"a":1}}"#, "`value` must be a string"),
+        (br#"{"value":"\ud800"}"#, "`value` must be Unicode text"),
+        (br#"{"value":"v","key":{}}"#, "`key` must be a string"),
         (br#"{"value":"v","value":"w"}"#, "`value` occurs twice"),
         (br#"{"value":"v","time":1}"#, "unknown field \"time\""),
         (br#"{"value":"v","timestamp":1.5}"#, "`timestamp` must be"),
@@ -79,7 +87,7 @@ fn bad_lines_name_their_cause() {
         (br#"{"value":"v","shard":65536}"#, "`shard` must be"),
         (br#"{"value":"v","labels":[["a"]]}"#, "`labels` must be"),
         (br#"{"value":"v","labels":["a=b"]}"#, "`labels` must be"),
-        (br#"{"value":"v","labels":{"a":1}}"#, "`labels` must be"),
+        (br#"{"value":"v","labels":{"a":null}}"#, "`labels` must be"),
         (br#"{"value":"","update":true}"#, "a label update"),
         (br#"{"value_base64":"_w=="}"#, "is not base64"),
         (br#"{"value":"w","value_base64":"dg=="}"#, "differ"),
@@ -92,6 +100,37 @@ fn bad_lines_name_their_cause() {
         let error = parse(line).unwrap_err().to_string();
         assert!(error.contains(cause), "{}: {error}", text(line));
     }
+}
+
+#[test]
+fn a_timestamp_in_another_unit_is_refused_unless_it_names_its_unit() {
+    let time = |text: &str| {
+        let record = parse(format!(r#"{{"value":"x","timestamp":{text}}}"#).as_bytes());
+        record.map(|record| record.unwrap().timestamp_us.unwrap())
+    };
+    for (text, unit) in [
+        ("1798358064", "like seconds"),
+        ("1798358064.5", "like seconds"),
+        ("\"1798358064\"", "like seconds"),
+        ("1798358064000", "like milliseconds"),
+        ("1798358064000000000", "like nanoseconds"),
+        ("\"2026-12-27T07:54:24\"", "no time zone"),
+    ] {
+        let error = time(text).unwrap_err().to_string();
+        assert!(error.contains(unit), "{error}");
+    }
+    for text in [
+        "1798358064000000",
+        "1798358064000000.0",
+        "\"1798358064s\"",
+        "\"1798358064000000000ns\"",
+        "\"2026-12-27T08:54:24+01:00\"",
+    ] {
+        assert_eq!(time(text), Ok(1_798_358_064_000_000), "{text}");
+    }
+    assert_eq!(time("\"1798358064us\""), Ok(1_798_358_064));
+    let stored = NewRecord::new("x").timestamp_us(1_798_358_064);
+    assert_eq!(parse(print(&stored).as_bytes()), Ok(Some(stored)));
 }
 
 #[test]

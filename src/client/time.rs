@@ -186,7 +186,13 @@ mod text {
 
     fn plain_us(number: &str) -> Option<Result<u64, String>> {
         match check_us(scaled(number, 1, 1)?) {
-            Ok(time_us) => (!number.contains('.')).then_some(Ok(time_us)),
+            // A small number with a fraction hardly counts microseconds.
+            Ok(time_us)
+                if number.contains('.') && time_us / SECOND < *SECONDS_OF_CLOCKS.start() =>
+            {
+                None
+            }
+            Ok(time_us) => Some(Ok(time_us)),
             Err(other) => Some(Err(format!(
                 "looks like {}, but a plain number counts microseconds; fix: write {number}{}, or \
                  {number}us if you do mean microseconds",
