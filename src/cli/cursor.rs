@@ -8,11 +8,14 @@ use super::times::{self, milliseconds, time_us};
 use super::{Failure, MS_MOST, say};
 use clap::{Args, Subcommand};
 use millrace::client::driver::blocking::{Cursors, Reader};
-use millrace::client::driver::{Cursor, CursorSetting, CursorsConfig, ErrorKind};
+use millrace::client::driver::{ClientError, Cursor, CursorSetting, CursorsConfig, ErrorKind};
+use millrace::limits::CLIENT_IN_FLIGHT;
 use millrace::types::{Epoch, Offset, whole};
 use millrace::wire::cursors::Name;
 use std::io::Write;
+use std::ops::Range;
 use std::process::ExitCode;
+use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Time between two commits of `read --cursor`.
@@ -76,7 +79,7 @@ struct Set {
     #[arg(long, allow_negative_numbers = true, value_parser = position)]
     #[arg(required_unless_present = "from_time")]
     from: Option<Position>,
-    /// The first batch with a record at or after this time, as for `read`.
+    /// The first record at or after this time, as for `read`.
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
     #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
@@ -199,14 +202,21 @@ fn list(arguments: &List) -> Result<(), Failure> {
     let origins = cluster.origins.iter().map(|origin| origin.0);
     let shards = shard.map_or(0..cluster.leaders.len() as u16, |it| it..it + 1);
     let (mut found, mut is_allowed, mut denied) = (Vec::new(), false, None);
+    let mut lacking = Vec::new();
     for origin in origins.filter(|it| place.origin.is_none_or(|named| named == *it)) {
         let cursors = place.connect(Some(origin), None)?;
-        for shard in shards.clone() {
-            match cursors.list(shard) {
+        for (shard, listed) in list_each(&cursors, shards.clone()) {
+            match listed {
                 Ok(all) => found.extend(all.into_iter().map(|it| (origin, it))),
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     denied = Some(error);
                     continue;
+                }
+                Err(error) if error.kind() == ErrorKind::Unavailable && is_mesh => {
+                    lacking.push((format!("log {origin}-{shard}"), error));
+                }
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    lacking.push((format!("shard {shard}"), error));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -218,6 +228,34 @@ fn list(arguments: &List) -> Result<(), Failure> {
         Some(_) => eprintln!("millrace: shards that the caller may not read are left out"),
         None => {}
     }
+    print_table(found, is_mesh)?;
+    let names: Vec<&str> = lacking.iter().map(|(name, _)| &name[..]).collect();
+    lacking.first().map_or(Ok(()), |(_, error)| {
+        let names = names.join(", ");
+        Err(Failure::Failed(format!(
+            "the list lacks the cursors of {names}: {error}"
+        )))
+    })
+}
+
+/// Asks many shards at once, so that those without a leader share one timeout.
+fn list_each(
+    cursors: &Cursors,
+    shards: Range<u16>,
+) -> Vec<(u16, Result<Vec<Cursor>, ClientError>)> {
+    let shards: Vec<u16> = shards.collect();
+    let ask = |some: &[u16]| {
+        thread::scope(|scope| {
+            let list = |&shard| scope.spawn(move || (shard, cursors.list(shard)));
+            let asking: Vec<_> = some.iter().map(list).collect();
+            let listed = asking.into_iter().map(|it| it.join().expect("no panic"));
+            listed.collect::<Vec<_>>()
+        })
+    };
+    shards.chunks(CLIENT_IN_FLIGHT).flat_map(ask).collect()
+}
+
+fn print_table(mut found: Vec<(u32, Cursor)>, is_mesh: bool) -> Result<(), Failure> {
     found.sort_by(|(_, one), (_, two)| one.name.cmp(&two.name));
     let titles = [
         "name",
