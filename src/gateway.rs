@@ -3,16 +3,23 @@
 //! It is an ordinary client with one identity and no state, and runs on one thread. It connects
 //! when the first request needs it, so it starts and answers 503 while the cluster is down.
 //!
-//! `routes.rs` has the table of requests and admits them. `append.rs` and `read.rs` carry them out.
-//! `body.rs` and `query.rs` parse what clients send, and `refusal.rs` turns errors into answers.
+//! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs` and `listing.rs`
+//! carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and `refusal.rs`
+//! turns errors into answers. `upload.rs`, `shards.rs` and `readers.rs` share out the memory.
 
 mod append;
 pub mod body;
+mod listing;
+pub mod media;
 mod metrics;
+mod printer;
 pub mod query;
 mod read;
+mod readers;
 mod refusal;
 mod routes;
+mod shards;
+mod upload;
 
 use crate::admin::listen::{self, Limits};
 use crate::admin::room::Room;
@@ -23,11 +30,13 @@ use crate::limits;
 use crate::types::Level;
 use axum::Router;
 use metrics::Metrics;
+use readers::Readers;
 pub use refusal::Refusal;
+use shards::Shards;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 use tokio::time::{Instant, timeout};
@@ -36,8 +45,10 @@ use tokio::time::{Instant, timeout};
 const IDLE: Duration = Duration::from_secs(60);
 /// How long `/healthz` waits for a node, and how long its answer is reused.
 const HEALTH: Duration = Duration::from_secs(1);
-/// Batches that are built at one time. A record takes several times its size until it is encoded.
-const BUILDERS: usize = 2;
+/// Shortest time between two log lines about refusals of one kind.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+/// Listings of the shards that run at once. Each asks all shards.
+const LISTINGS: usize = 8;
 
 /// How a gateway reaches its cluster, and whom it serves.
 #[derive(Debug)]
@@ -54,6 +65,8 @@ pub struct Settings {
     pub timeout: Duration,
     /// What HTTP clients must send as their token, if anything.
     pub token: Option<String>,
+    /// Without a token: the host names that requests may carry, beside local ones.
+    pub hosts: Vec<String>,
 }
 
 /// What all requests share.
@@ -64,10 +77,10 @@ struct Gateway {
     health: Mutex<Option<(Instant, Result<(), Refusal>)>>,
     bodies: Room,
     answers: Room,
-    builders: Semaphore,
-    reads: Arc<Semaphore>,
-    /// Counts the appends that name neither shard nor key.
-    turn: AtomicUsize,
+    readers: Arc<Readers>,
+    listings: Semaphore,
+    /// When a refusal was last logged, by operation and status.
+    logged: std::sync::Mutex<BTreeMap<(&'static str, u16), Instant>>,
     stopping: watch::Receiver<bool>,
     metrics: Metrics,
 }
@@ -75,7 +88,7 @@ struct Gateway {
 struct Clients {
     producer: Producer,
     cursors: Cursors,
-    shards: usize,
+    shards: Arc<Shards>,
     /// In a mesh, the gateway appends to and reads the logs of one node.
     origin: u32,
     max_batch_bytes: usize,
@@ -92,14 +105,14 @@ pub fn serve(
     port.set_nonblocking(true)?;
     let patience = settings.timeout;
     let gateway = Arc::new(Gateway {
+        readers: Arc::new(Readers::new(settings.nodes.clone())),
         settings,
         clients: OnceCell::new(),
         health: Mutex::default(),
         bodies: Room::new(limits::GATEWAY_ROOM_BYTES),
-        answers: Room::new(limits::GATEWAY_ROOM_BYTES),
-        builders: Semaphore::new(BUILDERS),
-        reads: Arc::new(Semaphore::new(limits::GATEWAY_READS)),
-        turn: AtomicUsize::new(0),
+        answers: Room::new(limits::GATEWAY_ANSWERS_BYTES),
+        listings: Semaphore::new(LISTINGS),
+        logged: Default::default(),
         stopping,
         metrics: Metrics::new(),
     });
@@ -119,6 +132,7 @@ pub fn serve(
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build()?;
+    runtime.spawn(gateway.readers.clone().retire());
     runtime.block_on(futures_lite::future::or(serving, overdue))
 }
 
@@ -127,6 +141,17 @@ impl Gateway {
     fn stopped(&self) -> impl Future<Output = ()> + use<> {
         let mut stopping = self.stopping.clone();
         async move { _ = stopping.wait_for(|stops| *stops).await }
+    }
+
+    /// Logs a refusal, because a log shipper may repeat its request for ever and tell nobody.
+    fn log_refusal(&self, operation: &'static str, refusal: &Refusal) {
+        let (status, error) = (refusal.status, refusal.error);
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = logged.get(&(operation, status));
+        if last.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            logged.insert((operation, status), Instant::now());
+            tracing::warn!(operation, status, error, "refused: {}", refusal.message);
+        }
     }
 
     async fn clients(&self) -> Result<&Clients, Refusal> {
@@ -151,6 +176,9 @@ impl Gateway {
             .codec(settings.codec)
             // A request answers with its failures, and a client that has left wants no answer.
             .on_failure(|_, _| {})
+            // `shards.rs` bounds it, with a share for each shard.
+            .max_held_bytes(usize::MAX)
+            .max_in_flight(limits::CLIENT_IN_FLIGHT)
             .timeout(settings.timeout)
             .connect_timeout(settings.timeout);
         if let Some(level) = settings.level {
@@ -159,10 +187,12 @@ impl Gateway {
         let producer = Producer::connect(&settings.nodes, &config).await?;
         let cluster = producer.cluster();
         let config = self.cursors_config().origin(cluster.origin.0);
+        let cursors = Cursors::connect(&settings.nodes, &config).await?;
+        let shards = Shards::new(cursors.clone(), cluster.leaders.len(), settings.timeout);
         Ok(Clients {
-            cursors: Cursors::connect(&settings.nodes, &config).await?,
+            cursors,
             producer,
-            shards: cluster.leaders.len(),
+            shards: Arc::new(shards),
             origin: cluster.origin.0,
             max_batch_bytes: cluster.max_batch_bytes as usize,
             max_batch_records: cluster.max_batch_records as usize,
@@ -201,12 +231,21 @@ impl Gateway {
 impl Clients {
     /// The shard that a path names.
     fn shard(&self, text: &str) -> Result<u16, Refusal> {
-        let shard = query::whole(text).filter(|shard| *shard < self.shards as u64);
+        self.known_shard(query::whole(text))
+    }
+
+    fn known_shard(&self, number: Option<u64>) -> Result<u16, Refusal> {
+        let shard = number.filter(|shard| *shard < self.shards.count() as u64);
         shard.map(|shard| shard as u16).ok_or_else(|| {
-            let last = self.shards - 1;
+            let last = self.shards.count() - 1;
             Refusal::not_found(format!(
                 "the cluster has no such shard; fix: name one from 0 to {last}"
             ))
         })
+    }
+
+    /// Whether so many records with so many bytes fit one batch.
+    fn fits_batch(&self, records: usize, bytes: usize) -> bool {
+        records <= self.max_batch_records && limits::BATCH_HEADER + bytes <= self.max_batch_bytes
     }
 }

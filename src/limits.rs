@@ -563,16 +563,26 @@ pub const SWITCH_EPOCH_MAX: u32 = EPOCH_MAX - (48 << 20);
 /// Bytes of a request's body at the gateway, also after gzip. It is checked whole before any of it
 /// is appended, so it must fit into memory.
 pub const GATEWAY_BODY_BYTES: usize = 16 << 20;
-/// Bytes of all bodies at the gateway; further requests wait. Answers may take as much again.
+/// Bytes of all bodies at the gateway; further requests wait.
 pub const GATEWAY_ROOM_BYTES: usize = 48 << 20;
 /// A body of up to this size never waits behind larger ones.
 pub const GATEWAY_SMALL_BYTES: usize = 16 << 10;
+/// Bytes of all batches that the gateway has sent and that have no outcome yet.
+pub const GATEWAY_BATCHES_BYTES: usize = 32 << 20;
+/// One shard's share of those: enough to keep its link busy, and little if its leader is gone.
+pub const GATEWAY_SHARD_BYTES: usize = 4 << 20;
+/// Bytes of all answers at the gateway that wait for their clients. Further ones are short.
+pub const GATEWAY_ANSWERS_BYTES: usize = 16 << 20;
 /// Size at which the gateway ends an answer that does not follow.
 pub const GATEWAY_ANSWER_BYTES: usize = 1 << 20;
 /// Reads that the gateway runs at once. Each has its own connections and buffers.
 pub const GATEWAY_READS: usize = 256;
-/// Bytes that each of them asks a node for at a time.
-pub const GATEWAY_FETCH_BYTES: u32 = 128 << 10;
+/// Reads of one shard that wait for their first answer; further ones queue without a place.
+pub const GATEWAY_OPENING_READS: usize = 16;
+/// Reads that hold records at once. Each holds up to 4 MiB: packed, unpacked and printed.
+pub const GATEWAY_TURNS: usize = 8;
+/// Bytes that a read asks a node for at a time.
+pub const GATEWAY_FETCH_BYTES: u32 = 256 << 10;
 /// Connections of the gateway. At this limit, a new one replaces the one that was idle longest.
 pub const GATEWAY_CONNECTIONS: usize = 1024;
 

@@ -13,7 +13,7 @@ use axum::http::header::{HOST, ORIGIN, USER_AGENT};
 use axum::http::{HeaderMap, HeaderValue};
 use std::net::IpAddr;
 
-/// Names of this cluster's nodes.
+/// Host names that the operator has given, such as those of the cluster's nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names(Vec<String>);
 
@@ -22,6 +22,11 @@ impl Names {
         let nodes = config.cluster.nodes.iter().map(|node| &node.address);
         let all = nodes.chain(&config.node.admin);
         Names(all.map(|address| host(address)).collect())
+    }
+
+    /// These hosts, each with or without a port.
+    pub(crate) fn new(hosts: &[String]) -> Names {
+        Names(hosts.iter().map(|name| host(name)).collect())
     }
 
     /// Why a request may not give an order; none if it may.

@@ -26,6 +26,10 @@ pub(super) struct Arguments {
     /// A file with the token that HTTP clients must send. (--token-file is the gateway's own.)
     #[arg(long, value_name = "FILE")]
     listen_token_file: Option<PathBuf>,
+    /// A host name that a reverse proxy passes on; repeat the option for each. Without a token,
+    /// other names are refused, because web pages can use them to reach this machine.
+    #[arg(long = "allow-host", value_name = "NAME", value_delimiter = ',')]
+    hosts: Vec<String>,
     /// When a batch is acknowledged: local, leader or quorum; default: the cluster's default.
     #[arg(long)]
     level: Option<String>,
@@ -55,6 +59,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         codec: arguments.codec.into(),
         timeout: Duration::from_millis(arguments.timeout_ms),
         token: token.transpose()?,
+        hosts: arguments.hosts.clone(),
     };
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let port = bind(&arguments.listen, settings.token.is_some())?;

@@ -250,6 +250,15 @@ impl Hub {
         detour
     }
 
+    /// Learns the leader of a shard anew, from the node that led it if possible.
+    #[cfg(feature = "node")]
+    pub(super) fn doubt_leader(&mut self, now: Time, shard: ShardId) {
+        let leader = self.routes.forget_leader(shard);
+        if let Some(connection) = leader.and_then(|node| self.detour(node)) {
+            self.ask_metadata_once(now, connection);
+        }
+    }
+
     /// Any connection to a node.
     fn detour(&self, node: NodeId) -> Option<ConnectionId> {
         let is_there = |link: &Link| link.state == State::Ready && link.node == Some(node);

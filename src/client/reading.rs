@@ -16,7 +16,7 @@ use super::event::{Action, Event, Failure, Session};
 use super::hub::{Answer, Hub, News};
 use super::last_batch::{Held, LastBatch};
 use super::pauses::pause_us;
-use super::records::RecordBatch;
+use super::records::{RecordBatch, tied};
 use super::routes::Refusal;
 use super::scouts::Moves;
 use crate::limits::{MAX_BLOCK_BYTES, SLOW_ATTEMPTS};
@@ -165,6 +165,8 @@ pub struct Reading {
     stuck: Option<Failure>,
     /// The last answer had records, so the next one is fetched ahead.
     flowing: bool,
+    /// See [`Reading::spare`].
+    is_sparing: bool,
     tries: u32,
     /// Requests lost with their connection since the last outcome or successful response.
     losses: u32,
@@ -216,6 +218,7 @@ impl Reading {
             ends: None,
             stuck: None,
             flowing: false,
+            is_sparing: false,
             tries: 0,
             losses: 0,
             retry_at: Time(0),
@@ -243,6 +246,31 @@ impl Reading {
     /// From now on, waits for new records at the end of the log.
     pub fn follow(&mut self) {
         self.options.follow = true;
+    }
+
+    /// From now on, holds one answer at most: it fetches nothing ahead, and unpacks about one
+    /// block's worth of an answer. The answer's payload lives as long as any of its batches.
+    #[cfg(feature = "node")]
+    pub(super) fn spare(&mut self) {
+        self.is_sparing = true;
+    }
+
+    /// Drops all batches, and asks for no more until the next `want`.
+    #[cfg(feature = "node")]
+    pub(super) fn rest(&mut self) {
+        self.seek(Start::First);
+        (self.wanted, self.ready) = (None, VecDeque::new());
+    }
+
+    /// Begins another read on the same connections. Like a new session, it first asks who leads,
+    /// because a former leader would answer too.
+    #[cfg(feature = "node")]
+    pub(super) fn restart(&mut self, now: Time, options: ReaderOptions, last_epoch: Epoch) {
+        self.hub.doubt_leader(now, options.shard);
+        self.seek(options.start);
+        (self.options, self.last_epoch, self.ends) = (options, last_epoch, None);
+        (self.tries, self.losses, self.retry_at) = (0, 0, now);
+        (self.refusal, self.is_cut_off) = ((None, [0; 2]), false);
     }
 
     /// Continues from another position, and drops prefetched batches.
@@ -296,6 +324,9 @@ impl Reading {
                 self.ready_bytes -= batch.body.len();
                 // Drop a pending `End`: the log may grow before the application's next call.
                 self.outcome.take_if(|outcome| *outcome == Next::End);
+                if self.is_sparing && self.ready.is_empty() {
+                    self.ready = VecDeque::new();
+                }
                 Next::Batch(batch)
             }
             None => self.outcome.take()?,
@@ -558,7 +589,9 @@ impl Reading {
         // Only a fully valid response changes the reader's position and `not_before`.
         let mut not_before = self.not_before;
         let (batches, end, tick) = self.decode(offset, payload, &mut not_before)?;
-        if end <= offset || end != ok.next {
+        let cut_epoch = batches.last().map(|batch| batch.epoch);
+        let cut_epoch = cut_epoch.filter(|_| self.is_sparing && end < ok.next);
+        if end <= offset || end != ok.next && cut_epoch.is_none() {
             let (offset, what) = (offset.0, "the batches are not the ones asked for");
             return Err(Failure::Damaged { offset, what });
         }
@@ -567,7 +600,7 @@ impl Reading {
         self.not_before = not_before;
         self.position = Some(end);
         self.at_first = false;
-        self.last_epoch = ok.last_epoch;
+        self.last_epoch = cut_epoch.unwrap_or(ok.last_epoch);
         self.last_batch = Some(LastBatch::new(tick, connection));
         // To fetch the end of the log ahead would cost a confirmation that no call can use.
         self.flowing = !self.is_confirmed || self.options.follow || end < ok.high_watermark;
@@ -583,7 +616,8 @@ impl Reading {
     ) -> Result<(Vec<RecordBatch>, Offset, Tick), Failure> {
         let mut batches = Vec::new();
         let (mut rest, mut end, mut tick) = (payload.clone(), None, Tick(0));
-        while !rest.is_empty() {
+        let mut unpacked = 0;
+        while !rest.is_empty() && (!self.is_sparing || unpacked < MAX_BLOCK_BYTES) {
             let offset = end.unwrap_or(from).0;
             let damaged = |what| Failure::Damaged { offset, what };
             let prefix = batch::check(&rest).map_err(|_| damaged("its CRC is wrong"))?;
@@ -599,7 +633,9 @@ impl Reading {
             end = Some(prefix.end_offset());
             if prefix.record_count > 0 && prefix.end_offset() > from {
                 tick = prefix.tick;
-                batches.extend(self.decode_batch((from, not_before), &prefix, &whole)?);
+                let batch = self.decode_batch((from, not_before), &prefix, &whole)?;
+                unpacked += batch.as_ref().map_or(0, |batch| batch.body.len());
+                batches.extend(batch);
             }
         }
         Ok((batches, end.unwrap_or(from), tick))
@@ -621,6 +657,7 @@ impl Reading {
         let body = whole.slice(usize::from(prefix.header_len)..);
         let body = match codec::decompress(&half, &body) {
             Ok(Cow::Borrowed(_)) => body,
+            Ok(Cow::Owned(raw)) if self.is_sparing => tied(raw, whole.clone()),
             Ok(Cow::Owned(raw)) => raw.into(),
             Err(CodecError::Unknown(_)) => return Err(damaged("its codec is not known here")),
             Err(CodecError::TooLarge(_)) => {
@@ -683,7 +720,8 @@ impl Reading {
     fn ask_if_due(&mut self, now: Time) {
         let is_short = self.ready.len() <= 1 || self.ready_bytes <= self.options.max_bytes as usize;
         let room = is_short && self.outcome.is_none() && self.stuck.is_none();
-        let due = self.wanted.is_some() && self.ready.is_empty() || self.flowing;
+        let fetches_ahead = self.flowing && !self.is_sparing;
+        let due = self.wanted.is_some() && self.ready.is_empty() || fetches_ahead;
         if room && due && self.question.is_none() && now >= self.retry_at {
             self.ask(now);
         }

@@ -55,3 +55,14 @@ impl RecordBatch {
         self.half.flags & batch::FLAG_UPDATE != 0
     }
 }
+
+/// Bytes that keep `other` alive until their last clone is dropped.
+pub(super) fn tied(bytes: impl AsRef<[u8]> + Send + 'static, other: impl Send + 'static) -> Bytes {
+    struct Tied<B, O>(B, O);
+    impl<B: AsRef<[u8]>, O> AsRef<[u8]> for Tied<B, O> {
+        fn as_ref(&self) -> &[u8] {
+            self.0.as_ref()
+        }
+    }
+    Bytes::from_owner(Tied(bytes, other))
+}

@@ -27,6 +27,8 @@ pub struct Replied<T> {
     pub outcome: Result<Body, Failure>,
     /// Whether an earlier attempt may have taken effect.
     pub was_repeated: bool,
+    /// The payload of the answer.
+    pub payload: Bytes,
 }
 
 #[derive(Debug)]
@@ -116,7 +118,13 @@ impl<T> Requests<T> {
             token: open.token,
             outcome,
             was_repeated: open.was_repeated,
+            payload: Bytes::new(),
         });
+    }
+
+    fn answered(&mut self, place: usize, body: Body, payload: Bytes) {
+        self.end(place, Ok(body));
+        self.replied.back_mut().expect("it has ended").payload = payload;
     }
 
     fn place_of(&self, number: u64) -> Option<usize> {
@@ -223,7 +231,7 @@ impl<T> Session for Requests<T> {
                 News::Lost(numbers) => lost = numbers,
                 News::Answer(number, answer) => match (self.place_of(number), answer) {
                     (None, _) => {}
-                    (Some(place), Answer::Ok(body, _)) => self.end(place, Ok(body)),
+                    (Some(place), Answer::Ok(body, payload)) => self.answered(place, body, payload),
                     (Some(place), Answer::Refused(refusal)) => self.refused(now, place, &refusal),
                 },
             },

@@ -137,6 +137,12 @@ impl Routes {
         true
     }
 
+    /// Forgets the leader of a shard, and returns it.
+    #[cfg(feature = "node")]
+    pub(super) fn forget_leader(&mut self, shard: ShardId) -> Option<NodeId> {
+        self.leaders.remove(&shard)
+    }
+
     /// Forgets a node's ports after a lost connection, because they may be stale.
     pub fn forget_ports(&mut self, node: NodeId) {
         self.cores.remove(&node);

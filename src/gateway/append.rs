@@ -1,149 +1,39 @@
-//! Receives a body, checks all of it, and appends its records.
+//! Checks all of a body, and appends its records.
 //!
-//! A body that fits one batch is a transaction. A larger one is sent one batch at a time, and the
-//! first failure ends it, so that the acknowledged records are a prefix of the body.
+//! The body is sent in rounds. Each takes as many records as fit one batch, and sends each shard
+//! its part of them as a transaction. A shard gets no more after its first failure, so its
+//! acknowledged records are a prefix of its records in the body.
 
-use super::body::{self, Collector, Format, Records};
+use super::body::{Format, Records};
 use super::query::Query;
 use super::refusal::json_answer;
-use super::{Clients, Gateway, Refusal};
-use crate::admin::listen::Activity;
-use crate::admin::room;
+use super::shards::silent;
+use super::upload::Upload;
+use super::{Clients, Gateway, Refusal, media};
 use crate::client::driver::Expect;
 use crate::client::driver::tokio::Pending;
 use crate::client::{NewRecord, shard_of_key};
-use crate::limits::{BATCH_HEADER, EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
+use crate::limits::{BATCH_HEADER, EPOCH_MAX};
 use crate::types::Epoch;
-use axum::body::{Body, BodyDataStream, HttpBody};
-use axum::http::HeaderMap;
-use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT};
 use axum::response::Response;
-use futures_lite::StreamExt;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::yield_now;
-use tokio::time::timeout;
+use futures_lite::future::or;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tokio::task::{JoinHandle, yield_now};
 
-/// How long a body may wait for memory, and then how long it may take to arrive.
-const UPLOAD: Duration = Duration::from_secs(120);
-/// How long the rest of a refused body is read.
-const DISCARD: Duration = Duration::from_secs(10);
 /// Bytes of records that are checked before other requests get a turn.
 const TURN_BYTES: usize = 256 << 10;
 
-/// The body of a request, not read yet.
-pub(super) struct Upload {
-    stream: BodyDataStream,
-    /// Whether it is packed with gzip, or why it cannot be read.
-    is_gzip: Result<bool, Refusal>,
-    /// The client sends nothing until the body is read.
-    waits: bool,
-    pub(super) activity: Activity,
-}
-
-impl Upload {
-    pub(super) fn new(headers: &HeaderMap, body: Body, activity: Activity) -> Upload {
-        let lower = |name| {
-            headers
-                .get(name)
-                .map(|it| it.as_bytes().to_ascii_lowercase())
-        };
-        let is_form = lower(CONTENT_TYPE).is_some_and(|it| it.starts_with(b"multipart/form-data"));
-        let is_gzip = match lower(CONTENT_ENCODING).as_deref() {
-            _ if is_form => {
-                Err("the body is a multipart form; fix: use `curl --data-binary @FILE`")
-            }
-            None | Some(b"" | b"identity") => Ok(false),
-            Some(b"gzip" | b"x-gzip") => Ok(true),
-            Some(_) => Err("this Content-Encoding is not supported; fix: use gzip, or none"),
-        };
-        Upload {
-            stream: body.into_data_stream(),
-            is_gzip: is_gzip.map_err(Refusal::bad),
-            waits: headers.contains_key(EXPECT),
-            activity,
-        }
-    }
-
-    /// The whole body, unpacked, and the memory that is reserved for it.
-    pub(super) async fn receive(
-        &mut self,
-        gateway: &Gateway,
-    ) -> Result<(Vec<u8>, Option<OwnedSemaphorePermit>), Refusal> {
-        let (is_gzip, most) = (self.is_gzip.clone()?, GATEWAY_BODY_BYTES as u64);
-        let announced = HttpBody::size_hint(&self.stream).exact();
-        if announced.is_some_and(|bytes| bytes > most) {
-            return Err(body::too_large());
-        }
-        let (mut pieces, mut bytes, mut reserved) = (Vec::new(), 0, None);
-        // Unpack nothing and reserve nothing for a client that has sent little and may stall.
-        let mut has_ended = false;
-        while !has_ended && bytes <= GATEWAY_SMALL_BYTES {
-            let piece = self.next().await?;
-            has_ended = piece.is_none();
-            bytes += piece.as_ref().map_or(0, |piece| piece.len());
-            pieces.extend(piece);
-        }
-        if is_gzip || !has_ended {
-            let _hold = self.activity.hold();
-            let room = gateway
-                .bodies
-                .take(announced.filter(|_| !is_gzip).unwrap_or(most));
-            reserved = Some(timeout(UPLOAD, room).await.map_err(|_| {
-                Refusal::unavailable("other bodies use all memory; fix: try again")
-            })?);
-        }
-        let mut collector = Collector::new(is_gzip);
-        pieces.drain(..).try_for_each(|it| collector.push(&it))?;
-        let rest = async {
-            while !has_ended && let Some(piece) = self.next().await? {
-                collector.push(&piece)?;
-            }
-            collector.finish()
-        };
-        let body = timeout(UPLOAD, rest).await.map_err(|_| too_slow())??;
-        reserved
-            .iter_mut()
-            .for_each(|it| room::shrink(it, body.len()));
-        Ok((body, reserved))
-    }
-
-    async fn next(&mut self) -> Result<Option<axum::body::Bytes>, Refusal> {
-        self.waits = false;
-        let piece = timeout(UPLOAD, self.stream.next()).await;
-        piece.map_err(|_| too_slow())?.transpose().map_err(|error| {
-            Refusal::bad(format!("the body broke off ({error}); fix: send it again"))
-        })
-    }
-
-    /// Discards the rest of the body while the response goes out. Otherwise a client that is still
-    /// sending would miss the response.
-    pub(super) fn discard(mut self) {
-        if !self.waits && !self.stream.is_end_stream() {
-            let all = async move { while let Some(Ok(_)) = self.stream.next().await {} };
-            tokio::spawn(timeout(DISCARD, all));
-        }
-    }
-}
-
-fn too_slow() -> Refusal {
-    let seconds = UPLOAD.as_secs();
-    Refusal::unavailable(format!(
-        "the body did not arrive within {seconds} s; fix: send smaller ones"
-    ))
-}
-
 /// What the parameters ask for.
 struct Order {
-    format: Format,
+    format: Option<Format>,
     template: NewRecord,
-    expect: Option<Expect>,
+    condition: Option<(u64, Epoch)>,
 }
 
 impl Order {
     fn new(query: &Query) -> Result<Order, Refusal> {
-        let format = query.parsed("format", "must be lines, json or value", Format::from_name)?;
+        let format = query.word("format", "must be lines, json or value", Format::from_name)?;
         let mut template = NewRecord::default().key(query.bytes("key").unwrap_or_default());
         for label in query.all("label") {
             let at = label
@@ -161,9 +51,9 @@ impl Order {
         }
         let epoch = Epoch(epoch.unwrap_or(0) as u32);
         Ok(Order {
-            format: format.unwrap_or(Format::Lines),
+            format,
             template,
-            expect: offset.map(|offset| Expect::offset(offset).epoch(epoch)),
+            condition: offset.map(|offset| (offset, epoch)),
         })
     }
 }
@@ -176,133 +66,301 @@ pub(super) async fn run(
     upload: &mut Upload,
 ) -> Result<Response, Refusal> {
     let order = Order::new(query)?;
-    let (body, _reserved) = upload.receive(gateway).await?;
-    let _hold = upload.activity.hold();
+    upload.check()?;
+    let hold = upload.activity.hold();
     let clients = gateway.clients().await?;
-    let shard = shard.map(|text| clients.shard(text)).transpose()?;
-    let mut records = Records::new(
-        &body,
-        order.format,
+    let of_path = shard.map(|text| clients.shard(text)).transpose()?;
+    drop(hold);
+    let body = upload.receive(gateway, clients, of_path).await?;
+    let _hold = upload.activity.hold();
+    let format = match order.format {
+        Some(format) => format,
+        None => media::format_of(&upload.content_type, &body.bytes)?,
+    };
+    let records = Records::new(
+        &body.bytes,
+        format,
         &order.template,
         clients.max_batch_bytes,
     )?;
-    let checked = check(clients, shard, records.clone()).await?;
-    if checked.batches.len() > 1 && order.expect.is_some() {
-        return Err(Refusal::too_large(format!(
-            "a body with a condition must fit one batch of {} bytes; fix: send fewer records",
-            clients.max_batch_bytes
-        )));
+    let mut append = Append::check(gateway, clients, of_path, records.clone()).await?;
+    if let (Some(shard), Some((offset, epoch))) = (of_path, order.condition) {
+        if !clients.fits_batch(append.unsent, append.bytes) {
+            return Err(Refusal::too_large(format!(
+                "a body with a condition must fit one batch of {} bytes; fix: send fewer records",
+                clients.max_batch_bytes
+            )));
+        }
+        // Beyond the log's end, the condition fails by its offset.
+        let checked = clients.shards.check_epoch(shard, offset, epoch).await;
+        checked.or_else(|it| it.log_end().map(drop).ok_or(it.with("records", 0)))?;
+        append.expect = Some(Expect::offset(offset).epoch(epoch));
     }
-    let in_turn = || (gateway.turn.fetch_add(1, Ordering::Relaxed) % clients.shards) as u16;
-    let shard = checked.shard.unwrap_or_else(in_turn);
-    let (mut first, mut end, mut count) = (None, 0, 0);
-    for size in checked.batches {
-        let sent = send(
+    append.send(records).await;
+    drop(body);
+    append.finish().await
+}
+
+/// The records of a body that go to one shard.
+#[derive(Default)]
+struct Part {
+    records: usize,
+    acked: usize,
+    /// The offsets from the first acknowledged record to the last.
+    offsets: Option<(u64, u64)>,
+    failure: Option<Refusal>,
+}
+
+/// A batch that waits for its outcome.
+struct Sent {
+    shard: u16,
+    records: usize,
+    outcome: JoinHandle<Result<u64, Refusal>>,
+}
+
+/// A body whose records are all valid, on its way to the cluster.
+struct Append<'a> {
+    gateway: &'a Gateway,
+    clients: &'a Clients,
+    of_path: Option<u16>,
+    /// The shard of the records that choose none.
+    of_others: u16,
+    expect: Option<Expect>,
+    /// The size of all records.
+    bytes: usize,
+    unsent: usize,
+    parts: BTreeMap<u16, Part>,
+    sent: Vec<Sent>,
+}
+
+/// The shard that a record names, or else that of its key, unless the path has one.
+fn own_shard(clients: &Clients, of_path: Option<u16>, record: &NewRecord) -> Option<u16> {
+    let has_key = of_path.is_none() && !record.key.is_empty();
+    let of_key = has_key.then(|| shard_of_key(&record.key, clients.shards.count()));
+    record.shard.or(of_key).map(|shard| shard.0)
+}
+
+impl<'a> Append<'a> {
+    async fn check(
+        gateway: &'a Gateway,
+        clients: &'a Clients,
+        of_path: Option<u16>,
+        mut records: Records<'_>,
+    ) -> Result<Append<'a>, Refusal> {
+        let (mut parts, mut of_others) = (BTreeMap::<u16, Part>::new(), of_path);
+        let (mut count, mut others, mut bytes) = (0, 0, 0);
+        while let Some(record) = records.next().transpose()? {
+            match (own_shard(clients, of_path, &record), of_path) {
+                (None, _) => others += 1,
+                (Some(own), Some(all)) if own != all => {
+                    return Err(Refusal::bad(format!(
+                        "line {} belongs to shard {own}, but the request goes to shard {all}; \
+                         fix: send it to /v1/records",
+                        records.line()
+                    )));
+                }
+                (Some(own), _) => {
+                    of_others.get_or_insert(clients.known_shard(Some(own.into()))?);
+                    parts.entry(own).or_default().records += 1;
+                }
+            }
+            let turn = bytes / TURN_BYTES;
+            (count, bytes) = (count + 1, bytes + record.encoded_len());
+            drop(record);
+            if bytes / TURN_BYTES > turn {
+                yield_now().await;
+            }
+        }
+        if count == 0 {
+            return Err(Refusal::bad(
+                "the body has no records; fix: send some, for example with `curl --data-binary \
+                 @FILE`; format=value appends an empty one",
+            ));
+        }
+        let of_others = match of_others {
+            Some(shard) => shard,
+            None => clients.shards.choose().await?,
+        };
+        parts.entry(of_others).or_default().records += others;
+        Ok(Append {
             gateway,
             clients,
-            shard,
-            records.by_ref().take(size),
-            order.expect,
-        );
-        let acked = async { Ok::<_, Refusal>(sent.await?.await?) };
-        let offset = acked
-            .await
-            .map_err(|refusal| match first {
-                None => refusal.with("records", 0),
-                Some(first) => {
-                    let refusal = refusal.with("outcome", "partial").with("records", count);
-                    refusal
-                        .with("shard", shard)
-                        .with("first", first)
-                        .with("end", end)
+            of_path,
+            of_others,
+            expect: None,
+            bytes,
+            unsent: count,
+            parts,
+            sent: Vec::new(),
+        })
+    }
+
+    /// Sends the rounds. Returns as soon as the body is not needed any more.
+    async fn send(&mut self, mut records: Records<'_>) {
+        let shards = &self.clients.shards;
+        loop {
+            for shard in shards.admit(self.open_shards(), self.bytes).await {
+                self.part(shard).failure = Some(silent(shard));
+            }
+            if self.open_shards().is_empty() {
+                return;
+            }
+            self.send_round(&mut records).await;
+            if self.unsent == 0 {
+                return;
+            }
+            while let Some(sent) = self.sent.last_mut() {
+                let (shard, outcome) = (sent.shard, &mut sent.outcome);
+                let gives_way = async {
+                    shards.until_in_the_way(shard).await;
+                    None
+                };
+                match or(async { Some(outcome.await) }, gives_way).await {
+                    Some(outcome) => self.settle_last(outcome.expect("the task only waits")),
+                    None => return,
                 }
-            })?
-            .offset
-            .0;
-        (first, end, count) = (first.or(Some(offset)), offset + size as u64, count + size);
-        gateway.metrics.appended.inc_by(size as u64);
-    }
-    let first = first.expect("a checked body has a record");
-    Ok(json_answer(format_args!(
-        r#"{{"shard":{shard},"first":{first},"end":{end},"records":{count}}}"#
-    )))
-}
-
-/// A body whose records are all valid.
-struct Checked {
-    /// None if nothing chooses one.
-    shard: Option<u16>,
-    /// The number of records in each batch.
-    batches: Vec<usize>,
-}
-
-async fn check(
-    clients: &Clients,
-    of_path: Option<u16>,
-    mut records: Records<'_>,
-) -> Result<Checked, Refusal> {
-    let (mut shard, mut batches) = (of_path, Vec::new());
-    let (mut bytes, mut since_turn) = (0, 0);
-    while let Some(record) = records.next().transpose()? {
-        let has_key = of_path.is_none() && !record.key.is_empty();
-        let of_key = has_key.then(|| shard_of_key(&record.key, clients.shards));
-        if let Some(own) = record.shard.or(of_key).map(|shard| shard.0) {
-            let all = *shard.get_or_insert(clients.shard(&own.to_string())?);
-            if all != own {
-                return Err(Refusal::bad(format!(
-                    "line {} belongs to shard {own}, but the request goes to shard {all}; fix: \
-                     send one request for each key or shard",
-                    records.line()
-                )));
             }
         }
-        let len = record.encoded_len();
-        match batches.last_mut() {
-            Some(count)
-                if *count < clients.max_batch_records && bytes + len <= clients.max_batch_bytes =>
-            {
-                (*count, bytes) = (*count + 1, bytes + len);
+    }
+
+    /// The shards that have not failed, and have more records to get.
+    fn open_shards(&self) -> Vec<u16> {
+        let parts = self.parts.iter();
+        let open = parts.filter(|(_, part)| part.failure.is_none() && part.acked < part.records);
+        open.map(|(shard, _)| *shard).collect()
+    }
+
+    fn part(&mut self, shard: u16) -> &mut Part {
+        self.parts.get_mut(&shard).expect("the check has seen it")
+    }
+
+    /// Never waits, so only one request at a time holds records that are not encoded.
+    async fn send_round(&mut self, records: &mut Records<'_>) {
+        let mut round = BTreeMap::<u16, Vec<NewRecord>>::new();
+        let (mut count, mut bytes) = (0, 0);
+        let mut ahead = records.clone();
+        while let Some(record) = ahead.next() {
+            let record = record.expect("the check has passed it");
+            (count, bytes) = (count + 1, bytes + record.encoded_len());
+            if count > 1 && !self.clients.fits_batch(count, bytes) {
+                break;
             }
-            _ => {
-                batches.push(1);
-                bytes = BATCH_HEADER + len;
+            (*records, self.unsent) = (ahead.clone(), self.unsent - 1);
+            let shard = own_shard(self.clients, self.of_path, &record).unwrap_or(self.of_others);
+            round.entry(shard).or_default().push(record);
+        }
+        round.retain(|shard, _| self.parts[shard].failure.is_none());
+        for (shard, batch) in round {
+            let records = batch.len();
+            let bytes = BATCH_HEADER + batch.iter().map(NewRecord::encoded_len).sum::<usize>();
+            match self.queue(shard, batch).await {
+                Ok(pending) => self.sent.push(Sent {
+                    shard,
+                    records,
+                    outcome: self.clients.shards.watch(shard, bytes, pending),
+                }),
+                Err(refusal) => self.part(shard).failure = Some(refusal),
             }
         }
-        since_turn += len;
-        if since_turn >= TURN_BYTES {
-            since_turn = 0;
-            yield_now().await;
+    }
+
+    /// Queues records as one batch. A single one without a condition may share its batch.
+    async fn queue(&self, shard: u16, mut records: Vec<NewRecord>) -> Result<Pending, Refusal> {
+        let producer = &self.clients.producer;
+        if records.len() == 1 && self.expect.is_none() {
+            return Ok(producer.send(records.remove(0).shard(shard)).await?);
+        }
+        let mut transaction = producer.transaction(shard);
+        records.into_iter().for_each(|it| transaction.push(it));
+        Ok(transaction.queue(self.expect).await?)
+    }
+
+    fn settle_last(&mut self, outcome: Result<u64, Refusal>) {
+        let Sent { shard, records, .. } = self.sent.pop().expect("it has an outcome");
+        match outcome {
+            Ok(offset) => {
+                self.gateway.metrics.appended.inc_by(records as u64);
+                let part = self.part(shard);
+                let first = part.offsets.map_or(offset, |(first, _)| first);
+                part.offsets = Some((first, offset + records as u64));
+                part.acked += records;
+            }
+            Err(refusal) => self.part(shard).failure = Some(refusal),
         }
     }
-    if batches.is_empty() {
-        return Err(Refusal::bad(
-            "the body has no records; fix: send some, for example with `curl --data-binary @FILE`; \
-             format=value appends an empty one",
-        ));
+
+    /// Waits for the last outcomes, and answers.
+    async fn finish(mut self) -> Result<Response, Refusal> {
+        while let Some(sent) = self.sent.last_mut() {
+            let outcome = (&mut sent.outcome).await;
+            self.settle_last(outcome.expect("the task only waits"));
+        }
+        for shard in self.open_shards() {
+            self.part(shard).failure = Some(Refusal::unavailable(
+                "the body waited for a shard that did not answer, while other bodies needed its \
+                 memory; fix: send the remaining records again",
+            ));
+        }
+        match self.parts.first_key_value() {
+            Some((shard, part)) if self.parts.len() == 1 => part.answer(*shard),
+            _ => answer_for_all(&self.parts),
+        }
     }
-    Ok(Checked { shard, batches })
 }
 
-/// Queues checked records as one batch. A single one without a condition may share its batch.
-async fn send(
-    gateway: &Gateway,
-    clients: &Clients,
-    shard: u16,
-    records: impl Iterator<Item = Result<NewRecord, Refusal>>,
-    expect: Option<Expect>,
-) -> Result<Pending, Refusal> {
-    let building = timeout(gateway.settings.timeout, gateway.builders.acquire()).await;
-    let _building = building.map_err(|_| {
-        Refusal::unavailable("too many records wait for the cluster; fix: try again")
-    })?;
-    let mut records = records.collect::<Result<Vec<_>, _>>()?;
-    if records.len() == 1 && expect.is_none() {
-        return Ok(clients
-            .producer
-            .send(records.remove(0).shard(shard))
-            .await?);
+impl Part {
+    fn outcome(&self) -> &'static str {
+        match &self.failure {
+            None => "appended",
+            Some(refusal) if refusal.is_unknown() => "unknown",
+            Some(_) if self.acked > 0 => "partial",
+            Some(_) => "failed",
+        }
     }
-    let mut transaction = clients.producer.transaction(shard);
-    records.into_iter().for_each(|it| transaction.push(it));
-    Ok(transaction.queue(expect).await?)
+
+    /// The answer for a body whose records all go to this shard.
+    fn answer(&self, shard: u16) -> Result<Response, Refusal> {
+        let (records, (first, end)) = (self.acked, self.offsets.unwrap_or_default());
+        let Some(refusal) = self.failure.clone() else {
+            return Ok(json_answer(format_args!(
+                r#"{{"shard":{shard},"first":{first},"end":{end},"records":{records}}}"#
+            )));
+        };
+        let refusal = refusal
+            .with("outcome", self.outcome())
+            .with("records", records);
+        if records == 0 {
+            return Err(refusal);
+        }
+        Err(refusal
+            .with("shard", shard)
+            .with("first", first)
+            .with("end", end))
+    }
+
+    fn row(&self, shard: u16) -> Value {
+        let mut row = json!({ "shard": shard, "outcome": self.outcome(), "records": self.acked });
+        if let Some((first, end)) = self.offsets {
+            (row["first"], row["end"]) = (first.into(), end.into());
+        }
+        if let Some(refusal) = &self.failure {
+            (row["error"], row["message"]) = (refusal.error.into(), refusal.message[..].into());
+        }
+        row
+    }
+}
+
+/// The answer for a body of several shards. An error is that of the gravest failure.
+fn answer_for_all(parts: &BTreeMap<u16, Part>) -> Result<Response, Refusal> {
+    let rows: Vec<Value> = parts.iter().map(|(shard, it)| it.row(*shard)).collect();
+    let records: usize = parts.values().map(|part| part.acked).sum();
+    let failures = parts.values().filter_map(|part| part.failure.clone());
+    match failures.max_by_key(|it| (it.is_unknown(), it.status)) {
+        None => Ok(json_answer(json!({ "records": records, "shards": rows }))),
+        Some(refusal) => {
+            let outcome = if records > 0 { "partial" } else { "failed" };
+            let refusal = refusal.with("outcome", outcome).with("records", records);
+            Err(refusal.with("shards", rows))
+        }
+    }
 }

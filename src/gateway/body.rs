@@ -2,11 +2,12 @@
 //!
 //! Lines are taken as editors and shippers send them: CRLF and a byte order mark are dropped, and
 //! the last line needs no line end. What cannot be split into lines is refused by name. Other bytes
-//! are kept.
+//! are kept. `media.rs` chooses the format if the request names none.
 
 use super::Refusal;
+use super::query::whole;
 use crate::client::{NewRecord, json, text};
-use crate::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES};
+use crate::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
 use crate::types::Epoch;
 use flate2::write::MultiGzDecoder;
 use serde_json::Value;
@@ -218,7 +219,7 @@ impl Iterator for Records<'_> {
 }
 
 /// Files that were joined with `cat` have a byte order mark on later lines too.
-fn without_mark(line: &[u8]) -> &[u8] {
+pub(super) fn without_mark(line: &[u8]) -> &[u8] {
     line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
 }
 
@@ -229,12 +230,21 @@ pub fn position(body: &[u8]) -> Result<(u64, Epoch), Refusal> {
             "{cause}; fix: send JSON in UTF-8, such as {{\"offset\":3,\"epoch\":1}}"
         ))
     };
+    // Parsed JSON takes many times its text.
+    if body.len() > GATEWAY_SMALL_BYTES {
+        return Err(bad("the body is far too long for a position"));
+    }
     let Ok(Value::Object(mut fields)) = serde_json::from_slice(without_mark(body)) else {
         return Err(bad("the body is not a JSON object"));
     };
-    let offset = fields.remove("offset").and_then(|it| it.as_u64());
+    // A header's value arrives as a string.
+    let number = |it: Value| it.as_u64().or_else(|| whole(it.as_str()?.trim()));
+    let offset = fields.remove("offset").and_then(number);
     let offset = offset.ok_or_else(|| bad("`offset` must be a whole number, 0 or more"))?;
-    let epoch = fields.remove("epoch").map_or(Some(0), |it| it.as_u64());
+    let epoch = fields
+        .remove("epoch")
+        .filter(|it| !it.is_null())
+        .map_or(Some(0), number);
     let epoch = epoch.filter(|epoch| *epoch <= u64::from(EPOCH_MAX));
     let epoch = epoch.ok_or_else(|| bad("`epoch` must be that of the record before the offset"))?;
     if !fields.is_empty() {

@@ -78,6 +78,10 @@ fn a_gzip_bomb_ends_at_the_limit() {
 fn a_position_is_an_offset_and_perhaps_an_epoch() {
     assert_eq!(position(br#"{"offset":3,"epoch":1}"#), Ok((3, Epoch(1))));
     assert_eq!(
+        position(br#"{"offset":"3","epoch":"1"}"#),
+        Ok((3, Epoch(1)))
+    );
+    assert_eq!(
         position(b"\xef\xbb\xbf{\"offset\":0}\r\n"),
         Ok((0, Epoch(0)))
     );

@@ -1,7 +1,6 @@
 //! The gateway's metrics, for `GET /metrics`.
 
 use super::Gateway;
-use crate::limits::GATEWAY_READS;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
@@ -54,8 +53,7 @@ impl Metrics {
 /// The metrics in OpenMetrics text.
 pub(super) fn page(gateway: &Gateway) -> String {
     let (metrics, mut page) = (&gateway.metrics, String::new());
-    let reads = GATEWAY_READS - gateway.reads.available_permits();
-    metrics.reads_open.set(reads as i64);
+    metrics.reads_open.set(gateway.readers.lent() as i64);
     metrics.body_bytes.set(gateway.bodies.used_bytes() as i64);
     encode(&mut page, &metrics.registry).expect("a string takes any text");
     page

@@ -4,6 +4,7 @@
 //! parameter is an error. Keys and labels are bytes.
 
 use super::Refusal;
+use crate::client::time;
 use percent_encoding::percent_decode_str;
 
 /// How much of an unknown name an error shows.
@@ -73,6 +74,48 @@ impl Query {
             value.ok_or_else(|| Refusal::bad(format!("`{name}` {rule}; fix: correct it")))
         };
         self.bytes(name).map(value).transpose()
+    }
+
+    /// Like [`parsed`](Self::parsed), for a name that may have any case.
+    pub fn word<T>(
+        &self,
+        name: &str,
+        rule: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, Refusal> {
+        self.parsed(name, rule, |text| parse(&text.to_ascii_lowercase()))
+    }
+
+    /// A parameter that is true or false. Its name alone means true.
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, Refusal> {
+        self.word(name, "must be true or false", |word| match word {
+            "true" | "1" | "yes" | "on" | "" => Some(true),
+            "false" | "0" | "no" | "off" => Some(false),
+            _ => None,
+        })
+    }
+
+    /// A parameter that is a time, as microseconds since 1970.
+    pub fn time_us(&self, name: &str, now_us: u64) -> Result<Option<u64>, Refusal> {
+        let Some(text) = self.bytes(name).map(String::from_utf8_lossy) else {
+            return Ok(None);
+        };
+        // In a query `+` stands for a space, but people write a zone as `+01:00`.
+        let with_plus = text
+            .rsplit_once(' ')
+            .map(|(date, zone)| format!("{date}+{zone}"));
+        let time = time::bound_us(&text, now_us).or_else(|why| {
+            let time = with_plus.and_then(|text| time::bound_us(&text, now_us).ok());
+            time.ok_or(why)
+        });
+        time.map(Some).map_err(|why| {
+            let fix = if why.contains("; fix: ") {
+                ""
+            } else {
+                "; fix: correct it"
+            };
+            Refusal::bad(format!("`{name}` {why}{fix}"))
+        })
     }
 
     /// A parameter that is a number up to `most`.

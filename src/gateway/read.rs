@@ -1,35 +1,43 @@
 //! Reads and follows a shard for one request.
 //!
-//! Each read has its own reader. It first reads without waiting, so that a wrong position gets its
-//! status. After that a failure can only abort the body, which every HTTP client reports.
+//! A read first reads without waiting, so that a wrong position gets its status. Its answer is then
+//! a page or a stream. A failure aborts a stream of lines, and is the last of a stream of events.
+//! `readers.rs` lends the reader, and `printer.rs` makes the bytes.
 
-use super::body::Format;
+use super::printer::{PIECE_BYTES, Position, Printer, Style, event_id};
 use super::query::{Query, whole};
+use super::readers::Lent;
 use super::{Clients, Gateway, Refusal};
-use crate::admin::listen::Hold;
+use crate::admin::listen::{Activity, Hold};
 use crate::admin::room::outgoing;
-use crate::client::driver::tokio::Reader;
-use crate::client::json::Shown;
-use crate::client::{RecordBatch, time};
-use crate::limits::{EPOCH_MAX, GATEWAY_ANSWER_BYTES, GATEWAY_READS};
+use crate::client::time;
+use crate::limits::{EPOCH_MAX, GATEWAY_ANSWER_BYTES};
 use crate::types::{Epoch, Offset};
-use axum::body::{Body, Bytes};
-use axum::http::header::CONTENT_TYPE;
+use axum::body::Body;
+use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::http::{Method, Version};
 use axum::response::{IntoResponse, Response};
 use futures_lite::future::{or, poll_once};
-use futures_lite::stream::try_unfold;
-use std::io::{self, Write};
+use futures_lite::stream;
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::sleep;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::mpsc::{self, Sender};
+use tokio::time::{Instant, sleep};
 
 /// The longest `wait_s`.
-const WAIT_MOST_S: u64 = 300;
-/// Size of the pieces of a following body. The server queues 16 of them for a stalled client.
-const PIECE_BYTES: usize = 8 << 10;
-/// Size at which an answer ends while other answers use all memory.
-const SHORT_ANSWER_BYTES: usize = 32 << 10;
+const WAIT_MOST: Duration = Duration::from_secs(300);
+/// How long a read waits for records once its client has closed its side of the connection.
+const HUNG_UP: Duration = Duration::from_secs(1);
+/// Time between the comments that keep an idle stream of events open in proxies.
+const HEARTBEAT: Duration = Duration::from_secs(15);
+/// How long a slow client keeps its turn while no other is free, and how long otherwise.
+const TURN: Duration = Duration::from_millis(50);
+const TURN_MOST: Duration = Duration::from_secs(2);
+/// How a stream of events begins. Its client reconnects after so many milliseconds.
+const RETRY: &str = "retry: 1000\n";
 
 /// Where a read begins.
 enum From {
@@ -40,21 +48,26 @@ enum From {
     Cursor(String),
 }
 
-/// What the parameters ask for.
+/// What the request asks for.
 struct Order {
     from: From,
-    format: Format,
+    style: Style,
     count: u64,
     wait: Duration,
     follows: bool,
+    is_confirmed: bool,
 }
 
-impl Order {
-    fn new(query: &Query) -> Result<Order, Refusal> {
+fn now_us() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
+}
+
+impl From {
+    fn new(query: &Query) -> Result<From, Refusal> {
         query.at_most_one(&["from", "from_time", "cursor"])?;
         let epoch = query.number("epoch", EPOCH_MAX.into())?;
         let rule = "must be an offset, start, end, or -N for the last N records";
-        let from = query.parsed("from", rule, |text| match (text, text.strip_prefix('-')) {
+        let from = query.word("from", rule, |text| match (text, text.strip_prefix('-')) {
             ("start", _) => Some(From::Start),
             ("end", _) => Some(From::BeforeEnd(0)),
             (_, Some(records)) => whole(records).map(From::BeforeEnd),
@@ -65,116 +78,139 @@ impl Order {
                 "`epoch` needs an offset in `from`; fix: add it",
             ));
         }
-        let time = query.bytes("from_time").map(String::from_utf8_lossy);
-        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let time = time.map(|text| time::bound_us(&text, now.as_micros() as u64));
-        let time = time.transpose();
-        let time = time.map_err(|why| Refusal::bad(format!("`from_time` {why}")))?;
+        let time = query.time_us("from_time", now_us())?.map(From::Time);
         let cursor = query.bytes("cursor").map(String::from_utf8_lossy);
         let cursor = cursor.map(|name| From::Cursor(name.into_owned()));
-        let format = query.parsed("format", "must be json or lines", |name| {
-            Format::from_name(name).filter(|format| *format != Format::Value)
+        Ok(from.or(time).or(cursor).unwrap_or(From::Start))
+    }
+
+    /// After the event with this id.
+    fn after(id: &str) -> Result<From, Refusal> {
+        let (offset, epoch) = id.split_once(':').unwrap_or((id, "0"));
+        let epoch = whole(epoch).filter(|epoch| *epoch <= EPOCH_MAX.into());
+        let (offset, epoch) = whole(offset).zip(epoch).ok_or_else(|| {
+            Refusal::bad("Last-Event-ID must be the id of an event; fix: correct or remove it")
         })?;
-        let follows = query.parsed("follow", "must be true or false", |text| text.parse().ok())?;
+        Ok(From::Offset(offset, Epoch(epoch as u32)))
+    }
+}
+
+impl Order {
+    fn new(query: &Query, head: &Parts) -> Result<Order, Refusal> {
+        let header = |name| Some(head.headers.get(name)?.to_str().unwrap_or("?").trim());
+        let format = query.word("format", "must be json, lines or events", |name| {
+            ["json", "lines", "events"]
+                .into_iter()
+                .find(|it| *it == name)
+        })?;
+        let accepted = header(ACCEPT.as_str())
+            .unwrap_or_default()
+            .to_ascii_lowercase();
+        let style = Style {
+            is_json: format != Some("lines"),
+            is_events: format == Some("events") || accepted.starts_with("text/event-stream"),
+        };
+        let from = From::new(query)?;
+        // A client that reconnects sends its first address again.
+        let id = header("last-event-id").filter(|id| style.is_events && !id.is_empty());
+        let rule = "must be from 0 to 300 seconds";
+        let wait = query.parsed("wait_s", rule, |text| {
+            let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
+            let wait = time::duration_us(&format!("{text}{unit}"));
+            wait.map(Duration::from_micros)
+                .filter(|it| *it <= WAIT_MOST)
+        })?;
         Ok(Order {
-            from: from
-                .or(time.map(From::Time))
-                .or(cursor)
-                .unwrap_or(From::Start),
-            format: format.unwrap_or(Format::Json),
+            from: id.map_or(Ok(from), From::after)?,
+            style,
             count: query.number("count", u64::MAX)?.unwrap_or(u64::MAX),
-            wait: Duration::from_secs(query.number("wait_s", WAIT_MOST_S)?.unwrap_or(0)),
-            follows: follows.unwrap_or(false),
+            wait: wait.unwrap_or_default(),
+            follows: query.flag("follow")?.unwrap_or(style.is_events),
+            is_confirmed: is_confirmed(query)?,
         })
     }
+}
+
+/// Whether the request asks for an answer that a majority confirms.
+pub(super) fn is_confirmed(query: &Query) -> Result<bool, Refusal> {
+    let rule = "must be confirmed, or be left out";
+    let level = query.word("level", rule, |name| (name == "confirmed").then_some(()))?;
+    Ok(level.is_some())
+}
+
+/// The log start and the committed end of a shard.
+pub(super) async fn offsets(
+    clients: &Clients,
+    shard: u16,
+    is_confirmed: bool,
+) -> Result<Range<u64>, Refusal> {
+    if is_confirmed {
+        return Ok(clients.cursors.confirmed_offsets(shard).await?);
+    }
+    Ok(clients.cursors.offsets(shard).await?)
 }
 
 /// A running read.
 struct Read {
     gateway: Arc<Gateway>,
-    reader: Reader,
-    format: Format,
-    /// Records that may still be printed.
-    left: u64,
-    /// A batch that is not fully printed.
-    batch: Option<RecordBatch>,
-    /// The offset after the last record printed, and that record's epoch. At first it is where the
-    /// read begins, if that is known.
-    next: Option<(Offset, Epoch)>,
-    _place: OwnedSemaphorePermit,
+    reader: Lent,
+    printer: Printer,
+    activity: Activity,
+    /// How long the client has not taken bytes, since the read last gave up its turn.
+    stalled: Duration,
     _hold: Hold,
 }
 
-/// Answers a `GET` on a shard.
+/// Answers a `GET` or a `HEAD` on a shard.
 pub(super) async fn run(
     gateway: &Arc<Gateway>,
     shard: &str,
     query: &Query,
-    hold: Hold,
+    head: &Parts,
+    activity: &Activity,
 ) -> Result<Response, Refusal> {
-    let order = Order::new(query)?;
-    let place = gateway.reads.clone().try_acquire_owned().map_err(|_| {
-        let text = format!("{GATEWAY_READS} reads are running; fix: try again, or add a gateway");
-        Refusal::new(503, "too_many_reads", text)
-    })?;
-    let clients = gateway.clients().await?;
-    let shard = clients.shard(shard)?;
-    let next = locate(clients, shard, &order.from).await?;
-    let config = gateway.reader_config(clients, shard);
-    let config = match (next, &order.from) {
-        (Some((offset, epoch)), _) => config.resume(offset.0, epoch),
-        (None, From::Time(time_us)) => config.from_time_us(*time_us),
-        (None, _) => config,
+    let order = Order::new(query, head)?;
+    let kind = [
+        (CONTENT_TYPE, order.style.content_type()),
+        (CACHE_CONTROL, "no-cache"),
+    ];
+    let (next, body) = match Read::open(gateway, shard, &order, activity).await {
+        Ok(read) if order.follows || order.style.is_events => {
+            (read.printer.next, read.follow(&order, head))
+        }
+        Ok(read) => read.page(&order, head).await?,
+        // `EventSource` gives up for good at any status but 200.
+        Err(refusal) if refusal.status == 503 && order.follows && order.style.is_events => {
+            gateway.log_refusal("read", &refusal);
+            return Ok((kind, format!("{RETRY}{}", failure(&refusal))).into_response());
+        }
+        Err(refusal) => return Err(refusal),
     };
-    let mut reader = Reader::connect(&gateway.settings.nodes, &config).await?;
-    let mut read = Read {
-        batch: reader.next_batch().await?,
-        gateway: gateway.clone(),
-        reader,
-        format: order.format,
-        left: order.count,
-        next,
-        _place: place,
-        _hold: hold,
-    };
-    let kind = [(
-        CONTENT_TYPE,
-        match order.format {
-            Format::Json => "application/x-ndjson",
-            _ => "text/plain",
-        },
-    )];
-    if order.follows {
-        read.reader.follow();
-        return Ok((kind, Body::from_stream(try_unfold(read, Read::piece))).into_response());
-    }
-    let body = read.answer(order.wait).await?;
-    let (offset, epoch) = match (read.next, order.from) {
-        (Some(next), _) => next,
-        (None, From::Time(time_us)) => (clients.cursors.find(shard, time_us).await?, Epoch(0)),
-        (None, _) => (
-            Offset(clients.cursors.offsets(shard).await?.start),
-            Epoch(0),
-        ),
-    };
-    let next = [
+    let (offset, epoch) = next.expect("an open read knows its position");
+    let headers = [
         ("millrace-next", offset.to_string()),
         ("millrace-epoch", epoch.to_string()),
+        // nginx would hold records back until its buffer is full.
+        ("x-accel-buffering", "no".to_owned()),
     ];
-    Ok((kind, next, body).into_response())
+    Ok((kind, headers, body).into_response())
+}
+
+/// The event that says why a stream ends.
+fn failure(refusal: &Refusal) -> String {
+    format!("event: failure\ndata: {}\n\n", refusal.json())
 }
 
 /// The offset at which a read begins. None if the reader finds it by itself.
-async fn locate(
-    clients: &Clients,
-    shard: u16,
-    from: &From,
-) -> Result<Option<(Offset, Epoch)>, Refusal> {
-    Ok(match from {
+async fn locate(clients: &Clients, shard: u16, order: &Order) -> Result<Option<Position>, Refusal> {
+    Ok(match &order.from {
         From::Start | From::Time(_) => None,
-        From::Offset(offset, epoch) => Some((Offset(*offset), *epoch)),
+        From::Offset(offset, epoch) => {
+            clients.shards.check_epoch(shard, *offset, *epoch).await?;
+            Some((Offset(*offset), *epoch))
+        }
         From::BeforeEnd(records) => {
-            let held = clients.cursors.offsets(shard).await?;
+            let held = offsets(clients, shard, order.is_confirmed).await?;
             let offset = held.end.saturating_sub(*records).max(held.start);
             Some((Offset(offset), Epoch(0)))
         }
@@ -186,101 +222,226 @@ async fn locate(
 }
 
 impl Read {
-    /// The body of an answer that does not follow. If there is no record, waits up to `wait`.
-    async fn answer(&mut self, wait: Duration) -> Result<Body, Refusal> {
-        let waits = self.batch.is_none() && self.left > 0 && !wait.is_zero();
+    /// Reads the first batch, if there is one, and finds out where the read begins.
+    async fn open(
+        gateway: &Arc<Gateway>,
+        shard: &str,
+        order: &Order,
+        activity: &Activity,
+    ) -> Result<Read, Refusal> {
+        let clients = gateway.clients().await?;
+        let shard = clients.shard(shard)?;
+        let _opening = clients.shards.open_read(shard).await?;
+        let next = locate(clients, shard, order).await?;
+        let config = gateway.reader_config(clients, shard);
+        let config = match (next, &order.from) {
+            (Some((offset, epoch)), _) => config.resume(offset.0, epoch),
+            (None, From::Time(time_us)) => config.from_time_us(*time_us),
+            (None, _) => config,
+        };
+        let mut read = Read {
+            reader: gateway
+                .readers
+                .lend(shard, order.is_confirmed, config)
+                .await?,
+            gateway: gateway.clone(),
+            printer: Printer::new(order.style, order.count, next),
+            activity: activity.clone(),
+            stalled: Duration::ZERO,
+            _hold: activity.hold(),
+        };
+        if !read.fetch().await? && next.is_none() {
+            let end = read.reader.asks_for();
+            read.printer.next = Some((end.expect("the node has answered"), Epoch(0)));
+        }
+        Ok(read)
+    }
+
+    /// Gives the printer the next batch. False at the end of the log.
+    async fn fetch(&mut self) -> Result<bool, Refusal> {
+        let batch = self.reader.next_batch().await?;
+        let has_batch = batch.is_some();
+        batch.map_or(Ok(()), |batch| self.printer.give(batch))?;
+        Ok(has_batch)
+    }
+
+    /// Ends when it is no use to wait for records.
+    fn given_up(&self) -> impl Future<Output = ()> + use<> {
+        let activity = self.activity.clone();
+        let hung_up = async move {
+            activity.hung_up().await;
+            sleep(HUNG_UP).await;
+        };
+        or(self.gateway.stopped(), hung_up)
+    }
+
+    /// An answer that does not follow, and where the next one begins.
+    async fn page(
+        mut self,
+        order: &Order,
+        head: &Parts,
+    ) -> Result<(Option<Position>, Body), Refusal> {
+        let waits = self.printer.wants_batch() && !order.wait.is_zero();
         if waits {
             self.reader.follow();
+            let over = or(sleep(order.wait), self.given_up());
             let over = async {
-                or(sleep(wait), self.gateway.stopped()).await;
-                Ok(None)
+                over.await;
+                Ok(false)
             };
-            self.batch = or(self.reader.next_batch(), over).await?;
+            or(self.fetch(), over).await?;
         }
         let room = self.gateway.answers.try_take(GATEWAY_ANSWER_BYTES as u64);
-        let most = room
-            .as_ref()
-            .map_or(SHORT_ANSWER_BYTES, |_| GATEWAY_ANSWER_BYTES);
-        let mut bytes = Vec::new();
-        while self.batch.is_some() && self.left > 0 && bytes.len() < most {
+        let most = room.as_ref().map_or(PIECE_BYTES, |_| GATEWAY_ANSWER_BYTES);
+        let (mut bytes, mut goes_on) = (Vec::new(), !self.printer.wants_batch());
+        while goes_on {
             self.print(&mut bytes, most);
-            if self.batch.is_none() && self.left > 0 && bytes.len() < most {
-                let next = match waits {
-                    true => poll_once(self.reader.next_batch()).await,
-                    false => Some(self.reader.next_batch().await),
-                };
-                // The next request will meet the failure, unless it has passed.
-                self.batch = next.and_then(Result::ok).flatten();
-            }
-        }
-        bytes.shrink_to_fit();
-        Ok(match room {
-            Some(room) => outgoing(bytes, room),
-            None => bytes.into(),
-        })
-    }
-
-    /// The next piece of a following body; none once `count` is reached.
-    async fn piece(mut self) -> io::Result<Option<(Bytes, Read)>> {
-        let mut bytes = Vec::new();
-        while self.left > 0 && bytes.is_empty() {
-            if self.batch.is_none() {
-                let stopped = self.gateway.stopped();
-                let stopped = async {
-                    stopped.await;
-                    Err(io::Error::other("the gateway stops"))
-                };
-                let next = async { self.reader.next_batch().await.map_err(io::Error::other) };
-                let next = or(stopped, next).await;
-                self.batch = next.inspect_err(|error| tracing::info!("a follow ends: {error}"))?;
-            }
-            self.print(&mut bytes, PIECE_BYTES);
-        }
-        // Small batches that have already arrived share the piece. A failure shows up again.
-        while self.left > 0
-            && bytes.len() < PIECE_BYTES
-            && let Some(Ok(batch)) = poll_once(self.reader.next_batch()).await
-        {
-            self.batch = batch;
-            self.print(&mut bytes, PIECE_BYTES);
-        }
-        bytes.shrink_to_fit();
-        Ok((!bytes.is_empty()).then(|| (bytes.into(), self)))
-    }
-
-    /// Prints records of the current batch until `out` has `most` bytes.
-    fn print(&mut self, out: &mut Vec<u8>, most: usize) {
-        let Some(mut batch) = self.batch.take() else {
-            return;
-        };
-        let (before, mut next) = (self.left, batch.first());
-        for (offset, record) in batch.records() {
-            if self.left == 0 || out.len() >= most {
+            if !self.printer.wants_batch() || bytes.len() >= most {
                 break;
             }
-            next = Offset(offset.0 + 1);
-            match self.format {
-                Format::Json => {
-                    let mut object = Shown::new(&record, offset.0, batch.is_update()).json();
-                    object["epoch"] = batch.epoch.0.into();
-                    writeln!(out, "{object}").expect("a vector takes any bytes");
-                }
-                // A label update has no value.
-                _ if batch.is_update() => continue,
-                _ => {
-                    out.extend_from_slice(record.value);
-                    out.push(b'\n');
+            let fetched = match waits {
+                true => poll_once(self.fetch()).await.unwrap_or(Ok(false)),
+                false => self.fetch().await,
+            };
+            goes_on = match fetched {
+                Err(refusal) if order.is_confirmed => return Err(refusal),
+                // The next request will meet the failure, unless it has passed.
+                fetched => fetched.unwrap_or(false),
+            };
+        }
+        if let Some(next) = self.printer.after_long() {
+            self.printer.left = 1;
+            return Ok((Some(next), self.stream(String::new(), head)));
+        }
+        bytes.shrink_to_fit();
+        let body = match room {
+            Some(room) => outgoing(bytes, room),
+            None => bytes.into(),
+        };
+        Ok((self.printer.next, body))
+    }
+
+    fn print(&mut self, out: &mut Vec<u8>, most: usize) {
+        let before = self.printer.left;
+        self.printer.print(out, most);
+        self.gateway.metrics.read.inc_by(before - self.printer.left);
+    }
+
+    /// The body of an answer that follows, or that is made of events.
+    fn follow(mut self, order: &Order, head: &Parts) -> Body {
+        if order.follows {
+            self.reader.follow();
+        }
+        let mut start = String::new();
+        if order.style.is_events {
+            // An id without data gives the client a position before its first record. But a read
+            // that waits for a time must keep that time.
+            let is_early = matches!(order.from, From::Time(time_us) if time_us > now_us());
+            let id = self.printer.next.filter(|_| !is_early).map(event_id);
+            start = format!("{RETRY}{}\n", id.unwrap_or_default());
+        }
+        self.stream(start, head)
+    }
+
+    /// A body that a task fills as fast as the client takes it.
+    fn stream(self, start: String, head: &Parts) -> Body {
+        let (sender, mut pieces) = mpsc::channel(1);
+        if head.method != Method::HEAD {
+            if head.version < Version::HTTP_11 {
+                self.activity.reset_unless_completed();
+            }
+            tokio::spawn(self.send_all(start.into_bytes(), sender));
+        }
+        Body::from_stream(stream::poll_fn(move |context| pieces.poll_recv(context)))
+    }
+
+    async fn send_all(mut self, mut piece: Vec<u8>, sender: Sender<io::Result<Vec<u8>>>) {
+        let end = loop {
+            if !piece.is_empty() {
+                self.wait_for_client(&sender).await;
+                piece.shrink_to_fit();
+                if sender.send(Ok(piece)).await.is_err() {
+                    return;
                 }
             }
-            self.left -= 1;
+            let given_up = self.given_up();
+            let given_up = async {
+                or(given_up, sender.closed()).await;
+                let text = "the gateway stops, or the client has hung up; fix: connect again";
+                Err(Refusal::unavailable(text))
+            };
+            let beats = self.printer.style.is_events && !self.printer.is_within_record();
+            let heartbeat = async {
+                sleep(if beats { HEARTBEAT } else { Duration::MAX }).await;
+                Ok(Some(b":\n\n".to_vec()))
+            };
+            match or(given_up, or(self.piece(), heartbeat)).await {
+                Ok(Some(next)) => piece = next,
+                end => break end,
+            }
+        };
+        let has_events = self.printer.style.is_events && !self.printer.is_within_record();
+        if let Err(refusal) = &end
+            && poll_once(self.activity.hung_up()).await.is_none()
+        {
+            tracing::info!("a follow ends: {}", refusal.message);
         }
-        self.gateway.metrics.read.inc_by(before - self.left);
-        if next > batch.first() {
-            self.next = Some((next, batch.epoch));
+        drop(self);
+        let last = match end {
+            Ok(_) if has_events => Ok(b"event: end\ndata: {}\n\n".to_vec()),
+            Ok(_) => return,
+            Err(refusal) if has_events => Ok(failure(&refusal).into_bytes()),
+            Err(refusal) => Err(io::Error::other(refusal.message)),
+        };
+        let _ = sender.send(last).await;
+    }
+
+    /// Waits until the client can take a piece. If that takes long, returns without the turn: the
+    /// records are fetched again once the client reads on.
+    async fn wait_for_client<T>(&mut self, sender: &Sender<T>) {
+        let (began, before) = (Instant::now(), self.stalled);
+        let readers = &self.gateway.readers;
+        let takes_long = async {
+            sleep(TURN.saturating_sub(before).max(TURN / 10)).await;
+            while readers.has_free_turn() && began.elapsed() < TURN_MOST {
+                sleep(TURN).await;
+            }
+            true
+        };
+        let has_room = async {
+            let _ = sender.reserve().await;
+            false
+        };
+        if !or(has_room, takes_long).await {
+            self.stalled += began.elapsed();
+            return;
         }
-        if next < batch.end() {
-            batch.skip_to(next);
-            self.batch = Some(batch);
+        let (offset, epoch) = self.printer.next.expect("an open read knows its position");
+        self.printer.forget();
+        self.reader.resume(offset, epoch);
+        self.stalled = Duration::ZERO;
+    }
+
+    /// The next piece of a stream; none at its end.
+    async fn piece(&mut self) -> Result<Option<Vec<u8>>, Refusal> {
+        let mut bytes = Vec::new();
+        while self.printer.left > 0 && bytes.len() < PIECE_BYTES {
+            if bytes.is_empty() {
+                let before = self.printer.left;
+                if let Some(part) = self.printer.part() {
+                    self.gateway.metrics.read.inc_by(before - self.printer.left);
+                    return Ok(Some(part));
+                }
+                if self.printer.wants_batch() && !self.fetch().await? {
+                    return Ok(None);
+                }
+            } else if !self.printer.wants_batch() || poll_once(self.fetch()).await != Some(Ok(true))
+            {
+                // Only batches that have already arrived share a piece. A failure shows up again.
+                break;
+            }
+            self.print(&mut bytes, PIECE_BYTES);
         }
+        Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
     }
 }

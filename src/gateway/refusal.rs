@@ -6,7 +6,7 @@
 use crate::client::Failure;
 use crate::client::driver::{ClientError, ErrorKind};
 use crate::wire::code::Code;
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
@@ -50,6 +50,35 @@ impl Refusal {
         Refusal::new(503, "unavailable", message)
     }
 
+    /// The log differs from the client's at `offset` or earlier.
+    pub(super) fn truncated(offset: u64) -> Refusal {
+        let message = format!(
+            "the record before that offset has another epoch, so the log differs from yours at \
+             offset {offset} or earlier; fix: read again from there"
+        );
+        Refusal::new(409, "truncated", message).with("offset", offset)
+    }
+
+    /// Whether the request may have taken effect.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.error == "unknown_outcome"
+    }
+
+    /// Where the log ends, if an offset was outside it.
+    pub(super) fn log_end(&self) -> Option<u64> {
+        let end = self.more.iter().find(|(name, _)| *name == "end");
+        end.filter(|_| self.status == 416)?.1.as_u64()
+    }
+
+    /// The body of the answer.
+    pub(super) fn json(&self) -> Value {
+        let mut body = json!({ "error": self.error, "message": self.message });
+        for (name, value) in &self.more {
+            body[*name] = value.clone();
+        }
+        body
+    }
+
     /// Adds a field, unless the answer has it.
     pub(super) fn with(mut self, name: &'static str, value: impl Into<Value>) -> Refusal {
         if self.more.iter().all(|(known, _)| *known != name) {
@@ -73,7 +102,10 @@ impl From<ClientError> for Refusal {
                 new(400, "bad_request")
             }
             ErrorKind::Unsupported
-                if matches!(code, Some(Code::Unsupported | Code::NotFinalized)) =>
+                if matches!(
+                    code,
+                    Some(Code::Unsupported | Code::NotFinalized | Code::CannotConfirm)
+                ) =>
             {
                 let mut refusal = new(409, "unsupported");
                 if code == Some(Code::Unsupported) {
@@ -88,13 +120,7 @@ impl From<ClientError> for Refusal {
             }
             ErrorKind::NotFound => new(404, "not_found"),
             ErrorKind::WrongOffset => new(409, "wrong_offset").with("offset", one),
-            ErrorKind::Truncated => {
-                let message = format!(
-                    "the record before that offset has another epoch, so the log differs from \
-                     yours at offset {one} or earlier; fix: read again from there"
-                );
-                Refusal::new(409, "truncated", message).with("offset", one)
-            }
+            ErrorKind::Truncated => Refusal::truncated(one),
             ErrorKind::TooLarge => new(413, "too_large"),
             ErrorKind::OutOfRange => {
                 let message = format!(
@@ -114,15 +140,12 @@ impl From<ClientError> for Refusal {
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        let mut body = json!({ "error": self.error, "message": self.message });
-        for (name, value) in self.more {
-            body[name] = value;
-        }
-        let mut response = json_answer(body);
+        let mut response = json_answer(self.json());
         *response.status_mut() = StatusCode::from_u16(self.status).expect("a valid status");
         let (headers, value) = (response.headers_mut(), HeaderValue::from_static);
         match self.status {
             401 => _ = headers.insert(WWW_AUTHENTICATE, value("Bearer")),
+            415 => _ = headers.insert(ACCEPT_ENCODING, value("gzip")),
             503 => _ = headers.insert(RETRY_AFTER, value("1")),
             _ => {}
         }

@@ -2,19 +2,19 @@
 //!
 //! `docs/openapi.json` describes the same table; a test holds the two together.
 
-use super::append::{self, Upload};
 use super::query::Query;
 use super::refusal::json_answer;
-use super::{Gateway, Refusal, body, metrics, read};
+use super::upload::Upload;
+use super::{Gateway, Refusal, append, body, listing, metrics, read};
 use crate::admin::caller::{Names, other_page};
 use crate::admin::gate;
 use crate::admin::listen::Activity;
-use crate::client::driver::{Cursor, CursorSetting, ErrorKind};
+use crate::client::driver::{Cursor, CursorSetting};
 use crate::security::rules::hash;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
 
@@ -26,8 +26,10 @@ enum Action {
     Append,
     Read,
     Shards,
+    Cursors,
     GetCursor,
     SetCursor,
+    DeleteCursor,
     Health,
     Metrics,
     Describe,
@@ -53,6 +55,7 @@ const OF_READ: &[&str] = &[
     "count",
     "wait_s",
     "follow",
+    "level",
 ];
 const OF_APPEND: &[&str] = &["format", "key", "label", "if_offset", "if_epoch"];
 
@@ -61,9 +64,11 @@ const ROUTES: &[Route] = &[
     route("append", "POST", SHARD, OF_APPEND, Action::Append),
     route("append_by_key", "POST", "/v1/records", &["format", "key", "label"], Action::Append),
     route("read", "GET", SHARD, OF_READ, Action::Read),
-    route("list_shards", "GET", "/v1/shards", &[], Action::Shards),
+    route("list_shards", "GET", "/v1/shards", &["level"], Action::Shards),
+    route("list_cursors", "GET", "/v1/shards/{shard}/cursors", &[], Action::Cursors),
     route("get_cursor", "GET", CURSOR, &[], Action::GetCursor),
     route("set_cursor", "PUT", CURSOR, &[], Action::SetCursor),
+    route("delete_cursor", "DELETE", CURSOR, &[], Action::DeleteCursor),
     route("health", "GET", "/healthz", &[], Action::Health),
     route("metrics", "GET", "/metrics", &[], Action::Metrics),
     route("openapi", "GET", "/openapi.json", &[], Action::Describe),
@@ -86,8 +91,15 @@ const fn route(
 }
 
 impl Route {
+    /// The server leaves out the body of an answer to `HEAD`.
+    fn methods(&self) -> impl Iterator<Item = &'static str> {
+        let head = (self.method == "GET").then_some("HEAD");
+        [self.method].into_iter().chain(head)
+    }
+
     /// The parts of `path` that stand where this route has braces; none if it is another path.
     fn variables<'a>(&self, path: &'a str) -> Option<Vec<&'a str>> {
+        let path = path.strip_suffix('/').unwrap_or(path);
         let (mut given, mut variables) = (path.split('/'), Vec::new());
         for own in self.path.split('/') {
             match given.next()? {
@@ -113,37 +125,44 @@ pub(super) async fn handle(
             .iter()
             .filter(|it| it.variables(head.uri.path()).is_some())
     };
-    let route = of_path().find(|route| route.method == head.method);
-    let mut response = match route {
-        Some(route) => match carry_out(&gateway, route, &head, &mut upload).await {
-            Ok(response) => response,
-            Err(it) if route.action == Action::Append => {
-                it.with("outcome", "failed").into_response()
-            }
-            Err(refusal) => refusal.into_response(),
-        },
-        None => no_route(&of_path().map(|route| route.method).collect::<Vec<_>>()),
+    let route = of_path().find(|route| route.methods().any(|it| it == head.method));
+    let name = route.map_or("unknown", |route| route.name);
+    let methods = || {
+        of_path()
+            .flat_map(Route::methods)
+            .collect::<Vec<_>>()
+            .join(", ")
     };
+    let outcome = match route {
+        Some(route) => carry_out(&gateway, route, &head, &mut upload).await,
+        None => Err(no_route(&methods())),
+    };
+    let mut response = outcome.unwrap_or_else(|refusal| {
+        gateway.log_refusal(name, &refusal);
+        match route.map(|route| route.action) {
+            Some(Action::Append) => refusal.with("outcome", "failed").into_response(),
+            None if refusal.status == 405 => ([(ALLOW, methods())], refusal).into_response(),
+            _ => refusal.into_response(),
+        }
+    });
     upload.discard();
     // A record may look like a page, and must not become one in a browser.
     let no_guess = HeaderValue::from_static("nosniff");
     response
         .headers_mut()
         .insert(X_CONTENT_TYPE_OPTIONS, no_guess);
-    let name = route.map_or("unknown", |route| route.name);
     gateway.metrics.count(name, response.status().as_u16());
     response
 }
 
 /// `methods` are those that the request's path has.
-fn no_route(methods: &[&str]) -> Response {
+fn no_route(methods: &str) -> Refusal {
     if methods.is_empty() {
         let text = "no such path; fix: use for example /v1/shards/0; /openapi.json lists all";
-        return Refusal::not_found(text).into_response();
+        return Refusal::not_found(text);
     }
-    let methods = methods.join(", ");
     let text = format!("this path does not take this method; fix: use one of {methods}");
-    ([(ALLOW, methods)], Refusal::new(405, "bad_method", text)).into_response()
+    Refusal::new(405, "bad_method", text)
 }
 
 async fn carry_out(
@@ -161,34 +180,54 @@ async fn carry_out(
     if route.action == Action::Append {
         return append::run(gateway, shard, &query, upload).await;
     }
-    let to = match route.action {
-        Action::SetCursor => Some(body::position(&upload.receive(gateway).await?.0)?),
-        _ => None,
-    };
-    let hold = upload.activity.hold();
+    if let (Action::SetCursor, [shard, name]) = (route.action, &variables[..]) {
+        return set_cursor(gateway, shard, name, upload).await;
+    }
+    let _hold = upload.activity.hold();
     match (route.action, &variables[..]) {
-        (Action::Read, [shard]) => read::run(gateway, shard, &query, hold).await,
-        (Action::GetCursor | Action::SetCursor, [shard, name]) => {
+        (Action::Read, [shard]) => read::run(gateway, shard, &query, head, &upload.activity).await,
+        (Action::GetCursor, [shard, name]) => {
             let clients = gateway.clients().await?;
-            let (cursors, shard) = (&clients.cursors, clients.shard(shard)?);
-            let Cursor { offset, epoch, .. } = match to {
-                Some((offset, epoch)) => {
-                    let setting = CursorSetting::offset(offset).epoch(epoch);
-                    cursors.set(shard, name, setting).await?
-                }
-                None => cursors.get(shard, name).await?,
-            };
-            Ok(json_answer(format_args!(
-                r#"{{"offset":{offset},"epoch":{epoch}}}"#
-            )))
+            Ok(position(
+                clients.cursors.get(clients.shard(shard)?, name).await?,
+            ))
         }
-        (Action::Shards, _) => shards(gateway).await,
+        (Action::DeleteCursor, [shard, name]) => {
+            let clients = gateway.clients().await?;
+            clients.cursors.delete(clients.shard(shard)?, name).await?;
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+        (Action::Cursors, [shard]) => listing::cursors(gateway, shard).await,
+        (Action::Shards, _) => listing::shards(gateway, read::is_confirmed(&query)?).await,
         (Action::Health, _) => gateway.health().await.map(|()| "ok\n".into_response()),
         (Action::Metrics, _) => {
             Ok(([(CONTENT_TYPE, OPEN_METRICS)], metrics::page(gateway)).into_response())
         }
         _ => Ok(json_answer(OPENAPI.trim_end())),
     }
+}
+
+async fn set_cursor(
+    gateway: &Gateway,
+    shard: &str,
+    name: &str,
+    upload: &mut Upload,
+) -> Result<Response, Refusal> {
+    let hold = upload.activity.hold();
+    let clients = gateway.clients().await?;
+    let shard = clients.shard(shard)?;
+    drop(hold);
+    let body = upload.receive(gateway, clients, Some(shard)).await?;
+    let (offset, epoch) = body::position(&body.bytes)?;
+    drop(body);
+    let _hold = upload.activity.hold();
+    clients.shards.check_epoch(shard, offset, epoch).await?;
+    let setting = CursorSetting::offset(offset).epoch(epoch);
+    Ok(position(clients.cursors.set(shard, name, setting).await?))
+}
+
+fn position(Cursor { offset, epoch, .. }: Cursor) -> Response {
+    json_answer(format_args!(r#"{{"offset":{offset},"epoch":{epoch}}}"#))
 }
 
 /// Refuses web pages, and callers without the token.
@@ -201,12 +240,13 @@ fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), Refusal> {
         ));
     }
     let Some(token) = &gateway.settings.token else {
-        return Names::default()
+        return Names::new(&gateway.settings.hosts)
             .strange_host(headers)
             .map_or(Ok(()), |name| {
                 forbidden(format!(
                     "the request is for the host {name}, so a web page may have sent it; fix: use \
-                 localhost or an IP address, or start the gateway with --listen-token-file"
+                     localhost or an IP address; behind a proxy, start the gateway with \
+                     --allow-host {name}, or with --listen-token-file"
                 ))
             });
     };
@@ -220,27 +260,6 @@ fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), Refusal> {
     let text = "the token is missing or wrong; fix: send the header `Authorization: Bearer` with \
                 the token of the gateway's --listen-token-file";
     Err(Refusal::new(401, "unauthorized", text))
-}
-
-/// Lists the shards that the gateway may read.
-async fn shards(gateway: &Gateway) -> Result<Response, Refusal> {
-    let clients = gateway.clients().await?;
-    let (mut rows, mut denied) = (Vec::new(), None);
-    for shard in 0..clients.shards as u16 {
-        match clients.cursors.offsets(shard).await {
-            Ok(std::ops::Range { start, end }) => {
-                rows.push(format!(
-                    r#"{{"shard":{shard},"start":{start},"end":{end}}}"#
-                ));
-            }
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => denied = Some(error),
-            Err(error) => return Err(error.into()),
-        }
-    }
-    match denied.filter(|_| rows.is_empty()) {
-        Some(error) => Err(error.into()),
-        None => Ok(json_answer(format_args!("[{}]", rows.join(",")))),
-    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The gateway as a real process: appends, reads, cursors, errors and who may ask.
 
 use crate::support::gateway::{Gateway, Http, gzip};
-use crate::support::{Cluster, PATIENCE, fails, text, wait_until};
-use serde_json::json;
+use crate::support::{Cluster, PATIENCE, fails, succeeds, text, wait_until};
+use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
@@ -190,7 +190,7 @@ fn a_bad_request_names_its_cause_and_appends_nothing() {
     let error = http.get(&format!("{SHARD}?from=1")).refused(416, "0 to 0");
     assert_eq!((&error["start"], &error["end"]), (&json!(0), &json!(0)));
     http.send("DELETE", SHARD, &[], b"")
-        .refused(405, "POST, GET");
+        .refused(405, "POST, GET, HEAD");
     assert_eq!(http.post(SHARD, "first").json(200)["first"], 0);
 }
 
@@ -379,4 +379,241 @@ fn web_pages_and_callers_without_the_token_are_refused() {
         0
     );
     http.get("/healthz").ok();
+}
+
+#[test]
+fn a_document_is_one_record_or_is_refused() {
+    let (_node, gateway) = start("");
+    let post = |kind, body: &[u8]| {
+        let header = [("content-type", kind)];
+        gateway.http.send("POST", SHARD, &header, body)
+    };
+    let indented = b"{\n  \"a\": 1\n}\n";
+    let documents: [(&str, &[u8]); 3] = [
+        ("application/json", indented),
+        ("image/png", b"\x89PNG\r\n\x1a\n\0\n"),
+        ("application/x-protobuf", b"\n\x03abc\n\x01a"),
+    ];
+    for (kind, body) in documents {
+        assert_eq!(post(kind, body).json(200)["records"], 1);
+        let last = gateway.http.get(&format!("{SHARD}?from=-1")).ok();
+        let record = millrace::client::json::parse(last.as_bytes());
+        assert_eq!(record.unwrap().unwrap().value, body);
+    }
+    assert_eq!(post("application/json", b"{}\n{}").json(200)["records"], 2);
+    post("application/x-www-form-urlencoded", indented).refused(400, "format=value");
+}
+
+#[test]
+fn what_has_one_meaning_works() {
+    let (node, _) = start("");
+    let gateway = Gateway::with(&node, "--level QUORUM --codec Zstd --timeout-ms 1m30s");
+    let http = &gateway.http;
+    let lines = [
+        r#"{"value":{"b":1,"a":2},"key":17,"timestamp":"2020-01-01T12:00:00+01:00"}"#,
+        r#"{"value":"second","timestamp":"1577880000s"}"#,
+        r#"{"value":"third"}"#,
+    ];
+    let path = format!("{SHARD}/?format=JSON");
+    http.post(&path, lines.join("\n")).ok();
+    http.post(&path, r#"{"value":"x","timestamp":1798358064}"#)
+        .refused(400, "1798358064s");
+    let first = &http.get(SHARD).records()[0];
+    assert_eq!(
+        (&first["value"], &first["key"]),
+        (&json!(r#"{"b":1,"a":2}"#), &json!("17"))
+    );
+    for (query, values) in [
+        ("from_time=2020-01-01T13:00:00+01:00", "second\nthird\n"),
+        ("from_time=2020-01-01+13:00+%2B0100", "second\nthird\n"),
+        ("from_time=1h30m", "third\n"),
+        ("from=END&wait_s=10ms", ""),
+        ("from=2&count=1&follow=True", "third\n"),
+        ("from=2&count=1&follow=1", "third\n"),
+    ] {
+        let reply = http.get(&format!("{SHARD}?format=Lines&{query}"));
+        assert_eq!(reply.ok(), values, "{query}");
+    }
+    http.get(&format!("{SHARD}?from_time=20261228"))
+        .refused(400, "2026-12-28");
+    let read = "read --from-time -1h --format RAW --level Committed --timeout-ms 1m";
+    assert_eq!(succeeds(node.command(read)), "third\n");
+    // The three records share a batch.
+    let set = "cursor set billing --from-time 2020-01-01T12:00Z";
+    assert!(succeeds(node.command(set)).contains("offset 1"));
+}
+
+#[test]
+fn a_body_with_many_keys_is_split_among_the_shards() {
+    let (_node, gateway) = start("");
+    let (mut body, mut values) = (String::new(), [String::new(), String::new()]);
+    // Several batches.
+    for number in 0..2000 {
+        let (key, value) = (format!("sensor-{}", number % 20), format!("{number:099}"));
+        body += &format!("{}\n", json!({"key": key, "value": value}));
+        values[crc32fast::hash(key.as_bytes()) as usize % 2] += &format!("{value}\n");
+    }
+    let answer = gateway.http.post("/v1/records?format=json", body).json(200);
+    assert_eq!(answer["records"], 2000);
+    for (shard, values) in values.iter().enumerate() {
+        let records = values.lines().count();
+        let row = json!({
+            "shard": shard, "outcome": "appended", "first": 0, "end": records, "records": records,
+        });
+        assert_eq!(answer["shards"][shard], row);
+        let path = format!("/v1/shards/{shard}?format=lines");
+        assert!(gateway.http.get(&path).ok() == *values);
+    }
+}
+
+#[test]
+fn head_half_close_and_unknown_encodings_follow_the_standard() {
+    let (node, gateway) = start("");
+    let http = &gateway.http;
+    let admin = node.admin(1);
+    for (address, request, words) in [
+        (&http.address, "POST /v1/shards/0", "\"records\":1}"),
+        (&http.address, "GET /v1/shards/0", "\"value\":\"a\"}"),
+        (&admin, "GET /livez", "\r\n\r\nok"),
+    ] {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let body = if request.starts_with("POST") { "a" } else { "" };
+        let length = body.len();
+        let request = format!("{request} HTTP/1.1\r\ncontent-length: {length}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        read_until(&mut stream, words);
+    }
+    for path in ["/healthz", "/v1/shards", SHARD, "/v1/shards/0?follow=1"] {
+        assert_eq!(http.send("HEAD", path, &[], b"").ok(), "");
+    }
+    assert_eq!(http.metric("reads_open"), 0);
+    let reply = http.send("POST", SHARD, &[("content-encoding", "br")], b"a");
+    reply.refused(415, "gzip");
+    assert_eq!(reply.headers["accept-encoding"], "gzip");
+    wait_until("the refusal is logged", || {
+        let log = std::fs::read_to_string(node.file("gateway.log")).unwrap();
+        log.contains("Content-Encoding is not supported")
+    });
+    // While it accepts nothing, far more than 128 connections can wait.
+    gateway.process.signal(libc::SIGSTOP);
+    let address = http.address.parse().unwrap();
+    let connect = |_| TcpStream::connect_timeout(&address, PATIENCE).unwrap();
+    assert_eq!((0..300).map(connect).collect::<Vec<_>>().len(), 300);
+    gateway.process.signal(libc::SIGCONT);
+}
+
+#[test]
+fn an_epoch_that_the_log_never_had_is_a_conflict() {
+    let (_node, gateway) = start("");
+    let http = &gateway.http;
+    http.post(SHARD, "a\nb\nc").ok();
+    let cursor = format!("{SHARD}/cursors/billing");
+    let put = |body: &str| http.send("PUT", &cursor, &[], body.as_bytes());
+    for reply in [
+        http.get(&format!("{SHARD}?from=3&epoch=7")),
+        http.get(&format!("{SHARD}?from=1&epoch=7&follow=true")),
+        http.post(&format!("{SHARD}?if_offset=3&if_epoch=7"), "d"),
+        put(r#"{"offset":3,"epoch":7}"#),
+    ] {
+        assert_eq!(reply.refused(409, "epoch")["error"], "truncated");
+    }
+    put(r#"{"offset":9,"epoch":7}"#).refused(416, "");
+    let beyond = http.post(&format!("{SHARD}?if_offset=9&if_epoch=7"), "d");
+    assert_eq!(beyond.refused(409, "")["error"], "wrong_offset");
+}
+
+#[test]
+fn cursors_are_listed_and_deleted() {
+    let (_node, gateway) = start("");
+    let (http, cursors) = (&gateway.http, format!("{SHARD}/cursors"));
+    http.post(SHARD, "a\nb\nc").ok();
+    let cursor = format!("{cursors}/billing");
+    let epoch = &http
+        .send("PUT", &cursor, &[], br#"{"offset":"1"}"#)
+        .json(200)["epoch"];
+    let listed = json!([{"name": "billing", "offset": 1, "epoch": epoch, "lag": 2, "missed": 0}]);
+    assert_eq!(http.get(&cursors).json(200), listed);
+    assert_eq!(http.send("DELETE", &cursor, &[], b"").status, 204);
+    http.send("DELETE", &cursor, &[], b"")
+        .refused(404, "cursor");
+    assert_eq!(http.get(&cursors).json(200), json!([]));
+}
+
+#[test]
+fn events_say_where_to_resume_and_why_they_end() {
+    let (mut node, _) = start("");
+    let gateway = Gateway::with(&node, "--timeout-ms 3s");
+    let http = &gateway.http;
+    http.post(SHARD, "old").ok();
+    let accept = "accept: text/event-stream\r\n";
+    let mut stream = begin(http, &format!("GET {SHARD}?from=end&format=lines"), accept);
+    assert!(read_until(&mut stream, "id: 1:0\n\n").contains("millrace-next: 1\r\n"));
+    http.post(&format!("{SHARD}?format=value"), "two\r\nlines")
+        .ok();
+    let epoch = &http.get(SHARD).records()[1]["epoch"];
+    let event = format!("id: 2:{epoch}\ndata: two\ndata: lines\n\n");
+    read_until(&mut stream, &event);
+    let path = format!("{SHARD}?format=events&follow=false");
+    let resumed = http
+        .send("GET", &path, &[("last-event-id", "1:0")], b"")
+        .ok();
+    assert!(!resumed.contains("old") && resumed.contains(r#""value":"two\r\nlines""#));
+    assert!(resumed.ends_with("event: end\ndata: {}\n\n"), "{resumed}");
+    node.kill(1);
+    let failure = "event: failure\ndata: {\"error\":\"unavailable\"";
+    read_until(&mut stream, failure);
+    let reply = http.get(&format!("{SHARD}?format=events"));
+    assert!(reply.ok().contains(failure));
+}
+
+/// Connections to the port that are open, or that closed within the last minute.
+fn connections_to(address: &str) -> usize {
+    let port: u16 = address.rsplit_once(':').unwrap().1.parse().unwrap();
+    let (table, port) = (
+        std::fs::read_to_string("/proc/net/tcp"),
+        format!(":{port:04X}"),
+    );
+    let goes_there = |line: &&str| line.split_whitespace().nth(2).unwrap().ends_with(&port);
+    table.unwrap().lines().filter(goes_there).count()
+}
+
+#[test]
+fn reads_share_their_connections() {
+    let (node, gateway) = start("");
+    gateway.http.post(SHARD, "a\nb").ok();
+    let before = connections_to(&node.address(1));
+    for number in 0..100 {
+        let (path, lines) = match number % 3 {
+            0 => ("0?from=1", "b\n"),
+            1 => ("1?from=start", ""),
+            _ => ("0?level=confirmed", "a\nb\n"),
+        };
+        let reply = gateway.http.get(&format!("/v1/shards/{path}&format=lines"));
+        assert_eq!(reply.ok(), lines);
+    }
+    assert!(connections_to(&node.address(1)) < before + 20);
+}
+
+#[test]
+fn ends_and_confirmed_reads_include_every_acknowledged_append() {
+    let set = Cluster::of_star(1, 3, 1).founded();
+    let gateway = Gateway::start(&set);
+    let http = &gateway.http;
+    for end in 1..=60 {
+        if end % 20 == 0 {
+            let next = set.leader(0) % 3 + 1;
+            let promote = || crate::support::finish(set.command(&format!("promote 0 {next}")));
+            wait_until("another node leads", || {
+                promote().status.success() || set.leads(next, 0)
+            });
+        }
+        http.post(SHARD, end.to_string()).ok();
+        assert_eq!(http.get("/v1/shards").json(200)[0]["end"], end);
+        let listed: Value = http.get("/v1/shards?level=confirmed").json(200);
+        assert_eq!(listed[0]["end"], end);
+        let path = format!("{SHARD}?from={}&level=CONFIRMED&format=lines", end - 1);
+        assert_eq!(http.get(&path).ok(), format!("{end}\n"));
+    }
 }

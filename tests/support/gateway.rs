@@ -64,7 +64,7 @@ impl Http {
         let request = Request::builder().method(method).uri(url);
         let request = headers.iter().fold(request, |to, it| to.header(it.0, it.1));
         let response = match method {
-            "GET" => self.agent.run(request.body(()).unwrap()),
+            "GET" | "HEAD" => self.agent.run(request.body(()).unwrap()),
             _ => self.agent.run(request.body(body).unwrap()),
         };
         let (head, mut body) = response.expect("the gateway answers").into_parts();

@@ -9,18 +9,20 @@ use super::failures::Failures;
 use super::setup::{ReaderConfig, random_id};
 use super::tokio::{Engine, Machine};
 use super::{Credentials, Message};
-use crate::client::{Failure, Replied, Requests, Start};
+use crate::client::{Failure, Replied, Requests, Start, codec};
 use crate::types::{Epoch, Offset, OriginId, ShardId};
 use crate::wire::body::{self, Body, CursorOk, Find, MetadataOk};
 use crate::wire::code::Code;
 use crate::wire::cursors::{Marking, Name, Operation, Position};
+use crate::wire::{batch, record};
+use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The outcome of a request, and whether an earlier attempt may have taken effect.
-type Reply = (Result<Body, Failure>, bool);
+/// The outcome of a request, whether an earlier attempt may have taken effect, and the payload.
+type Reply = (Result<Body, Failure>, bool, Bytes);
 type Session = Requests<oneshot::Sender<Reply>>;
 
 impl Machine for Session {
@@ -28,7 +30,7 @@ impl Machine for Session {
         while let Some(replied) = self.poll_replied() {
             let Replied { token, .. } = replied;
             // The send fails only if the application dropped its call.
-            let _ = token.send((replied.outcome, replied.was_repeated));
+            let _ = token.send((replied.outcome, replied.was_repeated, replied.payload));
         }
     }
 
@@ -94,7 +96,7 @@ impl CursorSetting {
         CursorSetting::at(Some(Start::Offset(Offset(offset))))
     }
 
-    /// At the first batch with a record of at least this time, microseconds since the Unix epoch.
+    /// At the first record of at least this time, microseconds since the Unix epoch.
     pub fn time_us(time_us: u64) -> CursorSetting {
         CursorSetting::at(Some(Start::Time(time_us)))
     }
@@ -238,16 +240,45 @@ impl Cursors {
                     ..
                 }),
                 true,
+                _,
             ) => Ok(()),
-            (outcome, _) => outcome.map(drop).map_err(Into::into),
+            (outcome, ..) => outcome.map(drop).map_err(Into::into),
         }
     }
 
-    /// The offset of the first batch with a record of at least this time, or else the log's end.
-    pub(crate) async fn find(&self, shard: u16, timestamp: u64) -> Result<Offset, Error> {
-        match self.ask(shard, Find { timestamp }.into()).await.0? {
-            Body::FindOk(ok) => Ok(ok.offset),
-            _ => Err(wrong_answer()),
+    /// The offset of the first record of at least this time, or else the log's end.
+    async fn find(&self, shard: u16, timestamp: u64) -> Result<Offset, Error> {
+        let Body::FindOk(ok) = self.ask(shard, Find { timestamp }.into()).await.0? else {
+            return Err(wrong_answer());
+        };
+        // The node names only the batch.
+        let batch = self.batch_of(shard, ok.offset).await?;
+        let first = batch.and_then(|(_, bytes)| first_at(&bytes, timestamp));
+        Ok(first.unwrap_or_default().max(ok.offset))
+    }
+
+    /// The epoch and the bytes of the batch that has this record; none if it is not readable yet.
+    pub(crate) async fn batch_of(
+        &self,
+        shard: u16,
+        offset: Offset,
+    ) -> Result<Option<(Epoch, Bytes)>, Error> {
+        let read = body::Read {
+            offset,
+            max_bytes: 1,
+            wait_ms: 0,
+            level: self.cluster().default_read_level,
+            last_epoch: Epoch(0),
+        };
+        let (outcome, _, payload) = self.ask(shard, read.into()).await;
+        match outcome {
+            Ok(Body::ReadOk(ok)) => Ok(Some((ok.last_epoch, payload))),
+            Ok(_) => Err(wrong_answer()),
+            Err(Failure::Refused {
+                code: Some(Code::Timeout),
+                ..
+            }) => Ok(None),
+            Err(failure) => Err(failure.into()),
         }
     }
 
@@ -337,8 +368,10 @@ impl Cursors {
         let push = |session: &mut Session, now| session.push(now, ShardId(shard), body, token);
         match self.0.0.call(push) {
             // A dropped sender means that the runtime shut down.
-            Ok(()) => reply.await.unwrap_or((Err(Failure::Unknown), false)),
-            Err(failure) => (Err(failure), false),
+            Ok(()) => reply
+                .await
+                .unwrap_or((Err(Failure::Unknown), false, Bytes::new())),
+            Err(failure) => (Err(failure), false, Bytes::new()),
         }
     }
 }
@@ -425,6 +458,17 @@ fn cursors_of(shard: ShardId, ok: &CursorOk) -> Vec<Cursor> {
         trim_after: entry.trim_after_s.map(|it| Duration::from_secs(it.into())),
     });
     cursors.collect()
+}
+
+/// The first record of at least this time in a batch.
+fn first_at(bytes: &[u8], time_us: u64) -> Option<Offset> {
+    let prefix = batch::check(bytes).ok()?;
+    let half = batch::client_half(bytes);
+    let body = bytes.get(usize::from(prefix.header_len)..prefix.total_len())?;
+    let body = codec::decompress(&half, body).ok()?;
+    let mut records = record::read_body(&half, &body).map_while(Result::ok);
+    let place = records.position(|record| record.timestamp >= time_us)?;
+    Some(Offset(prefix.base_offset.0 + place as u64))
 }
 
 fn only(mut cursors: Vec<Cursor>) -> Result<Cursor, Error> {

@@ -1,14 +1,17 @@
 //! Splits the bytes of a connection into frames.
 //!
-//! Memory for a payload is reserved only after the CRC of header and body has been checked.
+//! Memory for a payload is reserved only after the CRC of header and body has been checked. If
+//! readers take turns, a payload of records also needs a turn, and holds it while it lives.
 
 use crate::client::Event;
+use crate::client::records::tied;
 use crate::limits::FRAME_HEADER;
 use crate::transport::TOKEN_CORRELATION;
 use crate::types::ConnectionId;
 use crate::wire::body::Body;
 use crate::wire::frame;
 use bytes::{Buf, Bytes, BytesMut};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum bytes of one socket read.
 pub(super) const READ_BYTES: usize = 64 << 10;
@@ -22,12 +25,21 @@ pub(super) struct Frames {
     bytes: BytesMut,
     /// A frame whose header and body passed the CRC check, and whose payload is still incomplete.
     begun: Option<(u64, Body, usize)>,
+    pub(super) takes_turns: bool,
+    /// The turn for the frame that is begun.
+    pub(super) turn: Option<OwnedSemaphorePermit>,
 }
 
 impl Frames {
     /// Buffers bytes received from the socket.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
+    }
+
+    /// Whether the frame that is begun must not be received without a turn.
+    pub(super) fn lacks_turn(&self) -> bool {
+        let has_records = matches!(self.begun, Some((_, Body::ReadOk(_), 1..)));
+        self.takes_turns && has_records && self.turn.is_none()
     }
 
     /// The next whole frame, if it is there. An error ends the connection.
@@ -48,11 +60,19 @@ impl Frames {
         let Some((_, _, payload_len)) = self.begun else {
             return Ok(None);
         };
+        if self.lacks_turn() {
+            return Ok(None);
+        }
         if self.bytes.len() < payload_len {
             self.bytes.reserve(payload_len - self.bytes.len());
             return Ok(None);
         }
-        let payload = self.bytes.split_to(payload_len).freeze();
+        let mut payload = self.bytes.split_to(payload_len).freeze();
+        if let Some(turn) = self.turn.take() {
+            payload = tied(payload, turn);
+            // The rest would keep the payload's memory.
+            self.bytes = self.bytes[..].into();
+        }
         let begun = self.begun.take();
         Ok(begun.map(|(correlation, body, _)| (correlation, body, payload)))
     }

@@ -23,11 +23,11 @@ use std::fmt;
 use std::future::Future;
 use std::io::IoSlice;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 /// Shortest time between two calls of `Session::receiving`.
@@ -121,6 +121,8 @@ pub(super) struct Engine<S> {
     credentials: Credentials,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
     runtime: Handle,
+    /// See [`Reader::take_turns`].
+    turns: OnceLock<Arc<Semaphore>>,
 }
 
 /// Ends a session that never got to know its cluster.
@@ -168,6 +170,7 @@ impl<S: Machine> Engine<S> {
             seeds: seeds.to_owned(),
             credentials: credentials.clone(),
             runtime: Handle::current(),
+            turns: OnceLock::new(),
         });
         // The caller may give up while this waits.
         let mut starting = Starting(Some(Arc::clone(&engine)));
@@ -360,11 +363,16 @@ impl<S: Machine> Engine<S> {
         let (mut frames, mut bytes) = (Frames::default(), vec![0; READ_BYTES]);
         let mut told_at = Instant::now();
         let why = loop {
-            match socket.read(&mut bytes).await {
-                Ok(Some(0)) => break "the other side closed it".to_owned(),
-                Ok(count) => frames.feed(&bytes[..count.unwrap_or(0)]),
-                Err(error) => break error.to_string(),
+            if frames.lacks_turn() {
+                frames.turn = self.turn(connection).await;
+            } else {
+                match socket.read(&mut bytes).await {
+                    Ok(Some(0)) => break "the other side closed it".to_owned(),
+                    Ok(count) => frames.feed(&bytes[..count.unwrap_or(0)]),
+                    Err(error) => break error.to_string(),
+                }
             }
+            frames.takes_turns = self.turns.get().is_some();
             let mut has_frame = false;
             let tell = |event| {
                 has_frame = true;
@@ -379,6 +387,17 @@ impl<S: Machine> Engine<S> {
             }
         };
         self.end(connection, &why);
+    }
+
+    /// Waits for a turn. To the session, that looks like a slow line and not like a silent node.
+    async fn turn(self: &Arc<Self>, connection: ConnectionId) -> Option<OwnedSemaphorePermit> {
+        let mut turn = std::pin::pin!(self.turns.get()?.clone().acquire_owned());
+        loop {
+            match tokio::time::timeout(4 * RECEIVING_EVERY, &mut turn).await {
+                Ok(turn) => return Some(turn.expect("the turns are never closed")),
+                Err(_) => self.receiving(connection),
+            }
+        }
     }
 
     fn receiving(self: &Arc<Self>, connection: ConnectionId) {
@@ -820,6 +839,41 @@ impl Reader {
     pub fn seek(&mut self, start: Start) {
         self.messages.clear();
         self.engine.lock().session.seek(start);
+    }
+}
+
+/// For the gateway, which runs many readers in bounded memory, and uses each again.
+#[cfg(feature = "node")]
+impl Reader {
+    /// From now on, receives records only with a permit of `turns`. It keeps the permit until those
+    /// records' batches are dropped, so drop each batch before asking for the next.
+    pub(crate) fn take_turns(&mut self, turns: Arc<Semaphore>) {
+        self.engine.turns.get_or_init(|| turns);
+        self.engine.lock().session.spare();
+    }
+
+    /// The offset after the last record fetched, or where the log had no more.
+    pub(crate) fn asks_for(&self) -> Option<Offset> {
+        self.engine.lock().session.position()
+    }
+
+    /// Drops what it has fetched, and goes on after a record that it has returned.
+    pub(crate) fn resume(&mut self, offset: Offset, epoch: Epoch) {
+        let session = &mut self.engine.lock().session;
+        session.rest();
+        session.resume(offset, epoch);
+    }
+
+    /// Ends the read, but keeps the connections.
+    pub(crate) fn rest(&mut self) {
+        self.engine.lock().session.rest();
+    }
+
+    /// Begins another read after `rest`. Only the position and the options of `config` count.
+    pub(crate) fn restart(&mut self, config: &ReaderConfig) {
+        let (options, epoch) = (config.options.clone(), config.last_epoch);
+        self.engine
+            .call(|session, now| session.restart(now, options, epoch));
     }
 }
 

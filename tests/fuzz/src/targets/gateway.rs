@@ -3,6 +3,7 @@
 use millrace::client::NewRecord;
 use millrace::gateway::Refusal;
 use millrace::gateway::body::{Collector, Format, Records, position};
+use millrace::gateway::media::format_of;
 use millrace::gateway::query::Query;
 use millrace::wire::cursors::Change;
 
@@ -19,6 +20,13 @@ pub fn play(bytes: &[u8]) {
             .number("count", 9)
             .map_or_else(names_a_fix, |it| assert!(it < Some(10))),
         Err(refusal) => names_a_fix(refusal),
+    }
+    let first_line = String::from_utf8_lossy(line);
+    let time = Query::parse(&format!("key={first_line}"), &["key"]);
+    let time = time.and_then(|query| query.time_us("key", 0));
+    time.map_or_else(names_a_fix, drop);
+    for content_type in ["", "application/json", &first_line] {
+        format_of(content_type, bytes).map_or_else(names_a_fix, drop);
     }
     position(bytes).map_or_else(names_a_fix, drop);
     let unpack = |piece: usize| {
