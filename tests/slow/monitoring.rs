@@ -3,8 +3,8 @@
 //! See `monitoring/prometheus.rs` and `monitoring/browser.rs` for the tools, `examples/monitoring`
 //! for the alerts and the board that are tested here, and `docs/monitoring.md` for the manual.
 
-mod browser;
-mod prometheus;
+pub mod browser;
+pub mod prometheus;
 
 use crate::support::http::{append_lines, get, led_by_node_1};
 use crate::support::{Cluster, finish, text, wait_until};

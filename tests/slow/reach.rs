@@ -3,6 +3,8 @@
 mod consumers;
 mod counter;
 mod http;
+mod proxy;
+mod sharing;
 
 use crate::support::{Cluster, finish, wait_until};
 

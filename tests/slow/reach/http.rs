@@ -1,9 +1,8 @@
-//! The HTTP examples as they are written, syslog-ng, and the gateway's memory.
+//! The HTTP examples as they are written, and the gateway's memory.
 
-use super::kill_the_leader;
+use super::sharing::peak_mib;
 use crate::support::gateway::{Gateway, gzip};
-use crate::support::{Cluster, die_with_us, succeeds, wait_until};
-use std::collections::BTreeSet;
+use crate::support::{Cluster, succeeds};
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::Command;
@@ -43,98 +42,6 @@ fn four_languages_read_back_what_they_appended() {
     assert_eq!(gateway.http.get("/v1/shards").json(200)[0]["end"], 40_000);
 }
 
-struct Shipper(std::process::Child);
-
-impl Drop for Shipper {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
-}
-
-/// Starts syslog-ng with the example's destination. It sends the lines of the file `input`.
-fn ship(set: &Cluster, address: &str) -> Shipper {
-    let example = fs::read_to_string(format!("{EXAMPLES}/syslog-ng.conf")).unwrap();
-    let config = format!(
-        "@version: current\n{}\nlog {{ source {{ file({:?} flags(no-parse) log-iw-size(5000)); }}; \
-         destination(d_millrace); flags(flow-control); }};\n",
-        example.replace("127.0.0.1:7080", address),
-        set.file("input")
-    );
-    fs::write(set.file("shipper.conf"), config).unwrap();
-    let mut command = Command::new("/usr/sbin/syslog-ng");
-    command
-        .args(["--foreground", "--no-caps"])
-        .env("no_proxy", "127.0.0.1");
-    for (flag, name) in [
-        ("-f", "conf"),
-        ("-R", "persist"),
-        ("-p", "pid"),
-        ("-c", "control"),
-    ] {
-        command.arg(flag).arg(set.file(&format!("shipper.{name}")));
-    }
-    die_with_us(&mut command);
-    Shipper(
-        command
-            .spawn()
-            .expect("syslog-ng runs; fix: run scripts/setup"),
-    )
-}
-
-/// Ships 100,000 lines through a kill of the leader. Returns how many came twice.
-fn duplicates_of_syslog_ng(kills_gateway: bool) -> usize {
-    let mut set = set_of_three("");
-    let Gateway { mut process, http } = Gateway::start(&set);
-    let lines: Vec<String> = (0..100_000).map(|it| format!("line {it}\n")).collect();
-    fs::write(set.file("input"), lines.concat()).unwrap();
-    let _shipper = ship(&set, &http.address);
-    let end = || http.get("/v1/shards").json(200)[0]["end"].as_u64().unwrap();
-    wait_until("the first lines arrive", || end() > 0);
-    // Without a majority, a request stays under way until the kills.
-    let leader = set.leader(0);
-    let followers: Vec<usize> = set.ids().filter(|it| *it != leader).collect();
-    followers
-        .iter()
-        .for_each(|it| set.node(*it).signal(libc::SIGSTOP));
-    wait_until("a request is under way", || {
-        let log = &set.logs(leader)[0];
-        assert!(
-            log["committed_offset"].as_u64() < Some(100_000),
-            "too late to disturb"
-        );
-        log["log_end"] != log["high_watermark"]
-    });
-    if kills_gateway {
-        process.kill();
-        process = Gateway::at(&set, &http.address, "").process;
-    }
-    followers
-        .iter()
-        .for_each(|it| set.node(*it).signal(libc::SIGCONT));
-    kill_the_leader(&mut set);
-    let mut found = String::new();
-    wait_until("the last line arrives", || {
-        found = succeeds(set.command("read"));
-        found.ends_with("line 99999\n")
-    });
-    let distinct: BTreeSet<&str> = found.split_inclusive('\n').collect();
-    assert!(distinct == lines.iter().map(String::as_str).collect());
-    drop(process);
-    found.lines().count() - lines.len()
-}
-
-#[test]
-fn syslog_ng_loses_no_line_when_the_leader_is_killed() {
-    assert_eq!(duplicates_of_syslog_ng(false), 0);
-}
-
-#[test]
-fn syslog_ng_repeats_one_request_at_most_when_the_gateway_is_killed_too() {
-    let duplicates = duplicates_of_syslog_ng(true);
-    println!("{duplicates} duplicates");
-    assert!(duplicates <= 1000);
-}
-
 /// Loads a gateway with stalled readers, a gzip bomb, and eight bodies that get this status.
 fn assert_memory_is_bounded(retention: &str, status: u16) {
     let set = set_of_three(&format!(
@@ -168,14 +75,7 @@ fn assert_memory_is_bounded(retention: &str, status: u16) {
             post.join().unwrap().json(status);
         }
     });
-    let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
-    let peak = status
-        .split("VmHWM:")
-        .nth(1)
-        .unwrap()
-        .split_whitespace()
-        .next();
-    let peak_mib = peak.unwrap().parse::<u64>().unwrap() >> 10;
+    let peak_mib = peak_mib(&process);
     println!("{peak_mib} MiB at most");
     assert!(peak_mib < 256);
     drop(stalled);
