@@ -143,7 +143,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Action::List(arguments) => list(arguments)?,
         Action::Set(arguments) => set(arguments)?,
         Action::Delete(one) => {
-            one.connect()?.delete(one.shard, &one.name)?;
+            let deleted = one.connect()?.delete(one.shard, &one.name);
+            deleted.map_err(failure)?;
             say(format_args!(
                 "cursor {} of shard {} is deleted",
                 one.name, one.shard
@@ -151,6 +152,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The library's text for an unknown outcome is about records.
+fn failure(error: ClientError) -> Failure {
+    if error.kind() != ErrorKind::UnknownOutcome {
+        return error.into();
+    }
+    let text = "the outcome is not known: the request may take effect, at most once; fix: see \
+        `millrace cursor list`, and repeat the command if it is still needed";
+    Failure::Failed(text.to_owned())
 }
 
 fn set(arguments: &Set) -> Result<(), Failure> {
@@ -172,7 +183,9 @@ fn set(arguments: &Set) -> Result<(), Failure> {
         .trim_after
         .into_iter()
         .fold(setting, CursorSetting::trim_after);
-    let cursor = cursors.set(one.shard, &one.name, setting)?;
+    let cursor = cursors
+        .set(one.shard, &one.name, setting)
+        .map_err(failure)?;
     let trims = cursor.trim_after.map(|after| {
         format!(
             "; it lets earlier segments be deleted at an age of {}",

@@ -37,7 +37,9 @@ fn prometheus_computes_latencies() {
 
 #[test]
 fn the_parser_of_python_reads_the_whole_page() {
-    let set = led_by_node_1(2).started();
+    // A limit has a metric of its own.
+    let hard = "log = { retention = 'hard', retention_bytes = 1073741824 }";
+    let set = led_by_node_1(2).with(hard).started();
     wait_until("both are well", || {
         set.ids().all(|node| get(&set, node, "/healthz").0 == 200)
     });
