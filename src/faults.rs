@@ -165,6 +165,8 @@ pub enum Fault {
     AnyWitness,
     /// Let a log win that lacks blocks whose commit an erased header proves.
     IgnoreProof,
+    /// A promoted cluster waits for blocks that one of its nodes had mirrored and lost.
+    MirroredProof,
     /// After a crash, hold an election as soon as a majority answers.
     NoGathering,
     /// Ignore the commits that the recovered headers record.
@@ -263,6 +265,7 @@ impl Fault {
         (Fault::StalePosition, "stale_position"),
         (Fault::AnyWitness, "any_witness"),
         (Fault::IgnoreProof, "ignore_proof"),
+        (Fault::MirroredProof, "mirrored_proof"),
         (Fault::NoGathering, "no_gathering"),
         (Fault::ForgetCommits, "forget_commits"),
         (Fault::LazyHints, "lazy_hints"),

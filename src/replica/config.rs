@@ -183,6 +183,13 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// Whether blocks of this epoch came from another cluster before this one was promoted by
+    /// force. No replica here acknowledged them, and the promotion may leave them behind.
+    pub(super) fn may_abandon(&self, epoch: Epoch) -> bool {
+        let is_foreign = |slot| epoch.0 >> 16 & 15 != u32::from(slot);
+        self.reign.is_forced() && self.slot.is_some_and(is_foreign)
+    }
+
     /// The lowest epoch from `least` on that this set may open; none if there is none.
     pub(super) fn epoch_from(&self, least: u32) -> Option<Epoch> {
         let epoch = match self.slot.map(u32::from) {

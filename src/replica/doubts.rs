@@ -9,7 +9,7 @@
 //! * Once all voters have promised, doubts do not count. A committed block has an undamaged copy,
 //!   so the best log holds it.
 //! * No log wins that lacks blocks whose commit an erased header proves. Only an operator may drop
-//!   them.
+//!   them. A forced promotion is that operator's word for the blocks of the old primary.
 //!
 //! `opening.rs` applies these rules.
 
@@ -89,7 +89,14 @@ pub fn objection<'a>(
 
     let answering = members.iter().map(of).chain([(node, state.tail())]);
     let mut doubts = answering.filter_map(|(node, tail)| Some((node, tail.doubt?)));
-    if let Some((node, doubt)) = doubts.find(|(_, doubt)| doubt.committed_end > best.1)
+    let may_abandon = |doubt: &Doubt| {
+        state
+            .membership()
+            .is_some_and(|it| it.may_abandon(doubt.epoch))
+            && !active(Fault::MirroredProof)
+    };
+    let is_proof = |doubt: &Doubt| doubt.committed_end > best.1 && !may_abandon(doubt);
+    if let Some((node, doubt)) = doubts.find(|(_, doubt)| is_proof(doubt))
         && !active(Fault::IgnoreProof)
     {
         return Some(Objection::Proven(node, doubt));

@@ -2,14 +2,14 @@
 //!
 //! | module | what it holds |
 //! |---|---|
-//! | `swarm` | sets and meshes with random sizes and faults; start here |
+//! | `swarm` | sets, meshes and stars with random features and faults; start here |
 //! | `scenarios` | directed runs of sets and meshes, for histories that the swarm rarely reaches |
-//! | `star` | the same for stars |
+//! | `star` | the operator who switches, promotes and restores, and directed runs of stars |
 //! | `crash` | every state that a crash can leave on the disk of one log |
 //! | `placement` | where the shards of a resized cluster go |
 //! | `corpora` | the inputs that the fuzzer has found |
 //! | `mutants` | which test catches which deliberate fault |
-//! | `set` | the simulated nodes, clients and faults |
+//! | `set` | the one world: sites of nodes, their clients and faults. A set is a star of one site |
 //! | `checks` | the invariants of every run |
 //! | `parts` | the simulated disk, network and memory |
 //! | `runs` | seeds, traces and reports |
@@ -35,3 +35,4 @@ mod scenarios;
 mod set;
 mod star;
 mod swarm;
+mod triage;

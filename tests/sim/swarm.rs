@@ -1,27 +1,33 @@
-//! The swarm of sets and meshes.
+//! The swarm: each seed draws a world with its features and faults, runs it, and must come to rest.
 //!
-//! Each seed draws its own sizes, speeds and faults, runs a fault phase and must then settle. The
-//! checkers of `checker.rs` watch every step. A seed that ever failed becomes a test here or a
-//! scenario. Read `set/world.rs` next.
+//! All tests here run `runs/seed.rs`. Most fix its shape, so that few seeds reach what they are
+//! named after. Any other feature and any fault may still join in. A seed that ever failed becomes
+//! a scenario. Read `set/world.rs` next.
 
-use crate::runs::report::MOVES;
-use crate::runs::{long, number, run, runs_exactly, scaled, swarm, swarm_with_cursors};
-use crate::scenarios::mesh;
-use crate::set::resizing;
+use crate::runs::report::{MOVES, OF_STARS, Report};
+use crate::runs::seed::{self, Shape, Wanted};
+use crate::runs::{Script, long, number, run, runs_exactly, scaled};
 
-/// Seeds of a thorough run.
-const SEEDS: u64 = 300;
-/// Seeds of a thorough run of meshes: two or three worlds each.
-const MESH_SEEDS: u64 = 80;
+const SET: Wanted = Wanted::of(Shape::Set, false);
+
+/// Runs `quick` seeds, or `thorough` ones. Returns the sum only if that many ran.
+fn swarm(script: Script, name: &str, quick: u64, thorough: u64) -> Option<Report> {
+    let seeds = number("SEEDS").unwrap_or(scaled(quick, thorough));
+    let sum = runs_exactly(script, name, seeds);
+    println!("{seeds} seeds\n{sum}");
+    (seeds >= thorough && number("SEED").is_none()).then_some(sum)
+}
+
+#[track_caller]
+fn assert_none(missing: &[&str]) {
+    assert!(missing.is_empty(), "never happened: {missing:?}");
+}
 
 #[test]
 fn swarm_of_seeds() {
-    let seeds = number("SEEDS").unwrap_or(scaled(20, SEEDS));
-    let sum = runs_exactly(swarm, "swarm_of_seeds", seeds);
-    println!("{seeds} seeds\n{sum}");
-    if seeds >= SEEDS && number("SEED").is_none() {
-        let missing = sum.missing();
-        assert!(missing.is_empty(), "never happened: {missing:?}");
+    let script = |seed, trace| seed::run(SET, seed, trace);
+    if let Some(sum) = swarm(script, "swarm_of_seeds", 20, 300) {
+        assert_none(&sum.missing());
         let kept = [sum.freed, sum.resets, sum.below_start, sum.finds];
         assert!(kept.iter().all(|times| *times > 0), "never happened: {sum}");
     }
@@ -29,43 +35,54 @@ fn swarm_of_seeds() {
 
 #[test]
 fn swarm_with_cursors_and_conditions() {
-    let seeds = number("SEEDS").unwrap_or(scaled(12, 100));
-    let sum = runs_exactly(swarm_with_cursors, "swarm_with_cursors", seeds);
-    let (answers, [met, unmet]) = (sum.cursor_answers, sum.conditions);
-    println!("{seeds} seeds: {answers} cursor answers, {met} conditions met, {unmet} not\n{sum}");
-    assert!(number("SEED").is_some() || answers.min(met).min(unmet).min(sum.freed) > 0);
+    const WANTED: Wanted = Wanted {
+        has_cursors: Some(true),
+        ..SET
+    };
+    let script = |seed, trace| seed::run(WANTED, seed, trace);
+    if let Some(sum) = swarm(script, "swarm_with_cursors", 12, 100) {
+        assert_none(&sum.missing_among(&["cursors", "marks", "retention"]));
+        assert!(sum.conditions.iter().all(|times| *times > 0), "{sum}");
+    }
 }
 
 /// Sets of three to six nodes whose log moves again and again.
 #[test]
 fn swarm_of_resized_sets() {
-    let seeds = number("SEEDS").unwrap_or(scaled(12, 150));
-    let sum = runs_exactly(resizing::swarm, "swarm_of_resized_sets", seeds);
-    println!("{seeds} seeds\n{sum}\n{}", sum.table_of(&MOVES));
-    if seeds >= 150 && number("SEED").is_none() {
-        let missing = sum.missing_among(&MOVES);
-        assert!(missing.is_empty(), "never happened: {missing:?}");
+    let script = |seed, trace| seed::run(Wanted::of(Shape::Set, true), seed, trace);
+    if let Some(sum) = swarm(script, "swarm_of_resized_sets", 12, 150) {
+        assert_none(&sum.missing_among(&MOVES));
+    }
+}
+
+/// Meshes of two and three nodes.
+#[test]
+fn swarm_of_meshes() {
+    let script = |seed, trace| seed::run(Wanted::of(Shape::Mesh, false), seed, trace);
+    if let Some(sum) = swarm(script, "swarm_of_meshes", 12, 200) {
+        assert_none(&sum.missing_in_mesh());
+        assert!(sum.acked.iter().all(|acked| *acked > 0), "{sum}");
     }
 }
 
 #[test]
-fn rare_seeds_of_resized_sets() {
-    for (seed, case) in [
-        (1591, "the log moves away while a read loads"),
-        (2389, "an old report arrives on a slow connection"),
-        (2639, "a vote is saved, and its answer waits for a roster"),
-    ] {
-        let (result, _) = run(resizing::swarm, seed, 0);
-        assert_eq!(result.err().map(|it| it.to_string()), None, "{case}");
+fn swarm_of_stars() {
+    let script = |seed, trace| seed::run(Wanted::of(Shape::Star, false), seed, trace);
+    if let Some(sum) = swarm(script, "swarm_of_stars", 3, 20) {
+        let mut missing = sum.missing_among(&OF_STARS);
+        // Too rare for so few seeds. Each has a scenario, and the long swarm requires them.
+        missing.retain(|kind| !["new_address", "blank_disk_in_pair"].contains(kind));
+        assert_none(&missing);
     }
 }
 
-/// A fixed leader forgets a commit in a crash. A block of it is damaged there, and trimmed on the
-/// other nodes.
+/// Most sites are resized, and the primary changes while its shards move.
 #[test]
-fn a_leader_opens_its_epoch_past_damage_that_the_others_have_trimmed() {
-    let (result, _) = run(long::seed_of::<0>, 1892, 0);
-    assert_eq!(result.err().map(|verdict| verdict.to_string()), None);
+fn swarm_of_resized_stars() {
+    let script = |seed, trace| seed::run(Wanted::of(Shape::Star, true), seed, trace);
+    if let Some(sum) = swarm(script, "swarm_of_resized_stars", 1, 10) {
+        assert_none(&sum.missing_among(&["moves", "switches", "promotions"]));
+    }
 }
 
 /// The swarm on all cores: two seeds, or as many as `scripts/simulate` asks for.
@@ -77,42 +94,14 @@ fn long_swarm() {
     }
 }
 
-/// The same for resized sets.
-#[test]
-fn long_swarm_of_resized_sets() {
-    let asked = long::Asked {
-        other: Some(("--resize", resizing::swarm, &MOVES)),
-        ..long::Asked::of_environment()
-    };
-    if let Err(why) = long::run(&asked) {
-        panic!("long_swarm: {why}");
-    }
-}
-
-/// Meshes of two and three nodes.
-#[test]
-fn swarm_of_meshes() {
-    let seeds = number("SEEDS").unwrap_or(scaled(5, MESH_SEEDS));
-    let sum = runs_exactly(mesh::swarm, "swarm_of_meshes", seeds);
-    println!("{seeds} seeds\n{sum}");
-    if seeds >= MESH_SEEDS && number("SEED").is_none() {
-        let missing = sum.missing_in_mesh();
-        assert!(missing.is_empty(), "never happened: {missing:?}");
-        assert!(sum.acked.iter().all(|acked| *acked > 0), "{sum}");
-    }
-}
-
 /// The same seed gives the same trace to the last bit, another seed another one.
 #[test]
 fn a_run_is_a_function_of_its_seed() {
-    let hash = |seed| {
-        let (result, trace) = run(swarm, seed, 0);
-        assert!(result.is_ok(), "{result:?}");
-        let trace = trace.borrow();
-        (trace.events(), trace.hash())
-    };
-    for seed in [1, 2, 3] {
-        assert_eq!(hash(seed), hash(seed), "seed {seed}");
+    let set: Script = |seed, trace| seed::run(SET, seed, trace);
+    let star: Script = |seed, trace| seed::run(Wanted::of(Shape::Star, false), seed, trace);
+    for script in [set, star] {
+        let hash = |seed| run(script, seed, 0).0.expect("it passes").trace_hash;
+        let [one, again, other] = [1, 1, 2].map(hash);
+        assert!(one == again && one != other);
     }
-    assert_ne!(hash(1), hash(2));
 }

@@ -5,6 +5,7 @@
 //! verdict, so a scripted history can test each checker. `verdict.rs` names the verdicts.
 //! `log_checks.rs` checks whole logs at the end of a run.
 
+use super::excuses;
 use super::facts::{Ack, BatchFacts, BatchId, BlockFacts};
 use super::verdict::{Checked, Name, ensure};
 use millrace::limits::PRODUCER_BATCHES;
@@ -92,7 +93,9 @@ pub struct Checker {
     leaders: BTreeMap<u32, usize>,
     /// Incremented when the leader changes or loses its history. Either may lose batches
     /// acknowledged earlier at `leader`.
-    pub(super) history_losses: u64,
+    history_losses: u64,
+    /// Offset after the last record acknowledged at `quorum`.
+    quorum_end: u64,
 }
 
 impl Checker {
@@ -111,7 +114,25 @@ impl Checker {
             cutting: BTreeMap::new(),
             leaders: BTreeMap::new(),
             history_losses: 0,
+            quorum_end: 0,
         }
+    }
+
+    /// A checker for another branch of this log. It knows only what the clients have sent.
+    pub fn fork(&self) -> Checker {
+        Checker {
+            majority: self.majority,
+            sent: self.sent.clone(),
+            refused: self.refused.clone(),
+            ..Checker::new(0)
+        }
+    }
+
+    /// The committed blocks with an append that was acknowledged at `quorum`.
+    pub fn quorum_blocks(&self) -> impl Iterator<Item = &BlockFacts> {
+        let acks = self.acked.values().map(|(ack, _)| ack);
+        let acks = acks.filter(|ack| ack.level == Level::Quorum);
+        acks.filter_map(|ack| self.committed_block(ack.block))
     }
 
     /// Number of the first block not known to be committed.
@@ -135,6 +156,11 @@ impl Checker {
             ack.base_offset + u64::from(self.sent[id].record_count)
         };
         self.acked.iter().map(end).max().unwrap_or(0)
+    }
+
+    /// The same at `quorum`. A confirmed read that arrives now must see that far.
+    pub fn quorum_end(&self) -> u64 {
+        self.quorum_end
     }
 
     /// Appends acknowledged at this level.
@@ -205,7 +231,7 @@ impl Checker {
     pub fn leader_seen(&mut self, node: usize, epoch: u32) -> Checked {
         let last = self.newest_leader();
         let first = *self.leaders.entry(epoch).or_insert(node);
-        if self.newest_leader() != last && last.is_some() {
+        if excuses::OTHER_LEADER.covers(self.newest_leader() != last && last.is_some()) {
             self.history_losses += 1;
         }
         ensure(first == node, Name::TwoLeaders, || {
@@ -213,9 +239,22 @@ impl Checker {
         })
     }
 
+    /// Records a leader that took over without dropping a record.
+    pub fn primary_switched(&mut self, node: usize, epoch: u32) {
+        self.leaders.entry(epoch).or_insert(node);
+    }
+
     /// The node that led in the highest epoch seen.
     pub fn newest_leader(&self) -> Option<usize> {
         self.leaders.last_key_value().map(|(_, node)| *node)
+    }
+
+    /// The same among these nodes.
+    pub fn newest_leader_among(&self, nodes: &std::ops::Range<usize>) -> Option<usize> {
+        self.leaders
+            .values()
+            .copied()
+            .rfind(|it| nodes.contains(it))
     }
 
     /// The number of epochs with an observed leader, and the number of leader changes.
@@ -257,6 +296,9 @@ impl Checker {
             ack.base_offset,
             ack.base_offset + u64::from(sent.record_count),
         );
+        if ack.level == Level::Quorum {
+            self.quorum_end = self.quorum_end.max(range.1);
+        }
         let gone = self.overlapping(id, range);
         let session = self.sessions.entry(sent.session).or_default();
         gone.iter().for_each(|sequence| {
@@ -292,12 +334,10 @@ impl Checker {
         gone.map(|(sequence, _)| *sequence).collect()
     }
 
-    fn may_be_gone(&self, level: Level, losses: u64) -> bool {
-        match level {
-            Level::Local => true,
-            Level::Leader => self.history_losses > losses,
-            Level::Quorum => false,
-        }
+    /// Whether an ack at `level` may be void, given that `losses` came before it.
+    pub(super) fn may_be_gone(&self, level: Level, losses: u64) -> bool {
+        excuses::LOCAL_ACK.covers(level == Level::Local)
+            || level == Level::Leader && self.history_losses > losses
     }
 
     /// Whether this very batch is committed.

@@ -35,6 +35,15 @@ pub struct Outcome {
     pub records: u64,
 }
 
+impl Outcome {
+    pub fn add(&mut self, other: &Outcome) {
+        self.leader_acked_cut += other.leader_acked_cut;
+        self.local_acked_gone += other.local_acked_gone;
+        self.batches += other.batches;
+        self.records += other.records;
+    }
+}
+
 impl Checker {
     /// The set is at rest: all copies agree, and hold what was acknowledged.
     pub fn at_rest(&self, logs: &[NodeLog]) -> Result<Outcome, super::verdict::Verdict> {
@@ -132,12 +141,12 @@ impl Checker {
         };
         for (id, (ack, losses_before)) in &self.acked {
             let there = found.get(id) == Some(&(ack.block, ack.base_offset));
-            let may_be_cut = self.history_losses > *losses_before;
+            let may_be_cut = self.may_be_gone(ack.level, *losses_before);
             match ack.level {
                 _ if there => {}
-                Level::Local => outcome.local_acked_gone += 1,
+                Level::Local if may_be_cut => outcome.local_acked_gone += 1,
                 Level::Leader if may_be_cut => outcome.leader_acked_cut += 1,
-                Level::Leader | Level::Quorum => {
+                _ => {
                     return Err(super::verdict::Verdict {
                         name: Name::AckedLost,
                         details: format!("{id:?} {ack:?} is at {:?} in the log", found.get(id)),

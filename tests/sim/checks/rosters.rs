@@ -80,6 +80,12 @@ impl Rosters {
         &self.written.values().last().expect("the first").roster
     }
 
+    /// An operator has emptied the last disks with a roster after `stamp`.
+    pub fn rewind(&mut self, stamp: Stamp) {
+        self.written.retain(|it, _| *it <= stamp);
+        self.settled = self.settled.min(stamp);
+    }
+
     /// How often each kind of step was taken.
     pub fn counts(&mut self) -> BTreeMap<&'static str, u64> {
         std::mem::take(&mut self.counts)

@@ -2,17 +2,17 @@
 //!
 //! A run ends with a report or a verdict. A failed assertion in the code under test is caught and
 //! named separately from the checkers' verdicts. `complain` prints a failure in the format that
-//! scripts match. Read `world.rs` for what happens in a run.
+//! scripts match. Read `seed.rs` for what happens in a run.
 
 pub mod long;
+pub mod pairs;
 pub mod report;
+pub mod seed;
 pub mod trace;
 
 use self::report::{Report, UNDECIDABLE};
 use self::trace::Trace;
 use crate::checks::verdict::{Name, Verdict};
-use crate::parts::rng::Rng;
-use crate::set::options::Options;
 use crate::set::world::World;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -90,45 +90,25 @@ pub fn run(
     (result, trace)
 }
 
-/// The run of a seed of the swarm: faults, then rest.
-pub fn swarm(seed: u64, trace: Rc<RefCell<Trace>>) -> Result<Report, Verdict> {
-    let mut rng = Rng::new(seed);
-    let options = Options::of_seed(&mut rng);
-    swarm_with(seed, options, rng, trace)
-}
-
-/// The same with cursors and conditions.
-pub fn swarm_with_cursors(seed: u64, trace: Rc<RefCell<Trace>>) -> Result<Report, Verdict> {
-    let mut rng = Rng::new(seed);
-    let mut options = Options::of_seed(&mut rng);
-    options.cursors = true;
-    if seed.is_multiple_of(2) {
-        options.retention = Default::default();
-    }
-    swarm_with(seed, options, rng, trace)
-}
-
-fn swarm_with(
-    seed: u64,
-    options: Options,
-    rng: Rng,
-    trace: Rc<RefCell<Trace>>,
-) -> Result<Report, Verdict> {
-    trace
-        .borrow_mut()
-        .note(0, format_args!("seed {seed}: {options:?}"));
-    let mut world = World::new(options, rng, trace);
-    world.start()?;
-    world.begin_faults();
-    world.run_until(world.options.fault_phase_us)?;
-    world.come_to_rest()?;
-    Ok(world.finish())
-}
-
 impl World {
+    /// Counts what only the network has seen, and pairs the features and faults of a slice.
+    pub fn end_slice(&mut self) {
+        let counts = self.net.counts;
+        for (kind, total) in [
+            ("delay", counts.delays),
+            ("head_flip", counts.head_flips),
+            ("payload_flip", counts.payload_flips),
+        ] {
+            let counted = self.report.faults.get(kind).copied().unwrap_or(0);
+            self.report.count(kind, total - counted);
+        }
+        self.report.count("mesh", self.options.mesh.into());
+        self.report.pairs.end_slice();
+    }
+
     /// The run's report.
     pub fn finish(mut self) -> Report {
-        let counts = self.net.counts;
+        self.end_slice();
         self.report.elections = self.checker.elections();
         let promoted = self.chaos.promoted.iter();
         let promoted = promoted.filter(|(epoch, to)| self.checker.led_next(*epoch, *to));
@@ -136,9 +116,6 @@ impl World {
         self.report.count("promoted_leader", promoted);
         let elected = self.report.elections[1].saturating_sub(promoted);
         self.report.count("elected_leader", elected);
-        self.report.count("delay", counts.delays);
-        self.report.count("head_flip", counts.head_flips);
-        self.report.count("payload_flip", counts.payload_flips);
         self.report.virtual_us = self.now_us;
         let freed = self.nodes.iter().map(|node| node.disk.counts().free);
         self.report.freed = freed.sum();

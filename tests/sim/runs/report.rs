@@ -3,6 +3,7 @@
 //! Sums over many runs show that the swarm reached every kind of fault: a kind that never happened
 //! proves nothing. `world.rs` and its siblings update these counters.
 
+use super::pairs::{FEATURES, Pairs};
 use crate::checks::log_checks::Outcome;
 use core::fmt;
 use std::collections::BTreeMap;
@@ -10,8 +11,10 @@ use std::collections::BTreeMap;
 /// Counts of one run, or of many.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Fault kind -> how often.
+    /// Kind of fault, event or feature -> how often.
     pub faults: BTreeMap<&'static str, u64>,
+    /// Which features met which faults.
+    pub pairs: Pairs,
     /// Acknowledged at `local`, `leader`, `quorum`.
     pub acked: [u64; 3],
     /// Batches acknowledged at `quorum` while the faults went on.
@@ -49,7 +52,7 @@ pub struct Report {
 }
 
 /// What a thorough run of resized sets must have seen.
-pub const MOVES: [&str; 9] = [
+pub const MOVES: [&str; 8] = [
     "copying",
     "copying_turned_back",
     "joint",
@@ -58,11 +61,28 @@ pub const MOVES: [&str; 9] = [
     "moved",
     "inherited_move",
     "deletion",
-    "lost_checkpoint",
+];
+
+/// What a thorough run of stars must have seen.
+pub const OF_STARS: [&str; 14] = [
+    "switch",
+    "forced",
+    "forced_twice",
+    "forced_in_switch",
+    "add_from_now",
+    "add_from_start",
+    "remove",
+    "restore_secondary",
+    "restore_alone",
+    "diverged",
+    "gap",
+    "retry_across_clusters",
+    "blank_disk_in_pair",
+    "new_address",
 ];
 
 /// Every kind of fault that a full run must have reached.
-pub const KINDS: [&str; 38] = [
+pub const KINDS: [&str; 42] = [
     "delay",
     "cut",
     "one_way_cut",
@@ -100,6 +120,10 @@ pub const KINDS: [&str; 38] = [
     "hung_disk",
     "stop",
     "foreign_disk",
+    "lost_checkpoint",
+    "handover",
+    "late_request",
+    "repeated_request",
     OF_FIVE,
 ];
 
@@ -118,16 +142,30 @@ pub const AFTERMATH: [&str; 4] = [
 const OF_FIVE: &str = "two_harmed_at_once";
 
 /// Fault kinds that need elections or a large set, and so never occur in a mesh.
-const OF_SETS: [&str; 4] = ["promoted_leader", "elected_leader", "foreign_disk", OF_FIVE];
+const OF_SETS: [&str; 4] = ["handover", "promoted_leader", "elected_leader", OF_FIVE];
+
+/// Kinds that follow from other faults, and so have no row in the table of pairs.
+pub const OUTCOMES: [&str; 4] = [
+    "append_without_space",
+    "promoted_leader",
+    "elected_leader",
+    OF_FIVE,
+];
 
 impl Report {
     /// Counts a fault.
     pub fn count(&mut self, kind: &'static str, times: u64) {
+        if times == 0 {
+            return;
+        }
         assert!(
-            KINDS.contains(&kind) || MOVES.contains(&kind) || AFTERMATH.contains(&kind),
+            [&KINDS[..], &MOVES, &OF_STARS, &FEATURES, &AFTERMATH]
+                .iter()
+                .any(|it| it.contains(&kind)),
             "{kind} has no row in the table"
         );
         *self.faults.entry(kind).or_default() += times;
+        self.pairs.note(kind);
     }
 
     /// One line for each of these kinds, with its count.
@@ -150,6 +188,7 @@ impl Report {
         for (sum, more) in self.acked.iter_mut().zip(other.acked) {
             *sum += more;
         }
+        self.pairs.add(&other.pairs);
         self.under_faults += other.under_faults;
         self.reads += other.reads;
         self.retries += other.retries;
@@ -163,10 +202,7 @@ impl Report {
         self.resets += other.resets;
         self.events += other.events;
         self.virtual_us += other.virtual_us;
-        self.outcome.leader_acked_cut += other.outcome.leader_acked_cut;
-        self.outcome.local_acked_gone += other.outcome.local_acked_gone;
-        self.outcome.batches += other.outcome.batches;
-        self.outcome.records += other.outcome.records;
+        self.outcome.add(&other.outcome);
         self.blocks_cut += other.blocks_cut;
         self.elections[0] += other.elections[0];
         self.elections[1] += other.elections[1];
@@ -177,12 +213,6 @@ impl Report {
     pub fn missing(&self) -> Vec<&'static str> {
         let count = |kind: &&'static str| self.faults.get(kind).copied().unwrap_or(0);
         KINDS.into_iter().filter(|kind| count(kind) == 0).collect()
-    }
-
-    /// Fault kinds that are possible in a set of three but never occurred.
-    pub fn missing_of_three(&self) -> Vec<&'static str> {
-        let missing = self.missing().into_iter();
-        missing.filter(|kind| *kind != OF_FIVE).collect()
     }
 
     /// Fault kinds that are possible in a mesh but never occurred.

@@ -1,7 +1,7 @@
 //! The trace of a run: a hash over everything that happened, and the last lines of it.
 //!
-//! Every event given to a node, every action taken from one, every fault goes through `note`. Equal
-//! seeds give equal hashes; two runs that differ anywhere do not. Lines are kept as text only on
+//! Every event given to a node, every action taken from one, every fault is recorded. Equal seeds
+//! give equal hashes; two runs whose timing differs do not. Lines are kept as text only on
 //! request, so that passing runs stay fast.
 
 use crate::checks::facts::fnv_on;
@@ -35,6 +35,20 @@ impl Trace {
         let mut hashing = Hashing(self.hash);
         fmt::write(&mut hashing, what).expect("hashing does not fail");
         self.hash = hashing.0;
+        self.keep_line(now_us, what);
+    }
+
+    /// An event or action of a node. Formatting would take most of a run's time, so only the time
+    /// and the node go into the hash.
+    pub fn detail(&mut self, now_us: u64, node: usize, what: Option<fmt::Arguments<'_>>) {
+        self.events += 1;
+        self.hash = fnv_on(self.hash, &(now_us << 8 | node as u64).to_le_bytes());
+        if let Some(what) = what {
+            self.keep_line(now_us, format_args!("n{node} {what}"));
+        }
+    }
+
+    fn keep_line(&mut self, now_us: u64, what: fmt::Arguments<'_>) {
         if self.keep > 0 {
             if self.tail.len() == self.keep {
                 self.tail.pop_front();

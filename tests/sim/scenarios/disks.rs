@@ -8,11 +8,13 @@
 use super::election::electing;
 use super::{FIRST, LEADER, SECOND, Traced, world};
 use crate::checks::checker::Checker;
+use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::disk::Disk;
 use crate::runs::report::Report;
 use crate::set::chaos::Step;
 use crate::set::known_disks;
+use crate::set::node::node_index;
 use crate::set::world::{Task, World};
 use millrace::shard::status::Role;
 use millrace::types::Level;
@@ -53,26 +55,32 @@ impl World {
         (at.disk, at.standing) = (own.0, own.1);
         at.is_stranger = false;
         at.before_loss = None;
-        self.checker.history_lost(node);
+        self.disk_checker(node).history_lost(node);
         self.start_node(node)
     }
 
-    /// A machine of an electing set comes back from a loss of power with a disk of another set.
+    /// A machine comes back from a loss of power with a disk of another set.
     pub fn exchange_disk(&mut self, node: usize) -> Checked {
         let at = &self.nodes[node];
-        let able = at.process.is_some() && !at.harm.is_harmed() && self.options.electing;
+        let able = at.process.is_some() && !at.harm.is_harmed();
         if !able || !self.budget_allows(node) {
             return Ok(());
         }
         self.report.count("foreign_disk", 1);
         self.crash_node(node, true);
         let mut foreign = self.copy_disk(node);
-        foreign.1 = known_disks::foreign(8, node, self.nodes.len());
+        let (place, members) = (node_index(self.nodes[node].id), self.set_of(node).len());
+        foreign.1 = known_disks::foreign(8, place, members);
         let own = self.put_strange_disk(node, foreign);
         self.chaos.own_disks.insert(node, own);
         let lasting = self.chaos.rng.between(1_000, 800_000);
         self.after(lasting, Task::Chaos(Step::OwnDisk { node }));
         self.start_node(node)
+    }
+
+    /// Every machine gets its own disk back.
+    pub fn give_disks_back(&mut self) -> Checked {
+        (0..self.nodes.len()).try_for_each(|node| self.give_disk_back(node))
     }
 
     /// The machine gets its own disk back, if it has another one.
@@ -89,8 +97,8 @@ impl World {
             .iter_mut()
             .filter(|at| at.blank && !at.is_stranger)
         {
-            if at.standing.membership.cluster == foreign {
-                at.standing = known_disks::blank(at.index, at.run);
+            if excuses::JOINED_FOREIGN.covers(at.standing.membership.cluster == foreign) {
+                at.standing = known_disks::blank(node_index(at.id), at.run);
             }
         }
         self.put_own_disk(node, own)
@@ -155,7 +163,7 @@ pub fn second_majority(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     world.crash_node(SECOND, true);
     (world.nodes[SECOND].disk, world.nodes[SECOND].standing) = (old.0, old.1);
     // The two sides contradict each other, so each has checkers of its own.
-    world.checker = Checker::new(3);
+    *world.checker = Checker::new(3);
     world.join(FIRST, SECOND);
     world.start_node(SECOND)?;
     let acked = world.report.acked[2];

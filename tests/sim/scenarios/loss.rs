@@ -91,7 +91,7 @@ fn lose_two_of_three(world: &mut World, epochs: u32) -> Result<Old, Verdict> {
     for client in 0..world.clients.len() {
         world.hang_up(client)?;
     }
-    world.checker = Checker::new(3);
+    *world.checker = Checker::new(3);
     for node in [LEADER, FIRST] {
         world.nodes[node].new_member = true;
         world.replace_disk(node)?;

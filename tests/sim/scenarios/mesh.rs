@@ -1,42 +1,16 @@
 //! Runs of a mesh: every node leads a log of its own origin and follows all others'.
 //!
-//! The logs of a node share only the node's faults: no event of one log reaches the shard of
-//! another. So a mesh of N nodes is simulated as N worlds, one per origin, with the same fault
-//! schedule. Each world gets the usual checks. It must end with every record of its origin on every
+//! No event of one log reaches the shard of another. So a mesh of N nodes is simulated as N worlds,
+//! one per origin. Each world gets the usual checks. It must end with every record of its origin on every
 //! node, once and in order. Read `world.rs` first.
 
 use super::Traced;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::report::Report;
-use crate::set::options::{Fault, Options};
+use crate::set::options::Options;
 use crate::set::world::{Task, World};
 use millrace::types::Level;
-
-/// A fault of the whole mesh.
-#[derive(Clone, Copy, Debug)]
-struct Planned {
-    at_us: u64,
-    fault: Fault,
-    node: usize,
-    /// Seeds the fault's random details, so that they are the same for every log.
-    chance: u64,
-}
-
-fn plan(options: &Options, rng: &mut Rng) -> Vec<Planned> {
-    let mut faults = Vec::new();
-    let mut at_us = options.fault_every_us;
-    while at_us < options.fault_phase_us && !options.faults.is_empty() {
-        faults.push(Planned {
-            at_us,
-            fault: *rng.pick(&options.faults),
-            node: rng.index(options.members),
-            chance: rng.next_u64(),
-        });
-        at_us += rng.between(1, 2 * options.fault_every_us);
-    }
-    faults
-}
 
 /// One world for each origin, one after the other; the sum of their reports.
 fn each_origin(
@@ -59,25 +33,6 @@ fn each_origin(
         sum.add(&world.finish());
     }
     Ok(sum)
-}
-
-/// The run of a seed: two or three nodes, faults, then rest.
-pub fn swarm(seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    let mut rng = Rng::new(seed);
-    let mut options = Options::of_seed(&mut rng);
-    options.members = 2 + rng.index(2);
-    options.mesh = true;
-    options.electing = false;
-    let faults = plan(&options, &mut rng);
-    each_origin(&options, &mut rng, &trace, |world| {
-        for planned in &faults {
-            world.run_until(planned.at_us)?;
-            world.refresh_blank();
-            world.chaos.reseed(planned.chance);
-            world.bring_about(planned.fault, planned.node)?;
-        }
-        world.run_until(world.options.fault_phase_us)
-    })
 }
 
 /// All nodes are isolated. Each still acknowledges appends at `leader` and `local`, even after a

@@ -5,7 +5,6 @@
 //! checks as in the swarm. The tests in `tests.rs` run each script with several seeds.
 
 pub mod disks;
-pub mod mesh;
 
 mod changes;
 mod clocks;
@@ -20,6 +19,7 @@ mod foreign;
 mod links;
 mod lockstep;
 mod loss;
+mod mesh;
 mod moves;
 mod opening;
 mod producers;

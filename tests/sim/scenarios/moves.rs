@@ -296,7 +296,7 @@ fn former_holders_do_not_found_the_log_again() {
         let mut world = World::before_resize(Options::quiet(6), 3, Rng::new(seed), trace)?;
         world.stop_when("node 2 has voted", |it| it.nodes[2].remembers())?;
         world.crash_node(2, false);
-        world.list_nodes()?;
+        world.list_nodes(0)?;
         world.move_to(&[3, 4, 5]);
         world.wait_until_on(&[3, 4, 5])?;
         world.run_for(100_000)?;

@@ -6,11 +6,11 @@ use millrace::types::{
 };
 use millrace::wire::body::Body;
 use millrace::wire::code::Code;
+use millrace::wire::record::{BatchBuilder, Record};
 
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskOptions};
 use crate::parts::rng::Rng;
-use crate::star::producer::Producer;
 
 const SEGMENT_BYTES: u64 = 2 << 20;
 const NOW: Time = Time(1_000_000);
@@ -71,7 +71,10 @@ impl Single {
 fn a_new_leader_does_not_end_a_read_before_it_knows_its_high_watermark() {
     let mut node = Single::on(Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1));
     while node.step() {}
-    let batch = Producer::new(0).batch();
+    let mut batch = BatchBuilder::new();
+    batch.push(&Record::new(1, b"one"));
+    batch.push(&Record::new(1, b"two"));
+    let batch = batch.finish();
     let append = Event::Append {
         request: REQUEST,
         level: Level::Quorum,

@@ -1,17 +1,18 @@
 //! Fault injection: which fault hits which node, when, and for how long.
 //!
-//! Storage faults (a blank disk, corruption, a log closed by an error) have a budget. In a set, at
-//! most a minority of the disks may be harmed, the new victim included. In a mesh, no other disk may
-//! be. Crashes, power losses (even of all nodes at once), partitions and pauses have no budget:
-//! they must only ever cost time. A temporary fault schedules its own end. Read `options.rs` for
-//! the kinds of fault, `rest.rs` for how the fault phase ends.
+//! Faults that harm a disk have a budget: at most a minority of a set, the new victim included.
+//! Crashes, power losses (even of all nodes at once), failed writes, partitions and pauses have
+//! none: they must only ever cost time. A temporary fault schedules its own end. Read `options.rs`
+//! for the kinds of fault, `rest.rs` for how the fault phase ends.
 
+use super::client::ClientRequest;
 use super::image::Image;
 use super::known_disks;
-use super::node::{Process, node_id};
+use super::node::{Process, node_index};
 use super::options::Fault;
 use super::rot::{Damage, Rot};
 use super::world::{Task, World};
+use crate::checks::excuses;
 use crate::checks::verdict::Checked;
 use crate::parts::disk::DiskFault;
 use crate::parts::network::NetOptions;
@@ -22,7 +23,8 @@ use millrace::shard::Event;
 use millrace::wal::op::DiskOp;
 use millrace::wal::op::FileName;
 use millrace::wire::roster::Roster;
-use std::collections::BTreeMap;
+use millrace::wire::topology::Version;
+use std::collections::{BTreeMap, VecDeque};
 
 /// How long a node may take to stop before it is killed: a disk may hang.
 const STOP_WITHIN_US: u64 = 5_000_000;
@@ -37,6 +39,10 @@ pub struct Chaos {
     pub rng: Rng,
     /// Whether random faults are being injected.
     pub active: bool,
+    /// No new fault begins and clients slow down, because the operator has waited for long.
+    pub is_calm: bool,
+    /// The sites that the next faults hit, from the last to the first.
+    targets: Vec<usize>,
     /// Requested hand-overs that have started: epoch and target node.
     pub promoted: Vec<(u32, usize)>,
     /// The last of them has succeeded or is cancelled by this time.
@@ -45,6 +51,10 @@ pub struct Chaos {
     pub hung_until_us: u64,
     /// When a fault last hindered any node.
     pub disturbed_us: u64,
+    /// No request arrives late after this time.
+    pub late_until_us: u64,
+    /// The last requests that may arrive twice, each with its client.
+    pub repeatable: VecDeque<(usize, ClientRequest)>,
     /// The original disks of machines that currently run with a disk of another set.
     pub own_disks: BTreeMap<usize, Kept>,
 }
@@ -54,6 +64,8 @@ pub struct Chaos {
 pub enum Step {
     /// The next fault.
     Next,
+    /// A fault besides the usual ones, for the next of the targets.
+    Aimed,
     /// A partition between two nodes heals.
     Heal {
         /// The sender.
@@ -91,6 +103,11 @@ pub enum Step {
         /// When it is killed.
         until_us: u64,
     },
+    /// A client gives up on its connection.
+    HangUp {
+        /// The client.
+        client: usize,
+    },
     /// A machine gets its own disk back.
     OwnDisk {
         /// The node.
@@ -111,17 +128,16 @@ impl Chaos {
         Chaos {
             rng,
             active: false,
+            is_calm: false,
+            targets: Vec::new(),
             promoted: Vec::new(),
             handover_until_us: 0,
             hung_until_us: 0,
             disturbed_us: 0,
+            late_until_us: 0,
+            repeatable: VecDeque::new(),
             own_disks: BTreeMap::new(),
         }
-    }
-
-    /// Reseeds the random stream, so that later draws depend only on `seed`.
-    pub fn reseed(&mut self, seed: u64) {
-        self.rng = Rng::new(seed);
     }
 }
 
@@ -132,18 +148,49 @@ impl World {
         self.after(self.options.fault_every_us, Task::Chaos(Step::Next));
     }
 
+    /// Lets no fault begin and no frame be late, or ends that.
+    pub fn set_calm(&mut self, is_calm: bool) {
+        if std::mem::replace(&mut self.chaos.is_calm, is_calm) || is_calm {
+            self.net.options.spike = if is_calm {
+                Chance::NEVER
+            } else {
+                self.options.network.spike
+            };
+        }
+    }
+
+    /// Aims faults at these sites in quick succession, from the last to the first.
+    pub fn aim(&mut self, sites: &[usize]) {
+        self.chaos.targets = sites.to_vec();
+        self.after(0, Task::Chaos(Step::Aimed));
+    }
+
+    fn draw_fault(&mut self, nodes: &[usize]) -> Checked {
+        if !self.chaos.active || self.chaos.is_calm || self.options.faults.is_empty() {
+            return Ok(());
+        }
+        self.refresh_blank();
+        let fault = *self.chaos.rng.pick(&self.options.faults);
+        let node = *self.chaos.rng.pick(nodes);
+        self.bring_about(fault, node)
+    }
+
     /// A step of the faults.
     pub fn chaos_step(&mut self, step: Step) -> Checked {
         match step {
             Step::Next if self.chaos.active && !self.options.faults.is_empty() => {
                 let next = self.chaos.rng.between(1, 2 * self.options.fault_every_us);
                 self.after(next, Task::Chaos(Step::Next));
-                self.refresh_blank();
-                let fault = *self.chaos.rng.pick(&self.options.faults);
-                let node = self.chaos.rng.index(self.nodes.len());
-                return self.bring_about(fault, node);
+                return self.draw_fault(&self.attended_nodes());
             }
             Step::Next => {}
+            Step::Aimed => {
+                if let Some(site) = self.chaos.targets.pop() {
+                    let next = self.chaos.rng.below(200_000);
+                    self.after(next, Task::Chaos(Step::Aimed));
+                    return self.draw_fault(&Vec::from_iter(self.nodes_of(site)));
+                }
+            }
             Step::Heal { from, to } => self.net.set_blocked(self.now_us, from, to, false),
             Step::NetworkSound => self.net.options = self.options.network.clone(),
             Step::DiskSound { node } => {
@@ -160,12 +207,15 @@ impl World {
             Step::RestartFailed { node, run } if self.runs(node, run) => {
                 let is_refused = !self.process(node).has_recovered;
                 self.crash_node(node, false);
-                if is_refused && self.nodes[node].harm.may_close {
-                    self.rebuild_log(node);
+                if excuses::REBUILD.covers(is_refused && self.nodes[node].harm.may_close) {
+                    self.report.count("log_rebuilt", 1);
+                    self.wipe(node);
                 }
                 return self.start_node(node);
             }
             Step::RestartFailed { .. } => {}
+            Step::HangUp { client } if self.clients_active => return self.hang_up(client),
+            Step::HangUp { .. } => {}
             Step::OwnDisk { node } => return self.give_disk_back(node),
         }
         Ok(())
@@ -175,19 +225,12 @@ impl World {
     pub fn bring_about(&mut self, fault: Fault, node: usize) -> Checked {
         self.note(format_args!("fault {fault:?} at n{node}"));
         self.chaos.disturbed_us = self.now_us;
-        let peer = (node + 1 + self.chaos.rng.index(2)) % self.nodes.len();
+        let (set, place) = (self.set_of(node), node_index(self.nodes[node].id));
+        let peer = set[(place + 1 + self.chaos.rng.index(2)) % set.len()];
         match fault {
             Fault::Cut => self.cut(node, peer),
-            Fault::OneWayCut if node != peer => {
-                let lasting = self.chaos.rng.between(10_000, 1_000_000);
-                self.block(node, peer, lasting);
-                self.report.count("one_way_cut", 1);
-            }
-            Fault::OneWayCut => {}
-            Fault::Reset => {
-                let times = u64::from(self.net.reset_any(self.now_us));
-                self.report.count("reset", times);
-            }
+            Fault::OneWayCut => self.cut_one_way(node, peer),
+            Fault::Reset => self.reset_connections(),
             Fault::Delay => self.network_for_a_while(|options| {
                 options.spike = Chance::percent(10);
                 options.spike_us = 100_000;
@@ -202,13 +245,12 @@ impl World {
             }
             Fault::Kill => self.crash_for_a_while(node, false),
             Fault::PowerLoss => {
-                // All logs of a mesh node must lose power at the same moment.
-                let waits = !self.options.mesh && self.chaos.rng.flip();
+                let waits = self.chaos.rng.flip();
                 self.lose_power(node, if waits { LOOKS } else { 0 });
             }
             Fault::PowerLossOfAll => {
                 self.report.count("power_loss_of_all", 1);
-                for node in 0..self.nodes.len() {
+                for node in set {
                     self.crash_for_a_while(node, true);
                 }
             }
@@ -224,12 +266,12 @@ impl World {
             Fault::FullDisk => {
                 // The disks of a set fill at the same rate.
                 let all = self.chaos.rng.flip();
-                for node in (0..self.nodes.len()).filter(|other| all || *other == node) {
+                for node in set.into_iter().filter(|other| all || *other == node) {
                     self.nodes[node].disk.options_mut().full = true;
                     self.disk_sound_later(node, 1_500_000);
                 }
             }
-            Fault::Promote => return self.promote(if node == self.leader() { peer } else { node }),
+            Fault::Promote => return self.promote(node, peer),
             Fault::SlowDisk => {
                 let options = self.nodes[node].disk.options_mut();
                 options.slow = Chance::percent(30);
@@ -239,38 +281,66 @@ impl World {
             Fault::HungDisk => self.hang_disk(node),
             Fault::Stop => return self.stop_node(node),
             Fault::ForeignDisk => return self.exchange_disk(node),
-            // Storage faults.
+            Fault::LateRequest => self.delay_requests(node),
+            Fault::RepeatedRequest => self.repeat_requests(),
+            Fault::ShortWrite | Fault::WriteError | Fault::NoSpace => self.fail_writes(fault, node),
+            // Faults that harm a disk.
             _ if self.budget_allows(node) => self.damage(fault, node),
             _ => {}
         }
         Ok(())
     }
 
-    /// Whether `node` may be damaged. Counting `node`, at most a minority of a set, or one node of
-    /// a mesh, may be harmed. Other nodes may be down meanwhile.
+    /// Whether the disk of `node` may be harmed. Counting it, at most a minority of a set, or one
+    /// node of a mesh or pair, may be harmed. Other nodes may be down meanwhile.
     pub fn budget_allows(&self, node: usize) -> bool {
-        let others = self.nodes.iter().filter(|other| other.index != node);
-        let harmed = others.filter(|other| other.has_lost_blocks() || other.is_stranger);
-        let most = match self.options.mesh {
-            true => 1,
-            false if self.resizing.is_some() => 1,
-            false => ((self.nodes.len() - 1) / 2).max(1),
-        };
-        harmed.count() < most && !self.nodes[node].blank && !self.nodes[node].is_stranger
+        let (set, site) = (self.set_of(node), &self.sites[self.nodes[node].site]);
+        let others = set
+            .iter()
+            .filter(|it| **it != node)
+            .map(|it| &self.nodes[*it]);
+        let harmed = others
+            .filter(|it| it.has_lost_blocks() || it.is_stranger)
+            .count();
+        let is_resized = !site.rosters.is_empty();
+        let minority = ((set.len() - 1) / 2).max(1);
+        let is_forbidden = excuses::SOLE_COPY.forbids(set.len() == 1)
+            || excuses::MINORITY_OF_DISKS.forbids(harmed >= minority)
+            || excuses::FEWER_COPIES.forbids(is_resized && (site.least_copies < 3 || harmed > 0));
+        !is_forbidden && !self.nodes[node].blank && !self.nodes[node].is_stranger
     }
 
     /// Counts the case in which two of five disks are missing data at the same time.
     fn count_two_harmed(&mut self, node: usize) {
-        let harmed = self.nodes.iter().filter(|other| other.has_lost_blocks());
-        let two = self.nodes.len() == 5 && self.nodes[node].has_lost_blocks();
+        let set = self.set_of(node);
+        let harmed = set.iter().filter(|it| self.nodes[**it].has_lost_blocks());
+        let two = set.len() == 5 && self.nodes[node].has_lost_blocks();
         self.report
             .count("two_harmed_at_once", u64::from(two && harmed.count() == 2));
     }
 
-    fn damage(&mut self, fault: Fault, node: usize) {
+    /// Makes one of the next writes fail, or for a moment many.
+    fn fail_writes(&mut self, fault: Fault, node: usize) {
         let writes = self.chaos.rng.below(4);
         let wide = self.chaos.rng.flip();
         let disk = &mut self.nodes[node].disk;
+        match fault {
+            Fault::ShortWrite => disk.inject(writes, DiskFault::Short),
+            Fault::WriteError if !wide => disk.inject(writes, DiskFault::Error),
+            Fault::WriteError => {
+                disk.options_mut().write_error = Chance::percent(30);
+                self.disk_sound_later(node, 20_000);
+            }
+            _ if !wide => disk.inject(writes, DiskFault::NoSpace),
+            _ => {
+                disk.options_mut().no_space = Chance::percent(100);
+                self.disk_sound_later(node, 20_000);
+            }
+        }
+    }
+
+    fn damage(&mut self, fault: Fault, node: usize) {
+        let wide = self.chaos.rng.flip();
         match fault {
             Fault::FlippedAtRest => self.rot(Damage::Flip, node),
             Fault::Misdirected => self.rot(Damage::Misdirected, node),
@@ -278,20 +348,8 @@ impl World {
             Fault::ZeroedSector => self.rot(Damage::ZeroedSector, node),
             Fault::VanishedWrite => self.rot(Damage::Vanished, node),
             Fault::DamageInCrash => self.damage_in_crash(node, wide),
-            Fault::ShortWrite => disk.inject(writes, DiskFault::Short),
-            Fault::WriteError if !wide => disk.inject(writes, DiskFault::Error),
-            Fault::WriteError => {
-                disk.options_mut().write_error = Chance::percent(30);
-                self.disk_sound_later(node, 20_000);
-            }
-            Fault::NoSpace if !wide => disk.inject(writes, DiskFault::NoSpace),
-            Fault::NoSpace => {
-                disk.options_mut().no_space = Chance::percent(100);
-                self.disk_sound_later(node, 20_000);
-            }
             Fault::LostCheckpoint => self.lose_checkpoint(node),
-            // A set needs a majority with intact history; a mesh needs any one other node.
-            _ if self.nodes.len() >= if self.options.mesh { 2 } else { 3 } => self.lose_disk(node),
+            _ if self.beside(node).all(|it| self.budget_allows(it)) => self.lose_disk(node),
             _ => {}
         }
         self.count_two_harmed(node);
@@ -300,34 +358,40 @@ impl World {
     /// The machine crashes, perhaps with `all` others, and its disk is damaged before it returns.
     fn damage_in_crash(&mut self, node: usize, all: bool) {
         self.report.count("damage_in_a_crash", 1);
-        // All logs of a mesh node must crash alike, so draw before anything else does.
         let (power_lost, what) = (self.chaos.rng.flip(), self.chaos.rng.index(8));
-        for other in (0..self.nodes.len()).filter(|other| all || *other == node) {
+        for other in if all { self.set_of(node) } else { vec![node] } {
             self.crash_for_a_while(other, power_lost);
         }
         match Damage::ALL.get(what) {
             Some(damage) => self.rot(*damage, node),
-            None if self.nodes.len() >= 3 && !self.options.mesh => self.lose_checkpoint(node),
-            None => {}
+            None => self.lose_checkpoint(node),
         }
     }
 
-    /// An operator moves the directory of a closed log away.
-    fn rebuild_log(&mut self, node: usize) {
-        self.report.count("log_rebuilt", 1);
-        let standing = self.nodes[node].standing.clone();
-        self.blank_disk(node);
-        self.nodes[node].standing = standing;
+    /// Whether every checkpoint lists every machine at its current address.
+    fn all_know_the_addresses(&self) -> bool {
+        self.nodes.iter().all(|node| {
+            let known = node.checkpoint().and_then(|it| it.topology);
+            self.sites.iter().enumerate().all(|(index, site)| {
+                let listed = known.as_ref().and_then(|it| it.cluster(site.cluster));
+                listed.is_some_and(|it| !it.removed && it.nodes == self.entries(index))
+            })
+        })
     }
 
     /// The machine's disk is replaced by a blank one while it is down.
     pub fn lose_disk(&mut self, node: usize) {
         self.report.count("blank_disk", 1);
         self.crash_for_a_while(node, true);
-        self.blank_disk(node);
-        if node == self.leader() {
-            self.checker.leader_lost_history();
+        let is_pair = self.set_of(node).len() == 2;
+        self.report.count("blank_disk_in_pair", u64::from(is_pair));
+        let must_stay = excuses::UNKNOWN_ADDRESSES.forbids(!self.all_know_the_addresses());
+        if !must_stay && self.chaos.rng.below(4) > 0 {
+            self.report.count("new_address", 1);
+            let machine = self.machine_of(node);
+            self.moves[machine] += 1;
         }
+        self.blank_disk(node);
     }
 
     /// The machine loses power, and both copies of its checkpoint.
@@ -342,21 +406,32 @@ impl World {
         let garbage = [0xFF; 2 * CHECKPOINT_COPY];
         at.disk.overwrite(FileName::Checkpoint, 0, &garbage);
         at.before_loss = Some(std::mem::take(&mut at.image));
-        at.blank = true;
-        self.checker.history_lost(node);
+        (at.blank, at.saved) = (true, Version(0));
+        self.disk_checker(node).history_lost(node);
     }
 
     /// A machine that is down gets a blank disk.
     pub fn blank_disk(&mut self, node: usize) {
+        for node in self.beside(node) {
+            self.wipe(node);
+            let at = &mut self.nodes[node];
+            at.standing = known_disks::blank(node_index(at.id), at.run);
+        }
+    }
+
+    /// The files of one log are gone, on a machine that is down.
+    pub fn wipe(&mut self, node: usize) {
+        self.note(format_args!("n{node} loses its files"));
+        self.keep_disk_aside(node);
+        self.may_lose_leader_acks(node);
         let at = &mut self.nodes[node];
         at.disk.lose_everything();
-        at.rot = Rot::default();
+        (at.rot, at.status, at.saved) = (Rot::default(), None, Version(0));
         at.harm.truncated(0);
         at.before_loss = Some(std::mem::take(&mut at.image));
         at.blank = true;
-        at.standing = known_disks::blank(at.index, at.run);
-        self.checker.history_lost(node);
-        if self.options.mesh {
+        self.disk_checker(node).history_lost(node);
+        if excuses::LEADERS_DISK.covers(self.options.mesh) {
             // An epoch that no other node knows is lost with the disk, so it may be reused.
             let others = self.nodes.iter().filter(|other| other.index != node);
             let images: Vec<_> = others.map(|other| &other.image).collect();
@@ -372,33 +447,85 @@ impl World {
 
     /// Clears `blank` on each node whose disk shows that it has caught up.
     pub fn refresh_blank(&mut self) {
-        let committed = self.checker.committed_end();
-        let newest = self.resizing.as_ref().map(|it| it.rosters.newest());
-        for node in &mut self.nodes {
-            let roster = node.checkpoint().and_then(|it| it.roster);
-            let is_idle = |it: &Roster| !it.holders().contains(&node_id(node.index));
+        for node in 0..self.nodes.len() {
+            let at = &self.nodes[node];
+            if !at.blank {
+                continue;
+            }
+            let newest = self.rosters_of(node).map(|it| it.newest());
+            let roster = at.checkpoint().and_then(|it| it.roster);
+            let is_idle = |it: &Roster| !it.holders().contains(&at.id);
             let is_spare = newest.is_some_and(is_idle) && roster.as_ref() == newest;
-            let whole = is_spare || node.remembers() && node.image.end() >= committed;
-            node.blank = node.blank && !whole;
+            // A mirror always lags, so it needs only what the others of its site have.
+            let ends = self
+                .set_of(node)
+                .into_iter()
+                .map(|it| self.nodes[it].image.end());
+            let committed = self.checker.current(at.shard).committed_end();
+            let most = ends.max().unwrap_or(0);
+            // After a fork, nothing is known to be committed until the new branch has begun.
+            let needed = if committed == 0 {
+                most
+            } else {
+                committed.min(most)
+            };
+            let whole = is_spare || at.remembers() && at.image.end() >= needed;
+            self.nodes[node].blank = !whole;
         }
     }
 
+    /// Cuts a machine off from one other or from all others. In a star it may be a whole site.
     fn cut(&mut self, node: usize, peer: usize) {
         let lasting = self.chaos.rng.between(10_000, 1_500_000);
         let alone = self.chaos.rng.flip();
-        for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            if alone || other == peer {
+        let is_site = alone && self.is_star() && self.chaos.rng.flip();
+        let inside = if is_site {
+            self.set_of(node)
+        } else {
+            vec![node]
+        };
+        let shard = self.nodes[node].shard;
+        for other in (shard..self.nodes.len()).step_by(self.options.shards) {
+            if inside.contains(&other) || !alone && other != peer {
+                continue;
+            }
+            for &node in &inside {
                 self.block(node, other, lasting);
                 self.block(other, node, lasting);
-                self.report.count("cut", 1);
             }
+            self.report.count("cut", 1);
         }
     }
 
-    /// Blocks traffic in one direction for `lasting_us`.
+    /// Blocks the traffic to `peer`, or in a star to any half of the machines.
+    fn cut_one_way(&mut self, node: usize, peer: usize) {
+        let mut others = vec![peer];
+        if self.is_star() {
+            others = Vec::from_iter((0..self.nodes.len()).step_by(self.options.shards));
+            others.retain(|_| self.chaos.rng.flip());
+        }
+        others.retain(|other| !self.beside(node).contains(other));
+        for other in others {
+            let lasting = self.chaos.rng.between(10_000, 1_000_000);
+            self.block(node, other, lasting);
+            self.report.count("one_way_cut", 1);
+        }
+    }
+
+    /// Resets one connection of a set, or one for each node of a star.
+    fn reset_connections(&mut self) {
+        for _ in 0..if self.is_star() { self.nodes.len() } else { 1 } {
+            let times = u64::from(self.net.reset_any(self.now_us));
+            self.report.count("reset", times);
+        }
+    }
+
+    /// Blocks traffic between two machines in one direction for `lasting_us`.
     pub fn block(&mut self, from: usize, to: usize, lasting_us: u64) {
-        self.net.set_blocked(self.now_us, from, to, true);
-        self.after(lasting_us, Task::Chaos(Step::Heal { from, to }));
+        for (from, to) in self.beside(from).zip(self.beside(to)) {
+            self.net.set_blocked(self.now_us, from, to, true);
+            self.after(lasting_us, Task::Chaos(Step::Heal { from, to }));
+        }
     }
 
     fn network_for_a_while(&mut self, change: impl FnOnce(&mut NetOptions)) {
@@ -441,7 +568,8 @@ impl World {
     fn stop_node(&mut self, node: usize) -> Checked {
         if self.nodes[node].awake() {
             self.report.count("stop", 1);
-            self.deliver(node, Event::Stop)?;
+            self.beside(node)
+                .try_for_each(|it| self.deliver(it, Event::Stop))?;
             let run = self.nodes[node].run;
             let until_us = self.now_us + STOP_WITHIN_US;
             self.look_at_stop(node, run, until_us);
@@ -453,8 +581,10 @@ impl World {
         if !self.runs(node, run) {
             return;
         }
-        let process = self.nodes[node].process.as_ref();
-        if process.is_some_and(|process| process.stopped) || self.now_us >= until_us {
+        let mut processes = self.nodes[self.beside(node)]
+            .iter()
+            .flat_map(|it| &it.process);
+        if processes.all(|process| process.stopped) || self.now_us >= until_us {
             self.crash_node(node, false);
             let lasting = self.chaos.rng.between(500, 50_000);
             return self.after(lasting, Task::Restart { node });
@@ -479,16 +609,20 @@ impl World {
         self.after(lasting, Task::Restart { node });
     }
 
-    /// A node's process ends now.
+    /// The process of a node's machine ends now.
     pub fn crash_node(&mut self, node: usize, power_lost: bool) {
-        self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
-        let cut = self.nodes[node].crash(power_lost, &mut self.chaos.rng);
-        self.report.count("lost_write", cut.lost);
-        self.report.count("torn_write", cut.torn);
-        self.report.count("reordered_write", cut.reordered);
-        self.net.stopped(self.now_us, node, power_lost);
+        for node in self.beside(node) {
+            self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
+            let cut = self.nodes[node].crash(power_lost, &mut self.chaos.rng);
+            self.report.count("lost_write", cut.lost);
+            self.report.count("torn_write", cut.torn);
+            self.report.count("reordered_write", cut.reordered);
+            self.net.stopped(self.now_us, node, power_lost);
+        }
         if self.options.has(Fault::ClockStep) && self.chaos.rng.flip() {
-            self.nodes[node].wall_clock.step(self.chaos.rng.below(3));
+            let random = self.chaos.rng.below(3);
+            self.beside(node)
+                .for_each(|it| self.nodes[it].wall_clock.step(random));
         }
     }
 
@@ -503,10 +637,11 @@ impl World {
             return;
         }
         let until_us = self.now_us + lasting_us;
-        let process = self.nodes[node].process.as_mut().expect("it is awake");
-        process.paused_until_us = Some(until_us);
-        self.nodes[node].paused_us += lasting_us;
-        self.net.set_paused(self.now_us, node, true);
+        for node in self.beside(node) {
+            self.process(node).paused_until_us = Some(until_us);
+            self.nodes[node].paused_us += lasting_us;
+            self.net.set_paused(self.now_us, node, true);
+        }
         let run = self.nodes[node].run;
         self.after(lasting_us, Task::Unpause { node, run });
         self.report.count("pause", 1);
@@ -514,18 +649,20 @@ impl World {
 
     /// An operator pauses or resumes a link at one of its ends.
     pub fn pause_link(&mut self, node: usize, peer: usize, pause: bool) -> Checked {
-        let peer = node_id(peer);
+        let peer = self.nodes[peer].id;
         self.deliver(node, Event::PauseLink { peer, pause })
     }
 
-    /// An operator asks the leader to hand over to `node`.
-    fn promote(&mut self, node: usize) -> Checked {
-        let leader = self.leader();
-        let to = node_id(node);
+    /// An operator asks the leader to hand over to `node`, or to `peer` if `node` leads.
+    fn promote(&mut self, node: usize, peer: usize) -> Checked {
+        let leader = self.leader_in(self.nodes[node].site, self.nodes[node].shard);
+        let node = if node == leader { peer } else { node };
+        let to = self.nodes[node].id;
         let awake = self.nodes[leader].awake();
         let able = |process: &Process| process.shard.can_promote(to) == Some(true);
         if awake && self.nodes[leader].process.as_ref().is_some_and(able) {
-            let epoch = self.checker.epoch_of(leader);
+            let epoch = self.epoch_of(leader);
+            self.report.count("handover", 1);
             self.chaos.promoted.push((epoch, node));
             self.chaos.handover_until_us = self.now_us + self.options.link.election_timeout_us;
             self.deliver(leader, Event::Promote { to })?;
@@ -537,8 +674,10 @@ impl World {
     fn step_clock(&mut self, node: usize) {
         let most = *self.chaos.rng.pick(&[10_000, 2_000_000, 86_400_000_000]);
         let leap_us = self.chaos.rng.between(1, most);
-        self.nodes[node].clock_ahead_us += leap_us;
-        self.nodes[node].wall_clock.step(leap_us);
+        for node in self.beside(node) {
+            self.nodes[node].clock_ahead_us += leap_us;
+            self.nodes[node].wall_clock.step(leap_us);
+        }
         self.report.count("clock_step", 1);
     }
 }

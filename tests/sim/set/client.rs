@@ -43,6 +43,13 @@ pub enum ClientRequest {
         /// The timestamp to search for.
         timestamp: u64,
     },
+    /// Read what a majority confirms.
+    ConfirmedRead {
+        /// First record wanted.
+        offset: u64,
+        /// How long to wait after the confirmation.
+        wait_ms: u32,
+    },
     /// Read.
     Read {
         /// First record wanted.
@@ -79,6 +86,13 @@ pub enum Waiting {
         /// The node's committed end offset at the time of the request.
         committed: u64,
     },
+    /// The answer to a confirmed read.
+    Confirmed {
+        /// The offset asked for.
+        offset: u64,
+        /// When the read arrived: the node's branch, and the end of its acks at `quorum`.
+        acked: (u32, u64),
+    },
     /// The answer to a read.
     Read {
         /// The offset asked for.
@@ -110,6 +124,8 @@ pub struct Session {
 pub struct Client {
     /// Its number.
     pub id: u32,
+    /// The shard that it uses.
+    pub shard: usize,
     /// Its random stream.
     pub rng: Rng,
     /// Its connection, if it has one.
@@ -132,6 +148,7 @@ impl Client {
         let produces = (id as usize) < options.producers;
         Client {
             id,
+            shard: id as usize % options.shards,
             rng,
             session: None,
             waiting: BTreeMap::new(),

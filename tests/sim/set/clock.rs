@@ -2,6 +2,7 @@
 //!
 //! The wall clock may step at any time. As in the runtime, a process reads it once, at its start.
 
+use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, ensure};
 use millrace::shard::{LogStatus, Retention, Role};
 use std::collections::BTreeMap;
@@ -46,7 +47,11 @@ impl Ages {
         let ends = [status.log_start, status.high_watermark, status.log_end];
         // `world_cursors.rs` checks the trims of a log with marks.
         let has_marks = status.cursors.iter().any(|it| it.trim_after_s.is_some());
-        self.check_ends(now_us, decides && !has_marks, ends.map(|it| it.0))
+        self.check_ends(
+            now_us,
+            decides && !excuses::MARKS_PASS_RETENTION.covers(has_marks),
+            ends.map(|it| it.0),
+        )
     }
 
     fn check_ends(&mut self, now_us: u64, decides: bool, ends: [u64; 3]) -> Checked {

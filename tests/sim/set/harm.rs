@@ -9,6 +9,7 @@
 use super::image::Image;
 use super::node::Node;
 use super::world::World;
+use crate::checks::excuses;
 use crate::checks::facts::BlockFacts;
 use crate::checks::verdict::{Checked, Name, Verdict};
 use crate::parts::rng::Chance;
@@ -106,15 +107,24 @@ impl World {
         let is_slow = net.spike != Chance::NEVER && net.spike_us >= SLOW_US;
         let flips = (net.head_flip, net.payload_flip) != (Chance::NEVER, Chance::NEVER);
         let mut is_calm = !is_slow && !flips && !self.net.is_partitioned();
-        let last = self.last_committed().cloned();
+        let primary = self.primary();
         for node in &mut self.nodes {
+            // A mirror always lags, so any new block heals it.
+            let checker = self.checker.current(node.shard);
+            let end = if node.site == primary {
+                u64::MAX
+            } else {
+                node.image.end()
+            };
+            let last = checker.committed_end().min(end).checked_sub(1);
+            let last = last.and_then(|block| checker.committed_block(block));
             if node.works() && self.now_us >= self.chaos.hung_until_us {
                 node.harm.worked(us, node.image.end());
             } else {
                 is_calm = false;
             }
             let harm = &node.harm;
-            if let (Some(since), Some(last)) = (harm.since_block, &last)
+            if let (Some(since), Some(last)) = (harm.since_block, last)
                 && last.block >= since
                 && !harm.has_held(last)
                 && node.image.holds(last)
@@ -130,19 +140,17 @@ impl World {
         }
     }
 
-    fn last_committed(&self) -> Option<&BlockFacts> {
-        let last = self.checker.committed_end().checked_sub(1)?;
-        self.checker.committed_block(last)
-    }
-
     /// Checks that the newest leader holds every committed block.
     pub fn check_leader_holds_all(&self, node: usize) -> Checked {
         let image = &self.nodes[node].image;
-        let Some(last) = self.last_committed().filter(|last| !image.holds(last)) else {
+        let checker = self.checker_of(node);
+        let last = checker.committed_end().checked_sub(1);
+        let last = last.and_then(|block| checker.committed_block(block));
+        let Some(last) = last.filter(|last| !image.holds(last)) else {
             return Ok(());
         };
         let lacks = |block: &u64| {
-            let facts = self.checker.committed_block(*block);
+            let facts = checker.committed_block(*block);
             facts.is_some_and(|facts| !image.holds(facts))
         };
         let first = (0..=last.block).find(lacks).unwrap_or(last.block);
@@ -150,9 +158,12 @@ impl World {
             let is_late = self.chaos.disturbed_us > started_us + self.options.link.gather_us / 2;
             first >= recorded_end && is_late
         };
-        let mut vanished = self.nodes.iter().filter_map(|it| it.harm.vanished);
+        let mut vanished = self
+            .set_of(node)
+            .into_iter()
+            .filter_map(|it| self.nodes[it].harm.vanished);
         Err(Verdict {
-            name: if vanished.any(is_undecidable) {
+            name: if excuses::VANISHED_WRITES.covers(vanished.any(is_undecidable)) {
                 Name::Undecidable
             } else {
                 Name::AckedLost

@@ -7,6 +7,7 @@ use super::node::node_id;
 use super::world::World;
 use crate::checks::verdict::{Checked, Verdict};
 use millrace::types::NodeId;
+use millrace::wire::body::Channel;
 use millrace::wire::disks::{Member, Membership, Outcome, Proof, Standing};
 
 /// The cluster id in every run.
@@ -50,11 +51,20 @@ pub fn blank(index: usize, run: u64) -> Standing {
 
 impl World {
     /// Whether two nodes accept each other's disks. A list update closes older connections.
-    pub fn belong_together(&mut self, one: usize, two: usize) -> Result<bool, Verdict> {
+    pub fn belong_together(
+        &mut self,
+        one: usize,
+        two: usize,
+        channel: Channel,
+    ) -> Result<bool, Verdict> {
         if !self.compares_disks {
             return Ok(true);
         }
-        let nodes: Vec<NodeId> = (0..self.nodes.len()).map(node_id).collect();
+        let site = self.nodes[one].site;
+        if channel == Channel::Star {
+            return Ok(!self.nodes[one].is_stranger && !self.nodes[two].is_stranger);
+        }
+        let nodes: Vec<NodeId> = (0..self.sites[site].machines.len()).map(node_id).collect();
         for _ in 0..ROUNDS {
             let [first, second] = [one, two].map(|node| self.nodes[node].standing.clone());
             let outcomes = [

@@ -1,4 +1,4 @@
-//! A simulated set or mesh: nodes with real shards, their clients, and the faults that hit them.
+//! The simulated world: sites of nodes with real shards, their clients, and their faults.
 //!
 //! Start with `world.rs`.
 
@@ -15,9 +15,13 @@ pub mod reader;
 pub mod resizing;
 pub mod rest;
 pub mod rot;
+pub mod sites;
 pub mod world;
 
+mod late_requests;
 mod world_client;
+mod world_confirmed;
 mod world_cursors;
 mod world_node;
 mod world_producer;
+mod world_star;

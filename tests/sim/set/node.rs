@@ -19,12 +19,14 @@ use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
 use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::{Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
+use millrace::star::{self, NodeView, Peer};
 use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{self, Checkpoint, History};
 use millrace::wire::disks::Standing;
 use millrace::wire::roster::Roster;
 use millrace::wire::summary::Summary;
+use millrace::wire::topology::Version;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The log of every run.
@@ -36,17 +38,17 @@ pub const LOG: LogId = LogId {
 /// The wall clock when virtual time is 0, microseconds.
 const WALL_START_US: u64 = 1_700_000_000_000_000;
 
-/// The id of the node with this index.
 /// A resized cluster of so many nodes, without racks.
 pub fn listed(nodes: usize, copies: usize) -> millrace::wire::roster::Listed {
     millrace::wire::roster::Listed::new((0..nodes).map(|it| (node_id(it), "")), copies)
 }
 
+/// The id of the machine at this place of its site.
 pub fn node_id(index: usize) -> NodeId {
     NodeId(index as u32 + 1)
 }
 
-/// The index of the node with this id.
+/// The place in its site of the machine with this id.
 pub fn node_index(id: NodeId) -> usize {
     id.0 as usize - 1
 }
@@ -105,6 +107,16 @@ pub struct Process {
     pub timer_spins: (u64, u32),
     /// Committed blocks already reported to the checkers.
     pub told_committed: u64,
+    /// A branch that has those blocks.
+    pub branch_held: Option<u32>,
+    /// When the shard wants its next timer event.
+    pub timeout: Option<Time>,
+    /// Whether its last write of the checkpoint failed.
+    pub has_failed_save: bool,
+    /// The last view of its machine that it got.
+    pub view: NodeView,
+    /// Star dials under way, by target.
+    pub dials: BTreeMap<usize, VecDeque<Peer>>,
 }
 
 /// What a loss of power did to the writes in flight.
@@ -135,8 +147,14 @@ impl WritesCut {
 /// A node.
 #[derive(Debug)]
 pub struct Node {
-    /// Its index.
+    /// Its index in the world.
     pub index: usize,
+    /// Its site.
+    pub site: usize,
+    /// The shard that it replicates.
+    pub shard: usize,
+    /// The id of its machine in its site.
+    pub id: NodeId,
     /// Its disk.
     pub disk: Disk,
     /// What the disk durably holds.
@@ -175,14 +193,36 @@ pub struct Node {
     pub standing: Standing,
     /// Whether it runs with a disk that is not part of the set. The checkers then skip it.
     pub is_stranger: bool,
+    /// Its last status with an open log. It outlives the process, but not the disk.
+    pub status: Option<LogStatus>,
+    /// The branch that it knew before the present event.
+    pub branch: u32,
+    /// The topology version that it knew when its disk was last idle.
+    pub saved: Version,
+    /// Whether `star.join` is set.
+    pub joins: bool,
+    /// Its disk completes no operation before this time.
+    pub hangs_until_us: u64,
+    /// Bytes of blocks that it was sent from other sites.
+    pub remote_bytes: usize,
 }
 
 impl Node {
-    /// A node with an empty disk that does not run.
-    pub fn new(index: usize, options: &Options, rng: &mut Rng) -> Node {
+    /// A node with an empty disk that does not run, on one of the `machines` of `site`.
+    pub fn new(
+        index: usize,
+        site: usize,
+        machines: &std::ops::Range<usize>,
+        options: &Options,
+        rng: &mut Rng,
+    ) -> Node {
+        let place = index / options.shards - machines.start;
         let disk = Disk::new(options.disk.clone(), rng.next_u64());
         Node {
             index,
+            site,
+            shard: index % options.shards,
+            id: node_id(place),
             image: Image::scan(&disk, &Rot::default()),
             disk,
             rot: Rot::default(),
@@ -200,8 +240,14 @@ impl Node {
             boot: 1,
             new_member: false,
             paused_us: 0,
-            standing: known_disks::founded(index, options.members),
+            standing: known_disks::founded(place, machines.len()),
             is_stranger: false,
+            status: None,
+            branch: 0,
+            saved: Version(0),
+            joins: site > 0,
+            hangs_until_us: 0,
+            remote_bytes: 0,
         }
     }
 
@@ -253,7 +299,7 @@ impl Node {
     /// Whether its disk is blank or corrupt, or has lost its history.
     pub fn has_lost_blocks(&self) -> bool {
         let roster = self.checkpoint().and_then(|it| it.roster);
-        let votes = |it: Roster| it.halves().any(|half| half.has(node_id(self.index)));
+        let votes = |it: Roster| it.halves().any(|half| half.has(self.id));
         self.blank || !self.remembers() && roster.is_none_or(votes) || self.harm.is_harmed()
     }
 
@@ -289,24 +335,14 @@ impl Node {
     }
 
     /// Starts a process on what the disk holds.
-    pub fn start(&mut self, now_us: u64, options: &Options) {
-        self.start_with(now_us, options, |_| {});
-    }
-
-    /// As `start`, with changed settings.
-    pub fn start_with(
-        &mut self,
-        now_us: u64,
-        options: &Options,
-        change: impl FnOnce(&mut LogSettings),
-    ) {
+    pub fn start(&mut self, now_us: u64, options: &Options, star: star::Config) {
         assert!(self.process.is_none(), "one process a node");
         self.run += 1;
         self.failed_since_us = None;
         self.image = Image::scan(&self.disk, &self.rot);
         self.note_recovery(now_us);
         let mut config = self.config(options);
-        change(&mut config);
+        config.star = star;
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
         let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
@@ -326,6 +362,11 @@ impl Node {
             stopped: false,
             timer_spins: (0, 0),
             told_committed: 0,
+            branch_held: None,
+            timeout: None,
+            has_failed_save: false,
+            view: NodeView::default(),
+            dials: BTreeMap::new(),
         });
     }
 
@@ -342,20 +383,22 @@ impl Node {
 
     fn config(&self, options: &Options) -> LogSettings {
         let members = (0..options.members).map(node_id).collect();
-        let (me, leader) = (node_id(self.index), node_id(options.leader));
-        let mut config = LogSettings::with_defaults(me, leader, LOG, members);
+        let founders = options.first_members.unwrap_or(options.members);
+        let leader = node_id((options.leader + self.shard) % founders);
+        let shard = ShardId(self.shard as u16);
+        let log = LogId { shard, ..LOG };
+        let mut config = LogSettings::with_defaults(self.id, leader, log, members);
         config.link = options.link;
         config.electing = options.electing;
         if let Some(first) = options.first_members {
             // The first nodes keep their configuration. That of the others lists all nodes.
-            let all = listed(options.members, options.members);
-            config
-                .wal
-                .members
-                .retain(|it| self.index >= first || node_index(*it) < first);
-            (config.leader, config.electing) = (node_id(0), config.wal.members.len() >= 3);
-            config.listed = options.is_resized.then_some(all);
+            let is_added = node_index(self.id) >= first;
+            let members = &mut config.wal.members;
+            members.retain(|it| is_added || node_index(*it) < first);
+            (config.leader, config.electing) = (node_id(self.shard % first), members.len() >= 3);
         }
+        let copies = options.copies.unwrap_or(options.members);
+        config.listed = options.is_resized.then(|| listed(options.members, copies));
         config.seed = options.election_seed.wrapping_add(self.run << 8);
         config.mesh = options.mesh;
         config.new_member = self.new_member;
@@ -369,7 +412,7 @@ impl Node {
         config.wal.retention = options.retention;
         config.wal.bookkeeping_allowance = options.bookkeeping_allowance;
         config.wal.scrub_bytes_per_s = options.scrub_bytes_per_s;
-        config.wal.scrub_interval_us = 700_000;
+        config.wal.scrub_interval_us = options.scrub_interval_us;
         config
     }
 

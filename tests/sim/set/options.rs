@@ -72,11 +72,15 @@ pub enum Fault {
     ForeignDisk,
     /// A machine comes back without its checkpoint.
     LostCheckpoint,
+    /// A client gives up on its connection, whose requests arrive much later.
+    LateRequest,
+    /// Recent requests that a client may repeat arrive once more.
+    RepeatedRequest,
 }
 
 impl Fault {
     /// Kinds that half of the runs have.
-    pub const ALL: [Fault; 21] = [
+    pub const ALL: [Fault; 23] = [
         Fault::Cut,
         Fault::OneWayCut,
         Fault::Reset,
@@ -98,10 +102,17 @@ impl Fault {
         Fault::FlippedAtRest,
         Fault::Misdirected,
         Fault::Unreadable,
+        Fault::LateRequest,
+        Fault::RepeatedRequest,
     ];
 
     /// Kinds that interrupt a set for a long time.
-    pub const RARE: [Fault; 3] = [Fault::HungDisk, Fault::Stop, Fault::ForeignDisk];
+    pub const RARE: [Fault; 4] = [
+        Fault::HungDisk,
+        Fault::Stop,
+        Fault::ForeignDisk,
+        Fault::LostCheckpoint,
+    ];
 
     /// More kinds that half of the runs have.
     pub const DAMAGE: [Fault; 3] = [
@@ -120,6 +131,10 @@ pub struct Options {
     pub first_members: Option<usize>,
     /// Whether that has happened.
     pub is_resized: bool,
+    /// The copies of each shard in a set that begins resized.
+    pub copies: Option<usize>,
+    /// Logs on each machine.
+    pub shards: usize,
     /// Index of the placed leader.
     pub leader: usize,
     /// Whether the set holds elections. If so, `leader` is only the preferred leader.
@@ -128,6 +143,8 @@ pub struct Options {
     pub pulses: bool,
     /// Whether clients use cursors and conditions.
     pub cursors: bool,
+    /// Whether cursors get marks.
+    pub marks: bool,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -166,6 +183,8 @@ pub struct Options {
     pub producers: usize,
     /// Bytes a second at which disks are scrubbed; 0 for no scrub.
     pub scrub_bytes_per_s: u64,
+    /// Time between two scrubs of a log, microseconds.
+    pub scrub_interval_us: u64,
     /// Maximum requests in flight per client.
     pub client_window: usize,
     /// Mean time between two requests of a client, microseconds.
@@ -185,10 +204,13 @@ impl Options {
             members,
             first_members: None,
             is_resized: false,
+            copies: None,
+            shards: 1,
             leader: 0,
             electing: false,
             pulses: false,
             cursors: false,
+            marks: false,
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,
@@ -231,18 +253,13 @@ impl Options {
             clients: 3,
             producers: 2,
             scrub_bytes_per_s: 64 << 20,
+            scrub_interval_us: 700_000,
             client_window: 4,
             client_every_us: 10_000,
             value_bytes: 300,
             large_append: Chance::percent(2),
             append_flip: Chance::NEVER,
         }
-    }
-
-    /// The options of a seed.
-    pub fn of_seed(rng: &mut Rng) -> Options {
-        let members = *rng.pick(&[1, 3, 3, 3, 3, 3, 3, 3, 5, 5]);
-        Options::of_members(members, rng)
     }
 
     /// The options of a seed for a set of `members` nodes.
@@ -283,9 +300,32 @@ impl Options {
             || lacks_space.iter().any(|it| self.faults.contains(it))
     }
 
-    /// Whether cursors get marks. Nothing else trims the log then, so every trim can be judged.
-    pub fn marks_cursors(&self) -> bool {
-        self.cursors && self.retention == Retention::default()
+    /// Half of the runs with cursors have no retention, so that every trim by a mark is judged.
+    pub fn draw_cursors(&mut self, has_cursors: bool, rng: &mut Rng) {
+        self.cursors = has_cursors;
+        if has_cursors && rng.flip() {
+            self.retention = Retention::default();
+        }
+        self.marks = has_cursors && (self.retention == Retention::default() || rng.flip());
+    }
+
+    /// A star runs many more nodes for much longer, so each gets less to do.
+    pub fn fit_to_star(&mut self, rng: &mut Rng) {
+        self.shards = *rng.pick(&[1, 2, 2]);
+        self.clients = 2 * self.shards;
+        self.client_every_us = self.client_every_us.max(20_000);
+        self.value_bytes = self.value_bytes.min(200);
+        self.scrub_interval_us = 5_000_000;
+        self.link.heartbeat_us = 60_000;
+        self.link.retry_backoff_us = 200_000;
+        self.link.election_timeout_us = self.link.election_timeout_us.max(300_000);
+        // A mirror must be able to catch up before the primary trims.
+        self.link.initial_credit_bytes = self.link.initial_credit_bytes.max(32 << 10);
+        let Retention {
+            trim_bytes, age_us, ..
+        } = &mut self.retention;
+        *trim_bytes = trim_bytes.map(|it| it.max(512 << 10));
+        *age_us = age_us.map(|it| it.max(3_000_000));
     }
 
     fn draw_sizes(&mut self, rng: &mut Rng) {
@@ -349,11 +389,11 @@ impl Options {
         self.pool.unwrap_or(limits::CORE_MEMORY_BYTES)
     }
 
-    /// Upper bound on a node's buffer memory, derived from its settings.
-    pub fn memory_bound(&self) -> usize {
+    /// Upper bound on a node's buffer memory, derived from its settings and the world's machines.
+    pub fn memory_bound(&self, machines: usize) -> usize {
         let largest = self.largest_block();
         // Recent and loaded blocks, and what is handed to each connection.
-        let links = 2 * limits::RECENT_BYTES + self.members * limits::LINK_QUEUE_BYTES;
+        let links = 2 * limits::RECENT_BYTES + machines * limits::LINK_QUEUE_BYTES;
         // Blocks in flight to the disk, the open one, one being made, the checkpoint.
         let writing = (self.write_depth + 3) * largest;
         // A follower's credit, plus one block.

@@ -114,7 +114,13 @@ impl ProducerSide {
             }
             Some(Code::UnknownProducer) => first != 0,
             Some(Code::WrongOffset | Code::Truncated) => true,
-            Some(Code::NotLeader | Code::NotReady | Code::LogFailed | Code::Stopping) => {
+            Some(
+                Code::NotLeader
+                | Code::NotPrimary
+                | Code::NotReady
+                | Code::LogFailed
+                | Code::Stopping,
+            ) => {
                 self.misled = true;
                 false
             }

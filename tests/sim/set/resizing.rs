@@ -5,13 +5,13 @@
 //! resized, and the others start blank. `checks/rosters.rs` judges what their checkpoints show.
 
 use super::node::{listed, node_id, node_index};
-use super::options::{Fault, Options};
+use super::options::Options;
 use super::world::{Task, World};
+use crate::checks::excuses;
 use crate::checks::facts::BlockFacts;
 use crate::checks::rosters::{Disk, Rosters, has_majority};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
-use crate::runs::report::Report;
 use crate::scenarios::Traced;
 use millrace::shard::Event;
 use millrace::shard::status::{LogStatus, Role};
@@ -19,34 +19,19 @@ use millrace::types::ConnectionId;
 use millrace::wal::op::FileName;
 use millrace::wire::body::Body;
 use millrace::wire::roster::{Group, Roster, Stamp, Step};
-use std::collections::BTreeMap;
 
 /// How often the operator repeats its order.
 const ORDER_EVERY_US: u64 = 40_000;
-/// Faults after which a log of one or two voters would wait for an operator.
-const LOSSES: [Fault; 8] = [
-    Fault::BlankDisk,
-    Fault::LostCheckpoint,
-    Fault::FlippedAtRest,
-    Fault::Misdirected,
-    Fault::Unreadable,
-    Fault::ZeroedSector,
-    Fault::VanishedWrite,
-    Fault::DamageInCrash,
-];
 
-/// The operator of a resized set, and what the checks have seen.
+/// The operator of a resized set.
 #[derive(Debug)]
 pub struct Resizing {
-    pub rosters: Rosters,
     /// Where the log should be.
     pub target: Group,
-    /// While faults last, the operator draws targets of at least this size.
-    pub draws_from: Option<usize>,
+    /// Whether the operator draws new targets while faults last.
+    pub draws: bool,
     /// It orders the same again until the move is done.
     pub repeats: bool,
-    /// For each connection: the last stamp that came, and that of the last request.
-    stamps: BTreeMap<ConnectionId, [Stamp; 2]>,
     rng: Rng,
 }
 
@@ -60,27 +45,11 @@ pub fn group(nodes: &[usize]) -> Group {
     }
 }
 
-/// Random faults and random targets.
-pub fn swarm(seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    let mut rng = Rng::new(seed);
-    let mut options = Options::of_members(*rng.pick(&[3, 4, 5, 6]), &mut rng);
-    let least = if rng.flip() { 3 } else { 1 };
-    let first = *rng.pick(&[1, 2, 3, 3]);
-    options.cursors = seed.is_multiple_of(4);
-    options.faults.retain(|fault| *fault != Fault::ForeignDisk);
-    options
-        .faults
-        .extend(rng.flip().then_some(Fault::LostCheckpoint));
-    options
-        .faults
-        .retain(|fault| least >= 3 || !LOSSES.contains(fault));
-    let mut world = World::resized(options, first.max(least), rng, trace)?;
-    world.resizing_mut().draws_from = Some(least);
-    world.begin_faults();
-    world.run_for(world.options.fault_phase_us)?;
-    world.report.under_faults = world.checker.acked_count(millrace::types::Level::Quorum);
-    world.come_to_rest()?;
-    Ok(world.finish())
+/// Draws at least `least` of `count` machines.
+pub fn draw_voters(count: usize, least: usize, rng: &mut Rng) -> Vec<usize> {
+    let mut pool = Vec::from_iter(0..count);
+    let size = (*rng.pick(&[1, 2, 3, 3, 3, 4, 5])).clamp(least, count);
+    Vec::from_iter((0..size).map(|_| pool.swap_remove(rng.index(pool.len()))))
 }
 
 impl World {
@@ -97,7 +66,7 @@ impl World {
                 .iter()
                 .all(|it| it.remembers() && it.image.end() > 0))
         })?;
-        world.list_nodes()?;
+        world.list_nodes(0)?;
         Ok(world)
     }
 
@@ -109,33 +78,32 @@ impl World {
         trace: Traced,
     ) -> Result<World, Verdict> {
         (options.leader, options.electing) = (0, true);
-        options.first_members = Some(first);
-        trace.borrow_mut().note(0, format_args!("{options:?}"));
         let voters = group(&Vec::from_iter(0..first));
         let resizing = Resizing {
-            rosters: Rosters::new(voters.clone()),
             target: voters,
-            draws_from: None,
+            draws: false,
             repeats: true,
-            stamps: BTreeMap::new(),
             rng: rng.fork(),
         };
         let mut world = World::new(options, rng, trace);
         world.resizing = Some(resizing);
+        world.found_with(0, first);
         world.start()?;
         world.after(ORDER_EVERY_US, Task::Operator);
         Ok(world)
     }
 
-    /// The cluster is resized from now on, and its other nodes start.
-    pub fn list_nodes(&mut self) -> Checked {
-        self.options.is_resized = true;
-        let all = listed(self.nodes.len(), self.nodes.len());
-        for node in 0..self.nodes.len() {
+    /// A site is resized from now on, and its other machines start.
+    pub fn list_nodes(&mut self, site: usize) -> Checked {
+        let options = self.tune(site);
+        options.is_resized = true;
+        let all = listed(options.members, options.members);
+        let first = options.first_members.unwrap_or_default();
+        for node in self.nodes_of(site) {
             self.deliver(node, Event::Listed(all.clone()))?;
         }
-        let first = self.options.first_members.unwrap_or_default();
-        (first..self.nodes.len()).try_for_each(|node| self.start_node(node))
+        let machines = self.machines_of(site);
+        self.start_machines(machines.start + first..machines.end)
     }
 
     pub fn resizing_mut(&mut self) -> &mut Resizing {
@@ -144,8 +112,7 @@ impl World {
 
     /// The newest roster that any disk has had.
     pub fn newest_roster(&self) -> &Roster {
-        let resizing = self.resizing.as_ref().expect("the set is resized");
-        resizing.rosters.newest()
+        self.sites[0].rosters[0].newest()
     }
 
     /// The operator wants the log on these nodes.
@@ -159,15 +126,11 @@ impl World {
         self.after(ORDER_EVERY_US, Task::Operator);
         let (count, is_active) = (self.nodes.len(), self.chaos.active);
         let newest = self.newest_roster().clone();
-        let Resizing {
-            rng, draws_from, ..
-        } = self.resizing_mut();
+        let least = self.sites[0].least_copies;
+        let Resizing { rng, draws, .. } = self.resizing_mut();
         let patience = if newest.step == Step::Stable { 3 } else { 12 };
-        if let Some(least) = draws_from.filter(|_| is_active && rng.below(patience) == 0) {
-            let mut pool = Vec::from_iter(0..count);
-            let size = (*rng.pick(&[1, 2, 3, 3, 3, 4, 5])).clamp(least, count);
-            let mut draw = |_| pool.swap_remove(rng.index(pool.len()));
-            let nodes: Vec<usize> = (0..size).map(&mut draw).collect();
+        if *draws && is_active && rng.below(patience) == 0 {
+            let nodes = draw_voters(count, least, rng);
             let turns_back = newest.step != Step::Stable && rng.flip();
             self.move_to(&nodes);
             if turns_back {
@@ -219,12 +182,7 @@ impl World {
                 is_done = is_done && world.observe(node)?.roster.as_ref() == Some(&newest);
             }
             Ok(is_done)
-        })?;
-        let counts = self.resizing_mut().rosters.counts();
-        counts
-            .into_iter()
-            .for_each(|(kind, times)| self.report.count(kind, times));
-        Ok(())
+        })
     }
 
     /// The nodes that must hold the log at the end of a run.
@@ -237,8 +195,28 @@ impl World {
                 .copied()
                 .map(node_index)
                 .collect(),
-            None => (0..self.nodes.len()).collect(),
+            None => {
+                let nodes = self.attended_nodes().into_iter();
+                nodes.filter(|it| !self.nodes[*it].is_idle()).collect()
+            }
         }
+    }
+
+    /// Forgets the rosters of a node's log that are newer than those on all its disks.
+    pub fn forget_lost_rosters(&mut self, node: usize) {
+        let set = self.set_of(node).into_iter();
+        let rosters = set.filter_map(|it| self.nodes[it].checkpoint()?.roster);
+        let newest = rosters.map(|it| it.stamp).max().unwrap_or_default();
+        let at = &self.nodes[node];
+        if let Some(rosters) = self.sites[at.site].rosters.get_mut(at.shard) {
+            rosters.rewind(newest);
+        }
+    }
+
+    /// The rosters of a node's log, if its site is resized.
+    pub fn rosters_of(&self, node: usize) -> Option<&Rosters> {
+        let at = &self.nodes[node];
+        self.sites[at.site].rosters.get(at.shard)
     }
 
     /// Checks that the nodes without a copy can name the leader and its epoch.
@@ -257,53 +235,65 @@ impl World {
 
     /// Whether a majority of the roster that `node` acts on holds a block. None without rosters.
     pub fn has_quorum(&self, node: usize, facts: &BlockFacts) -> Option<bool> {
-        let first = self.resizing.as_ref()?.rosters.first();
+        let first = self.rosters_of(node)?.first();
         let at = &self.nodes[node];
         let status = at.process.as_ref()?.shard.status(at.time(self.now_us));
-        let holds = |node| self.nodes[node_index(node)].holds(facts);
+        let holds = |id| self.nodes[self.peer_of(node, id)].holds(facts);
         Some(has_majority(status.roster.as_ref().unwrap_or(first), holds))
     }
 
     /// A write to a node's checkpoint has ended. `last_epoch` is that of its last block before.
     pub fn check_checkpoint(&mut self, node: usize, last_epoch: u32) -> Checked {
-        let Some(resizing) = &mut self.resizing else {
+        if self.rosters_of(node).is_none() {
             return Ok(());
-        };
+        }
         let Some(checkpoint) = self.nodes[node].checkpoint() else {
             return Ok(());
         };
         self.nodes[node].has_deleted |= checkpoint.deleting;
-        let nodes = &self.nodes;
+        let (nodes, set) = (&self.nodes, self.set_of(node));
+        let (site, shard) = (nodes[node].site, nodes[node].shard);
         let disk = Disk {
-            node: node_id(node),
+            node: nodes[node].id,
             checkpoint: &checkpoint,
             last_epoch,
             has_lost_checkpoint: nodes[node].blank,
         };
-        let committed = self.checker.committed_end().checked_sub(1);
-        let committed = committed.and_then(|last| self.checker.committed_block(last));
+        let checker = self.checker.branch(shard, nodes[node].branch);
+        let committed = checker.committed_end().checked_sub(1);
+        let committed = committed.and_then(|last| checker.committed_block(last));
         let holds = |id, facts: &BlockFacts| {
-            let at = &nodes[node_index(id)];
-            at.holds(facts) || at.has_deleted || at.blank || at.harm.is_harmed()
+            let at = &nodes[set[node_index(id)]];
+            at.holds(facts)
+                || at.has_deleted
+                || excuses::MINORITY_OF_DISKS.covers(at.blank || at.harm.is_harmed())
         };
-        resizing.rosters.saved(&disk, committed, holds)
+        let rosters = &mut self.sites[site].rosters[shard];
+        rosters.saved(&disk, committed, holds)?;
+        for (kind, times) in rosters.counts() {
+            self.report.count(kind, times);
+            self.report.count("moves", times);
+        }
+        Ok(())
     }
 
     /// Checks the roster that a node acts on.
     pub fn check_roster(&mut self, node: usize, status: &LogStatus) -> Checked {
-        let (Some(resizing), Some(roster)) = (&mut self.resizing, &status.roster) else {
+        let at = &self.nodes[node];
+        let rosters = self.sites[at.site].rosters.get_mut(at.shard);
+        let (Some(rosters), Some(roster)) = (rosters, &status.roster) else {
             return Ok(());
         };
         let leads = (status.role == Role::Leader).then_some(status.epoch);
-        resizing.rosters.acted_on(node_id(node), roster, leads)
+        rosters.acted_on(at.id, roster, leads)
     }
 
     /// Notes a frame that arrives at a node: a request comes with the sender's last roster.
     pub fn note_stamp(&mut self, connection: ConnectionId, body: &Body) {
-        let Some(resizing) = &mut self.resizing else {
+        if !matches!(body, Body::Roster(_) | Body::Where(_)) {
             return;
-        };
-        let [said, asked] = resizing.stamps.entry(connection).or_default();
+        }
+        let [said, asked] = self.stamps.entry(connection).or_default();
         match body {
             Body::Roster(it) => *said = it.saved.as_ref().map(|it| it.stamp).unwrap_or_default(),
             Body::Where(_) => *asked = *said,
@@ -313,14 +303,14 @@ impl World {
 
     /// A node answers a candidate or leader. It must have saved that node's roster, and no newer.
     pub fn check_support(&self, node: usize, connection: ConnectionId) -> Checked {
-        let Some(resizing) = &self.resizing else {
+        if self.rosters_of(node).is_none() {
             return Ok(());
-        };
+        }
         let at = &self.nodes[node];
         let process = at.process.as_ref().expect("it answers");
         let own = process.shard.status(at.time(self.now_us)).roster;
         let own = own.map_or(Stamp::default(), |it| it.stamp);
-        let [_, asked] = resizing.stamps[&connection];
+        let [_, asked] = self.stamps[&connection];
         ensure(own == asked, Name::RosterBroken, || {
             format!("node {node} has the stamp {own:?}, and answers a request with {asked:?}")
         })

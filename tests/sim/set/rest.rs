@@ -6,7 +6,6 @@
 //! logs.
 
 use super::client::Client;
-use super::node::node_index;
 use super::producer::ProducerSide;
 use super::world::World;
 use crate::checks::checker::{books_agree, credit_at_rest, done_in_time, memory_held};
@@ -32,13 +31,10 @@ impl World {
         self.wait_for("the last hand-over", |world| {
             Ok(world.now_us >= world.chaos.handover_until_us)
         })?;
-        self.wait_for("the clients to finish", |world| {
-            let done = |client: &Client| {
-                let producer = client.producer.as_ref();
-                client.waiting.is_empty() && producer.is_none_or(ProducerSide::is_done)
-            };
-            Ok(world.clients.iter().all(done))
-        })?;
+        self.wait_for(
+            "the clients to finish",
+            |world| Ok(world.are_clients_done()),
+        )?;
         self.wait_for("all lags to reach 0", World::at_rest)?;
         self.check_producers()?;
         self.scrub_all()?;
@@ -56,6 +52,15 @@ impl World {
         self.stop_all()
     }
 
+    /// Whether no request is under way, and every producer has all its acks.
+    pub fn are_clients_done(&self) -> bool {
+        let is_done = |client: &Client| {
+            let producer = client.producer.as_ref();
+            client.waiting.is_empty() && producer.is_none_or(ProducerSide::is_done)
+        };
+        self.now_us >= self.chaos.late_until_us && self.clients.iter().all(is_done)
+    }
+
     /// Ends every fault.
     pub fn heal(&mut self) -> Checked {
         self.note(format_args!("the faults end"));
@@ -66,7 +71,7 @@ impl World {
         self.options.disk.latency_us = (20, 80);
         self.net.options = self.options.network.clone();
         self.net.heal(self.now_us);
-        for node in 0..self.nodes.len() {
+        for node in self.attended_nodes() {
             self.give_disk_back(node)?;
             *self.nodes[node].disk.options_mut() = self.options.disk.clone();
             self.nodes[node].disk.forget_injected();
@@ -74,8 +79,8 @@ impl World {
             self.unpause(node, run)?;
             self.start_node(node)?;
         }
-        for node in 0..self.nodes.len() {
-            for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
+        for node in self.attended_nodes() {
+            for peer in self.set_of(node).into_iter().filter(|peer| *peer != node) {
                 self.pause_link(node, peer, false)?;
             }
         }
@@ -113,24 +118,37 @@ impl World {
         format!("n{node} {status:?}")
     }
 
-    fn statuses(&mut self) -> Result<Option<Vec<LogStatus>>, Verdict> {
-        if self.has_stopping_node() || self.nodes.iter().any(|node| !node.awake()) {
-            return Ok(None);
-        }
-        self.holding()
-            .into_iter()
-            .map(|node| self.observe(node))
-            .collect::<Result<_, _>>()
-            .map(Some)
+    /// The nodes that must lead at rest, by shard.
+    fn leaders_at_rest(&self) -> Vec<usize> {
+        let leader = |shard| self.preferred(self.primary(), shard);
+        self.shards().map(leader).collect()
     }
 
-    /// Whether the placed leader leads and all nodes are fully up to date. In an electing set,
+    /// Whether the placed leaders lead and all nodes are fully up to date. In an electing set,
     /// leadership returns to the placed leader.
     pub fn at_rest(&mut self) -> Result<bool, Verdict> {
-        let Some(statuses) = self.statuses()? else {
+        let is_awake = |node: &usize| self.nodes[*node].awake();
+        if self.has_stopping_node() || !self.attended_nodes().iter().all(is_awake) {
             return Ok(false);
-        };
-        let leader = &self.observe(self.options.leader)?;
+        }
+        let mut is_at_rest = true;
+        for leader in self.leaders_at_rest() {
+            is_at_rest &= self.is_log_at_rest(leader)?;
+        }
+        Ok(is_at_rest)
+    }
+
+    fn is_log_at_rest(&mut self, leader: usize) -> Result<bool, Verdict> {
+        let (site, shard) = (self.nodes[leader].site, self.nodes[leader].shard);
+        let mut holding = self.holding();
+        holding.retain(|node| self.nodes[*node].shard == shard);
+        let members = holding
+            .iter()
+            .filter(|it| self.nodes[**it].site == site)
+            .count();
+        let statuses = holding.into_iter().map(|node| self.observe(node));
+        let statuses = statuses.collect::<Result<Vec<LogStatus>, _>>()?;
+        let leader = &self.observe(leader)?;
         let links = leader.links.iter().all(|link| {
             link.status == LinkStatus::Replicating
                 && link.lag_records == 0
@@ -143,23 +161,32 @@ impl World {
                 && status.log_end == leader.log_end
                 && !status.is_full
         });
-        let open = leader.role == Role::Leader && leader.links.len() + 1 == statuses.len();
-        Ok(open && links && everywhere)
+        let open = leader.role == Role::Leader && leader.links.len() + 1 == members;
+        Ok(open && links && everywhere && leader.star.refuses.is_empty())
+    }
+
+    /// Connects each client anew, to the node that leads its shard at rest.
+    pub fn connect_to_leaders(&mut self) -> Checked {
+        let leaders = self.leaders_at_rest();
+        for client in 0..self.clients.len() {
+            self.hang_up(client)?;
+            let connected = self.connect(client, leaders[self.clients[client].shard]);
+            done_in_time(connected, || "the leader is not up".to_owned())?;
+        }
+        Ok(())
     }
 
     /// New appends at every level are acknowledged.
     pub fn probe(&mut self) -> Checked {
-        let leader = self.options.leader;
         // If the preferred leader declined for lack of space, it gets its shard back only after a
         // delay.
-        self.wait_for("the preferred member to lead", move |world| {
-            Ok(!world.options.electing || world.leader() == leader)
+        self.wait_for("the preferred member to lead", |world| {
+            let leaders = world
+                .shards()
+                .map(|it| world.leader_in(world.primary(), it));
+            Ok(leaders.eq(world.leaders_at_rest()))
         })?;
-        for client in 0..self.clients.len() {
-            self.hang_up(client)?;
-            let connected = self.connect(client, leader);
-            done_in_time(connected, || "the leader is not up".to_owned())?;
-        }
+        self.connect_to_leaders()?;
         let before = self.report.acked;
         let mut sent = [0; 3];
         for level in Level::ALL {
@@ -178,44 +205,62 @@ impl World {
 
     /// All copies of the log against each other and against what was acknowledged.
     pub fn check_logs(&mut self) -> Checked {
-        let end = self.checker.committed_end();
-        let logs: Vec<NodeLog> = self
-            .holding()
-            .into_iter()
-            .map(|node| &self.nodes[node])
-            .map(|node| NodeLog {
-                node: node.index,
-                blocks: node.image.below(end),
-                files: node.image.files_below(end, &node.disk),
-            })
-            .collect();
-        self.report.outcome = self.checker.at_rest(&logs)?;
+        for node in 0..self.nodes.len() {
+            self.keep_disk_aside(node);
+        }
+        for shard in self.shards() {
+            let end = self.checker.current(shard).committed_end();
+            let logs: Vec<NodeLog> = self
+                .holding()
+                .into_iter()
+                .map(|node| &self.nodes[node])
+                .filter(|node| node.shard == shard)
+                .map(|node| NodeLog {
+                    node: node.index,
+                    blocks: node.image.below(end),
+                    files: node.image.files_below(end, &node.disk),
+                })
+                .collect();
+            let outcome = self.checker.at_rest(shard, &logs)?;
+            self.report.outcome.add(&outcome);
+        }
         Ok(())
+    }
+
+    /// The life of a disk ends. The operator keeps what a forced promotion has left on it.
+    pub fn keep_disk_aside(&mut self, node: usize) {
+        if self.is_star() {
+            self.checker.go_on_with(self.version().branch());
+        }
+        if let Some(last) = self.last_block(node) {
+            self.checker.found(last);
+        }
     }
 
     /// Credit is what was granted, once nothing is in flight.
     pub fn check_credit(&mut self) -> Checked {
-        let leader = self.options.leader;
-        let granted = (
-            self.options.link.initial_credit,
-            self.options.link.initial_credit_bytes,
-        );
-        for link in self.observe(leader)?.links {
-            credit_at_rest(
-                &format!("link to {}", link.peer),
-                (link.credit_records, granted.0),
-                (link.credit_bytes, granted.1),
-            )?;
+        let granted = self.options_of(self.primary()).link;
+        for leader in self.leaders_at_rest() {
+            for link in self.observe(leader)?.links {
+                credit_at_rest(
+                    &format!("link to {}", link.peer),
+                    (link.credit_records, granted.initial_credit),
+                    (link.credit_bytes, granted.initial_credit_bytes),
+                )?;
+            }
         }
         Ok(())
     }
 
     /// Checks that leader and follower agree on the totals sent and granted on each idle link.
     pub fn check_books(&mut self) -> Checked {
-        for link in self.observe(self.options.leader)?.links {
-            let name = format!("link to {}", link.peer);
-            let (here, there) = (link.account, self.observe(node_index(link.peer))?.granted);
-            books_agree(&name, (here.used, here.limit), (there.used, there.limit))?;
+        for leader in self.leaders_at_rest() {
+            for link in self.observe(leader)?.links {
+                let name = format!("link to {}", link.peer);
+                let there = self.observe(self.peer_of(leader, link.peer))?.granted;
+                let here = link.account;
+                books_agree(&name, (here.used, here.limit), (there.used, there.limit))?;
+            }
         }
         Ok(())
     }
@@ -225,6 +270,9 @@ impl World {
         // A node whose disk hangs gives up on a clean stop.
         self.run_until(self.now_us.max(self.chaos.hung_until_us))?;
         for node in 0..self.nodes.len() {
+            if self.nodes[node].process.is_none() {
+                continue;
+            }
             let counters = self.observe(node)?.counters;
             self.report.blocks_cut += counters.blocks_cut;
             self.report.resets += counters.resets;

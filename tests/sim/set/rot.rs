@@ -7,6 +7,7 @@
 use super::image::Image;
 use super::rest::REST_WITHIN_US;
 use super::world::World;
+use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, ensure};
 use crate::parts::content::{Content, Pages};
 use crate::parts::disk::Disk;
@@ -142,13 +143,9 @@ impl Rot {
 impl World {
     /// Damages a random place of a node's disk. The newest blocks are hit most often.
     pub fn rot(&mut self, damage: Damage, node: usize) {
-        // "Damage closes a log that no other node holds."
-        if self.options.members == 1 {
-            return;
-        }
         let is_origin = self.options.mesh && node == self.leader();
         let place = match self.chaos.rng.below(8) {
-            _ if is_origin => self.place_in_origin(node),
+            _ if excuses::ORIGINS_TAIL.forbids(is_origin) => self.place_in_origin(node),
             0 => self.any_place(node, Some(PAGE)),
             1 => self.any_place(node, None),
             2 | 3 => self.place_in_blocks(node, 0..u64::MAX),
@@ -248,7 +245,8 @@ impl World {
         if pages.map(spoil).filter(|changed| *changed).count() == 0 && !removes {
             return;
         }
-        at.harm.begin(self.checker.committed_end());
+        at.harm
+            .begin(self.checker.current(at.shard).committed_end());
         at.harm.note_held(&at.image);
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
@@ -275,9 +273,7 @@ impl World {
             FileName::Checkpoint => self.report.count("damaged_checkpoint", 1),
             _ => self.report.count("damaged_header", u64::from(page == 0)),
         }
-        if node == self.leader() {
-            self.checker.leader_lost_history();
-        }
+        self.may_lose_leader_acks(node);
     }
 
     /// Damages a block that a node's disk holds, at this byte of it.
@@ -298,11 +294,11 @@ impl World {
 
     /// Scrubs every log from end to end, and checks that all damage is repaired.
     pub fn scrub_all(&mut self) -> Checked {
-        if self.holding().len() == 1 {
-            return Ok(());
-        }
         // A late election may add a block that is still on its way when the scrub ends.
-        let committed = self.checker.committed_end();
+        let committed = Vec::from_iter(
+            self.shards()
+                .map(|it| self.checker.current(it).committed_end()),
+        );
         for pass in 0..2 {
             let before = self.scrubs()?;
             for node in 0..self.nodes.len() {
@@ -316,12 +312,13 @@ impl World {
                     Ok(ended && passes.iter().all(|(_, open, _)| *open == 0))
                 },
             )?;
-            for (node, (_, _, found)) in self.holding().into_iter().zip(self.scrubs()?) {
+            for (node, (_, _, found)) in self.scrubbed().into_iter().zip(self.scrubs()?) {
                 ensure(pass == 0 || found == 0, Name::BytesDiffer, || {
                     format!("node {node}: the pass after the repairs finds {found}")
                 })?;
                 // If a leader lost its tail, unrepaired damage may remain past its log end.
                 let at = &mut self.nodes[node];
+                let committed = committed[at.shard];
                 let end = Image::scan(&at.disk, &Rot::default()).end();
                 ensure(end >= committed, Name::BytesDiffer, || {
                     format!("node {node}: sound up to {end} of {committed} after {REST_WITHIN_US}")
@@ -332,9 +329,16 @@ impl World {
         Ok(())
     }
 
+    /// The holders whose log has several voters in their site.
+    fn scrubbed(&self) -> Vec<usize> {
+        let mut holding = self.holding();
+        holding.retain(|node| self.voters(*node)[0].len() > 1);
+        holding
+    }
+
     /// Per node: scrub passes, damaged ranges, and damaged places found in the last pass.
     fn scrubs(&mut self) -> Result<Vec<(u64, usize, u64)>, crate::checks::verdict::Verdict> {
-        let nodes = self.holding().into_iter();
+        let nodes = self.scrubbed().into_iter();
         let status = nodes.map(|node| {
             let status = self.observe(node)?;
             let found = status.damage.last.map_or(0, |pass| pass.found);

@@ -3,18 +3,22 @@
 //! The world is the shell of every node. `step` delivers the earliest scheduled event and executes
 //! all resulting actions. It reports observations to the checkers and records its actions in the
 //! trace. All randomness comes from the seed, so the options and the seed determine a run.
+//! `sites.rs` has the layout: a set is a star of one site.
 //! `world_node.rs` executes actions, `world_client.rs` drives clients, `chaos.rs` injects faults,
 //! and `rest.rs` ends a run.
 
 use super::chaos::Chaos;
 use super::client::{Client, ClientRequest, Waiting};
-use super::node::{Arrival, Node, node_id};
+use super::node::{Arrival, Node};
 use super::options::Options;
-use crate::checks::checker::Checker;
+use super::sites::Site;
+use super::world_star::VIEW_US;
 use crate::checks::facts::BatchId;
+use crate::checks::ledger::Ledger;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::network::{NetEvent, Network};
 use crate::parts::rng::Rng;
+use crate::runs::pairs::SLICE_US;
 use crate::runs::report::Report;
 use crate::runs::trace::Trace;
 use millrace::shard::Event;
@@ -44,6 +48,12 @@ pub struct World {
     pub trace: Rc<RefCell<Trace>>,
     /// The network between the nodes.
     pub net: Network,
+    /// The clusters. The first is the founder.
+    pub sites: Vec<Site>,
+    /// How often each machine was replaced at a new address.
+    pub moves: Vec<u16>,
+    /// How often a set outside a star was restored. Each restore begins a branch.
+    pub restores: u32,
     /// The nodes.
     pub nodes: Vec<Node>,
     /// The clients.
@@ -56,7 +66,7 @@ pub struct World {
     /// Whether clients send by themselves.
     pub clients_active: bool,
     /// The checkers.
-    pub checker: Checker,
+    pub checker: Ledger,
     /// The faults.
     pub chaos: Chaos,
     /// Counts.
@@ -69,12 +79,16 @@ pub struct World {
     pub pings: u64,
     /// The latest answer about cursors, for directed runs.
     pub last_cursor_answer: Option<millrace::wire::body::Body>,
-    /// The cursors of the committed log.
-    pub cursors: super::world_cursors::Model,
+    /// The committed cursors, by shard and branch.
+    pub cursors: BTreeMap<(usize, u32), super::world_cursors::Model>,
     /// The appends that have a condition: offset and epoch, and how their producer numbered them.
     pub conditions: BTreeMap<BatchId, ((Offset, Epoch), ClientHalf)>,
-    /// The operator and the checks of a set that is resized.
+    /// The operator who moves the log of a set.
     pub resizing: Option<super::resizing::Resizing>,
+    /// For each connection: the last roster stamp that came, and that of the last request.
+    pub stamps: BTreeMap<ConnectionId, [millrace::wire::roster::Stamp; 2]>,
+    /// The shard whose events and actions the trace shows. In a star, `SHARD` names it.
+    traced_shard: Option<u64>,
     agenda: BTreeMap<(u64, u64), Task>,
     agenda_next: u64,
 }
@@ -134,8 +148,12 @@ pub enum Task {
     },
     /// The world looks after the control connections.
     Control,
+    /// A slice of the table of pairs ends.
+    Slice,
     /// The nodes send their pulses, and look for missing ones.
     Pulse,
+    /// A machine of a star shares its view among its logs.
+    View(usize),
     /// The operator of a resized set acts.
     Operator,
     /// A fault begins or ends.
@@ -143,12 +161,30 @@ pub enum Task {
 }
 
 impl World {
-    /// A world at rest with all nodes down.
-    pub fn new(options: Options, mut rng: Rng, trace: Rc<RefCell<Trace>>) -> World {
-        let members = options.members;
-        let net = Network::new(members, options.network.clone(), rng.fork());
-        let nodes = (0..members).map(|index| Node::new(index, &options, &mut rng));
-        let nodes = nodes.collect();
+    /// A set or mesh at rest, with all nodes down.
+    pub fn new(options: Options, rng: Rng, trace: Rc<RefCell<Trace>>) -> World {
+        World::of_sites(&[options.members], 0, options, rng, trace)
+    }
+
+    /// Sites of these sizes, `distance_us` apart, with all nodes down.
+    pub fn of_sites(
+        sizes: &[usize],
+        distance_us: u64,
+        options: Options,
+        mut rng: Rng,
+        trace: Rc<RefCell<Trace>>,
+    ) -> World {
+        let count = sizes.iter().sum::<usize>() * options.shards;
+        let mut net = Network::new(count, options.network.clone(), rng.fork());
+        let (sites, mut nodes) = (Site::all(sizes, &options), Vec::new());
+        for (site, Site { machines, .. }) in sites.iter().enumerate() {
+            let own = machines.start * options.shards..machines.end * options.shards;
+            nodes.extend(own.map(|index| Node::new(index, site, machines, &options, &mut rng)));
+        }
+        for (row, from) in net.distance_us.iter_mut().zip(&nodes) {
+            let distance = |to: &Node| u64::from(to.site != from.site) * distance_us;
+            *row = nodes.iter().map(distance).collect();
+        }
         let clients = (0..options.clients).map(|id| Client::new(id as u32, rng.fork(), &options));
         let clients = clients.collect();
         World {
@@ -159,16 +195,25 @@ impl World {
             compares_disks: true,
             open_requests: BTreeMap::new(),
             clients_active: true,
-            checker: Checker::new(members),
+            checker: Ledger::new(options.shards, count),
             chaos: Chaos::new(rng.fork()),
             report: Report::default(),
-            acks_by: vec![0; members],
+            acks_by: vec![0; count],
             refusals: BTreeMap::new(),
             pings: 0,
             last_cursor_answer: None,
             cursors: Default::default(),
             conditions: BTreeMap::new(),
             resizing: None,
+            stamps: BTreeMap::new(),
+            traced_shard: if sites.len() > 1 {
+                crate::runs::number("SHARD")
+            } else {
+                Some(0)
+            },
+            moves: vec![0; count / options.shards],
+            restores: 0,
+            sites,
             agenda: BTreeMap::new(),
             agenda_next: 0,
             options,
@@ -179,40 +224,65 @@ impl World {
 
     /// Starts all nodes and clients.
     pub fn start(&mut self) -> Checked {
-        for node in 0..self.options.first_members.unwrap_or(self.nodes.len()) {
-            self.start_node(node)?;
-        }
+        self.start_machines(self.machines())?;
+        self.start_clients();
+        Ok(())
+    }
+
+    /// Starts the clients, and the periodic work of the shell.
+    pub fn start_clients(&mut self) {
         for client in 0..self.clients.len() {
             self.after(1000, Task::Client(client));
         }
         self.after(0, Task::Control);
+        self.after(SLICE_US, Task::Slice);
         if self.options.pulses {
             self.after(0, Task::Pulse);
+        }
+        if self.is_star() {
+            for machine in self.machines() {
+                let delay_us = self.rng.below(VIEW_US);
+                self.after(delay_us, Task::View(machine));
+            }
+        }
+    }
+
+    /// The leader of a set: the latest observed one, or the placed leader if there has been none.
+    pub fn leader(&self) -> usize {
+        self.leader_in(0, 0)
+    }
+
+    /// Starts the process of a node's machine.
+    pub fn start_node(&mut self, node: usize) -> Checked {
+        for node in self.beside(node) {
+            if self.nodes[node].process.is_some() {
+                continue;
+            }
+            self.note(format_args!("n{node} starts"));
+            let options = self.options_of(self.nodes[node].site).clone();
+            let star = self.star_config(node);
+            self.nodes[node].start(self.now_us, &options, star);
+            if self.nodes[node].harm.is_harmed() {
+                // Its tail may be corrupt. Unreplicated blocks from that point on are lost.
+                self.may_lose_leader_acks(node);
+            }
+            self.net.started(self.now_us, node);
+            self.pump(node)?;
         }
         Ok(())
     }
 
-    /// The latest observed leader, or the placed leader if there has been none.
-    pub fn leader(&self) -> usize {
-        match self.options.electing {
-            true => self.checker.newest_leader().unwrap_or(self.options.leader),
-            false => self.options.leader,
-        }
+    /// Notes an event or action of a node in the trace.
+    pub fn detail(&self, node: usize, what: core::fmt::Arguments<'_>) {
+        let is_shown = self.traced_shard == Some(self.nodes[node].shard as u64);
+        let mut trace = self.trace.borrow_mut();
+        trace.detail(self.now_us, node, is_shown.then_some(what));
     }
 
-    /// Starts a node's process.
-    pub fn start_node(&mut self, node: usize) -> Checked {
-        if self.nodes[node].process.is_some() {
-            return Ok(());
-        }
-        self.note(format_args!("n{node} starts"));
-        self.nodes[node].start(self.now_us, &self.options);
-        if self.nodes[node].harm.is_harmed() && node == self.leader() {
-            // Its tail may be corrupt. Unreplicated blocks from that point on are lost.
-            self.checker.leader_lost_history();
-        }
-        self.net.started(self.now_us, node);
-        self.pump(node)
+    /// Gives an event to the running process of a node after `delay_us`.
+    pub fn deliver_after(&mut self, delay_us: u64, node: usize, event: Event) {
+        let (run, arrival) = (self.nodes[node].run, Arrival::Event(event));
+        self.after(delay_us, Task::Request { node, run, arrival });
     }
 
     /// Notes in the trace what happens.
@@ -267,7 +337,7 @@ impl World {
     fn next_timer(&self) -> Option<(u64, usize)> {
         let timers = self.nodes.iter().filter(|node| node.awake());
         let timers = timers.filter_map(|node| {
-            let at = node.process.as_ref()?.shard.poll_timeout()?;
+            let at = node.process.as_ref()?.timeout?;
             Some((node.virtual_us(at).max(self.now_us), node.index))
         });
         timers.min()
@@ -296,7 +366,11 @@ impl World {
                 self.arrive(node, arrival)
             }
             Task::Starved { .. } | Task::Request { .. } => Ok(()),
-            Task::Restart { node } => self.start_node(node),
+            Task::Restart { node } if self.sites[self.nodes[node].site].is_attended => {
+                self.start_node(node)
+            }
+            Task::Restart { .. } => Ok(()),
+            Task::View(machine) => self.share_view(machine),
             Task::Client(client) => self.client_step(client),
             Task::Answer {
                 client,
@@ -309,8 +383,18 @@ impl World {
             }
             Task::Control => {
                 self.keep_control();
-                self.watch_harm(CONTROL_EVERY_US);
-                self.after(CONTROL_EVERY_US, Task::Control);
+                let every_us = if self.is_star() {
+                    VIEW_US
+                } else {
+                    CONTROL_EVERY_US
+                };
+                self.watch_harm(every_us);
+                self.after(every_us, Task::Control);
+                Ok(())
+            }
+            Task::Slice => {
+                self.end_slice();
+                self.after(SLICE_US, Task::Slice);
                 Ok(())
             }
             Task::Pulse => {
@@ -329,7 +413,7 @@ impl World {
 
     fn keep_control(&mut self) {
         for from in 0..self.nodes.len() {
-            for to in from + 1..self.nodes.len() {
+            for to in self.set_of(from).into_iter().filter(|to| *to > from) {
                 let up = self.nodes[from].process.is_some() && self.nodes[to].process.is_some();
                 if up && !self.net.dialed(from, to, Channel::Control) {
                     self.net.dial(self.now_us, from, to, Channel::Control);
@@ -351,11 +435,10 @@ impl World {
                 if self.nodes[node].process.is_none() {
                     return Ok(());
                 }
-                if !self.belong_together(node, peer)? {
+                if !self.belong_together(node, peer, channel)? {
                     self.net.close(self.now_us, connection, None);
-                    let (peer, why) = (node_id(peer), None);
-                    return match dialed && channel == Channel::Data {
-                        true => self.deliver(node, Event::DialFailed { peer, why }),
+                    return match dialed && channel != Channel::Control {
+                        true => self.dial_failed(node, peer, channel),
                         false => Ok(()),
                     };
                 }
@@ -363,25 +446,28 @@ impl World {
                 if channel == Channel::Control {
                     self.process(node).controls.insert(connection);
                 }
-                self.deliver(
-                    node,
-                    Event::PeerUp {
-                        peer: node_id(peer),
+                let event = match channel {
+                    Channel::Star => Event::StarUp {
+                        peer: self.star_peer(node, peer, dialed),
+                        connection,
+                        dialed,
+                    },
+                    _ => Event::PeerUp {
+                        peer: self.nodes[peer].id,
                         connection,
                         channel,
                         dialed,
                         capabilities: Capabilities::HERE,
                     },
-                )
+                };
+                self.deliver(node, event)
             }
             NetEvent::Down { node, connection } => self.peer_down(node, connection),
-            NetEvent::DialFailed { node, peer, .. } => self.deliver(
+            NetEvent::DialFailed {
                 node,
-                Event::DialFailed {
-                    peer: node_id(peer),
-                    why: None,
-                },
-            ),
+                peer,
+                channel,
+            } => self.dial_failed(node, peer, channel),
             NetEvent::Frame {
                 node,
                 connection,
@@ -395,6 +481,22 @@ impl World {
                 holds,
             } => self.sent(node, run, connection, bytes, &holds),
         }
+    }
+
+    fn dial_failed(&mut self, node: usize, peer: usize, channel: Channel) -> Checked {
+        let why = None;
+        let event = match channel {
+            _ if self.nodes[node].process.is_none() => return Ok(()),
+            Channel::Star => {
+                let peer = self.star_peer(node, peer, true);
+                Event::StarDialFailed { peer, why }
+            }
+            _ => {
+                let peer = self.nodes[peer].id;
+                Event::DialFailed { peer, why }
+            }
+        };
+        self.deliver(node, event)
     }
 
     /// Notifies a node of a closed connection, unless the node closed it itself.

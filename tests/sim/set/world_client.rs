@@ -22,7 +22,7 @@ const GRACE_US: u64 = 3_000_000;
 impl World {
     /// A client looks for something to do.
     pub fn client_step(&mut self, client: usize) -> Checked {
-        let every = self.options.client_every_us;
+        let every = self.options.client_every_us * if self.chaos.is_calm { 4 } else { 1 };
         let next = self.clients[client].rng.between(1, 2 * every);
         self.after(next, Task::Client(client));
         self.none_overdue(client)?;
@@ -36,9 +36,9 @@ impl World {
             return Ok(());
         }
         let misled = at.producer.as_ref().is_some_and(|side| side.misled);
-        let leader = self.leader();
+        let leader = self.leader_for(client);
         let strays = session.is_some_and(|session| session.node != leader);
-        let stays = if strays && self.options.electing {
+        let stays = if strays && self.leaders_change() {
             8
         } else {
             50
@@ -47,9 +47,8 @@ impl World {
         if leaves || misled {
             self.hang_up(client)?;
         }
-        let at_leader = self.clients[client].rng.below(100) < 85 || !self.clients_active;
-        let any = self.clients[client].rng.index(self.nodes.len());
-        if !self.connect(client, if at_leader { leader } else { any }) {
+        let node = self.draw_node(client, leader);
+        if !self.connect(client, node) {
             return Ok(());
         }
         let room = self.retry(client);
@@ -63,10 +62,33 @@ impl World {
                 }
                 7 => self.read_on(client),
                 _ if self.clients[client].rng.below(5) == 0 => self.find(client),
+                _ if self.clients[client].rng.below(4) == 0 => self.read_confirmed(client),
                 _ => self.read(client),
             }
         }
         Ok(())
+    }
+
+    /// The leader of the client's shard in the primary.
+    pub fn leader_for(&self, client: usize) -> usize {
+        self.leader_in(self.primary(), self.clients[client].shard)
+    }
+
+    /// Where a client connects next. No partition hides a node from it, so an old primary that is
+    /// cut off keeps getting appends.
+    fn draw_node(&mut self, client: usize, leader: usize) -> usize {
+        let (machines, is_star) = (self.machines().len(), self.is_star());
+        let Client { rng, shard, .. } = &mut self.clients[client];
+        let (draw, any) = (
+            rng.below(100),
+            rng.index(machines) * self.options.shards + *shard,
+        );
+        match draw {
+            _ if !self.clients_active => leader,
+            85.. => any,
+            55.. if is_star => self.leader_in(self.nodes[any].site, self.nodes[any].shard),
+            _ => leader,
+        }
     }
 
     /// Connects the client to `node` unless it has a live connection. Returns whether it has one
@@ -138,7 +160,8 @@ impl World {
             record_count,
             retried: at.producer.is_some(),
         };
-        self.checker.append_sent(id, sent);
+        self.checker
+            .append_sent(self.clients[client].shard, id, sent);
         self.draw_condition(client, id, &batch);
         self.send_append(client, id, batch, level, sound);
     }
@@ -173,13 +196,21 @@ impl World {
             condition,
         };
         // The leader must raise the level by itself.
-        let level = condition.map_or(level, |_| Level::Quorum);
+        let least = if self.options.mesh {
+            Level::Leader
+        } else {
+            Level::Quorum
+        };
+        let level = condition.map_or(level, |_| level.max(least));
         let waiting = Waiting::Append { id, level, flipped };
         self.request(client, request, waiting, timeout_ms);
     }
 
     fn read(&mut self, client: usize) {
-        let end = self.checker.committed_offset();
+        let end = self
+            .checker
+            .current(self.clients[client].shard)
+            .committed_offset();
         let request = self.clients[client].read(end);
         let ClientRequest::Read {
             offset,
@@ -226,6 +257,7 @@ impl World {
         at.waiting.insert(correlation, (waiting, overdue_us));
         let key = (connection, correlation);
         self.open_requests.insert(key, (client, waiting));
+        self.keep_for_repeat(client, &request, waiting);
         self.send_request(client, correlation, request);
     }
 
@@ -311,6 +343,9 @@ impl World {
                     condition: *condition,
                 }
             }
+            ClientRequest::ConfirmedRead { offset, wait_ms } => {
+                self.confirmed_read_arrives(node, to, *offset, *wait_ms)
+            }
             ClientRequest::Cursor(body, stamp) => cursor_event(to, body, *stamp),
             ClientRequest::Read {
                 offset,
@@ -345,6 +380,10 @@ impl World {
             Waiting::Append { id, level, flipped } => {
                 self.append_answered(node, id, level, flipped, &body)?;
                 self.check_condition(node, id, &body)?;
+            }
+            Waiting::Confirmed { offset, acked } => {
+                self.read_answered(node, offset, ReadLevel::Committed, &body, payload)?;
+                self.check_confirmed(node, acked, &body)?;
             }
             Waiting::Cursor => self.cursor_answered(node, &body)?,
             Waiting::Find {
@@ -397,9 +436,17 @@ impl World {
                     block: ok.block.0,
                 };
                 let holders = self.holders_of(node, id, &ack);
-                self.checker.append_acked(id, ack, holders)?;
+                self.checker_of_mut(node).append_acked(id, ack, holders)?;
                 self.report.acked[usize::from(level.number()) - 1] += 1;
                 self.acks_by[node] += 1;
+                let at = &self.nodes[node];
+                self.sites[at.site].acks[at.shard] += u64::from(level == Level::Quorum);
+                let is_inherited =
+                    ok.epoch.0 >> 16 != at.status.as_ref().map_or(0, |it| it.epoch.0 >> 16);
+                self.report.count(
+                    "retry_across_clusters",
+                    u64::from(is_inherited && self.is_star()),
+                );
                 Ok(())
             }
             Body::Error(error) => {
@@ -417,9 +464,9 @@ impl World {
                     Name::ProducersDiffer,
                     || format!("node {node}: {id:?} is told that another batch has its sequence"),
                 )?;
-                let retried = self.checker.is_retried(id);
+                let retried = self.checker_of(node).is_retried(id);
                 if code.is_some_and(refuses) && !retried {
-                    self.checker.append_refused(id);
+                    self.checker.append_refused(self.nodes[node].shard, id);
                 }
                 Ok(())
             }
@@ -438,8 +485,8 @@ impl World {
         let process = self.nodes[node].process.as_ref().expect("it answered");
         let status = process.shard.status(self.nodes[node].time(self.now_us));
         let start = status.log_start.0;
-        let overtaken = self.checker.is_overtaken(status.epoch.0);
-        let committed = self.checker.committed_block(ack.block);
+        let overtaken = self.is_overtaken(node, status.epoch.0);
+        let committed = self.checker_of(node).committed_block(ack.block);
         if committed.is_some_and(|it| it.batches.iter().any(at_its_place)) {
             // A retry of a batch that is already committed. Some nodes may have trimmed it since.
             return Holders {
@@ -460,7 +507,7 @@ impl World {
         match body {
             Body::FindOk(ok) => {
                 self.report.finds += 1;
-                self.checker
+                self.read_checker(node)
                     .found(timestamp, ok.offset.0, (start, committed))
             }
             Body::Error(_) => Ok(()),
@@ -501,7 +548,8 @@ impl World {
                     next: ok.next.0,
                     high_watermark: ok.high_watermark.0,
                 };
-                self.checker.read_answered(&answer, node_committed)
+                self.read_checker(node)
+                    .read_answered(&answer, node_committed)
             }
             Body::Error(error) => {
                 let out = error.code == Code::OutOfRange.number();
@@ -576,6 +624,7 @@ fn refuses(code: Code) -> bool {
     matches!(
         code,
         Code::NotLeader
+            | Code::NotPrimary
             | Code::UnknownLevel
             | Code::BadBatch
             | Code::BadCrc

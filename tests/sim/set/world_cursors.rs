@@ -5,9 +5,10 @@
 
 use super::client::{ClientRequest, Waiting};
 use super::world::World;
+use crate::checks::excuses;
 use crate::checks::facts::{BatchId, BlockFacts};
 use crate::checks::verdict::{Checked, Name, ensure};
-use millrace::shard::{LogStatus, Role};
+use millrace::shard::{LogStatus, Retention, Role};
 use millrace::types::{Epoch, Offset};
 use millrace::wire::batch;
 use millrace::wire::body::{Body, Cursor};
@@ -73,8 +74,10 @@ impl World {
     /// Sends a request about a cursor. A third repeat the last one, as after a lost answer.
     pub fn ask_about_cursor(&mut self, client: usize) {
         let (committed, marks) = (
-            self.checker.committed_offset(),
-            self.options.marks_cursors(),
+            self.checker
+                .current(self.clients[client].shard)
+                .committed_offset(),
+            self.options.marks,
         );
         let at = &mut self.clients[client];
         let (rng, copy) = (&mut at.rng, &at.copy);
@@ -93,7 +96,7 @@ impl World {
         let name = if rng.below(4) == 0 {
             *rng.pick(&NAMES)
         } else {
-            NAMES[client % 2]
+            NAMES[client / self.options.shards % 2]
         };
         let is_set = operation == Operation::Set;
         let position = [
@@ -129,22 +132,38 @@ impl World {
 
     /// Compares a node's log start with the committed marks. Call it after its high watermark.
     pub fn check_cursors(&mut self, node: usize, status: &LogStatus) -> Checked {
-        while let Some(block) = self.checker.committed_block(self.cursors.end) {
-            self.cursors.take_in(block)?;
-            self.cursors.end += 1;
-        }
-        if self.options.may_hold_commits() && status.role == Role::Leader {
-            // "Commits without room": on a full disk, a held commit allows a trim.
+        let (shard, mut released) = (self.nodes[node].shard, 0);
+        let may_hold = self.options.may_hold_commits() && status.role == Role::Leader;
+        if excuses::HELD_MARK.covers(may_hold) {
             let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
             let held = marked.map(|it| it.offset.0).min().unwrap_or(0);
-            self.cursors.released = self.cursors.released.max(held);
+            let model = self.cursors.entry((shard, 0)).or_default();
+            model.released = model.released.max(held);
         }
-        let (start, released) = (status.log_start_offset.0, self.cursors.released);
+        for (branch, checker) in self.checker.branches(shard) {
+            let model = self.cursors.entry((shard, branch)).or_default();
+            while let Some(block) = checker.committed_block(model.end) {
+                model.take_in(block)?;
+                model.end += 1;
+            }
+            released = model.released.max(released);
+        }
+        let start = status.log_start_offset.0;
+        // The log also starts later if retention trims it, or if a site skips the first records.
+        let has_retention = self.options.retention != Retention::default();
+        let has_other_cause = excuses::RETENTION_PASSES_MARKS.covers(has_retention)
+            || excuses::FROM_NOW.covers(self.sites.iter().any(|it| it.from_now));
         ensure(
-            !self.options.marks_cursors() || start <= released,
+            !self.options.cursors || has_other_cause || start <= released,
             Name::TrimmedEarly,
             || format!("node {node} starts at {start}; committed cursors allow {released}"),
         )
+    }
+
+    /// The cursors in the committed blocks of a node. Call it after `observe`.
+    fn cursors_of(&mut self, node: usize) -> &Model {
+        let key = (self.nodes[node].shard, self.branch_held(node));
+        self.cursors.entry(key).or_default()
     }
 
     /// A node answers a request about cursors.
@@ -157,15 +176,27 @@ impl World {
             });
         };
         self.report.cursor_answers += 1;
-        let mut entries = ok.entries.iter();
-        // "Commits without room": a forward change may be held.
-        let may_hold = self.options.may_hold_commits();
+        self.report.count("cursors", 1);
+        let has_mark = ok.entries.iter().any(|it| it.trim_after_s.is_some());
+        self.report.count("marks", has_mark.into());
+        let may_hold = excuses::HELD_COMMIT.covers(self.options.may_hold_commits());
         let is_known = |it: &Entry, past: &Entry| {
             let is_same = (it.name, it.trim_after_s) == (past.name, past.trim_after_s);
             it == past || may_hold && is_same && it.offset >= past.offset
         };
-        let past = &self.cursors.past;
-        let unknown = entries.find(|it| !past.iter().rev().any(|past| is_known(it, past)));
+        let mut durable = Vec::new();
+        if excuses::CURSOR_IN_MESH.covers(self.options.mesh) {
+            // The default level of a mesh is `leader`.
+            for block in self.nodes[node].image.below(u64::MAX) {
+                durable.extend(block.cursors.iter().filter_map(|change| match change {
+                    Change::Entry(entry) => Some(*entry),
+                    _ => None,
+                }));
+            }
+        }
+        let past = self.cursors_of(node).past.iter().chain(&durable).rev();
+        let mut entries = ok.entries.iter();
+        let unknown = entries.find(|it| !past.clone().any(|past| is_known(it, past)));
         ensure(unknown.is_none(), Name::AckedBeforeDurable, || {
             format!("node {node} acknowledges {unknown:?}, which is not committed")
         })
@@ -175,13 +206,14 @@ impl World {
     pub fn check_cursor_tables(&mut self) -> Checked {
         for node in self.holding() {
             let table = self.observe(node)?.cursors;
+            let model = self.cursors_of(node);
             ensure(
-                table.iter().eq(self.cursors.table.values()),
+                table.iter().eq(model.table.values()),
                 Name::AckedLost,
                 || {
                     format!(
                         "node {node} has the cursors {table:?}, not {:?}",
-                        self.cursors.table
+                        model.table
                     )
                 },
             )?;
@@ -192,7 +224,7 @@ impl World {
     /// Perhaps gives a producer's only unacknowledged batch a condition, which all its attempts
     /// carry. It names the end of the leader's log, and now and then a stale epoch.
     pub fn draw_condition(&mut self, client: usize, id: BatchId, bytes: &[u8]) {
-        let leader = &self.nodes[self.leader()];
+        let leader = &self.nodes[self.leader_for(client)];
         let at = &mut self.clients[client];
         let is_alone = at.producer.as_ref().is_some_and(|it| it.unacked.len() == 1);
         let Some(process) = leader.process.as_ref().filter(|_| is_alone) else {
@@ -212,6 +244,7 @@ impl World {
         let Some(&((offset, _), half)) = self.conditions.get(&id) else {
             return Ok(());
         };
+        self.report.count("conditions", 1);
         match body {
             Body::AppendOk(ok) => {
                 self.report.conditions[0] += 1;

@@ -5,9 +5,10 @@
 //! are then. Read `world.rs` first, `world_client.rs` next.
 
 use super::image::{Image, Written};
-use super::node::{Arrival, LOG, node_index};
+use super::node::{Arrival, LOG};
 use super::world::{Task, World};
 use crate::checks::checker::{Marks, memory_held};
+use crate::checks::excuses;
 use crate::checks::facts::BlockFacts;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::framing;
@@ -38,9 +39,8 @@ impl World {
             process.inbox.push_back(Arrival::Event(event));
             return Ok(());
         }
-        self.trace
-            .borrow_mut()
-            .note(self.now_us, format_args!("n{node} <- {event:?}"));
+        self.detail(node, format_args!("<- {event:?}"));
+        let process = self.process(node);
         process.shard.note_pulses(time, &process.pulses);
         process.shard.handle(time, event, &mut process.buffers);
         self.pump(node)
@@ -71,11 +71,11 @@ impl World {
                 return Ok(());
             };
             let Some(action) = process.shard.poll_action(time, &mut process.buffers) else {
-                return self.observe(node).map(|_| ());
+                process.timeout = process.shard.poll_timeout().filter(|_| !process.stopped);
+                let status = self.observe(node)?;
+                return self.remember(node, status);
             };
-            self.trace
-                .borrow_mut()
-                .note(self.now_us, format_args!("n{node} -> {action:?}"));
+            self.detail(node, format_args!("-> {action:?}"));
             self.act(node, action)?;
         }
         ensure(false, Name::Stuck, || {
@@ -85,10 +85,7 @@ impl World {
 
     fn act(&mut self, node: usize, action: Action) -> Checked {
         match action {
-            Action::Disk(op) => {
-                self.disk_op(node, op);
-                Ok(())
-            }
+            Action::Disk(op) => self.disk_op(node, op),
             Action::Send {
                 connection,
                 body,
@@ -112,11 +109,14 @@ impl World {
                 self.reply(node, request, body, &payload)
             }
             Action::Dial { peer } => {
-                let (to, channel) = (node_index(peer), body::Channel::Data);
+                let (to, channel) = (self.peer_of(node, peer), body::Channel::Data);
                 self.net.dial(self.now_us, node, to, channel);
                 Ok(())
             }
-            Action::DialStar { .. } => panic!("a set without a star dials no other cluster"),
+            Action::DialStar { peer, address } => {
+                self.dial_star(node, peer, address);
+                Ok(())
+            }
             Action::Close { connection, code } => {
                 self.process(node).connections.remove(&connection);
                 self.close(connection, code);
@@ -126,7 +126,10 @@ impl World {
                 self.process(node).buffers.release(buffer);
                 Ok(())
             }
-            Action::Log(_) => Ok(()),
+            Action::Log(notice) => {
+                self.note(format_args!("n{node} logs: {}", notice.text));
+                Ok(())
+            }
             Action::Stopped => {
                 self.process(node).stopped = true;
                 Ok(())
@@ -145,9 +148,7 @@ impl World {
     fn payload_leaves(&mut self, node: usize, connection: ConnectionId, bytes: usize) {
         if bytes > 0 {
             let delay = self.rng.between(1, 2_000);
-            let arrival = Arrival::Event(Event::Sent { connection, bytes });
-            let run = self.nodes[node].run;
-            self.after(delay, Task::Request { node, run, arrival });
+            self.deliver_after(delay, node, Event::Sent { connection, bytes });
         }
     }
 
@@ -161,7 +162,7 @@ impl World {
         self.net.close(self.now_us, connection, Some(last));
     }
 
-    fn gather(&mut self, node: usize, parts: &[Part]) -> Vec<u8> {
+    pub fn gather(&mut self, node: usize, parts: &[Part]) -> Vec<u8> {
         let buffers = &self.process(node).buffers;
         let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len).sum());
         for part in parts {
@@ -178,10 +179,15 @@ impl World {
         body: &Body,
         parts: &[Part],
     ) -> Checked {
+        let channel = self.net.end(connection).map(|(.., channel)| channel);
         self.check_said(node, body)?;
-        if let Body::Position(_) = body {
+        if channel == Some(body::Channel::Star) {
+            self.check_feed(node, connection, body, parts)?;
+        } else if let (Body::Position(_), Some(_)) = (body, channel) {
             self.check_support(node, connection)?;
         }
+        self.report
+            .count("resting_logs", matches!(body, Body::Rest(_)).into());
         self.pings += u64::from(matches!(body, Body::Ping(_)));
         let payload = self.gather(node, parts);
         let bytes = framing::encode(body, LOG, &payload);
@@ -203,13 +209,15 @@ impl World {
     }
 
     /// Checks a replica's reported position against its disk.
-    fn check_said(&self, node: usize, body: &Body) -> Checked {
+    fn check_said(&mut self, node: usize, body: &Body) -> Checked {
         if self.nodes[node].is_stranger {
             return Ok(());
         }
         let said = match body {
+            // The ack of a mirror has no epoch.
+            Body::ReplicateOk(ok) if ok.epoch.0 == 0 && self.is_star() => ok.durable_end,
             Body::ReplicateOk(ok) => {
-                self.checker.epoch_said(node, ok.epoch.0)?;
+                self.disk_checker(node).epoch_said(node, ok.epoch.0)?;
                 self.check_acked(node, ok)?;
                 ok.durable_end
             }
@@ -223,11 +231,11 @@ impl World {
 
     /// Checks that the block a follower acknowledges matches the log of that epoch's leader.
     fn check_acked(&self, node: usize, ok: &ReplicateOk) -> Checked {
-        let leader = match self.options.electing {
-            true => self.checker.leader_of(ok.epoch.0),
+        let leader = match self.leaders_change() {
+            true => self.checker_of(node).leader_of(ok.epoch.0),
             false => Some(self.options.leader),
         };
-        let current = leader.filter(|leader| self.checker.epoch_of(*leader) == ok.epoch.0);
+        let current = leader.filter(|leader| self.epoch_of(*leader) == ok.epoch.0);
         let Some(leader) = current else {
             return Ok(());
         };
@@ -260,13 +268,33 @@ impl World {
         self.deliver(node, Event::Sent { connection, bytes })
     }
 
-    fn disk_op(&mut self, node: usize, op: DiskOp) {
+    /// Within a branch, only a planned switch gives the log to another site. That loses nothing.
+    fn note_leader(&mut self, node: usize, epoch: u32) -> Checked {
+        let last = self.checker_of(node).newest_leader();
+        let is_switch = last.is_some_and(|it| self.nodes[it].site != self.nodes[node].site);
+        let checker = self.checker_of_mut(node);
+        if is_switch {
+            checker.primary_switched(node, epoch);
+        }
+        checker.leader_seen(node, epoch)
+    }
+
+    /// Whether the log can have another leader than the placed one.
+    pub fn leaders_change(&self) -> bool {
+        self.options.electing || self.is_star()
+    }
+
+    fn disk_op(&mut self, node: usize, op: DiskOp) -> Checked {
         let at = &mut self.nodes[node];
         let process = at.process.as_mut().expect("it acts, so it runs");
         let latency = at.disk.submit(op, &mut process.buffers);
         process.operations.insert(op.ticket().0, op);
         let (run, ticket) = (at.run, op.ticket());
-        self.after(latency, Task::DiskDone { node, run, ticket });
+        let (cluster, bytes) = (self.sites[at.site].cluster, at.disk.bytes_in_flight(ticket));
+        self.checker.written(at.shard, cluster, bytes)?;
+        let hang_us = at.hangs_until_us.saturating_sub(self.now_us);
+        self.after(hang_us + latency, Task::DiskDone { node, run, ticket });
+        Ok(())
     }
 
     /// Completes a disk operation, even if the process is paused.
@@ -278,12 +306,15 @@ impl World {
         let process = at.process.as_mut().expect("it runs");
         let (_, result) = at.disk.complete(ticket, &mut process.buffers);
         let op = process.operations.remove(&ticket.0).expect("submitted");
-        self.count_fault(&op, result);
+        self.count_disk_op(&op, result);
         let whole = match (&op, result) {
             (DiskOp::Write { len, .. }, Ok(written)) => written == *len,
             (_, result) => result.is_ok(),
         };
         let end = self.nodes[node].image.end();
+        if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
+            self.process(node).has_failed_save = !whole;
+        }
         if whole {
             let image = &self.nodes[node].image;
             let last = image.end().checked_sub(1).and_then(|it| image.chained(it));
@@ -303,17 +334,21 @@ impl World {
         if at.image.end() < end {
             at.harm.truncated(at.image.end());
             // A damaged leader loses the later blocks that only it acknowledged.
-            if at.harm.is_harmed() && node == self.leader() {
-                self.checker.leader_lost_history();
+            if at.harm.is_harmed() {
+                self.may_lose_leader_acks(node);
             }
         }
         self.deliver(node, Event::Disk { ticket, result })
     }
 
-    fn count_fault(&mut self, op: &DiskOp, result: DiskResult) {
+    fn count_disk_op(&mut self, op: &DiskOp, result: DiskResult) {
         match (op, result) {
             (DiskOp::Write { len, .. }, Ok(written)) if written < *len => {
                 self.report.count("short_write", 1);
+            }
+            (DiskOp::Provide { .. }, Ok(1)) => self.report.count("reused_files", 1),
+            (DiskOp::Free { .. }, Ok(_)) if self.options.retention != Default::default() => {
+                self.report.count("retention", 1);
             }
             (_, Ok(_)) => {}
             (DiskOp::Provide { .. }, Err(DiskError::NoSpace)) => self.report.count("full_disk", 1),
@@ -326,9 +361,11 @@ impl World {
         if self.nodes[node].is_stranger {
             return Ok(());
         }
+        let is_replaced = self.nodes[node].blank && !found.is_empty();
+        self.report.count("replace", is_replaced.into());
         for written in found {
             match written {
-                Written::Block(facts) => self.checker.block_written(node, &facts)?,
+                Written::Block(facts) => self.disk_checker(node).block_written(node, &facts)?,
                 Written::Foreign { position } => {
                     return ensure(false, Name::BytesDiffer, || {
                         format!("node {node} wrote bytes at {position} that are no block")
@@ -339,14 +376,21 @@ impl World {
         Ok(())
     }
 
-    /// Nodes that hold this very block and all before it. In a resized set it is all or none, as
-    /// the roster of `node` has a majority or not.
+    /// Nodes that hold this very block and all before it. In a resized set or a star it is all or
+    /// none, as the voters of `node` have a majority or not.
     pub fn holders(&self, node: usize, facts: &BlockFacts) -> usize {
         if let Some(has_quorum) = self.has_quorum(node, facts) {
             return self.nodes.len() * usize::from(has_quorum);
         }
-        let holding = self.nodes.iter().filter(|node| node.holds(facts));
-        holding.count()
+        let set = self.set_of(node);
+        let holding = set
+            .iter()
+            .filter(|it| self.nodes[**it].holds(facts))
+            .count();
+        match self.is_star() {
+            true => self.nodes.len() * usize::from(2 * holding > set.len()),
+            false => holding,
+        }
     }
 
     /// Passes a node's status to the checkers.
@@ -359,11 +403,11 @@ impl World {
             .expect("only a running node is observed");
         let status = process.shard.status(time);
         let held = process.buffers.used_bytes();
-        let bound = self.options.memory_bound();
+        let bound = self.options.memory_bound(self.machines().len());
         memory_held(node, held, bound, "in the middle of a run")?;
         self.nodes[node].watch_retention(self.now_us, &status)?;
         match status.role {
-            _ if self.nodes[node].is_stranger => return Ok(status),
+            _ if excuses::FOREIGN_DISK.covers(self.nodes[node].is_stranger) => return Ok(status),
             Role::Recovering => return Ok(status),
             Role::Failed => {
                 // A closed log acknowledges nothing, so its status is not checked.
@@ -383,22 +427,23 @@ impl World {
             blocks_cut: status.counters.blocks_cut,
         };
         if status.role == Role::Idle {
-            self.checker.marks_beside_damage(node, marks);
+            self.disk_checker(node).marks_beside_damage(node, marks);
             self.process(node).told_committed = 0;
             return Ok(status);
         }
-        if status.role == Role::Leader && self.options.electing {
-            self.checker.leader_seen(node, status.epoch.0)?;
+        if status.role == Role::Leader && self.leaders_change() {
+            self.note_leader(node, status.epoch.0)?;
         }
-        if status.role == Role::Leader && !self.checker.is_overtaken(status.epoch.0) {
+        if status.role == Role::Leader && !self.is_overtaken(node, status.epoch.0) {
             self.check_leader_holds_all(node)?;
         }
         let at = &self.nodes[node];
         // The positions of a harmed disk may fall. `check_recovery` says how far at a start.
-        if at.harm.is_harmed() || !status.damage.ranges.is_empty() {
-            self.checker.marks_beside_damage(node, marks);
+        let disk_end = at.image.end();
+        if excuses::MINORITY_OF_DISKS.covers(at.harm.is_harmed()) {
+            self.disk_checker(node).marks_beside_damage(node, marks);
         } else {
-            self.checker.marks_seen(node, marks, at.image.end())?;
+            self.disk_checker(node).marks_seen(node, marks, disk_end)?;
         }
         let told = self.process(node).told_committed;
         for block in told..marks.high_watermark {
@@ -426,7 +471,7 @@ impl World {
 
     /// Checks the leader's matched positions against its followers' disks.
     fn check_matched(&self, node: usize, status: &LogStatus) -> Checked {
-        if self.checker.is_overtaken(status.epoch.0) {
+        if status.links.is_empty() || self.is_overtaken(node, status.epoch.0) {
             // Followers of a newer leader may have truncated blocks that this leader still counts.
             return Ok(());
         }
@@ -438,7 +483,7 @@ impl World {
             let Some(last) = end.checked_sub(1).and_then(|last| mine.chained(last)) else {
                 continue;
             };
-            let peer = node_index(link.peer);
+            let peer = self.peer_of(node, link.peer);
             let holds = self.nodes[peer].holds(last) || self.nodes[peer].has_deleted;
             self.checker.matched(peer, last, holds)?;
         }
@@ -456,12 +501,15 @@ impl World {
         })?;
         let facts = facts.expect("just ensured");
         let holders = self.holders(node, &facts);
-        self.checker.committed_seen(node, &facts, holders)
+        let own = (self.nodes[node].shard, self.nodes[node].branch);
+        let branch = self.checker.committed(node, own, &facts, holders)?;
+        self.process(node).branch_held = Some(branch);
+        Ok(())
     }
 
     /// Schedules a restart, the only way to reopen a closed log.
     fn restart_failed(&mut self, node: usize) {
-        if self.nodes[node].failed_since_us.is_none() {
+        if excuses::REOPEN.covers(self.nodes[node].failed_since_us.is_none()) {
             self.nodes[node].failed_since_us = Some(self.now_us);
             let step = super::chaos::Step::RestartFailed {
                 node,
@@ -529,14 +577,18 @@ impl World {
             self.process(node).pulses.hear(time, connection);
             return Ok(None);
         }
-        if let (Body::Position(_), Some((_, peer, _))) = (&decoded.body, self.net.end(connection)) {
+        let end = self.net.end(connection);
+        let is_from_member = end.is_none_or(|it| it.2 != body::Channel::Star);
+        if let (Body::Position(_), Some((_, peer, _)), true) = (&decoded.body, end, is_from_member)
+        {
             // The leader now knows of the loss. A candidate does not count acks, so it does not
             // matter.
-            if !self.options.electing || node == self.leader() {
+            let (site, shard) = (self.nodes[peer].site, self.nodes[peer].shard);
+            if !self.leaders_change() || node == self.leader_in(site, shard) {
                 self.nodes[peer].before_loss = None;
             }
         }
-        if starts_history(&decoded.body) {
+        if is_from_member && starts_history(&decoded.body) {
             self.nodes[node].standing.is_new = false;
         }
         let mut payload = None;
@@ -564,6 +616,11 @@ impl World {
 
     /// Ends a pause and delivers the queued arrivals in order.
     pub fn unpause(&mut self, node: usize, run: u64) -> Checked {
+        self.beside(node)
+            .try_for_each(|node| self.resume(node, run))
+    }
+
+    fn resume(&mut self, node: usize, run: u64) -> Checked {
         if !self.runs(node, run) || self.process(node).paused_until_us.is_none() {
             return Ok(());
         }

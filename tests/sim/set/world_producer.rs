@@ -6,7 +6,7 @@
 use super::client::{ClientRequest, Waiting};
 use super::producer::ProducerSide;
 use super::world::World;
-use crate::checks::checker::done_in_time;
+use crate::checks::excuses;
 use crate::checks::facts::BatchFacts;
 use crate::checks::verdict::{Checked, Name, ensure};
 use millrace::types::{Level, ReadLevel};
@@ -33,6 +33,7 @@ impl World {
         }
         let owed: Vec<Level> = producer.owed.drain(..).collect();
         self.report.retries += again.len() as u64;
+        self.report.count("retries", again.len() as u64);
         for (id, batch, level) in again {
             self.send_append(client, id, batch, level, !self.clients_active);
         }
@@ -72,13 +73,17 @@ impl World {
         body: &Body,
         batches: &[BatchFacts],
     ) -> Checked {
+        if excuses::LEFT_THE_STAR.covers(!self.sites[self.nodes[node].site].is_attended) {
+            return Ok(());
+        }
         let copy = &mut self.clients[client].copy;
         match body {
             Body::ReadOk(_) if copy.goes_on(asked, last_epoch) => copy.take_in(batches),
             Body::Error(error)
                 if error.code == Code::OutOfRange.number()
                     && copy.goes_on(asked, last_epoch)
-                    && asked < error.detail =>
+                    && (asked < error.detail
+                        || excuses::READER_REWINDS.covers(last_epoch == 0)) =>
             {
                 copy.begin_at(error.detail);
             }
@@ -91,7 +96,8 @@ impl World {
                 })?;
                 if copy.goes_on(asked, last_epoch) {
                     let last = copy.batches().last();
-                    let there = last.is_some_and(|last| self.checker.is_committed(last));
+                    let mut branches = self.checker.branches(self.nodes[node].shard);
+                    let there = last.is_some_and(|last| branches.all(|it| it.1.is_committed(last)));
                     ensure(!there, Name::ReadWrong, || {
                         format!("node {node}: {error:?}, and {last:?} is committed")
                     })?;
@@ -110,12 +116,7 @@ impl World {
 
     /// Every reader asks once more with its last batch; then its copy is the committed log.
     pub fn readers_at_end(&mut self) -> Checked {
-        let leader = self.options.leader;
-        for client in 0..self.clients.len() {
-            self.hang_up(client)?;
-            let connected = self.connect(client, leader);
-            done_in_time(connected, || "the leader is not up".to_owned())?;
-        }
+        self.connect_to_leaders()?;
         for client in &mut self.clients {
             client.copy.confirmed = false;
         }
@@ -137,6 +138,7 @@ impl World {
         })?;
         for client in &self.clients {
             self.checker
+                .current(client.shard)
                 .copy_is_committed(client.id, client.copy.batches())?;
         }
         Ok(())
@@ -147,7 +149,9 @@ impl World {
         for node in self.holding().into_iter().map(|node| &self.nodes[node]) {
             let process = node.process.as_ref().expect("all are up at rest");
             let said = process.shard.producers();
-            self.checker.producers_known(node.index, &said)?;
+            self.checker
+                .current(node.shard)
+                .producers_known(node.index, &said)?;
         }
         Ok(())
     }

@@ -1,17 +1,17 @@
-//! The operator of a simulated star: gives orders, waits for their effect, and ends the run.
+//! The operator of a simulated world: gives orders, waits for their effect, and ends the run.
 //!
 //! It makes the command line's checks before an order. It replaces a log only after checking that
 //! the log has really diverged or has a gap.
 
-use super::chaos::Chaos;
-use super::world::{Log, SHARDS, World, logs_of};
+use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
-use crate::set::node::LOG;
-use millrace::shard::{Event, LogStatus, Role};
+use crate::set::node::Node;
+use crate::set::world::World;
+use millrace::shard::{LogStatus, Role};
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Plan, Planned};
-use millrace::wire::topology::{Topology, Version};
+use millrace::wire::topology::Version;
 
 /// Time between two looks at the star.
 const LOOK_US: u64 = 20_000;
@@ -22,9 +22,6 @@ const STUCK_US: u64 = 30_000_000;
 
 pub struct Operator {
     pub world: World,
-    pub chaos: Chaos,
-    /// The operator looks after the sites below this one.
-    pub sites: usize,
     /// Whether it replaces diverged logs and logs with a gap while it waits.
     pub repairs: bool,
 }
@@ -33,51 +30,40 @@ pub struct Operator {
 impl Operator {
     pub fn new(world: World) -> Operator {
         Operator {
-            sites: world.sites.len(),
             world,
-            chaos: Chaos::default(),
             repairs: false,
         }
     }
 
-    pub fn logs(&self, site: usize) -> &[Log] {
-        &self.world.logs[logs_of(self.world.nodes_of(site))]
-    }
-
-    fn topology(&self) -> Option<&Topology> {
-        let logs = (0..self.sites).flat_map(|site| self.logs(site));
-        let known = logs.filter_map(|log| log.status.as_ref()?.star.topology.as_ref());
-        known.max_by_key(|it| it.version)
-    }
-
-    pub fn version(&self) -> Version {
-        self.topology().map(|it| it.version).unwrap_or_default()
-    }
-
-    /// The site of the primary.
-    pub fn primary(&self) -> usize {
-        self.topology()
-            .map_or(0, |it| (it.primary.0 - LOG.origin.0) as usize)
+    pub fn logs(&self, site: usize) -> &[Node] {
+        &self.world.nodes[self.world.nodes_of(site)]
     }
 
     /// The sites in the star.
     pub fn members(&self) -> Vec<usize> {
-        let entry = |site: usize| self.topology()?.cluster(self.world.sites[site].cluster);
-        (0..self.sites)
+        let entry = |site: usize| {
+            self.world
+                .topology()?
+                .cluster(self.world.sites[site].cluster)
+        };
+        self.world
+            .attended()
+            .into_iter()
             .filter(|site| entry(*site).is_some_and(|it| !it.removed))
             .collect()
     }
 
     /// The leader that has committed the newest topology.
     pub fn leader(&self, shard: usize) -> Option<&LogStatus> {
-        let set = self.world.set(self.primary(), shard).into_iter();
-        let live = set.filter_map(|log| self.world.logs[log].live());
-        let leads = |it: &&LogStatus| it.role == Role::Leader && it.star.held == self.version();
+        let set = self.world.set(self.world.primary(), shard).into_iter();
+        let live = set.filter_map(|log| self.world.nodes[log].live());
+        let leads =
+            |it: &&LogStatus| it.role == Role::Leader && it.star.held == self.world.version();
         live.filter(leads).max_by_key(|it| it.epoch)
     }
 
     pub fn is_writable(&self) -> bool {
-        (0..SHARDS).all(|shard| {
+        self.world.shards().all(|shard| {
             self.leader(shard)
                 .is_some_and(|it| it.star.refuses.is_empty())
         })
@@ -85,24 +71,24 @@ impl Operator {
 
     /// Whether a majority of each shard in a secondary replicates and can vote.
     pub fn is_ready(&self, site: usize) -> bool {
-        let version = self.version();
-        let is_ready = |log: &&Log| {
+        let version = self.world.version();
+        let is_ready = |log: &&Node| {
             log.state() == Some(MirrorState::Replicating)
                 && log
                     .live()
                     .is_some_and(|it| it.star.can_vote && it.star.held == version)
         };
         let is_enough = |set: Vec<usize>| {
-            let logs = set.iter().map(|log| &self.world.logs[*log]);
+            let logs = set.iter().map(|log| &self.world.nodes[*log]);
             2 * logs.filter(is_ready).count() > set.len()
         };
-        let mut logs = logs_of(self.world.nodes_of(site));
+        let mut logs = self.world.nodes_of(site);
         logs.all(|log| self.world.voters(log).into_iter().all(is_enough))
     }
 
     /// Whether every log of a site holds the newest topology and can vote.
     pub fn is_complete(&self, site: usize) -> bool {
-        let version = self.version();
+        let version = self.world.version();
         self.logs(site).iter().all(|log| {
             let star = log.status.as_ref().map(|it| &it.star);
             star.is_some_and(|it| (it.can_vote || log.is_idle()) && it.held == version)
@@ -113,16 +99,16 @@ impl Operator {
     pub fn lists_all_addresses(&self) -> bool {
         self.members().into_iter().all(|site| {
             let cluster = self.world.sites[site].cluster;
-            let listed = self.topology().and_then(|it| it.cluster(cluster));
+            let listed = self.world.topology().and_then(|it| it.cluster(cluster));
             listed.is_some_and(|it| it.nodes == self.world.entries(site))
         })
     }
 
     fn describe(&self) -> String {
-        let line = |(log, it): (usize, &Log)| match it.live() {
-            None => format!("\n  l{log} is down"),
+        let line = |(log, it): (usize, &Node)| match it.live() {
+            None => format!("\n  n{log} is down"),
             Some(at) => format!(
-                "\n  l{log} site {} {:?} epoch {} knows {} holds {} votes {} \
+                "\n  n{log} site {} {:?} epoch {} knows {} holds {} votes {} \
                  blocks {:?} {:?} {:?} {} {:?}",
                 it.site,
                 at.role,
@@ -140,7 +126,7 @@ impl Operator {
                 at.roster.as_ref().map(|it| (it.stamp, it.to_string())),
             ),
         };
-        self.world.logs.iter().enumerate().map(line).collect()
+        self.world.nodes.iter().enumerate().map(line).collect()
     }
 }
 
@@ -149,11 +135,9 @@ impl Operator {
     /// Lets time pass, with faults and repairs.
     pub fn pass(&mut self, time_us: u64) -> Checked {
         for _ in 0..time_us.div_ceil(LOOK_US) {
-            let version = self.version();
-            self.chaos.advance(&mut self.world, version)?;
             self.world.run_for(LOOK_US)?;
             if self.repairs {
-                (0..self.world.logs.len()).try_for_each(|log| self.repair(log))?;
+                (0..self.world.nodes.len()).try_for_each(|log| self.repair(log))?;
             }
         }
         Ok(())
@@ -165,7 +149,7 @@ impl Operator {
         what: &str,
         mut attempt: impl FnMut(&mut Operator) -> Result<bool, Verdict>,
     ) -> Checked {
-        let (since_us, faults) = (self.world.now_us, self.chaos.faults.clone());
+        let since_us = self.world.now_us;
         self.world.note(format_args!("operator waits for {what}"));
         while !attempt(self)? {
             let waited_us = self.world.now_us - since_us;
@@ -173,11 +157,11 @@ impl Operator {
                 format!("waiting for {what} since {since_us}:{}", self.describe())
             })?;
             if waited_us >= CALM_AFTER_US {
-                self.chaos.faults.clear();
+                self.world.set_calm(true);
             }
             self.pass(LOOK_US)?;
         }
-        self.chaos.faults = faults;
+        self.world.set_calm(false);
         Ok(())
     }
 
@@ -187,9 +171,11 @@ impl Operator {
 
     /// Waits for a new ack of a site in every shard.
     pub fn await_acks(&mut self, site: usize) -> Checked {
-        let before = self.world.sites[site].acks;
+        let before = self.world.sites[site].acks.clone();
         self.wait("acks", |it| {
-            (0..SHARDS).all(|shard| it.world.sites[site].acks[shard] > before[shard])
+            it.world
+                .shards()
+                .all(|shard| it.world.sites[site].acks[shard] > before[shard])
         })
     }
 
@@ -198,13 +184,16 @@ impl Operator {
         let (mut set, world) = (self.world.set(site, 0), &mut self.world);
         let first = world.rng.index(set.len());
         set.rotate_left(first);
-        set.retain(|log| world.logs[*log].host.awake());
+        set.retain(|log| world.nodes[*log].awake());
         for log in set {
-            let time = world.logs[log].host.time(world.now_us);
+            let time = world.nodes[log].time(world.now_us);
             let result = world.process(log).shard.order(time, order);
+            if let Ok(version) = result {
+                world.checker.fork(version.branch());
+            }
             world.pump(log)?;
             if let Ok(version) = result {
-                world.note(format_args!("l{log} takes the order for {version}"));
+                world.note(format_args!("n{log} takes the order for {version}"));
                 return Ok(Some(version));
             }
         }
@@ -217,13 +206,13 @@ impl Operator {
             let (nodes, site) = (self.world.entries(*site), &self.world.sites[*site]);
             Planned {
                 id: site.cluster,
-                shards: SHARDS as u16,
+                shards: self.world.options.shards as u16,
                 from_now: site.from_now,
                 nodes,
             }
         };
         let clusters: Vec<Planned> = sites.iter().map(planned).collect();
-        let centre = self.world.sites[self.primary()].cluster;
+        let centre = self.world.sites[self.world.primary()].cluster;
         let edges = clusters.iter().map(|it| (centre, it.id));
         let edges = edges.filter(|it| it.1 != centre).collect();
         Plan { clusters, edges }
@@ -232,8 +221,8 @@ impl Operator {
     /// Makes the star consist of these sites.
     pub fn apply(&mut self, sites: &[usize]) -> Checked {
         self.retry("the plan", |it| {
-            it.order(it.primary(), &Order::Apply(it.plan(sites)))?;
-            Ok(it.members() == sites && (0..SHARDS).all(|shard| it.leader(shard).is_some()))
+            it.order(it.world.primary(), &Order::Apply(it.plan(sites)))?;
+            Ok(it.members() == sites && it.world.shards().all(|shard| it.leader(shard).is_some()))
         })
     }
 
@@ -242,10 +231,12 @@ impl Operator {
         let order = Order::Switch(self.world.sites[to].cluster);
         self.retry("the decision to switch", |it| {
             if it.is_ready(to) {
-                it.order(it.primary(), &order)?;
+                it.order(it.world.primary(), &order)?;
             }
-            Ok(it.primary() == to)
-        })
+            Ok(it.world.primary() == to)
+        })?;
+        self.world.report.count("switches", 1);
+        Ok(())
     }
 
     pub fn switch(&mut self, to: usize) -> Checked {
@@ -262,44 +253,48 @@ impl Operator {
             if !taken.is_some_and(knows) {
                 taken = it.order(site, &Order::Force)?;
             }
-            if taken.is_none() && it.primary() == site && it.leader(0).is_some() {
+            if taken.is_none() && it.world.primary() == site && it.leader(0).is_some() {
                 // A planned switch to this site has finished first.
                 return Ok(true);
             } else if taken.is_none() {
                 it.world.isolate_site(site, true);
             }
             Ok(taken.is_some_and(|version| it.logs(site).iter().any(|log| log.saved >= version)))
-        })
+        })?;
+        self.world.report.count("promotions", 1);
+        Ok(())
     }
 
     /// Replaces a log that has diverged or has a gap, once the primary works.
     fn repair(&mut self, log: usize) -> Checked {
-        let at = &self.world.logs[log];
+        let at = &self.world.nodes[log];
         let Some(state @ (MirrorState::Diverged(_) | MirrorState::Gap(..))) = at.state() else {
             return Ok(());
         };
-        let (version, shard) = (self.version(), log % SHARDS);
+        let (version, shard) = (self.world.version(), at.shard);
         let Some(leader) = self.leader(shard).filter(|_| at.version() == version) else {
             return Ok(());
         };
         let last = self.world.last_block(log);
-        let is_clean = last.is_some_and(|it| self.world.ledger.is_in(version.branch(), it));
+        let is_clean = last.is_some_and(|it| self.world.checker.is_in(version.branch(), it));
         if matches!(state, MirrorState::Diverged(_)) {
-            if at.host.disk.in_flight().len() > 0 {
+            if at.disk.in_flight().len() > 0 {
                 return Ok(());
             }
-            ensure(!is_clean, Name::FalselyDiverged, || {
-                format!("log {log}:{}", self.describe())
-            })?;
-        } else if is_clean && leader.log_start.0 <= at.host.image.end() {
+            ensure(
+                excuses::DIVERGED.covers(!is_clean),
+                Name::FalselyDiverged,
+                || format!("log {log}:{}", self.describe()),
+            )?;
+        } else if !excuses::GAP.covers(!is_clean || leader.log_start.0 > at.image.end()) {
             return Ok(());
         }
-        self.world.count(state.name());
-        let node = log / SHARDS..log / SHARDS + 1;
-        self.world.crash(node.clone(), false);
-        self.world.wipe(log, version.branch());
-        self.world.logs[log].joins = true;
-        self.world.start(node)
+        self.world.report.count(state.name(), 1);
+        self.world.crash_node(log, false);
+        self.world.wipe(log);
+        self.world.forget_lost_rosters(log);
+        self.world.nodes[log].joins = true;
+        self.world.start_node(log)
     }
 }
 
@@ -307,43 +302,35 @@ impl Operator {
 impl Operator {
     /// Ends all faults. Every cluster must reach the primary's bytes, with nothing lost or leaked.
     pub fn finish(mut self) -> Result<Report, Verdict> {
-        self.world.report.under_faults = self.world.sites.iter().flat_map(|it| it.acks).sum();
-        self.chaos.faults.clear();
-        self.wait("the last fault", |it| it.chaos.is_over())?;
-        self.world.net.heal(self.world.now_us);
-        self.world.start(self.world.nodes())?;
-        self.repairs = true;
+        if self.world.is_star() {
+            self.reunite()?;
+        }
+        self.world.come_to_rest()?;
+        Ok(self.world.finish())
+    }
+
+    /// Brings all sites back into the star, and replaces the logs that cannot follow.
+    fn reunite(&mut self) -> Checked {
+        self.world.heal()?;
+        (self.repairs, self.world.clients_active) = (true, true);
         self.wait("the new addresses", Operator::lists_all_addresses)?;
-        self.apply(&Vec::from_iter(0..self.sites))?;
-        self.await_acks(self.primary())?;
-        self.world.produces = false;
-        self.pass(100_000)?;
-        let logs = logs_of(0..self.world.nodes_of(self.sites - 1).end);
-        for log in logs.clone() {
-            if !self.world.logs[log].host.rot.is_empty() {
-                self.world.deliver(log, Event::Scrub { read: true })?;
-            }
-        }
-        self.wait("lag 0", |it| logs.clone().all(|log| it.is_level(log)))?;
-        self.compare_files()?;
-        for log in 0..self.world.logs.len() {
-            if let Some(last) = self.world.last_block(log) {
-                self.world.ledger.found(last, None);
-            }
-        }
-        self.world.ledger.nothing_is_lost()?;
-        self.stop()?;
-        self.world.report.trace_hash = self.world.trace.borrow().hash();
-        Ok(self.world.report)
+        self.apply(&self.world.attended())?;
+        self.await_acks(self.world.primary())?;
+        self.world.clients_active = false;
+        self.wait("the clients", |it| it.world.are_clients_done())?;
+        let nodes = self.world.attended_nodes();
+        self.wait("lag 0", |it| nodes.iter().all(|node| it.is_level(*node)))?;
+        self.world.checker.go_on_with(self.world.version().branch());
+        Ok(())
     }
 
     fn is_level(&self, log: usize) -> bool {
-        let at = &self.world.logs[log];
-        let Some((own, leader)) = at.live().zip(self.leader(log % SHARDS)) else {
+        let at = &self.world.nodes[log];
+        let Some((own, leader)) = at.live().zip(self.leader(at.shard)) else {
             return false;
         };
-        let is_primary = at.site == self.primary();
-        if is_primary && !self.world.is_settled(at.site, log % SHARDS) {
+        let is_primary = at.site == self.world.primary();
+        if is_primary && !self.world.is_settled(at.site, at.shard) {
             return false;
         }
         if at.is_idle() {
@@ -352,61 +339,17 @@ impl Operator {
                 true => own.open_epoch == Some(leader.epoch) && own.log_end.0 == 0,
                 false => own.star.holder.is_some(),
             };
-            return knows && own.star.held == self.version();
+            return knows && own.star.held == self.world.version();
         }
         let follows = own
             .star
             .mirror
             .as_ref()
             .map(|it| (it.state, it.lag_records));
-        let wanted = (at.site != self.primary()).then_some((MirrorState::Replicating, Some(0)));
+        let wanted =
+            (at.site != self.world.primary()).then_some((MirrorState::Replicating, Some(0)));
         follows == wanted
             && [own.high_watermark, own.log_end] == [leader.log_end; 2]
             && own.star.can_vote
-            && at.host.rot.is_empty()
-    }
-
-    fn compare_files(&self) -> Checked {
-        let mut digests = std::collections::BTreeMap::new();
-        for log in logs_of(0..self.world.nodes_of(self.sites - 1).end) {
-            if self.world.logs[log].is_idle() {
-                continue;
-            }
-            let (host, last) = (&self.world.logs[log].host, self.world.last_block(log));
-            let is_current =
-                last.is_some_and(|it| self.world.ledger.is_in(self.version().branch(), it));
-            ensure(is_current, Name::BytesDiffer, || {
-                format!("log {log} ends with {last:?}")
-            })?;
-            for (name, digest) in host.image.files_below(host.image.end(), &host.disk) {
-                let first = *digests
-                    .entry((log % SHARDS, name.clone()))
-                    .or_insert(digest);
-                ensure(first == digest, Name::BytesDiffer, || {
-                    format!("{name} of log {log}")
-                })?;
-            }
-        }
-        Ok(())
-    }
-
-    fn stop(&mut self) -> Checked {
-        self.repairs = false;
-        self.wait("the hung disks", |it| {
-            let mut logs = it.world.logs.iter();
-            logs.all(|log| log.hangs_until_us <= it.world.now_us)
-        })?;
-        for log in 0..self.world.logs.len() {
-            self.world.deliver(log, Event::Stop)?;
-        }
-        let has_stopped = |log: &Log| log.host.process.as_ref().is_some_and(|it| it.stopped);
-        self.wait("the stop", |it| it.world.logs.iter().all(has_stopped))?;
-        self.pass(200_000)?;
-        (0..self.world.logs.len()).try_for_each(|log| {
-            let held = self.world.process(log).buffers.outstanding();
-            ensure(held.is_empty(), Name::MemoryUnbounded, || {
-                format!("log {log} keeps {held:?}")
-            })
-        })
     }
 }

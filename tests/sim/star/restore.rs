@@ -1,18 +1,17 @@
-//! Backups and restores in a simulated star: of a secondary, and of the last cluster left.
+//! Backups and restores: of a set or mesh, of a secondary, and of the last cluster left of a star.
 //!
 //! The files are copied here. The checkpoint and the topology come from the code that `millrace
 //! restore` uses.
 
-use super::ledger::Key;
 use super::operator::Operator;
-use super::swarm::quiet;
-use super::world::{SHARDS, World, logs_of};
-use crate::checks::verdict::{Checked, Verdict};
+use super::scenarios::sites;
+use crate::checks::ledger::Key;
+use crate::checks::verdict::{Checked, Name, ensure};
 use crate::parts::content::Content;
-use crate::parts::rng::Rng;
-use crate::runs::report::Report;
 use crate::runs::runs;
-use crate::set::node::{listed, node_id};
+use crate::set::known_disks;
+use crate::set::node::{listed, node_index};
+use crate::set::world::World;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace::shard::restored::{self, Restored};
 use millrace::types::{BlockNo, ShardId};
@@ -34,12 +33,18 @@ struct Copied {
     restored: Restored,
 }
 
+/// None unless the site is resized.
+fn copies_after_restore(world: &World, site: usize) -> Option<usize> {
+    let is_resized = world.options_of(site).is_resized;
+    is_resized.then_some(world.sites[site].least_copies)
+}
+
 fn copy(world: &World, log: usize) -> Option<Copied> {
-    let (at, shard) = (&world.logs[log], log % SHARDS);
-    let (image, disk) = (&at.host.image, &at.host.disk);
+    let (at, shard) = (&world.nodes[log], world.nodes[log].shard);
+    let (image, disk) = (&at.image, &at.disk);
     let end = at.live()?.high_watermark.0.min(image.end());
     let last = image.chained(end.checked_sub(1)?)?;
-    if !at.host.rot.is_empty() || at.is_idle() {
+    if !at.rot.is_empty() || at.is_idle() {
         return None;
     }
     let mut lengths = BTreeMap::new();
@@ -55,8 +60,8 @@ fn copy(world: &World, log: usize) -> Option<Copied> {
     let first = segment::read(&files.values().next()?[..DISK_ALIGNMENT])?;
     let newest = files.values().next_back()?;
     let header = block::read_header(&newest[newest.len() - last.padded_len..]).ok()?;
-    let nodes = world.nodes_of(at.site).len();
-    let copies = world.sites[at.site].copies.unwrap_or(nodes);
+    let nodes = world.machines_of(at.site).len();
+    let copies = copies_after_restore(world, at.site).unwrap_or(nodes);
     let restored = Restored {
         log: first.log,
         roster: listed(nodes, copies).first_roster(ShardId(shard as u16))?,
@@ -72,7 +77,7 @@ fn copy(world: &World, log: usize) -> Option<Copied> {
             prev_epoch: header.epoch,
             prev_crc: header.header_crc,
         },
-        topology: world.ledger.topology_at(Key::of(shard, last)),
+        topology: world.checker.topology_at(Key::of(shard, last)).cloned(),
         is_mirror: true,
     };
     Some(Copied { files, restored })
@@ -93,85 +98,132 @@ impl Backup {
                 .into_iter()
                 .find_map(|log| copy(world, log))
         };
-        let logs = (0..SHARDS).map(of_shard).collect::<Option<_>>()?;
+        let logs = world.shards().map(of_shard).collect::<Option<_>>()?;
         Some(Backup { site, logs })
     }
 
-    /// Empties all nodes of the site, and restores to the first one, or to all if it is resized.
-    /// `alone` is the topology of a cluster that leaves the star.
-    fn write(&self, it: &mut Operator, alone: Option<&Topology>) {
-        let (branch, world) = (it.version().branch(), &mut it.world);
-        let (nodes, cluster) = (world.nodes_of(self.site), world.sites[self.site].cluster);
-        world.crash(nodes.clone(), true);
-        for log in logs_of(nodes.clone()) {
-            world.wipe(log, branch);
-            world.logs[log].joins = true;
-        }
-        let is_resized = world.sites[self.site].copies.is_some();
-        let copies = self
-            .logs
-            .iter()
-            .cycle()
-            .take(if is_resized { usize::MAX } else { SHARDS });
-        for (log, copied) in logs_of(nodes).zip(copies) {
-            let (host, mut restored) = (&mut world.logs[log].host, copied.restored.clone());
-            let holds = restored.roster.voters.has(node_id(host.index));
+    /// Empties all nodes of the site, and restores to one machine, or to all if it is resized.
+    /// `change` adapts what each log starts with. Returns the nodes that stay empty.
+    fn write(&self, world: &mut World, change: impl Fn(&mut Restored)) -> Vec<usize> {
+        let machines = world.machines_of(self.site);
+        let chosen = machines.start + world.options_of(self.site).leader;
+        let copies = copies_after_restore(world, self.site);
+        world.crash_machines(machines.clone(), true);
+        let mut empty = Vec::new();
+        for node in world.nodes_of(self.site) {
+            world.wipe(node);
+            let (is_chosen, joins) = (world.machine_of(node) == chosen, world.is_star());
+            let at = &mut world.nodes[node];
+            at.standing = known_disks::founded(node_index(at.id), machines.len());
+            (at.joins, at.before_loss) = (joins, None);
+            if !is_chosen && copies.is_none() {
+                empty.push(node);
+                continue;
+            }
+            let copied = &self.logs[at.shard];
+            let mut restored = copied.restored.clone();
+            change(&mut restored);
+            let holds = restored.roster.voters.has(at.id);
             for (base, bytes) in copied.files.iter().filter(|_| holds) {
                 let name = FileName::Segment(BlockNo(*base));
-                host.disk.put_file(name, file(bytes));
+                at.disk.put_file(name, file(bytes));
             }
-            let own = restored.topology.filter(|it| it.cluster(cluster).is_some());
-            (restored.topology, restored.is_mirror) = (alone.cloned().or(own), alone.is_none());
             let mut bytes = vec![0; CHECKPOINT_COPY];
             let saved = match holds {
-                true => restored.checkpoint(host.time(world.now_us)),
+                true => restored.checkpoint(at.time(world.now_us)),
                 false => restored.idle_checkpoint(),
             };
             checkpoint::write(&mut bytes, &saved);
-            host.disk
-                .overwrite(FileName::Checkpoint, 0, &bytes.repeat(2));
+            at.disk.overwrite(FileName::Checkpoint, 0, &bytes.repeat(2));
+            at.blank = !holds;
         }
+        if let Some(copies) = copies {
+            world.found_resized(self.site, copies);
+        }
+        world.report.count("restores", 1);
+        empty
     }
 
     /// Rebuilds the site as a secondary, unless it is the primary now or `restore` would refuse.
     pub fn restore_secondary(&self, it: &mut Operator) -> Checked {
         let [founder, cluster] = [0, self.site].map(|site| it.world.sites[site].cluster);
         let mut topologies = self.logs.iter().map(|it| it.restored.topology.as_ref());
-        if it.primary() == self.site
+        if it.world.primary() == self.site
             || topologies.any(|it| it.map_or(founder, |it| it.primary) == cluster)
         {
             return Ok(());
         }
-        it.world.count("restore_secondary");
-        self.write(it, None);
-        it.world.start(it.world.nodes_of(self.site))
+        it.world.report.count("restore_secondary", 1);
+        it.world.give_disks_back()?;
+        self.write(&mut it.world, |restored| {
+            restored
+                .topology
+                .take_if(|it| it.cluster(cluster).is_none());
+        });
+        it.world.start_machines(it.world.machines_of(self.site))
     }
 
-    /// Ends a run: all clusters are lost, and the site takes appends alone.
-    pub fn restore_alone(&self, mut it: Operator) -> Result<Report, Verdict> {
-        it.world.report.under_faults = it.world.sites.iter().flat_map(|it| it.acks).sum();
-        (it.chaos.faults, it.repairs) = (Vec::new(), false);
-        it.wait("the last fault", |it| it.chaos.is_over())?;
-        it.world.net.heal(it.world.now_us);
-        it.world.count("restore_alone");
-        let planned = it.plan(&[self.site]).clusters.remove(0);
-        let alone = restored::alone(planned, it.version()).expect("it fits");
-        it.world.crash(it.world.nodes(), true);
-        it.world.ledger.retire_epochs();
-        self.write(&mut it, Some(&alone));
-        let nodes = it.world.nodes_of(self.site);
-        let voters = nodes.start..nodes.start + 1 + nodes.len() / 2;
-        let is_resized = it.world.sites[self.site].copies.is_some();
-        for log in logs_of(voters.start + 1..voters.end) {
-            it.world.logs[log].host.new_member = !is_resized;
+    /// All clusters are lost. The site is restored, and takes appends alone.
+    pub fn restore_alone(&self, it: &mut Operator) -> Checked {
+        it.repairs = false;
+        it.world.give_disks_back()?;
+        let alone = it.world.is_star().then(|| self.leave_star(it));
+        let world = &mut it.world;
+        world.crash_machines(world.machines(), true);
+        let empty = self.write(world, |restored| {
+            (restored.topology, restored.is_mirror) = (alone.clone(), false);
+        });
+        world.restores += u32::from(alone.is_none());
+        let branch = alone.map_or(world.restores, |it| it.version.branch());
+        world.checker.restore(branch);
+        // A majority starts first. Its empty nodes vote at once, except in a mesh.
+        let machines = world.machines_of(self.site);
+        let voters = machines.len() / 2 * world.options.shards;
+        for node in empty.iter().take(voters) {
+            world.nodes[*node].new_member = !world.options.mesh;
         }
-        it.world
-            .start(if is_resized { nodes.clone() } else { voters })?;
+        for node in world.nodes_of(self.site) {
+            if !empty.iter().skip(voters).any(|it| *it == node) {
+                world.start_node(node)?;
+            }
+        }
+        // The others follow once there is a leader, or when a crash makes the majority wait.
+        let (before, until_us) = (
+            world.sites[self.site].acks.clone(),
+            world.now_us + 2_000_000,
+        );
+        it.wait("a leader", |it| {
+            it.world.sites[self.site].acks != before || it.world.now_us > until_us
+        })?;
+        it.world.start_machines(machines)?;
         it.await_acks(self.site)?;
-        it.world.start(nodes)?;
-        it.wait("all copies", |it| it.is_complete(self.site))?;
-        it.world.report.trace_hash = it.world.trace.borrow().hash();
-        Ok(it.world.report)
+        for node in empty {
+            it.world.nodes[node].new_member = false;
+        }
+        for (shard, copied) in self.logs.iter().enumerate() {
+            let LogStart {
+                block, prev_crc, ..
+            } = copied.restored.end;
+            let last = Key(shard, block.0 - 1, prev_crc);
+            ensure(
+                it.world.checker.is_in(branch, last),
+                Name::AckedLost,
+                || format!("the restored log lacks {last:?} of its backup"),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Gives up the other sites. Returns the topology of this one.
+    fn leave_star(&self, it: &mut Operator) -> Topology {
+        it.world.net.heal(it.world.now_us);
+        it.world.report.count("restore_alone", 1);
+        let planned = it.plan(&[self.site]).clusters.remove(0);
+        let alone = restored::alone(planned, it.world.version()).expect("it fits");
+        for (index, site) in it.world.sites.iter_mut().enumerate() {
+            site.is_attended = index == self.site;
+        }
+        alone
     }
 }
 
@@ -179,18 +231,16 @@ impl Backup {
 #[test]
 fn a_restored_cluster_uses_no_epoch_of_the_lost_history() {
     let script = |seed, trace| {
-        let mut rng = Rng::new(seed);
-        let nodes = [1, 3, 2][seed as usize % 3];
-        let world = World::new(&[nodes, 1], &quiet(&mut rng), 10_000, rng, trace);
-        let mut it = Operator::new(world);
-        it.world.start(it.world.nodes())?;
+        let mut it = sites(&[[1, 3, 2][seed as usize % 3], 1], seed, trace);
+        it.world.start_machines(it.world.machines())?;
         it.apply(&[0, 1])?;
         it.await_acks(0)?;
         let backup = Backup::take(&it.world, 0).expect("all nodes run");
-        it.world.crash(it.world.nodes_of(0), true);
-        it.world.start(it.world.nodes_of(0))?;
+        it.world.crash_machines(it.world.machines_of(0), true);
+        it.world.start_machines(it.world.machines_of(0))?;
         it.await_acks(0)?;
-        backup.restore_alone(it)
+        backup.restore_alone(&mut it)?;
+        it.finish()
     };
     runs(script, "restore", 3);
 }

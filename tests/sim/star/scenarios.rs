@@ -5,46 +5,79 @@
 mod replacements;
 mod resizes;
 
-use super::chaos::damage;
 use super::operator::Operator;
-use super::swarm::quiet;
-use super::world::{Log, SHARDS, World, logs_of};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::{runs, scaled};
 use crate::scenarios::Traced;
+use crate::set::node::Node;
+use crate::set::options::Options;
+use crate::set::world::World;
 use millrace::limits::{MIRROR_SEGMENTS, STAR_START_MS};
 use millrace::link::LinkStatus;
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Refusal};
 use millrace::wire::topology::Version;
 
+const SHARDS: usize = 2;
 const SECOND: u64 = 1_000_000;
+const HOUR: u64 = 3_600 * SECOND;
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
 
-/// Sites that are 10 ms apart, and not started yet.
-fn sites(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
+/// The nodes on these machines.
+fn logs_of(machines: std::ops::Range<usize>) -> std::ops::Range<usize> {
+    machines.start * SHARDS..machines.end * SHARDS
+}
+
+/// Small blocks and segments, without faults.
+fn quiet(rng: &mut Rng) -> Options {
+    let mut options = Options::quiet(3);
+    options.election_seed = rng.next_u64();
+    (options.shards, options.clients, options.producers) = (SHARDS, 3 * SHARDS, 2 * SHARDS);
+    options.max_block_bytes = 8 << 10;
+    options.max_batch_bytes = (8 << 10) - 128;
+    options.disk.segment_bytes = 64 << 10;
+    options.link.heartbeat_us = 60_000;
+    options.link.retry_backoff_us = 200_000;
+    options.client_every_us = 20_000;
+    options.scrub_interval_us = HOUR;
+    options
+}
+
+/// Sites whose clients run, and whose nodes are not started yet.
+fn apart(sizes: &[usize], distance_us: u64, options: Options, rng: Rng, trace: Traced) -> Operator {
+    let mut world = World::of_sites(sizes, distance_us, options, rng, trace);
+    world.start_clients();
+    Operator::new(world)
+}
+
+/// Quiet sites that are 10 ms apart.
+pub fn sites(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
     let mut rng = Rng::new(seed);
-    Operator::new(World::new(sizes, &quiet(&mut rng), 10_000, rng, trace))
+    apart(sizes, 10_000, quiet(&mut rng), rng, trace)
 }
 
 /// Starts the operator's sites, and makes them a star around A.
 fn found(mut it: Operator) -> Result<Operator, Verdict> {
-    it.world.start(0..it.world.nodes_of(it.sites - 1).end)?;
-    it.apply(&Vec::from_iter(0..it.sites))?;
+    let sites = it.world.attended();
+    for site in &sites {
+        it.world.start_machines(it.world.machines_of(*site))?;
+    }
+    it.apply(&sites)?;
     it.wait("the mirrors", |it| {
-        (0..it.sites).all(|site| it.is_complete(site))
+        sites.iter().all(|site| it.is_complete(*site))
     })?;
     it.await_acks(A)?;
     Ok(it)
 }
 
 fn takes_no_appends(it: &mut Operator, site: usize, time_us: u64) -> Checked {
-    let before = it.world.sites[site].acks;
+    let acks = |it: &Operator| it.world.acks_by[it.world.nodes_of(site)].to_vec();
+    let before = acks(it);
     it.pass(time_us)?;
-    ensure(it.world.sites[site].acks == before, Name::WrongRole, || {
+    ensure(acks(it) == before, Name::WrongRole, || {
         format!("site {site} acknowledged appends")
     })
 }
@@ -58,7 +91,7 @@ fn within(it: &mut Operator, most_us: u64, step: impl FnOnce(&mut Operator) -> C
     })
 }
 
-fn is_diverged(log: &Log) -> bool {
+fn is_diverged(log: &Node) -> bool {
     matches!(log.state(), Some(MirrorState::Diverged(_)))
 }
 
@@ -68,7 +101,7 @@ fn await_progress(it: &mut Operator, logs: &[usize]) -> Checked {
     let ends = [0, 1].map(|shard| it.leader(shard).map(|it| it.log_end));
     it.wait("new blocks", |it| {
         logs.iter()
-            .all(|log| it.world.logs[*log].live().map(|it| it.high_watermark) > ends[log % SHARDS])
+            .all(|log| it.world.nodes[*log].live().map(|it| it.high_watermark) > ends[log % SHARDS])
     })
 }
 
@@ -77,18 +110,18 @@ fn await_progress(it: &mut Operator, logs: &[usize]) -> Checked {
 fn a_busy_primary_switches_there_and_back() {
     let script = |seed, trace| {
         let mut it = sites(&[3, 3, 1], seed, trace);
-        it.world.sites[A].options.write_depth = 1;
+        it.world.tune(A).write_depth = 1;
         let mut it = found(it)?;
-        for log in logs_of(it.world.nodes_of(A)) {
-            it.world.logs[log].host.disk.options_mut().latency_us = (5_000, 10_000);
+        for log in it.world.nodes_of(A) {
+            it.world.nodes[log].disk.options_mut().latency_us = (5_000, 10_000);
         }
-        it.world.sites[A].options.client_every_us = 2_000;
+        it.world.options.client_every_us = 2_000;
         it.pass(100_000)?;
-        it.world.pause(it.world.nodes_of(C), true)?;
+        it.world.pause_machines(it.world.machines_of(C), HOUR);
         for site in [B, A, B] {
             within(&mut it, 3 * SECOND, |it| it.switch(site))?;
         }
-        it.world.pause(it.world.nodes_of(C), false)?;
+        it.world.resume_machines(it.world.machines_of(C))?;
         it.finish()
     };
     runs(script, "busy_switch", 2);
@@ -106,7 +139,7 @@ fn a_stuck_shard_stops_no_other_mirror_but_holds_up_a_switch() {
             it.world.isolate(&[log], true);
         }
         it.order(A, &Order::Switch(it.world.sites[B].cluster))?;
-        it.wait("the decision", |it| it.primary() == B)?;
+        it.wait("the decision", |it| it.world.primary() == B)?;
         takes_no_appends(&mut it, B, 6 * SECOND)?;
         it.world.net.heal(it.world.now_us);
         it.await_acks(B)?;
@@ -121,16 +154,16 @@ fn a_second_change_is_refused_until_every_shard_has_the_first() {
     let script = |seed, trace| {
         let mut it = found(sites(&[1, 1, 1], seed, trace))?;
         it.pass(SECOND)?;
-        it.world.logs[1].hangs_until_us = it.world.now_us + SECOND;
+        it.world.nodes[1].hangs_until_us = it.world.now_us + SECOND;
         let removal = Order::Apply(it.plan(&[A, B]));
         assert_eq!(it.order(A, &removal)?, Some(Version(2)));
         let switch = Order::Switch(it.world.sites[B].cluster);
         for _ in 0..2 {
-            let now = it.world.logs[0].host.time(it.world.now_us);
+            let now = it.world.nodes[0].time(it.world.now_us);
             let answer = it.world.process(0).shard.order(now, &switch);
             assert_eq!(answer, Err(Refusal::Busy));
             it.pass(SECOND / 3)?;
-            assert_eq!(it.version(), Version(2));
+            assert_eq!(it.world.version(), Version(2));
         }
         it.switch(B)?;
         it.finish()
@@ -162,13 +195,13 @@ fn a_lease_stops_a_primary_that_is_cut_off() {
 fn is_gateway(it: &mut Operator, gateway: usize) -> Checked {
     it.pass(2 * SECOND)?;
     it.world
-        .logs
+        .nodes
         .iter_mut()
         .for_each(|log| log.remote_bytes = 0);
     let mut set = it.world.set(B, 0);
     set.retain(|log| *log >= gateway);
     within(it, SECOND, |it| await_progress(it, &set))?;
-    set.retain(|log| it.world.logs[*log].remote_bytes > 0);
+    set.retain(|log| it.world.nodes[*log].remote_bytes > 0);
     ensure(set == [gateway], Name::WrongRole, || {
         format!("logs {set:?} use the long line")
     })
@@ -182,18 +215,18 @@ fn the_next_node_replaces_a_lost_gateway() {
         let (node, log) = (3..4, 3 * SHARDS);
         is_gateway(&mut it, log)?;
         match seed % 3 {
-            0 => it.world.crash(node.clone(), true),
-            1 => it.world.logs[log].host.disk.options_mut().full = true,
-            _ => it.world.logs[log].hangs_until_us = it.world.now_us + 3 * SECOND,
+            0 => it.world.crash_machines(node.clone(), true),
+            1 => it.world.nodes[log].disk.options_mut().full = true,
+            _ => it.world.nodes[log].hangs_until_us = it.world.now_us + 3 * SECOND,
         }
         is_gateway(&mut it, log + SHARDS)?;
-        let state = it.world.logs[log].state();
+        let state = it.world.nodes[log].state();
         assert!(
             matches!(state, None | Some(MirrorState::Stalled)),
             "{state:?}"
         );
-        it.world.logs[log].host.disk.options_mut().full = false;
-        it.world.start(node)?;
+        it.world.nodes[log].disk.options_mut().full = false;
+        it.world.start_machines(node)?;
         await_progress(&mut it, &[log])?;
         is_gateway(&mut it, log)?;
         it.finish()
@@ -206,15 +239,15 @@ fn the_next_node_replaces_a_lost_gateway() {
 fn a_feed_without_credit_keeps_its_status_and_its_age() {
     let script = |seed, trace| {
         let mut it = sites(&[1, 1], seed, trace);
-        it.world.sites[A].options.link.rpc_timeout_us = 10 * SECOND;
-        it.world.sites[B].options.link.initial_credit_bytes = 30 << 10;
+        it.world.tune(A).link.rpc_timeout_us = 10 * SECOND;
+        it.world.tune(B).link.initial_credit_bytes = 30 << 10;
         let mut it = found(it)?;
-        it.world.pause(it.world.nodes_of(B), true)?;
+        it.world.pause_machines(it.world.machines_of(B), HOUR);
         it.pass(3 * SECOND)?;
         let feed = &it.leader(0).expect("A leads").star.feeds[0].1;
         let waits = feed.status == LinkStatus::WaitingForCredit && feed.since_us > SECOND;
         ensure(waits, Name::WrongRole, || format!("the feed is {feed:?}"))?;
-        it.world.pause(it.world.nodes_of(B), false)?;
+        it.world.resume_machines(it.world.machines_of(B))?;
         it.finish()
     };
     runs(script, "feed_without_credit", 2);
@@ -222,7 +255,7 @@ fn a_feed_without_credit_keeps_its_status_and_its_age() {
 
 fn stays_primary(mut it: Operator) -> Result<crate::runs::report::Report, Verdict> {
     it.pass(2 * SECOND)?;
-    let version = it.version();
+    let version = it.world.version();
     ensure(version.branch() == 0, Name::WrongRole, || {
         format!("the star learned {version}")
     })?;
@@ -235,14 +268,14 @@ fn stays_primary(mut it: Operator) -> Result<crate::runs::report::Report, Verdic
 fn a_promoted_drill_copy_does_not_stop_the_primary() {
     let script = |seed, trace| {
         let mut it = sites(&[3, 3, 3], seed, trace);
-        it.sites = 2;
+        it.world.sites[C].is_attended = false;
         let mut it = found(it)?;
         let world = &mut it.world;
         world.sites[C].cluster = world.sites[B].cluster;
-        for (from, to) in logs_of(world.nodes_of(B)).zip(logs_of(world.nodes_of(C))) {
-            world.logs[to].host.disk = world.logs[from].host.disk.crash(&mut world.rng);
+        for (from, to) in world.nodes_of(B).zip(world.nodes_of(C)) {
+            world.nodes[to].disk = world.nodes[from].disk.crash(&mut world.rng);
         }
-        world.start(world.nodes_of(C))?;
+        world.start_machines(world.machines_of(C))?;
         it.force(C)?;
         it.world.isolate_site(C, false);
         it.await_acks(C)?;
@@ -256,7 +289,7 @@ fn a_promoted_drill_copy_does_not_stop_the_primary() {
 fn a_promoted_removed_cluster_does_not_stop_the_primary() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 1, 3], seed, trace))?;
-        it.world.crash(it.world.nodes_of(B), false);
+        it.world.crash_machines(it.world.machines_of(B), false);
         it.apply(&[A, B])?;
         it.wait("the removal", |it| {
             it.logs(C)
@@ -264,11 +297,11 @@ fn a_promoted_removed_cluster_does_not_stop_the_primary() {
                 .all(|log| log.state() == Some(MirrorState::Removed))
         })?;
         takes_no_appends(&mut it, C, SECOND)?;
-        it.sites = 2;
+        it.world.sites[C].is_attended = false;
         it.force(C)?;
         it.await_acks(C)?;
         it.world.isolate_site(A, true);
-        it.world.start(it.world.nodes_of(B))?;
+        it.world.start_machines(it.world.machines_of(B))?;
         it.pass(SECOND)?;
         it.world.isolate_site(A, false);
         stays_primary(it)
@@ -283,14 +316,14 @@ fn a_restarted_primary_asks_before_its_first_append() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 3], seed, trace))?;
         it.world.isolate_site(A, true);
-        it.world.crash(0..3, true);
-        it.world.start(0..3)?;
+        it.world.crash_machines(0..3, true);
+        it.world.start_machines(0..3)?;
         takes_no_appends(&mut it, A, STAR_START_MS * 1000)?;
         within(&mut it, SECOND, |it| it.await_acks(A))?;
-        it.world.crash(0..3, true);
+        it.world.crash_machines(0..3, true);
         it.force(B)?;
         within(&mut it, 5 * SECOND, |it| it.await_acks(B))?;
-        it.world.start(0..3)?;
+        it.world.start_machines(0..3)?;
         takes_no_appends(&mut it, A, 3 * SECOND)?;
         it.world.net.heal(it.world.now_us);
         takes_no_appends(&mut it, A, 3 * SECOND)?;
@@ -304,10 +337,10 @@ fn a_restarted_primary_asks_before_its_first_append() {
 fn a_forced_promotion_survives_a_power_loss() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 3], seed, trace))?;
-        it.world.crash(0..5, false);
+        it.world.crash_machines(0..5, false);
         it.force(B)?;
-        it.world.crash(5..6, true);
-        it.world.start(3..6)?;
+        it.world.crash_machines(5..6, true);
+        it.world.start_machines(3..6)?;
         it.await_acks(B)?;
         it.finish()
     };
@@ -319,7 +352,7 @@ fn a_forced_promotion_survives_a_power_loss() {
 fn one_of_two_promoted_secondaries_ends_as_diverged() {
     let script = |seed, trace| {
         let mut it = found(sites(&[1, 3, 3], seed, trace))?;
-        it.world.crash(0..1, true);
+        it.world.crash_machines(0..1, true);
         it.world.isolate_site(B, true);
         for site in [B, C] {
             it.force(site)?;
@@ -337,19 +370,19 @@ fn one_of_two_promoted_secondaries_ends_as_diverged() {
 fn an_old_primary_keeps_its_tail_and_feeds_it_to_nobody() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 3, 1], seed, trace))?;
-        it.world.crash(6..7, true);
+        it.world.crash_machines(6..7, true);
         it.pass(SECOND / 2)?;
         it.world.isolate_site(A, true);
         it.pass(SECOND)?;
-        it.world.crash(0..5, true);
+        it.world.crash_machines(0..5, true);
         it.world.net.heal(it.world.now_us);
         it.force(B)?;
         it.world.net.heal(it.world.now_us);
-        it.world.start(6..7)?;
+        it.world.start_machines(6..7)?;
         it.pass(SECOND)?;
-        it.world.start(0..3)?;
+        it.world.start_machines(0..3)?;
         it.pass(2 * SECOND)?;
-        it.world.start(3..5)?;
+        it.world.start_machines(3..5)?;
         it.wait("divergence", |it| it.logs(A).iter().all(is_diverged))?;
         it.wait("the third cluster", |it| it.is_ready(C))?;
         it.finish()
@@ -362,28 +395,28 @@ fn an_old_primary_keeps_its_tail_and_feeds_it_to_nobody() {
 fn a_member_that_its_promoted_set_left_behind_is_diverged() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 3], seed, trace))?;
-        it.world.crash(3..5, false);
+        it.world.crash_machines(3..5, false);
         await_progress(&mut it, &Vec::from_iter(logs_of(5..6)))?;
-        it.world.crash(0..3, false);
+        it.world.crash_machines(0..3, false);
         it.pass(SECOND / 2)?;
         it.world.isolate(&Vec::from_iter(logs_of(5..6)), true);
-        it.world.start(3..5)?;
+        it.world.start_machines(3..5)?;
         it.pass(SECOND)?;
         for log in logs_of(3..5) {
-            it.world.logs[log].hangs_until_us = it.world.now_us + 3 * SECOND;
+            it.world.nodes[log].hangs_until_us = it.world.now_us + 3 * SECOND;
         }
         it.order(B, &Order::Force)?;
         it.pass(SECOND / 2)?;
         it.world.net.heal(it.world.now_us);
         it.wait("a member", |it| {
-            logs_of(5..6).all(|log| it.world.logs[log].state().is_none())
+            logs_of(5..6).all(|log| it.world.nodes[log].state().is_none())
         })?;
         it.pass(SECOND / 2)?;
-        it.world.crash(5..6, false);
+        it.world.crash_machines(5..6, false);
         it.await_acks(B)?;
-        it.world.start(5..6)?;
+        it.world.start_machines(5..6)?;
         it.wait("divergence", |it| {
-            it.world.logs[logs_of(5..6)].iter().all(is_diverged)
+            it.world.nodes[logs_of(5..6)].iter().all(is_diverged)
         })?;
         it.finish()
     };
@@ -395,9 +428,10 @@ fn fork(it: &mut Operator, writer: usize) -> Checked {
     it.world.isolate_site(A, true);
     it.force(B)?;
     it.wait("leaders", Operator::is_writable)?;
-    it.world.crash(it.world.nodes_of(1 - writer), false);
+    it.world
+        .crash_machines(it.world.machines_of(1 - writer), false);
     it.pass(3 * SECOND)?;
-    it.world.start(it.world.nodes())
+    it.world.start_machines(it.world.machines())
 }
 
 /// The old or the new primary has trimmed the fork. A's tail must not pass for a copy or a gap.
@@ -405,15 +439,15 @@ fn fork(it: &mut Operator, writer: usize) -> Checked {
 fn a_fork_in_trimmed_blocks_is_diverged() {
     let script = |seed, trace| {
         let (mut it, writer) = (sites(&[1, 1], seed, trace), seed as usize % 2);
-        it.world.sites[writer].options.retention.trim_bytes = Some(256 << 10);
+        it.world.tune(writer).retention.trim_bytes = Some(256 << 10);
         let mut it = found(it)?;
         it.world.isolate_site(A, true);
         it.pass(4 * SECOND)?;
         fork(&mut it, writer)?;
-        it.world.produces = false;
+        it.world.clients_active = false;
         it.world.net.heal(it.world.now_us);
         it.wait("divergence", |it| it.logs(A).iter().all(is_diverged))?;
-        it.world.produces = true;
+        it.world.clients_active = true;
         it.finish()
     };
     runs(script, "trimmed_fork", 2);
@@ -425,9 +459,10 @@ fn a_discarded_tail_turns_the_ledger_red() {
     let script = |seed, trace| {
         let mut it = found(sites(&[1, 1], seed, trace))?;
         fork(&mut it, A)?;
-        it.world.crash(0..1, false);
-        it.world.logs[0].host.disk.lose_everything();
-        (it.world.logs[0].joins, it.world.logs[0].saved) = (true, Version(0));
+        it.world.crash_machines(0..1, false);
+        it.world.nodes[0].image = Default::default();
+        it.world.wipe(0);
+        it.world.nodes[0].joins = true;
         it.finish()
     };
     let verdict = crate::runs::run(script, 0, 0)
@@ -441,16 +476,16 @@ fn a_discarded_tail_turns_the_ledger_red() {
 fn a_single_mirror_survives_power_losses_while_it_catches_up() {
     let script = |seed, trace| {
         let mut it = found(sites(&[1, 1], seed, trace))?;
-        it.world.crash(1..2, true);
+        it.world.crash_machines(1..2, true);
         it.pass(2 * SECOND)?;
         for _ in 0..20 {
-            it.world.start(1..2)?;
+            it.world.start_machines(1..2)?;
             for _ in 0..10_000 {
-                if it.logs(B)[0].host.disk.in_flight().len() < 2 {
+                if it.logs(B)[0].disk.in_flight().len() < 2 {
                     it.world.run_for(50)?;
                 }
             }
-            it.world.crash(1..2, true);
+            it.world.crash_machines(1..2, true);
         }
         it.finish()
     };
@@ -462,11 +497,12 @@ fn a_single_mirror_survives_power_losses_while_it_catches_up() {
 fn a_damaged_mirror_is_repaired() {
     let script = |seed, trace| {
         let mut it = sites(&[1, 2], seed, trace);
-        it.world.sites[A].options.retention.trim_bytes = Some(256 << 10);
+        it.world.tune(A).retention.trim_bytes = Some(256 << 10);
         let mut it = found(it)?;
         it.pass(SECOND)?;
         for log in logs_of(2..3) {
-            assert!(damage(&mut it.world, log));
+            let block = it.world.rng.below(it.world.nodes[log].known_end());
+            it.world.flip_in_block(log, block);
         }
         it.pass(2 * SECOND)?;
         it.finish()
@@ -474,22 +510,47 @@ fn a_damaged_mirror_is_repaired() {
     runs(script, "damaged_mirror", 2);
 }
 
+/// Only one node of B has the last blocks. Their headers say that A committed them.
+#[test]
+fn a_promoted_cluster_does_not_wait_for_mirrored_blocks_that_it_lost() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[1, 3], seed, trace))?;
+        it.world.crash_machines(1..4, false);
+        it.pass(SECOND)?;
+        it.world.start_machines(1..2)?;
+        let (node, end) = (SHARDS, it.world.nodes[SHARDS].image.end());
+        while it.world.nodes[node].image.end() < end + 8 {
+            it.world.run_for(50)?;
+        }
+        it.world.crash_machines(0..1, true);
+        it.order(B, &Order::Force)?;
+        it.wait("the order", |it| it.world.nodes[node].saved.branch() > 0)?;
+        it.world.crash_machines(1..2, false);
+        let block = it.world.nodes[node].image.end() - 2;
+        it.world.flip_in_block(node, block);
+        it.world.start_machines(1..4)?;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "lost_mirrored_blocks", 2);
+}
+
 /// milvus 52727
 #[test]
 fn a_cluster_joins_from_the_start_over_older_changes() {
     let script = |seed, trace| {
         let mut it = sites(&[3, 2, 3], seed, trace);
-        it.sites = 2;
+        it.world.sites[C].is_attended = false;
         let mut it = found(it)?;
         for site in [B, A, B, A, B] {
             it.switch(site)?;
         }
-        it.sites = 3;
-        it.world.start(it.world.nodes_of(C))?;
+        it.world.sites[C].is_attended = true;
+        it.world.start_machines(it.world.machines_of(C))?;
         it.apply(&[A, B, C])?;
-        let logs = Vec::from_iter(logs_of(it.world.nodes_of(C)));
+        let logs = Vec::from_iter(it.world.nodes_of(C));
         await_progress(&mut it, &logs)?;
-        assert!(it.logs(C).iter().all(|log| log.host.image.start() == 0));
+        assert!(it.logs(C).iter().all(|log| log.image.start() == 0));
         it.finish()
     };
     runs(script, "older_changes", 2);
@@ -502,20 +563,20 @@ fn retention_waits_for_a_new_mirror_but_not_for_a_frozen_one() {
         let mut rng = Rng::new(seed);
         let mut options = quiet(&mut rng);
         options.disk.segment_bytes = 32 << 10;
-        let mut it = Operator::new(World::new(&[1, 1], &options, 20_000, rng, trace));
-        it.world.sites[A].options.retention.trim_bytes = Some(16 * options.disk.segment_bytes);
-        it.world.start(0..1)?;
+        let mut it = apart(&[1, 1], 20_000, options, rng, trace);
+        it.world.tune(A).retention.trim_bytes = Some(16 * (32 << 10));
+        it.world.start_machines(0..1)?;
         it.pass(3 * SECOND)?;
         let mut it = found(it)?;
         await_progress(&mut it, &Vec::from_iter(logs_of(1..2)))?;
-        it.world.pause(1..2, true)?;
+        it.world.pause_machines(1..2, HOUR);
         for _ in 0..40 {
             it.pass(SECOND / 10)?;
             // A trim frees its file a moment after the roll.
-            let kept = it.logs(A)[0].host.disk.segments().count();
+            let kept = it.logs(A)[0].disk.segments().count();
             assert!(kept <= 17 + MIRROR_SEGMENTS, "{kept} segments");
         }
-        it.world.pause(1..2, false)?;
+        it.world.resume_machines(1..2)?;
         it.finish()
     };
     runs(script, "retention_waits", 2);
@@ -526,15 +587,15 @@ fn retention_waits_for_a_new_mirror_but_not_for_a_frozen_one() {
 fn mirrors_resume_after_each_of_a_hundred_restarts() {
     let script = |seed, trace| {
         let mut it = sites(&[1, 3], seed, trace);
-        for site in &mut it.world.sites {
-            site.options.retention.trim_bytes = Some(1 << 20);
+        for site in [A, B] {
+            it.world.tune(site).retention.trim_bytes = Some(1 << 20);
         }
         let mut it = found(it)?;
-        let logs = Vec::from_iter(logs_of(it.world.nodes_of(B)));
+        let logs = Vec::from_iter(it.world.nodes_of(B));
         for round in 0..scaled(10, 100) as usize {
-            let nodes = it.world.nodes_of(round % 2);
-            it.world.crash(nodes.clone(), round % 3 == 0);
-            it.world.start(nodes)?;
+            let nodes = it.world.machines_of(round % 2);
+            it.world.crash_machines(nodes.clone(), round % 3 == 0);
+            it.world.start_machines(nodes)?;
             await_progress(&mut it, &logs)?;
         }
         it.finish()

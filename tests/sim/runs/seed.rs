@@ -1,0 +1,188 @@
+//! What a seed draws, and the course of its run.
+//!
+//! A seed picks a set, a mesh or a star, then its features and its faults, each independently of
+//! the others. The faults strike while the operator resizes, switches, promotes and restores. Then
+//! they end, and the world must come to rest. `Wanted` fixes some of the draws, to spend a test's
+//! time on one feature. `checks/excuses.rs` lists the combinations that are never drawn.
+
+use super::report::Report;
+use crate::checks::excuses;
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::rng::{Chance, Rng};
+use crate::scenarios::Traced;
+use crate::set::options::Options;
+use crate::set::world::World;
+use crate::star::changes::change_the_star;
+use crate::star::operator::Operator;
+use crate::star::restore::Backup;
+use millrace::types::Level;
+
+/// The deadline for `Wanted::least_acked`, in virtual microseconds.
+const ACKED_WITHIN_US: u64 = 60_000_000;
+/// Step by which a fault phase with too few acks is extended, microseconds. Each extension makes
+/// faults, requests and late frames a quarter rarer. Otherwise some seeds never progress: they have
+/// too many faults, more requests than the network can carry before clients time out, or frame
+/// delays above the election timeout.
+const LONGER_BY_US: u64 = 250_000;
+/// Mean time between two faults, at most, microseconds.
+const FAULT_EVERY_US: u64 = 2_000_000;
+/// Mean time between two requests of a client, at most, microseconds.
+const CLIENT_EVERY_US: u64 = 30_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// A star of one site.
+    Set,
+    /// The log of one origin. No event of one log reaches another, so one stands for all.
+    Mesh,
+    Star,
+}
+
+/// The draws that are fixed. The seed decides what is `None`.
+#[derive(Clone, Copy, Debug)]
+pub struct Wanted {
+    pub shape: Option<Shape>,
+    /// The nodes of a set.
+    pub members: Option<usize>,
+    pub is_resized: Option<bool>,
+    /// Whether clients use cursors and conditions.
+    pub has_cursors: Option<bool>,
+    /// The faults go on until so many batches are acknowledged at `quorum`.
+    pub least_acked: u64,
+}
+
+impl Wanted {
+    pub const ANY: Wanted = Wanted {
+        shape: None,
+        members: None,
+        is_resized: None,
+        has_cursors: None,
+        least_acked: 0,
+    };
+
+    pub const fn of(shape: Shape, is_resized: bool) -> Wanted {
+        Wanted {
+            shape: Some(shape),
+            is_resized: Some(is_resized),
+            ..Wanted::ANY
+        }
+    }
+}
+
+/// Runs one seed.
+pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut rng = Rng::new(seed);
+    let is_resized = wanted.is_resized.unwrap_or(rng.below(3) == 0);
+    let is_star = wanted
+        .shape
+        .map_or(rng.below(8) == 0, |it| it == Shape::Star);
+    let is_mesh = wanted
+        .shape
+        .map_or(rng.below(5) == 0, |it| it == Shape::Mesh);
+    let shape = match is_mesh {
+        _ if excuses::MESH_IS_NO_SITE.forbids(is_star) => Shape::Star,
+        true if !excuses::MESH_IS_NOT_RESIZED.forbids(is_resized) => Shape::Mesh,
+        _ => Shape::Set,
+    };
+    let usual: &[usize] = match shape {
+        Shape::Mesh => &[2, 3],
+        Shape::Set if is_resized => &[3, 4, 5, 6],
+        Shape::Set => &[1, 2, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5],
+        Shape::Star if is_resized => &[2, 3, 4, 4, 5, 6],
+        Shape::Star => &[1, 2, 2, 3, 3, 3, 3, 5],
+    };
+    let members = wanted.members.unwrap_or(*rng.pick(usual));
+    let mut options = Options::of_members(members, &mut rng);
+    options.draw_cursors(wanted.has_cursors.unwrap_or(rng.flip()), &mut rng);
+    options.mesh = shape == Shape::Mesh;
+    options.electing &= !options.mesh;
+    let note = format_args!("seed {seed}: {shape:?}, resized: {is_resized}");
+    trace.borrow_mut().note(0, note);
+    let mut it = Operator::new(match shape {
+        Shape::Star => star(options, usual, is_resized, rng, trace)?,
+        _ if is_resized => resized_set(options, rng, trace)?,
+        _ => {
+            let mut world = World::new(options, rng, trace);
+            world.start()?;
+            world
+        }
+    });
+    it.world.note(format_args!("{:?}", it.world.options));
+    it.world.begin_faults();
+    match shape {
+        Shape::Star => change_the_star(&mut it)?,
+        Shape::Set | Shape::Mesh => perhaps_restore(&mut it)?,
+    }
+    prolong_faults(&mut it, wanted.least_acked)?;
+    it.finish()
+}
+
+fn resized_set(options: Options, mut rng: Rng, trace: Traced) -> Result<World, Verdict> {
+    let least = if rng.flip() { 3 } else { 1 };
+    let first = *rng.pick(&[1, 2, 3, 3]);
+    let mut world = World::resized(options, first.max(least), rng, trace)?;
+    world.sites[0].least_copies = least;
+    world.resizing_mut().draws = true;
+    Ok(world)
+}
+
+/// Two or three sites with one or two shards. In a resized star, most sites are resized.
+fn star(
+    mut options: Options,
+    usual: &[usize],
+    is_resized: bool,
+    mut rng: Rng,
+    trace: Traced,
+) -> Result<World, Verdict> {
+    options.fit_to_star(&mut rng);
+    let sizes = Vec::from_iter((0..*rng.pick(&[2, 3, 3])).map(|_| *rng.pick(usual)));
+    let distance_us = *rng.pick(&[0, 2_000, 20_000]);
+    let mut world = World::of_sites(&sizes, distance_us, options, rng.fork(), trace);
+    world.note(format_args!("sizes {sizes:?}, {distance_us} us apart"));
+    for (site, size) in sizes.into_iter().enumerate() {
+        world.sites[site].from_now = site > 0 && rng.below(3) == 0;
+        let trim_bytes = &mut world.tune(site).retention.trim_bytes;
+        *trim_bytes = trim_bytes.and_then(|it| *rng.pick(&[None, Some(it), Some(2 * it)]));
+        if is_resized && (site == 0 || rng.below(4) > 0) {
+            world.found_resized(site, size.min(*rng.pick(&[1, 2, 3, 3, 3])));
+            world.sites[site].least_copies = world.tune(site).copies.unwrap_or(size);
+        }
+    }
+    world.start()?;
+    Ok(world)
+}
+
+/// The fault phase of a set or mesh. In every fifth, all disks are lost and a backup is restored.
+fn perhaps_restore(it: &mut Operator) -> Checked {
+    let third_us = it.world.options.fault_phase_us / 3;
+    it.pass(third_us)?;
+    let restores = it.world.rng.below(5) == 0;
+    let backup = restores.then(|| Backup::take(&it.world, 0)).flatten();
+    it.pass(third_us)?;
+    if let Some(backup) = backup {
+        backup.restore_alone(it)?;
+    }
+    it.pass(third_us)
+}
+
+fn prolong_faults(it: &mut Operator, least_acked: u64) -> Checked {
+    let until_us = it.world.now_us + ACKED_WITHIN_US;
+    let acked = |it: &Operator| it.world.report.acked[usize::from(Level::Quorum.number()) - 1];
+    while acked(it) < least_acked {
+        ensure(it.world.now_us < until_us, Name::Stuck, || {
+            format!("{} batches acknowledged at quorum", acked(it))
+        })?;
+        it.pass(LONGER_BY_US)?;
+        let (options, net) = (&mut it.world.options, &mut it.world.net);
+        let rarer = |every_us: u64, longest_us: u64| (every_us + every_us / 4).min(longest_us);
+        options.fault_every_us = rarer(options.fault_every_us, FAULT_EVERY_US);
+        options.client_every_us = rarer(options.client_every_us, CLIENT_EVERY_US);
+        let late = options.network.spike;
+        options.network.spike = Chance(late.0 - late.0 / 4);
+        if net.options.spike == late {
+            net.options.spike = options.network.spike;
+        }
+    }
+    it.world.report.under_faults = acked(it);
+    Ok(())
+}
