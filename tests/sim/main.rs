@@ -35,4 +35,3 @@ mod scenarios;
 mod set;
 mod star;
 mod swarm;
-mod triage;

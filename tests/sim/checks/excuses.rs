@@ -122,6 +122,8 @@ rules! {
         "The cluster has one node, or all its nodes moved while the primary could not reach them.";
     /// No forced promotion of a cluster whose emptied nodes cannot vote yet.
     EMPTIED_SECONDARY = "star.md": "`switch` and `promote` refuse until a majority can vote.";
+    /// No blocks of 4 KiB in a star with cursors, where the table would hold one producer.
+    TABLE_FITS_A_BLOCK = "guarantees.md": "That table must fit into one block";
     /// No moves in a mesh.
     MESH_IS_NOT_RESIZED = "resize.md": "the cluster is a mesh, or has `cluster.election = false`";
     /// No mesh among the sites of a star.

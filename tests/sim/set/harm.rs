@@ -125,7 +125,7 @@ impl World {
             }
             let harm = &node.harm;
             if let (Some(since), Some(last)) = (harm.since_block, last)
-                && last.block >= since
+                && last.block >= since.max(node.image.start())
                 && !harm.has_held(last)
                 && node.image.holds(last)
                 && node.rot.is_empty()

@@ -5,6 +5,7 @@
 //! on is in here; a directed scenario starts from `quiet` and changes what it needs. Read
 //! `world.rs` next.
 
+use crate::checks::excuses;
 use crate::parts::disk_options::DiskOptions;
 use crate::parts::network_parts::NetOptions;
 use crate::parts::rng::{Chance, Rng};
@@ -315,6 +316,9 @@ impl Options {
         self.clients = 2 * self.shards;
         self.client_every_us = self.client_every_us.max(20_000);
         self.value_bytes = self.value_bytes.min(200);
+        if excuses::TABLE_FITS_A_BLOCK.forbids(self.cursors) {
+            self.max_batch_bytes = self.max_batch_bytes.max((8 << 10) - 128);
+        }
         self.scrub_interval_us = 5_000_000;
         self.link.heartbeat_us = 60_000;
         self.link.retry_backoff_us = 200_000;

@@ -1,6 +1,6 @@
 //! Tests of the checker: a valid history passes, and each violation is reported with its kind.
 
-use super::super::history::{Producer, Reads};
+use super::super::history::{Producer, Readback, Reads};
 use super::*;
 
 /// Three records of producer 1 and one of producer 2 in shard 0, at two nodes.
