@@ -84,14 +84,18 @@ fn other_errors_are_not_read_around() {
 #[test]
 fn a_page_that_is_not_there_reads_as_ones() {
     let len = 4 * PAGE;
-    // SAFETY: this maps new memory at an address that the kernel chooses, then unmaps its first
+    // The first page lies past the end of an empty file. Another thread could fill a mere hole.
+    // SAFETY: this maps new memory at an address that the kernel chooses, then replaces its first
     // page. Nothing else refers to that memory.
     let address = unsafe {
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         let rights = libc::PROT_READ | libc::PROT_WRITE;
         let address = libc::mmap(std::ptr::null_mut(), len, rights, flags, -1, 0);
         assert_ne!(address, libc::MAP_FAILED);
-        assert_eq!(libc::munmap(address, PAGE), 0);
+        let empty = libc::memfd_create(c"empty".as_ptr(), libc::MFD_CLOEXEC);
+        let fixed = libc::MAP_SHARED | libc::MAP_FIXED;
+        assert_eq!(libc::mmap(address, PAGE, rights, fixed, empty, 0), address);
+        assert_eq!(libc::close(empty), 0);
         address as u64
     };
     let memory = File::open("/proc/self/mem").unwrap();
@@ -99,8 +103,8 @@ fn a_page_that_is_not_there_reads_as_ones() {
     read_at(&memory, &mut bytes, address).unwrap();
     assert!(bytes[..PAGE].iter().all(|byte| *byte == ONES));
     assert!(bytes[PAGE..].iter().all(|byte| *byte == 0));
-    // SAFETY: the rest of the memory above.
-    unsafe { libc::munmap((address as usize + PAGE) as *mut libc::c_void, len - PAGE) };
+    // SAFETY: the memory above.
+    unsafe { libc::munmap(address as *mut libc::c_void, len) };
 }
 
 /// Some kernels end a direct read early on btrfs: only 0 is the end of a file.

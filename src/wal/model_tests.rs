@@ -16,6 +16,8 @@ struct Model {
     values: Vec<Vec<u8>>,
     /// During a truncation: the number of records that must survive it.
     cutting: Option<usize>,
+    /// No truncation may begin below this block.
+    committed: u64,
     made: usize,
 }
 
@@ -32,6 +34,7 @@ impl Model {
             seed,
             values: Vec::new(),
             cutting: None,
+            committed: 0,
             made: 0,
         };
         model.settle();
@@ -109,11 +112,7 @@ impl Model {
 
     fn truncate(&mut self) {
         let log = &mut self.rig.log;
-        let lowest = log
-            .checkpoint()
-            .high_watermark
-            .0
-            .max(log.log_start().block.0);
+        let lowest = self.committed.max(log.log_start().block.0);
         let choices = log.log_end().0 - lowest + 1;
         let from = BlockNo(lowest + self.random.below(choices as usize) as u64);
         let Some(stays) = log.end_offset_of(from) else {
@@ -129,11 +128,12 @@ impl Model {
     fn committed_and_trimmed(&mut self) {
         let log = &mut self.rig.log;
         let end = self.random.below(log.durable_end().0 as usize + 1) as u64;
+        self.committed = self.committed.max(end);
         log.note_committed(BlockNo(end));
         if self.random.below(2) == 0 {
             log.trim(BlockNo(end));
         }
-        // Let the checkpoint save the high watermark: `truncate` takes its lower bound from there.
+        // Let the checkpoint save the high watermark.
         self.rig.now = self.rig.now.plus_us(2_000_000);
         self.rig.log.on_time(self.rig.now, &mut self.rig.pool);
         self.rig.drain();

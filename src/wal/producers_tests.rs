@@ -341,14 +341,14 @@ fn the_table_is_a_function_of_the_log() {
         };
         rig.log.create(History::Whole);
         rig.run();
+        let mut committed = BlockNo(0);
         for _ in 0..150 {
             match random.below(40) {
                 0 => {
                     rig.check_table(&format!("seed {seed}"));
-                    let lowest = rig.log.checkpoint().high_watermark;
-                    let choices = (rig.log.log_end().0 - lowest.0 + 1) as usize;
+                    let choices = (rig.log.log_end().0 - committed.0 + 1) as usize;
                     rig.log
-                        .truncate(BlockNo(lowest.0 + random.below(choices) as u64));
+                        .truncate(BlockNo(committed.0 + random.below(choices) as u64));
                     rig.check_table(&format!("seed {seed}, after a cut"));
                 }
                 1 => {
@@ -366,6 +366,7 @@ fn the_table_is_a_function_of_the_log() {
                 3 => {
                     rig.run();
                     let end = BlockNo(random.below(rig.log.durable_end().0 as usize + 1) as u64);
+                    committed = committed.max(end);
                     rig.log.note_committed(end);
                     rig.log.trim(end);
                     rig.now = rig.now.plus_us(2_000_000);

@@ -58,7 +58,7 @@ rules! {
         "On a full disk, a held commit of a marked cursor is enough to free segments.";
     /// A commit of a cursor in a mesh needs only the origin's disk.
     CURSOR_IN_MESH = "cursors.md":
-        "A commit is as durable as a record at the cluster's default level.";
+        "It is as durable as a record at the cluster's default level";
 
     /// The run ends, and is counted. `harm.rs` judges both conditions by the world's own clock.
     VANISHED_WRITES = "guarantees.md":

@@ -1,8 +1,9 @@
-//! A log without a star has the same bytes as in the first release, `f92b274`.
+//! A log without a star has the same segments as in the first release, `f92b274`.
 //!
 //! A single node runs a fixed script with producers, rolls, retention, a kill and clean stops. The
-//! expected CRCs come from running this script at that commit. So each restart here also opens the
-//! very files that the release wrote.
+//! expected CRCs come from running this script at that commit. The checkpoint is saved more often
+//! than there, and recovery trusts more commits, so neither it nor the run after the kill is
+//! compared. `tests/data` has whole directories of the releases.
 
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskOptions};
@@ -15,12 +16,8 @@ use millrace::wire::record::{BatchBuilder, Record};
 
 const SEGMENT_BYTES: u64 = 256 << 10;
 const APPENDS: u32 = 100;
-/// The [`summary`] after each of the three runs.
-const RELEASED: [(u64, u32, u32); 3] = [
-    (0, 867132945, 2950370252),
-    (43, 924317471, 643260843),
-    (168, 2843160223, 3161513474),
-];
+/// The first segment's name and the CRC of all segments, after each run up to the kill.
+const RELEASED: [(u64, u32); 2] = [(0, 867132945), (43, 924317471)];
 
 struct Node {
     log: ReplicatedLog,
@@ -139,7 +136,8 @@ fn summaries(appends: u32, reuses_files: bool) -> Vec<(u64, u32, u32)> {
 
 #[test]
 fn a_log_without_a_star_has_the_bytes_of_the_first_release() {
-    assert_eq!(summaries(APPENDS, false), RELEASED);
+    let found = summaries(APPENDS, false);
+    assert_eq!([0, 1].map(|run| (found[run].0, found[run].1)), RELEASED);
 }
 
 #[test]
