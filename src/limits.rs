@@ -270,8 +270,8 @@ pub const LEAVE_MS: u64 = 3_000;
 /// a busy hard disk two or three.
 pub const DISK_HANGS_MS: u64 = 5_000;
 
-/// Default for `checkpoint_interval_ms`: how long a log may hold blocks that its checkpoint does not
-/// know of. Only such blocks can vanish from a disk unnoticed.
+/// Default for `checkpoint_interval_ms`: how long a log may hold blocks that its checkpoint does
+/// not know of. Only such blocks can vanish from a disk unnoticed.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 1_000;
 
 /// A busy log saves its checkpoint sooner: after this time and `BUSY_CHECKPOINT_WRITES` writes.

@@ -422,15 +422,7 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         limits::BATCH_HEADER as u64 + 1,
         (limits::MAX_BUFFER_BYTES - limits::BLOCK_HEADER) as u64,
     )?;
-    let dsync = match file.sync.as_deref() {
-        None | Some("dsync") => true,
-        Some("none") => false,
-        Some(other) => {
-            let rule = "must be \"dsync\" or \"none\"";
-            let fix = "use none only on drives with power-loss protection";
-            return Err(ConfigError::new("log.sync", other, rule, fix));
-        }
-    };
+    let dsync = dsync(file)?;
     let retention = retention(file, segment_bytes)?;
     let (scrub_bytes_per_s, scrub_interval_s) = scrub(file)?;
     Ok(Log {
@@ -464,6 +456,19 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         scrub_bytes_per_s,
         scrub_interval_s,
     })
+}
+
+/// Whether writes use `O_DSYNC`.
+fn dsync(file: &file::Log) -> Checked<bool> {
+    match file.sync.as_deref() {
+        None | Some("dsync") => Ok(true),
+        Some("none") => Ok(false),
+        Some(other) => {
+            let rule = "must be \"dsync\" or \"none\"";
+            let fix = "use none only on drives with power-loss protection";
+            Err(ConfigError::new("log.sync", other, rule, fix))
+        }
+    }
 }
 
 /// Pace and interval of the scrub.

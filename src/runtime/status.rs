@@ -195,21 +195,25 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
         cursors: cursors(status),
         roster: super::resize::roster(status),
         cpu_s: usage.map_or(0, |usage| usage.cpu_ns) as f64 / 1e9,
-        counters: json::LogCounters {
-            appends: status.counters.appends,
-            retries: status.counters.retries,
-            blocks_sealed: status.counters.blocks_sealed,
-            blocks_admitted: status.counters.blocks_admitted,
-            crc_failures: status.counters.crc_failures,
-            blocks_cut: status.counters.blocks_cut,
-            resets: status.counters.resets,
-            bytes_written: status.counters.bytes_written,
-            damage_found: status.counters.damage_found,
-            blocks_repaired: status.counters.blocks_repaired,
-            rewritten: status.counters.rewritten,
-            scrubs: status.counters.scrubs,
-            scrub_bytes: status.counters.scrub_bytes,
-        },
+        counters: log_counters(status),
+    }
+}
+
+fn log_counters(status: &LogStatus) -> json::LogCounters {
+    json::LogCounters {
+        appends: status.counters.appends,
+        retries: status.counters.retries,
+        blocks_sealed: status.counters.blocks_sealed,
+        blocks_admitted: status.counters.blocks_admitted,
+        crc_failures: status.counters.crc_failures,
+        blocks_cut: status.counters.blocks_cut,
+        resets: status.counters.resets,
+        bytes_written: status.counters.bytes_written,
+        damage_found: status.counters.damage_found,
+        blocks_repaired: status.counters.blocks_repaired,
+        rewritten: status.counters.rewritten,
+        scrubs: status.counters.scrubs,
+        scrub_bytes: status.counters.scrub_bytes,
     }
 }
 

@@ -7,8 +7,8 @@
 //! * on a full disk, its own or those of a majority, until there is space;
 //! * above the log's allowance for bookkeeping, after a pause that grows with the excess.
 //!
-//! Only a *forward* change is held (`Entry::is_forward_from`). If a new leader lacks it, records are
-//! read again, and none is skipped. Read `retention.rs` for the trim that ends a full disk.
+//! Only a *forward* change is held (`Entry::is_forward_from`). If a new leader lacks it, records
+//! are read again, and none is skipped. Read `retention.rs` for the trim that ends a full disk.
 
 use super::{Context, Role, View};
 use crate::buffers::Buffers;

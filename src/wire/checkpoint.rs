@@ -35,8 +35,8 @@
 //! for the voters and one for the other group, the place of each group's leader u8, step u8, and
 //! `deleting` u8.
 //!
-//! A doubt (`doubt.rs`) takes the 32 bytes of the two last ranges that are left: epoch u32, end u64,
-//! committed_end u64, and zeros.
+//! A doubt (`doubt.rs`) takes the 32 bytes of the two last ranges that are left: epoch u32,
+//! end u64, committed_end u64, and zeros.
 //!
 //! Two copies lie in one file at 0 and 4096. Both are written, one after the other, before the node
 //! acts on their content. So if one copy is corrupted, the other still has the latest vote.
@@ -59,8 +59,8 @@ const STAR_VERSION: u8 = 2;
 const LEFTOVERS: u8 = 2;
 /// Added to the version of a checkpoint with a roster. Releases that cannot resize refuse it.
 const WITH_ROSTER: u8 = 4;
-/// Added to the version of a checkpoint with a doubt. Releases that would vote in spite of the doubt
-/// refuse it.
+/// Added to the version of a checkpoint with a doubt. Releases that would vote in spite of the
+/// doubt refuse it.
 const WITH_DOUBT: u8 = 8;
 /// Bytes of a range of damaged blocks.
 const RANGE: usize = 16;
@@ -338,14 +338,14 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         topology,
         has_leftovers,
         volatile: bytes[VARIANT] & VOLATILE != 0,
-        faulty: (0..faulty_count)
-            .map(|i| {
-                let at = FAULTY + RANGE * i;
-                (BlockNo(u64_at(bytes, at)), BlockNo(u64_at(bytes, at + 8)))
-            })
-            .collect(),
+        faulty: (0..faulty_count).map(|i| read_range(bytes, i)).collect(),
     };
     checkpoint.is_plausible().then_some(checkpoint)
+}
+
+fn read_range(bytes: &[u8], index: usize) -> (BlockNo, BlockNo) {
+    let at = FAULTY + RANGE * index;
+    (BlockNo(u64_at(bytes, at)), BlockNo(u64_at(bytes, at + 8)))
 }
 
 fn read_log_start(bytes: &[u8]) -> LogStart {

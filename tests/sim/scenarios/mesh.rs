@@ -1,8 +1,8 @@
 //! Runs of a mesh: every node leads a log of its own origin and follows all others'.
 //!
 //! No event of one log reaches the shard of another. So a mesh of N nodes is simulated as N worlds,
-//! one per origin. Each world gets the usual checks. It must end with every record of its origin on every
-//! node, once and in order. Read `world.rs` first.
+//! one per origin. Each world gets the usual checks. It must end with every record of its origin
+//! on every node, once and in order. Read `world.rs` first.
 
 use super::Traced;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};

@@ -522,13 +522,13 @@ fn a_promoted_cluster_does_not_wait_for_mirrored_blocks_that_it_lost() {
         while it.world.nodes[node].image.end() < end + 8 {
             it.world.run_for(50)?;
         }
-        it.world.crash_machines(0..1, true);
-        it.order(B, &Order::Force)?;
-        it.wait("the order", |it| it.world.nodes[node].saved.branch() > 0)?;
+        it.world.crash_machines(0..1, false);
+        it.force(B)?;
         it.world.crash_machines(1..2, false);
         let block = it.world.nodes[node].image.end() - 2;
         it.world.flip_in_block(node, block);
         it.world.start_machines(1..4)?;
+        it.world.net.heal(it.world.now_us);
         it.await_acks(B)?;
         it.finish()
     };

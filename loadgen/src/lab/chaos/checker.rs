@@ -199,7 +199,10 @@ fn agreed(history: &History, verdict: &mut Verdict) -> BTreeMap<u16, Log> {
         if other.is_some() || end != agreed_end {
             let same = other.map_or(end.min(agreed_end), |(offset, _)| *offset);
             verdict.add(Kind::Differing, || {
-                format!("{place}: ends at {end}, the first node at {agreed_end}; equal up to offset {same}")
+                format!(
+                    "{place}: ends at {end}, the first node at {agreed_end}; \
+                     equal up to offset {same}"
+                )
             });
         } else if start < log.start {
             log.records.extend(readback.records.iter().copied());

@@ -150,24 +150,7 @@ pub fn near_frame(input: &mut Input<'_>, status: &LogStatus, tail: &BlockHeader)
             next: block_near(input, end),
         }
         .into(),
-        11 => {
-            let (epoch, bytes) = (epoch_near(input, epoch), input.u64());
-            let [why, block, which, ..] = bytes.to_le_bytes();
-            let block = BlockNo(u64::from(block));
-            match which % 4 {
-                0 => Stopped { epoch, why, block }.into(),
-                1 => Rest { epoch }.into(),
-                2 if why >= 128 => Doubt {
-                    epoch,
-                    end: block_near(input, end),
-                    committed_end: block,
-                    led: epoch_near(input, epoch),
-                    crashed: why % 2,
-                }
-                .into(),
-                _ => Sealed { epoch, bytes }.into(),
-            }
-        }
+        11 => rare_frame(input, status),
         _ => TakeOver {
             epoch: epoch_near(input, epoch),
         }
@@ -272,4 +255,25 @@ pub fn near_with_blocks(
         .into()
     };
     (body, run.bytes)
+}
+
+/// Frames that share one number of `near_frame`, so that old inputs keep their meaning.
+fn rare_frame(input: &mut Input<'_>, status: &LogStatus) -> Body {
+    let (epoch, end) = (status.epoch, status.log_end);
+    let (epoch, bytes) = (epoch_near(input, epoch), input.u64());
+    let [why, block, which, ..] = bytes.to_le_bytes();
+    let block = BlockNo(u64::from(block));
+    match which % 4 {
+        0 => Stopped { epoch, why, block }.into(),
+        1 => Rest { epoch }.into(),
+        2 if why >= 128 => Doubt {
+            epoch,
+            end: block_near(input, end),
+            committed_end: block,
+            led: epoch_near(input, epoch),
+            crashed: why % 2,
+        }
+        .into(),
+        _ => Sealed { epoch, bytes }.into(),
+    }
 }
