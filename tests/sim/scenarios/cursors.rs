@@ -193,7 +193,7 @@ fn commits_of_each_record(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 fn queue_on_full_disks(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = holding();
     // With elections, a leader that alone is full hands over.
-    options.electing = seed % 3 < 2 && seed / 6 % 2 == 0;
+    options.electing = seed % 3 < 2 && (seed / 6).is_multiple_of(2);
     let mut world = world(seed, options, trace)?;
     world.wait_for_leader()?;
     world.order_cursor(&marking(0), None)?;

@@ -138,7 +138,7 @@ fn behind_then_crashed(world: &mut World, blocks: u64) -> Result<u64, Verdict> {
 /// The seed chooses the damaged node, the damage, and whether the set holds elections.
 fn damaged_tail(seed: u64, trace: Traced) -> Ran {
     let mut options = options(seed);
-    options.electing = seed / 16 % 2 == 0;
+    options.electing = (seed / 16).is_multiple_of(2);
     let mut world = idle(seed, options, trace)?;
     let victim = [FIRST, LEADER][seed as usize % 2];
     let blocks = [1, 6][seed as usize / 2 % 2];
@@ -216,7 +216,7 @@ fn a_doubt_lasts_until_the_replica_has_caught_up() {
 /// All tails are torn. With odd seeds, one disk is blank too.
 fn all_torn(seed: u64, trace: Traced) -> Ran {
     let mut options = options(seed);
-    options.electing = seed / 2 % 2 == 0;
+    options.electing = (seed / 2).is_multiple_of(2);
     let mut world = idle(seed, options, trace)?;
     world.commit_blocks(3)?;
     world.crash(&[LEADER, FIRST, SECOND]);

@@ -60,9 +60,12 @@ impl Damage {
     }
 }
 
-/// The original contents of one node's damaged pages, and their damaged contents if known.
+/// The original contents of a page, and its damaged contents if known.
+type Versions = (Vec<u8>, Option<Vec<u8>>);
+
+/// One node's damaged pages.
 #[derive(Clone, Debug, Default)]
-pub struct Rot(BTreeMap<(FileName, u64), (Vec<u8>, Option<Vec<u8>>)>);
+pub struct Rot(BTreeMap<(FileName, u64), Versions>);
 
 impl Rot {
     /// Whether no page is corrupt.
