@@ -3,6 +3,7 @@
 //! The tests drive their sets frame by frame (`lockstep.rs`).
 
 use super::lockstep::Lockstep;
+use crate::checks::verdict::{self, ensure};
 use millrace::shard::{CursorOrder, Event, Request, Role};
 use millrace::types::{Epoch, Level, NodeId, Offset, ReadLevel};
 use millrace::wire::body::{Body, Cursor};
@@ -11,6 +12,14 @@ use millrace::wire::cursors::{Marking, Name, Operation, Position};
 use millrace::wire::record::{BatchBuilder, Record};
 use millrace::wire::roster::{Group, Listed, Step};
 use std::collections::BTreeMap;
+
+/// Fails with a verdict, which `scripts/mutants` tells from any other panic.
+#[track_caller]
+fn judge(is_right: bool, details: &str) {
+    if let Err(verdict) = ensure(is_right, verdict::Name::ReadWrong, || details.to_owned()) {
+        panic!("{verdict}");
+    }
+}
 
 /// A set in which node 1 leads, and has committed one record.
 fn set_of(count: u32) -> Lockstep {
@@ -157,8 +166,8 @@ fn reads_that_come_during_a_round_trip_share_the_next_one() {
     }));
     set.hop();
     assert_eq!(set.end_in(first), Some(1));
-    // The members answered before these reads came.
-    assert!(later.iter().all(|read| set.answer(*read).is_none()));
+    let do_wait = later.iter().all(|read| set.answer(*read).is_none());
+    judge(do_wait, "the members answered before these reads came");
     set.settle();
     assert!(later.iter().all(|read| set.end_in(*read) == Some(1)));
     set.assert_costs_only(2 * 2);
@@ -187,7 +196,8 @@ fn a_deposed_leader_confirms_no_read() {
     let current = set.read_confirmed(successor, 1);
     set.run_for(100_000);
     assert_eq!((set.end_in(stale), set.end_in(current)), (Some(1), Some(2)));
-    assert_eq!(reads.map(|read| set.answer(read)), [None; 3]);
+    let is_silent = reads.iter().all(|read| set.answer(*read).is_none());
+    judge(is_silent, "a deposed leader confirms a read");
     set.held.clear();
     set.settle();
     assert_sent_on(&set, &reads);
@@ -211,7 +221,8 @@ fn a_deposed_leader_answers_no_cursor_request_and_refuses_no_condition() {
         set.append(1, Some(2)),
     ];
     set.run_for(100_000);
-    assert_eq!(requests.map(|it| set.answer(it)), [None; 4]);
+    let is_silent = requests.iter().all(|it| set.answer(*it).is_none());
+    judge(is_silent, "a deposed leader answers from its own table");
     set.held.clear();
     set.settle();
     assert_sent_on(&set, &requests);
@@ -253,7 +264,10 @@ fn a_new_leader_names_no_end_before_its_first_commit() {
     set.settle();
     set.node(successor).is_disk_stalled = false;
     set.settle();
-    assert_eq!(set.end_in(read), Some(1));
+    judge(
+        set.end_in(read) == Some(1),
+        "the end lacks a committed record",
+    );
     let answer = set.answer(cursor);
     let is_at_end = matches!(answer, Some(Body::CursorOk(ok)) if ok.entries[0].offset.0 == 1);
     assert!(is_at_end, "{answer:?}");
