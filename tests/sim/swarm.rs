@@ -40,7 +40,7 @@ fn swarm_with_cursors_and_conditions() {
         ..SET
     };
     let script = |seed, trace| seed::run(WANTED, seed, trace);
-    if let Some(sum) = swarm(script, "swarm_with_cursors", 12, 100) {
+    if let Some(sum) = swarm(script, "swarm_with_cursors", 30, 100) {
         assert_none(&sum.missing_among(&["cursors", "marks", "retention"]));
         assert!(sum.conditions.iter().all(|times| *times > 0), "{sum}");
     }
