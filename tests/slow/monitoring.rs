@@ -122,7 +122,9 @@ fn metrics_in(text: &str) -> impl Iterator<Item = &str> {
 /// Each expression of the board gives data, and each metric of an alert exists.
 #[test]
 fn the_board_shows_data_and_alerts_name_real_metrics() {
+    // Only a log with a limit serves the metric of its limit.
     let task = "bucket = { name = 'edge', listen = 'off' }
+        log = { retention = 'hard', retention_bytes = 1073741824 }
         forward = [{ name = 'copy', url = 'http://127.0.0.1:9', bucket = 'b', mode = 'paused' }]";
     let set = led_by_node_1(3).with(task).started();
     let keyed = crate::support::feed(set.command("append --key a"), "pending\n");
