@@ -135,7 +135,7 @@ fn summaries(appends: u32, reuses_files: bool) -> Vec<(u64, u32, u32)> {
 }
 
 #[test]
-fn a_log_without_a_star_has_the_bytes_of_the_first_release() {
+fn a_log_without_a_star_has_the_segments_of_the_first_release() {
     let found = summaries(APPENDS, false);
     assert_eq!([0, 1].map(|run| (found[run].0, found[run].1)), RELEASED);
 }

@@ -33,6 +33,8 @@ pub fn retries_over_restarts(seed: u64, trace: Traced) -> Result<Report, Verdict
 pub fn cut_producers(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = small_blocks();
     options.producers = 3;
+    // Five retries would fill a producer's entry anew, and so hide what it has kept.
+    options.client_every_us = 30_000;
     let mut world = world(seed, options, trace)?;
     leave_stale_blocks(&mut world, 0)?;
     world.cut_off(SECOND, false);

@@ -169,7 +169,7 @@ fn a_slow_follower_holds_up_nobody() {
 #[test]
 fn a_retry_is_never_appended_twice() {
     let name = "retries_over_restarts";
-    let sum = runs_exactly(producers::retries_over_restarts, name, scaled(2, 10));
+    let sum = runs_exactly(producers::retries_over_restarts, name, scaled(4, 10));
     assert!(
         sum.retries > scaled(20, 100),
         "{} batches were sent again",
