@@ -5,8 +5,8 @@
 //! a rule is not used. To excuse something new, first make the manual say so.
 //!
 //! `set/rot.rs` skips three kinds of damage for another reason: its image of the disk cannot follow
-//! them. `World::lose_checkpoint` stands in for a missing or short checkpoint, and for damage to its
-//! only sound copy. `next.seg` is damaged only while its node is down.
+//! them. `World::lose_checkpoint` stands in for a missing or short checkpoint, and for damage to
+//! its only sound copy. `next.seg` is damaged only while its node is down.
 
 /// A sentence of the manual.
 #[derive(Clone, Copy, Debug)]
