@@ -62,6 +62,7 @@ pub(super) struct Arguments {
     labels: Vec<(String, String)>,
     /// Append all of the input as one batch, and only if its first record gets this offset.
     #[arg(long, value_name = "OFFSET", requires = "shard", value_parser = whole(0, u64::MAX))]
+    #[arg(conflicts_with = "key")]
     if_offset: Option<u64>,
     /// With --if-offset: the epoch that the record before that offset must have.
     #[arg(long, value_name = "EPOCH", requires = "if_offset", value_parser = whole(0, EPOCH_MAX))]

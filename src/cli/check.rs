@@ -4,6 +4,7 @@
 //! only a data directory, it checks the machine and that directory. `--disk` measures the highest
 //! write rate that three nodes sharing this disk could reach. The command leaves no files behind.
 
+use super::times::seconds;
 use super::{ConfigArguments, Failure, environment, say};
 use clap::Args;
 use millrace::admin;
@@ -14,7 +15,6 @@ use millrace::datadir::identity;
 use millrace::offline::trial;
 use millrace::runtime::{preflight, secret};
 use millrace::security::Security;
-use millrace::types::whole;
 use millrace::wire::message::Message;
 use serde_json::json;
 use std::io;
@@ -30,7 +30,7 @@ pub(super) struct Arguments {
     #[arg(long)]
     disk: bool,
     /// How long to measure.
-    #[arg(long, default_value_t = 5, value_parser = whole(1_u64, 600))]
+    #[arg(long, default_value_t = 5, value_parser = seconds(1, 600))]
     seconds: u64,
     /// Print JSON.
     #[arg(long)]

@@ -249,9 +249,12 @@ fn replica_problems(found: &mut Problems, cluster: &Cluster, member: &Member, re
     let ranges = replica.damage.faulty.iter();
     let damaged: u64 = ranges.map(|range| range.end - range.from).sum();
     if damaged > 0 {
-        let why = cell(&replica.damage.waits_for);
+        let why = match &*replica.damage.waits_for {
+            "" => String::new(),
+            why => format!(" ({why})"),
+        };
         add(format!(
-            "{damaged} blocks are damaged on node {id} and not repaired yet ({why}): `millrace \
+            "{damaged} blocks are damaged on node {id} and not repaired yet{why}: `millrace \
              scrub --repair --node {address}` asks the other nodes for them again"
         ));
     }
@@ -381,6 +384,10 @@ fn no_leader(cluster: &Cluster, log: LogId) -> Option<String> {
             "no leader, so appends fail: {there} of {nodes} nodes answer, {needed} must run and \
              reach each other; start the others"
         )
+    } else if there < nodes && replicas.iter().any(|it| !it.damage.faulty.is_empty()) {
+        "no leader, so appends fail: a node with damage may not vote until it has caught up; start \
+         the nodes that do not answer"
+            .to_owned()
     } else if cluster
         .answering()
         .any(|(_, it)| it.shards.iter().any(|it| it.role == Role::Idle))

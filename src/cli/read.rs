@@ -27,6 +27,11 @@ use std::time::Duration;
 
 /// Poll interval for a lagging node.
 const LOOK: Duration = Duration::from_millis(20);
+/// The flags that only a read of a shard takes. clap waives `requires` beside a flag that excludes
+/// the required one, so whatever requires `--entry` must exclude them too.
+const OF_SHARD: [&str; 8] = [
+    "shard", "origin", "from", "to", "count", "follow", "level", "cursor",
+];
 
 /// Arguments of `read`.
 #[derive(Args, Debug)]
@@ -51,16 +56,15 @@ pub(super) struct Arguments {
     from_time: Option<u64>,
     /// Begin at the cursor of this name, and move it past the printed records: once a second, and
     /// at the end. A new cursor begins at --from or --from-time.
-    #[arg(long, value_name = "NAME", conflicts_with = "entry", value_parser = cursor::name)]
+    #[arg(long, value_name = "NAME", value_parser = cursor::name)]
     cursor: Option<String>,
     /// Print only the records with this key (an entry of the node's bucket), in time order, with
     /// their current labels. Needs node.admin.
-    #[arg(long, value_name = "NAME")]
-    #[arg(conflicts_with_all = ["shard", "origin", "from", "to", "count", "follow", "level"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = OF_SHARD)]
     entry: Option<String>,
     /// With --entry, the end of the time range, inclusive.
     #[arg(long, value_name = "TIME", requires = "entry", value_parser = time_us)]
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, conflicts_with_all = OF_SHARD)]
     to_time: Option<u64>,
     /// Stop before this offset; default: the current end of the log. Without --follow, fails if the
     /// log ends earlier.

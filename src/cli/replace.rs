@@ -6,6 +6,7 @@
 //! new address. It is safe to repeat.
 
 use super::nodes::status;
+use super::times::seconds;
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::Config;
@@ -35,6 +36,7 @@ pub(super) struct Arguments {
     config: ConfigArguments,
     /// Seconds to wait until the new node has all records.
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+    #[arg(value_parser = seconds(0, u64::MAX))]
     wait: u64,
 }
 

@@ -9,6 +9,7 @@ mod plan;
 
 use super::cluster::Cluster;
 use super::nodes::Nodes;
+use super::times::seconds;
 use super::{Failure, plan_file, say};
 use clap::Args;
 use millrace::plans;
@@ -30,7 +31,8 @@ pub(super) struct Arguments {
     yes: bool,
     /// Stop waiting after this many seconds without progress. The moves go on.
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
-    wait: u32,
+    #[arg(value_parser = seconds(0, u32::MAX.into()))]
+    wait: u64,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
@@ -47,7 +49,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         say(format_args!("warning: {warning}"))?;
     }
     if arguments.yes {
-        let patience = Duration::from_secs(arguments.wait.into());
+        let patience = Duration::from_secs(arguments.wait);
         moving::carry_out(&plan, &cluster, patience)?;
         say(format_args!("done: {}", plan.outcome()))?;
     } else {

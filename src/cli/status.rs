@@ -11,9 +11,9 @@ use super::cluster::Cluster;
 use super::nodes::{Nodes, status, status_text};
 use super::problems::{problems, warnings};
 use super::star::problems::of_other_clusters;
+use super::times::seconds;
 use super::{Failure, say};
 use clap::Args;
-use millrace::types::whole;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -33,8 +33,8 @@ pub(super) struct Arguments {
     watch: bool,
     /// Wait up to this many seconds for the cluster to become healthy.
     #[arg(long, value_name = "SECONDS", conflicts_with = "watch")]
-    #[arg(value_parser = whole(0, u32::MAX))]
-    wait: Option<u32>,
+    #[arg(value_parser = seconds(0, u32::MAX.into()))]
+    wait: Option<u64>,
     /// Print the full status of each given node as tables. The exit code says only whether they
     /// answer.
     #[arg(long, conflicts_with_all = ["watch", "wait"])]
@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if arguments.watch {
         return watch(nodes);
     }
-    let until = Instant::now() + Duration::from_secs(arguments.wait.unwrap_or(0).into());
+    let until = Instant::now() + Duration::from_secs(arguments.wait.unwrap_or(0));
     loop {
         let cluster = Cluster::ask(nodes);
         let is_well = |cluster: &Cluster| problems(cluster).is_empty();

@@ -19,8 +19,15 @@ pub(super) fn age(text: &str) -> Result<Duration, &'static str> {
 
 /// A parser for milliseconds from `least` to `most`. The number may also have its own unit.
 pub(super) fn milliseconds(least: u64, most: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
-    move |text| match duration_us(text) {
-        Some(us) => whole(least, most)(&us.div_ceil(1000).to_string()),
-        None => whole(least, most)(text),
-    }
+    move |text| whole(least, most)(&in_units(text, 1000))
+}
+
+/// The same for seconds.
+pub(super) fn seconds(least: u64, most: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| whole(least, most)(&in_units(text, 1_000_000))
+}
+
+/// A duration as a number of units, rounded up. Any other text stays as it is.
+fn in_units(text: &str, unit_us: u64) -> String {
+    duration_us(text).map_or(text.to_owned(), |us| us.div_ceil(unit_us).to_string())
 }

@@ -116,7 +116,17 @@ mod text {
     /// The time of a record, as microseconds since 1970: a date with its zone, a day, or a number
     /// with or without its unit. The error continues a sentence that begins with the field's name.
     pub fn record_us(text: &str) -> Result<u64, String> {
-        absolute_us(text.trim()).unwrap_or_else(|| Err(RECORD_RULE.to_owned()))
+        let text = text.trim();
+        let time_us = absolute_us(text).unwrap_or_else(|| Err(RECORD_RULE.to_owned()))?;
+        // `30s` is an age elsewhere, and milliseconds with an `s` would spoil searches by time.
+        let is_likely = time_us == 0 || SECONDS_OF_CLOCKS.contains(&(time_us / SECOND));
+        if is_likely || !has_coarse_unit(text) {
+            return Ok(time_us);
+        }
+        Err(format!(
+            "is not between 1973 and 2100; fix: correct its unit, or write {time_us}us if you do \
+             mean that time"
+        ))
     }
 
     /// Where a range of times begins or ends. Like [`record_us`], but it may also be `now` or an
@@ -155,16 +165,18 @@ mod text {
         if let Some(age) = marked.or(text.strip_prefix('-')) {
             return duration_us(age);
         }
-        // A unit of clocks counts from 1970, except for a few seconds or milliseconds.
-        let (number, unit) = split_number(text);
-        let is_since_1970 = match &*unit.trim().to_lowercase() {
-            "" | "us" => true,
-            "s" | "ms" => {
-                !(1..*SECONDS_OF_CLOCKS.start() * 1000).contains(&scaled(number, 1000, 1)?)
-            }
-            _ => false,
+        // A unit of clocks counts from 1970, except for up to three years of `s` or `ms`.
+        let (_, unit) = split_number(text);
+        let is_age = |us: &u64| match has_coarse_unit(text) {
+            true => (1..*SECONDS_OF_CLOCKS.start() * SECOND).contains(us),
+            false => !["", "us"].contains(&&*unit.trim().to_lowercase()),
         };
-        duration_us(text).filter(|_| !is_since_1970)
+        duration_us(text).filter(is_age)
+    }
+
+    /// Whether the text is a number of seconds or milliseconds.
+    fn has_coarse_unit(text: &str) -> bool {
+        ["s", "ms"].contains(&&*split_number(text).1.trim().to_lowercase())
     }
 
     /// None if the text has no known form.

@@ -44,6 +44,7 @@ fn an_age_counts_back_from_now() {
         ("now", 0),
         ("30s", 30),
         ("2000ms", 2),
+        ("172800000ms", 172_800),
         ("1h", 3600),
         ("-1h", 3600),
         ("now-1h30m", 5400),
@@ -79,6 +80,9 @@ fn what_is_ambiguous_is_refused_with_the_fix() {
     }
     for number in [NOW_US / SECOND, NOW_US / 1000, NOW_US * 1000] {
         assert_eq!(check_us(number).unwrap_err().meant_us, NOW_US);
+    }
+    for text in ["30s", "1798122921ms", "1798122921000s"] {
+        assert!(record_us(text).expect_err(text).contains("its unit"));
     }
     // A counter or an uptime passes such numbers.
     assert_eq!(record_us("20261228"), Ok(20_261_228));

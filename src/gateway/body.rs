@@ -237,6 +237,10 @@ pub fn position(body: &[u8]) -> Result<(u64, Epoch), Refusal> {
     let Ok(Value::Object(mut fields)) = serde_json::from_slice(without_mark(body)) else {
         return Err(bad("the body is not a JSON object"));
     };
+    // An object keeps only the last of two equal names, and no valid value has a colon.
+    if body.iter().filter(|byte| **byte == b':').count() > fields.len() {
+        return Err(bad("each field must occur once, and hold a number"));
+    }
     // A header's value arrives as a string.
     let number = |it: Value| it.as_u64().or_else(|| whole(it.as_str()?.trim()));
     let offset = fields.remove("offset").and_then(number);

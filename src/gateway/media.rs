@@ -8,8 +8,8 @@ use super::body::{Format, without_mark};
 use crate::client::json;
 use serde::de::IgnoredAny;
 
-/// How common binary files begin: PNG, JPEG, GIF, PDF, zip, zstd and xz.
-const BINARY_STARTS: [&[u8]; 7] = [
+/// How common binary files begin: PNG, JPEG, GIF, PDF, zip, zstd, xz, ELF and Python's pickles.
+const BINARY_STARTS: [&[u8]; 10] = [
     b"\x89PNG\r\n",
     b"\xff\xd8\xff",
     b"GIF89a",
@@ -17,6 +17,9 @@ const BINARY_STARTS: [&[u8]; 7] = [
     b"PK\x03\x04",
     b"\x28\xb5\x2f\xfd",
     b"\xfd7zXZ\0",
+    b"\x7fELF",
+    b"\x80\x04\x95",
+    b"\x80\x05\x95",
 ];
 
 /// The format of `body`. `content_type` is the header's value, or empty.
@@ -39,8 +42,10 @@ pub fn format_of(content_type: &str, body: &[u8]) -> Result<Format, Refusal> {
         (_, "" | "plain" | "www-form-urlencoded" | "octet-stream") => {
             if BINARY_STARTS.iter().any(|start| body.starts_with(start)) {
                 unclear("is a binary file")
-            } else if is_indented_json(body) {
-                unclear("is one JSON document on several lines")
+            } else if is_indented_json(body) || is_run_of_indented_json(body) {
+                unclear("has a JSON document on several lines")
+            } else if is_indented_xml(body) {
+                unclear("is an XML document on several lines")
             } else {
                 Ok(Format::Lines)
             }
@@ -79,6 +84,20 @@ fn is_indented_json(body: &[u8]) -> bool {
     is_json(body) && lines(body).nth(1).is_some()
 }
 
+/// Whether the body is JSON documents of which the first has several lines, as `jq` prints them.
+fn is_run_of_indented_json(body: &[u8]) -> bool {
+    let documents = serde_json::Deserializer::from_slice(without_mark(body));
+    let opens = |line: &[u8]| matches!(without_mark(line).trim_ascii(), b"{" | b"[");
+    lines(body).next().is_some_and(opens)
+        && documents.into_iter::<IgnoredAny>().all(|it| it.is_ok())
+}
+
+/// Whether the body declares XML, and its second line does not do so again.
+fn is_indented_xml(body: &[u8]) -> bool {
+    let declares = |line: &[u8]| without_mark(line).starts_with(b"<?xml");
+    declares(body) && lines(body).nth(1).is_some_and(|line| !declares(line))
+}
+
 /// Whether the body is not UTF-8, or has control characters that no log has.
 fn is_binary(body: &[u8]) -> bool {
     let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r\x1b".contains(byte);
@@ -96,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_document_is_one_record_or_is_refused_and_lines_stay_lines() {
-        let cases: [(&str, &[u8], Option<Format>); 18] = [
+        let cases: [(&str, &[u8], Option<Format>); 22] = [
             ("", b"a\nb", Some(Lines)),
             (FORM, b"caf\xe9\n\0b", Some(Lines)),
             ("text/plain; charset=utf-8", b"1\n2\n", Some(Lines)),
@@ -115,6 +134,10 @@ mod tests {
             ("application/json", b"{\n}\n{\n}", None),
             (FORM, INDENTED, None),
             (FORM, PNG, None),
+            (FORM, b"{\n}\n{\n}", None),
+            (FORM, b"[\nnot JSON", Some(Lines)),
+            (FORM, b"<?xml?>\n<a/>", None),
+            (FORM, b"<?xml?><a/>\n<?xml?><b/>", Some(Lines)),
         ];
         for (content_type, body, format) in cases {
             match format_of(content_type, body) {

@@ -7,6 +7,7 @@
 use super::printer::{PIECE_BYTES, Position, Printer, Style, event_id};
 use super::query::{Query, whole};
 use super::readers::Lent;
+use super::shards::silent;
 use super::{Clients, Gateway, Refusal};
 use crate::admin::listen::{Activity, Hold};
 use crate::admin::room::outgoing;
@@ -25,12 +26,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::mpsc::{self, Sender};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The longest `wait_s`.
 const WAIT_MOST: Duration = Duration::from_secs(300);
 /// How long a read waits for records once its client has closed its side of the connection.
 const HUNG_UP: Duration = Duration::from_secs(1);
+/// How often a waiting read looks whether its node is cut off.
+const LOOK: Duration = Duration::from_secs(1);
 /// Time between the comments that keep an idle stream of events open in proxies.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long a slow client keeps its turn while no other is free, and how long otherwise.
@@ -153,7 +156,9 @@ pub(super) async fn offsets(
 /// A running read.
 struct Read {
     gateway: Arc<Gateway>,
+    shard: u16,
     reader: Lent,
+    cut_off_since: Option<Instant>,
     printer: Printer,
     activity: Activity,
     /// How long the client has not taken bytes, since the read last gave up its turn.
@@ -245,6 +250,8 @@ impl Read {
                 .lend(shard, order.is_confirmed, config)
                 .await?,
             gateway: gateway.clone(),
+            shard,
+            cut_off_since: None,
             printer: Printer::new(order.style, order.count, next),
             activity: activity.clone(),
             stalled: Duration::ZERO,
@@ -259,10 +266,28 @@ impl Read {
 
     /// Gives the printer the next batch. False at the end of the log.
     async fn fetch(&mut self) -> Result<bool, Refusal> {
-        let batch = self.reader.next_batch().await?;
+        let batch = loop {
+            if let Ok(batch) = timeout(LOOK, self.reader.next_batch()).await {
+                break batch?;
+            }
+            self.refuse_if_cut_off()?;
+        };
+        self.cut_off_since = None;
         let has_batch = batch.is_some();
         batch.map_or(Ok(()), |batch| self.printer.give(batch))?;
         Ok(has_batch)
+    }
+
+    /// Silence must not pass for an idle log if the node gets no records.
+    fn refuse_if_cut_off(&mut self) -> Result<(), Refusal> {
+        let since = self.cut_off_since.unwrap_or_else(Instant::now);
+        self.cut_off_since = self.reader.is_cut_off().then_some(since);
+        match self.cut_off_since {
+            Some(since) if since.elapsed() >= self.gateway.settings.timeout => {
+                Err(silent(self.shard))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Ends when it is no use to wait for records.

@@ -287,7 +287,15 @@ pub fn data_directory(path: &Path) -> Result<(), ConfigError> {
             fix,
         )
     })?;
-    existing_directory(path)
+    match direct_io(path) {
+        // Its consumers and its retention free space only while the node runs.
+        Err(error) if is_full(&error) && path.join("node.toml").exists() => Ok(()),
+        probed => probed.map_err(|error| refused_probe(path, &error)),
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
 }
 
 /// The path itself if it exists, else its nearest existing ancestor. Startup creates the missing
@@ -306,21 +314,23 @@ fn gone(error: &io::Error) -> bool {
 
 /// Whether a directory can be written and read with direct I/O. Leaves nothing in it.
 pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
-    direct_io(path).map_err(|error| {
-        let (rule, fix) = match error.raw_os_error() {
-            Some(libc::EINVAL | libc::EOPNOTSUPP) => (
-                "its file system must support O_DIRECT",
-                "use a directory on ext4 or xfs",
-            ),
-            Some(libc::ENOSPC | libc::EDQUOT) => ("must have space left", "free some space"),
-            Some(libc::ENOENT) => ("must exist", "create it, or correct the path"),
-            _ => (
-                "must be a directory that this user can write",
-                "correct its owner or its mount options",
-            ),
-        };
-        refused_directory(path, &error, rule, fix)
-    })
+    direct_io(path).map_err(|error| refused_probe(path, &error))
+}
+
+fn refused_probe(path: &Path, error: &io::Error) -> ConfigError {
+    let (rule, fix) = match error.raw_os_error() {
+        Some(libc::EINVAL | libc::EOPNOTSUPP) => (
+            "its file system must support O_DIRECT",
+            "use a directory on ext4 or xfs",
+        ),
+        _ if is_full(error) => ("must have space left", "free some space"),
+        Some(libc::ENOENT) => ("must exist", "create it, or correct the path"),
+        _ => (
+            "must be a directory that this user can write",
+            "correct its owner or its mount options",
+        ),
+    };
+    refused_directory(path, error, rule, fix)
 }
 
 fn refused_directory(path: &Path, error: &io::Error, rule: &str, fix: &str) -> ConfigError {

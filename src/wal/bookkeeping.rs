@@ -1,9 +1,10 @@
 //! Tells a log's records from its *bookkeeping*: the blocks without records, which open an epoch or
 //! change a cursor or the topology. Retention counts only the records.
 //!
-//! A segment's file is divided in the proportion of its blocks, so the unused end of a segment
-//! without records is bookkeeping too. `index.rs` adds up the blocks that this process has seen,
-//! and `summary.rs` carries the sums over a restart. Read `retention.rs` next.
+//! The unused end of a segment is bookkeeping too if a block without records ended the segment.
+//! Otherwise the file is divided in the proportion of its blocks. `index.rs` adds up the blocks
+//! that this process has seen, and `summary.rs` carries the sums over a restart. Read
+//! `retention.rs` next.
 
 use super::index::Index;
 use super::segments::{Segment, Segments};
@@ -33,9 +34,18 @@ pub(super) fn of_newest(segments: &Segments, index: &Index) -> u64 {
     index.empty_bytes(newest.base()).unwrap_or(0)
 }
 
-/// Makes [`of_sealed`] return `bytes`, which it returned to an earlier process.
-pub(super) fn restore(one: &Segment, bytes: u64, index: &mut Index) {
-    index.note_empty_bytes(one.base(), scaled(bytes.min(one.len), one.end, one.len));
+/// Makes [`of_sealed`] return at least `bytes`, and hardly more.
+pub(super) fn set(one: &Segment, bytes: u64, index: &mut Index) {
+    let others = scaled(one.len.saturating_sub(bytes), one.end, one.len);
+    index.note_empty_bytes(one.base(), one.end - others);
+}
+
+/// A block without records is about to end the newest segment. That must not add to its records.
+pub(super) fn claim_unused_end(segments: &Segments, index: &mut Index) {
+    if let Some(newest) = segments.last() {
+        let unused = newest.len.saturating_sub(newest.end);
+        set(newest, of_newest(segments, index) + unused, index);
+    }
 }
 
 fn scaled(bytes: u64, to: u64, from: u64) -> u64 {

@@ -85,6 +85,9 @@ impl Files {
             // Lag is measured from this tick, and would read 0 while ticks are ahead of the clock.
             let tick = header.last_tick.min(Tick(now.0));
             if header.first_in_segment || self.segments.is_empty() {
+                if header.record_count == 0 {
+                    bookkeeping::claim_unused_end(&self.segments, &mut self.index);
+                }
                 self.segments.roll(tail.segment(self.config.log), tick, now);
                 self.count_bookkeeping();
             }

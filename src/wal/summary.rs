@@ -70,7 +70,7 @@ impl Summaries {
                 files.index.note_latest(one.base(), entry.max_timestamp);
             }
             if entry.bookkeeping_bytes < u64::MAX {
-                bookkeeping::restore(one, entry.bookkeeping_bytes, &mut files.index);
+                bookkeeping::set(one, entry.bookkeeping_bytes, &mut files.index);
             }
             let age = Age {
                 sealed_at: entry.sealed_at,

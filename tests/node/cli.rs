@@ -474,7 +474,12 @@ fn bad_values_are_bad_input() {
         (&["--shard", "9"], "--shard 9: must be below 1"),
         (&["--from-time", "1798122921"], "write 1798122921s"),
         (&["--from-time", "yesterday"], "2026-12-24T18:00:00Z"),
+        (&["--to-time", "1h"], "--entry"),
+        (&["--to-time", "1h", "--shard", "0"], "--to-time"),
+        (&["--to-time", "1h", "--cursor", "a"], "--to-time"),
     ];
+    let keyed = case.command("append", &["--key", "a", "--if-offset", "0"]);
+    ends(&{ keyed }.output().unwrap(), 2, &["--key", "--if-offset"]);
     for (values, words) in bad {
         let output = case.command("read", values).output().unwrap();
         ends(&output, 2, &[words]);

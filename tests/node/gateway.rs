@@ -438,6 +438,7 @@ fn what_has_one_meaning_works() {
         .refused(400, "2026-12-28");
     let read = "read --from-time -1h --format RAW --level Committed --timeout-ms 1m";
     assert_eq!(succeeds(node.command(read)), "third\n");
+    succeeds(node.command("status --wait 1m"));
     // The three records share a batch.
     let set = "cursor set billing --from-time 2020-01-01T12:00Z";
     assert!(succeeds(node.command(set)).contains("offset 1"));
@@ -616,4 +617,21 @@ fn ends_and_confirmed_reads_include_every_acknowledged_append() {
         let path = format!("{SHARD}?from={}&level=CONFIRMED&format=lines", end - 1);
         assert_eq!(http.get(&path).ok(), format!("{end}\n"));
     }
+}
+
+#[test]
+fn a_follow_ends_when_its_leader_has_lost_its_majority() {
+    let mut set = Cluster::of_star(1, 3, 1).founded();
+    set.append(0..1);
+    let gateway = Gateway::with(&set, "--timeout-ms 2s");
+    let mut stream = TcpStream::connect(&gateway.http.address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let request = format!("GET {SHARD}?format=events HTTP/1.1\r\n\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
+    read_until(&mut stream, "data: ");
+    let leader = set.leader(0);
+    for node in (1..=3).filter(|node| *node != leader) {
+        set.kill(node);
+    }
+    read_until(&mut stream, "event: failure");
 }

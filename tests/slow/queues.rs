@@ -6,6 +6,7 @@ use crate::support::{Cluster, finish, succeeds, text, wait_until};
 use millrace::blocking::{Cursors, Producer, Reader};
 use millrace::{CursorsConfig, NewRecord, ProducerConfig, ReaderConfig};
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
@@ -116,6 +117,32 @@ fn a_queue_drains_when_all_disks_of_a_set_are_full() {
 fn a_queue_drains_when_only_the_followers_are_full() {
     let set = Cluster::of_star(1, 3, 1).with("cluster.election = false");
     fill_and_drain(set, &[2, 3]);
+}
+
+#[test]
+fn a_node_starts_on_a_disk_without_a_free_byte_and_its_queue_drains() {
+    let disk = Mount::ext4(16 * MIB);
+    let mut node = Cluster::of_star(1, 1, 1);
+    fs::create_dir(disk.directory.join("data")).unwrap();
+    symlink(disk.directory.join("data"), node.data(1)).unwrap();
+    node = node.founded();
+    succeeds(node.command("cursor set queue --from 0 --trim-after 0s"));
+    node.append(0..3000);
+    node.stop_all();
+    let mut ballast = fs::File::create(disk.directory.join("ballast")).unwrap();
+    while ballast
+        .write_all(&[1; 1024])
+        .and(ballast.sync_all())
+        .is_ok()
+    {}
+    drop(ballast);
+    node.start_all();
+    assert_eq!(commit_each(&node), 3000);
+    wait_until("appends go on", || {
+        let sent = node.producer().send(record(0, 0));
+        sent.and_then(|it| it.wait()).is_ok()
+    });
+    node.kill_all();
 }
 
 #[test]

@@ -14,8 +14,8 @@ use std::path::Path;
 /// Files that a log needs to take appends.
 const FILES_OF_LOG: u64 = 2;
 
-/// Fails if a log would refuse appends for lack of space. Warns if the disk is full before the logs
-/// reach `log.retention_bytes`.
+/// Fails if a log would refuse appends for lack of space. Warns if no further segment file fits, or
+/// if the disk is full before the logs reach `log.retention_bytes`.
 pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
     let (data, segment_bytes) = (&config.node.data_dir, config.log.segment_bytes);
     let directory = nearest_directory(data);
@@ -42,6 +42,13 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
         );
         let fix = "free space, use a larger disk, or lower log.segment_bytes";
         return Err(ConfigError::new("node.data_dir", value, rule, fix));
+    }
+    if room - needed < segment_bytes {
+        return Ok(Some(
+            "the disk has no room for another segment file, so appends fail once a log needs one; \
+             fix: free space, or use a larger disk"
+                .to_owned(),
+        ));
     }
     let Some(limit) = config.log.retention.limit_bytes() else {
         return Ok(None);

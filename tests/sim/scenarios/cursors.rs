@@ -168,6 +168,10 @@ fn commits_of_each_record(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     ensure(after.log_start_offset.0 == 0, Name::TrimmedEarly, || {
         format!("commits have pushed {} records out", after.log_start_offset)
     })?;
+    let counted = [&before, &after].map(|it| it.size.record_bytes);
+    ensure(counted[1] <= counted[0], Name::TrimmedEarly, || {
+        format!("commits have raised the bytes that count against the limit: {counted:?}")
+    })?;
     let grown = after.damage.bytes - before.damage.bytes;
     ensure(grown <= 2 * allowance + SEGMENT, Name::Stuck, || {
         format!("commits take {grown} bytes, and their allowance is {allowance}")

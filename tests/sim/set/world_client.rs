@@ -555,7 +555,8 @@ impl World {
                 let out = error.code == Code::OutOfRange.number();
                 let start = status.log_start_offset.0;
                 let there = asked < node_committed && asked >= start;
-                let named = error.detail == start;
+                // The event that brought the answer may have trimmed more after it.
+                let named = error.detail == start || (asked + 1..start).contains(&error.detail);
                 ensure(!out || (!there && named), Name::ReadWrong, || {
                     format!(
                         "node {node} says that offset {asked} is out of range: {error:?}; it holds \
