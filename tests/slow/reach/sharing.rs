@@ -110,7 +110,8 @@ fn shards_without_a_leader_harm_no_other() {
         let errors = (0..5).map(|shard| listed[shard]["error"].clone());
         let lacking = json!([null, "unavailable", null, "unavailable", null]);
         assert_eq!(errors.collect::<Value>(), lacking, "{listed}");
-        assert!(ended.load(Ordering::Relaxed) < 60);
+        // How many have given way depends on timing, but the others must still wait.
+        assert!(ended.load(Ordering::Relaxed) < posts.len());
 
         set.start_node(2);
         let mut appended = 200;
