@@ -232,7 +232,8 @@ fn start_of(offset: Option<u64>, time_us: Option<u64>) -> Result<Start, Problem>
 
 fn config(shard: u16, settings: &Settings<'_, '_>) -> PyResult<ReaderConfig> {
     use ReaderConfig as C;
-    let levels: [(_, fn(C) -> C); 3] = [
+    type Setter = fn(C) -> C;
+    let levels: [(_, Setter); 3] = [
         ("committed", |config| config.level(ReadLevel::Committed)),
         ("confirmed", C::confirmed),
         ("local", |config| config.level(ReadLevel::Local)),
