@@ -213,6 +213,10 @@ impl Rig {
             if ended {
                 return true;
             }
+            // A write that lacked space is repeated after a pause.
+            if self.disk.in_flight().len() == 0 {
+                self.tick();
+            }
             if !self.complete_one() {
                 verdict!(
                     boot_failed,
