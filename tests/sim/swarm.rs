@@ -26,7 +26,7 @@ fn assert_none(missing: &[&str]) {
 #[test]
 fn swarm_of_seeds() {
     let script = |seed, trace| seed::run(SET, seed, trace);
-    if let Some(sum) = swarm(script, "swarm_of_seeds", 20, 300) {
+    if let Some(sum) = swarm(script, "swarm_of_seeds", 30, 300) {
         assert_none(&sum.missing());
         let kept = [sum.freed, sum.resets, sum.below_start, sum.finds];
         assert!(kept.iter().all(|times| *times > 0), "never happened: {sum}");

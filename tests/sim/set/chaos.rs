@@ -103,6 +103,13 @@ pub enum Step {
         /// When it is killed.
         until_us: u64,
     },
+    /// A whole set crashes while one node is behind, and another node's disk is damaged.
+    DamageBehind {
+        /// The node whose disk is damaged.
+        node: usize,
+        /// The node that is behind.
+        behind: usize,
+    },
     /// A client gives up on its connection.
     HangUp {
         /// The client.
@@ -204,6 +211,7 @@ impl World {
             } => self.look_at_stop(node, run, until_us),
             Step::PowerLoss { node, looks } if self.chaos.active => self.lose_power(node, looks),
             Step::PowerLoss { .. } => {}
+            Step::DamageBehind { node, behind } => self.damage_behind(node, behind),
             Step::RestartFailed { node, run } if self.runs(node, run) => {
                 let is_refused = !self.process(node).has_recovered;
                 self.crash_node(node, false);
@@ -285,6 +293,7 @@ impl World {
             Fault::RepeatedRequest => self.repeat_requests(),
             Fault::ShortWrite | Fault::WriteError | Fault::NoSpace => self.fail_writes(fault, node),
             // Faults that harm a disk.
+            Fault::DamageBehind if node != peer => self.leave_behind(node, peer),
             _ if self.budget_allows(node) => self.damage(fault, node),
             _ => {}
         }
@@ -366,6 +375,32 @@ impl World {
             Some(damage) => self.rot(*damage, node),
             None => self.lose_checkpoint(node),
         }
+    }
+
+    /// Cuts a node off, so that the next commits have the fewest copies when `node` is damaged.
+    fn leave_behind(&mut self, node: usize, behind: usize) {
+        let lasting = self.chaos.rng.between(20_000, 150_000);
+        for other in self.set_of(node).into_iter().filter(|it| *it != behind) {
+            self.block(other, behind, lasting);
+        }
+        let step = Step::DamageBehind { node, behind };
+        self.after(lasting - 1, Task::Chaos(step));
+    }
+
+    /// The two nodes that may lack commits return first, and may have time for an election.
+    fn damage_behind(&mut self, node: usize, behind: usize) {
+        if !self.chaos.active || self.chaos.is_calm || !self.budget_allows(node) {
+            return;
+        }
+        self.chaos.disturbed_us = self.now_us;
+        let power_lost = self.chaos.rng.flip();
+        for other in self.set_of(node) {
+            let is_first = other == node || other == behind;
+            let longest_us = if is_first { 50_000 } else { 3_000_000 };
+            self.crash_for(other, power_lost, longest_us);
+        }
+        self.damage_in_crash(node, false);
+        self.count_two_harmed(node);
     }
 
     /// Whether every checkpoint lists every machine at its current address.
@@ -598,14 +633,18 @@ impl World {
     }
 
     pub fn crash_for_a_while(&mut self, node: usize, power_lost: bool) {
+        let longest_us = *self.chaos.rng.pick(&[1_000, 50_000, 1_000_000]);
+        self.crash_for(node, power_lost, longest_us);
+    }
+
+    fn crash_for(&mut self, node: usize, power_lost: bool, longest_us: u64) {
         if self.nodes[node].process.is_none() {
             return;
         }
         self.crash_node(node, power_lost);
         self.report
             .count(if power_lost { "power_loss" } else { "kill" }, 1);
-        let lasting = *self.chaos.rng.pick(&[1_000, 50_000, 1_000_000]);
-        let lasting = self.chaos.rng.between(500, lasting);
+        let lasting = self.chaos.rng.between(500, longest_us);
         self.after(lasting, Task::Restart { node });
     }
 

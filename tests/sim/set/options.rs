@@ -69,6 +69,8 @@ pub enum Fault {
     /// A machine crashes, alone or with all others, and its disk gets any damage. Files may also
     /// be shortened or missing.
     DamageInCrash,
+    /// The same with all machines, after one other node has fallen behind.
+    DamageBehind,
     /// A disk of another set is in a machine for a while.
     ForeignDisk,
     /// A machine comes back without its checkpoint.
@@ -116,10 +118,11 @@ impl Fault {
     ];
 
     /// More kinds that half of the runs have.
-    pub const DAMAGE: [Fault; 3] = [
+    pub const DAMAGE: [Fault; 4] = [
         Fault::ZeroedSector,
         Fault::VanishedWrite,
         Fault::DamageInCrash,
+        Fault::DamageBehind,
     ];
 }
 
