@@ -336,6 +336,11 @@ fn check_members(config: &Config, write: bool) -> Result<Option<u64>, ConfigErro
     })
 }
 
+/// Whether a node has started in this directory before.
+pub fn exists_in(directory: &Path) -> bool {
+    directory.join("node.toml").exists()
+}
+
 /// Whether the directory was never used: it has neither a `node.toml` nor a log.
 fn is_blank(config: &Config) -> io::Result<bool> {
     let directory = &config.node.data_dir;

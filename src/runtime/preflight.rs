@@ -11,6 +11,7 @@ pub use space::space;
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{AlignedBytes, create_directory};
+use crate::datadir::identity;
 use crate::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
 use crate::reactor::names;
 use crate::types::LogId;
@@ -287,11 +288,7 @@ pub fn data_directory(path: &Path) -> Result<(), ConfigError> {
             fix,
         )
     })?;
-    match direct_io(path) {
-        // Its consumers and its retention free space only while the node runs.
-        Err(error) if is_full(&error) && path.join("node.toml").exists() => Ok(()),
-        probed => probed.map_err(|error| refused_probe(path, &error)),
-    }
+    existing_directory(path)
 }
 
 fn is_full(error: &io::Error) -> bool {
@@ -314,7 +311,11 @@ fn gone(error: &io::Error) -> bool {
 
 /// Whether a directory can be written and read with direct I/O. Leaves nothing in it.
 pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
-    direct_io(path).map_err(|error| refused_probe(path, &error))
+    match direct_io(path) {
+        // Consumers and retention free space only while the node runs.
+        Err(error) if is_full(&error) && identity::exists_in(path) => Ok(()),
+        probed => probed.map_err(|error| refused_probe(path, &error)),
+    }
 }
 
 fn refused_probe(path: &Path, error: &io::Error) -> ConfigError {
