@@ -223,6 +223,13 @@ pub(super) fn without_mark(line: &[u8]) -> &[u8] {
     line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
 }
 
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Position {
+    offset: Option<Value>,
+    epoch: Option<Value>,
+}
+
 /// The offset and the epoch in the body of `PUT` on a cursor. A missing epoch is 0.
 pub fn position(body: &[u8]) -> Result<(u64, Epoch), Refusal> {
     let bad = |cause: &str| {
@@ -234,26 +241,20 @@ pub fn position(body: &[u8]) -> Result<(u64, Epoch), Refusal> {
     if body.len() > GATEWAY_SMALL_BYTES {
         return Err(bad("the body is far too long for a position"));
     }
-    let Ok(Value::Object(mut fields)) = serde_json::from_slice(without_mark(body)) else {
+    // Serde would also take an array for the struct.
+    let body = without_mark(body).trim_ascii_start();
+    if !body.starts_with(b"{") {
         return Err(bad("the body is not a JSON object"));
-    };
-    // An object keeps only the last of two equal names, and no valid value has a colon.
-    if body.iter().filter(|byte| **byte == b':').count() > fields.len() {
-        return Err(bad("each field must occur once, and hold a number"));
     }
+    let Position { offset, epoch } = serde_json::from_slice(body)
+        .map_err(|error| bad(&format!("the body is not a position: {error}")))?;
     // A header's value arrives as a string.
     let number = |it: Value| it.as_u64().or_else(|| whole(it.as_str()?.trim()));
-    let offset = fields.remove("offset").and_then(number);
+    let offset = offset.and_then(number);
     let offset = offset.ok_or_else(|| bad("`offset` must be a whole number, 0 or more"))?;
-    let epoch = fields
-        .remove("epoch")
-        .filter(|it| !it.is_null())
-        .map_or(Some(0), number);
+    let epoch = epoch.map_or(Some(0), number);
     let epoch = epoch.filter(|epoch| *epoch <= u64::from(EPOCH_MAX));
     let epoch = epoch.ok_or_else(|| bad("`epoch` must be that of the record before the offset"))?;
-    if !fields.is_empty() {
-        return Err(bad("the body has a field other than `offset` and `epoch`"));
-    }
     Ok((offset, Epoch(epoch as u32)))
 }
 

@@ -89,6 +89,7 @@ fn a_position_is_an_offset_and_perhaps_an_epoch() {
         "",
         "3",
         "{}",
+        "[3,1]",
         r#"{"offset":-1}"#,
         r#"{"offset":3,"offset":5}"#,
         r#"{"offset":1,"epoc":1}"#,

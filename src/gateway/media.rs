@@ -134,6 +134,8 @@ mod tests {
             ("application/json", b"{\n}\n{\n}", None),
             (FORM, INDENTED, None),
             (FORM, PNG, None),
+            (FORM, b"\x7fELF\x02\x01\x01\n", None),
+            (FORM, b"\x80\x04\x95\x05\n.", None),
             (FORM, b"{\n}\n{\n}", None),
             (FORM, b"[\nnot JSON", Some(Lines)),
             (FORM, b"<?xml?>\n<a/>", None),
