@@ -1,9 +1,9 @@
 //! A log without a star has the same segments as in the first release, `f92b274`.
 //!
 //! A single node runs a fixed script with producers, rolls, retention, a kill and clean stops. The
-//! expected CRCs come from running this script at that commit. The checkpoint is saved more often
-//! than there, and recovery trusts more commits, so neither it nor the run after the kill is
-//! compared. `tests/data` has whole directories of the releases.
+//! expected CRCs come from running this script at that commit. The checkpoint and the run after the
+//! kill differ from that release, and are not compared. `tests/data` has whole directories of the
+//! releases, which `tests/node` opens.
 
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskOptions};
