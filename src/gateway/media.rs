@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_document_is_one_record_or_is_refused_and_lines_stay_lines() {
-        let cases: [(&str, &[u8], Option<Format>); 22] = [
+        let cases: [(&str, &[u8], Option<Format>); 24] = [
             ("", b"a\nb", Some(Lines)),
             (FORM, b"caf\xe9\n\0b", Some(Lines)),
             ("text/plain; charset=utf-8", b"1\n2\n", Some(Lines)),
