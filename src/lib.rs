@@ -71,109 +71,66 @@
 #[cfg(feature = "client")]
 #[doc(inline)]
 pub use {
-    client::driver::tokio::{Pending, Producer, Reader, Transaction},
-    client::driver::{
+    millrace_client::driver::tokio::{Pending, Producer, Reader, Transaction},
+    millrace_client::driver::{
         Ack, Addresses, ClientError as Error, Cursor, CursorSetting, Cursors, CursorsConfig,
-        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream, blocking,
+        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream,
     },
-    client::{Codec, Ends, Failure, NewRecord, RecordBatch, Start, merge, shard_of_key},
-    transport::{Credentials, CredentialsError},
-    types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick},
-    wire::body::{MetadataOk, NodeAddress},
-    wire::code::{Code, Retry},
-    wire::record::Record,
+    millrace_client::transport::{Credentials, CredentialsError},
+    millrace_client::{Codec, Ends, Failure, NewRecord, RecordBatch, Start, merge, shard_of_key},
+    millrace_wire::body::{MetadataOk, NodeAddress},
+    millrace_wire::code::{Code, Retry},
+    millrace_wire::record::Record,
+    millrace_wire::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick},
 };
+
+/// ```no_run
+/// use millrace::blocking::{Producer, Reader};
+/// use millrace::{ProducerConfig, ReaderConfig};
+///
+/// fn main() -> millrace::Result<()> {
+///     let producer = Producer::connect("127.0.0.1:7200", &ProducerConfig::new())?;
+///     let ack = producer.send("hello".into())?.wait()?;
+///     producer.finish()?;
+///
+///     let mut reader = Reader::connect("127.0.0.1:7200", &ReaderConfig::at(&ack))?;
+///     while let Some(message) = reader.next_record()? {
+///         println!("{}", String::from_utf8_lossy(&message.value));
+///     }
+///     Ok(())
+/// }
+/// ```
+#[cfg(feature = "client")]
+#[doc(inline)]
+pub use millrace_client::driver::blocking;
 
 /// The result of a call of the client.
 #[cfg(feature = "client")]
 pub type Result<T, E = Error> = core::result::Result<T, E>;
 
-// `cargo rustdoc --lib -- --cfg internals` shows the modules below, and checks their links.
+// The released paths of the modules in `crates/`.
 
-// The client and the formats.
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod client;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod limits;
+#[doc(hidden)]
+pub mod client {
+    pub use millrace_client::*;
+    #[cfg(feature = "node")]
+    pub use millrace_node::lines::{json, text};
+}
+
 #[cfg(feature = "client")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod transport;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod types;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod wire;
-
-// The engine, which does no I/O.
+#[doc(hidden)]
+pub use millrace_client::transport;
 #[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod buffers;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod faults;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod link;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod placement;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod replica;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod shard;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod star;
-#[cfg(feature = "engine")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod wal;
-
-// The node.
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod admin;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod atomic_file;
-#[cfg(feature = "node")]
-mod background;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod bucket;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod config;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod datadir;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod forward;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod gateway;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod offline;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod plans;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod reactor;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod runtime;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod security;
-#[cfg(feature = "node")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod status;
-#[cfg(feature = "status-json")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod status_json;
+#[doc(hidden)]
+pub use millrace_engine::{buffers, faults, link, placement, replica, shard, star, wal};
 #[cfg(feature = "node")]
 #[doc(hidden)]
-pub use status as snapshot;
+pub use millrace_forward::{bucket, rules as forward};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use millrace_node::{
+    admin, atomic_file, config, datadir, gateway, offline, plans, reactor, runtime, security,
+    status, status as snapshot, status_json,
+};
+#[doc(hidden)]
+pub use millrace_wire::{self as wire, limits, types};

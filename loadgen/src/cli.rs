@@ -11,8 +11,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-use millrace::transport::Flags;
-use millrace::types::whole;
+use millrace_client::transport::Flags;
+use millrace_wire::types::whole;
 
 use crate::Failure;
 use crate::credentials::load;

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use millrace::client::driver::Credentials;
-use millrace::transport::Flags;
+use millrace_client::driver::Credentials;
+use millrace_client::transport::Flags;
 
 use crate::Failure;
 

@@ -12,8 +12,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use millrace::limits::SEGMENT_HEADER;
-use millrace::wire::{block, segment};
+use millrace_wire::limits::SEGMENT_HEADER;
+use millrace_wire::{block, segment};
 
 use crate::random::Random;
 use crate::verify::walk;

@@ -6,14 +6,14 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use millrace::limits::FRAME_HEADER;
-use millrace::status_json;
-use millrace::transport::Stream;
-use millrace::types::{LogId, NodeId, ShardId};
-use millrace::wire::body::{Body, Metadata, MetadataOk, PROTOCOL, Status};
-use millrace::wire::capability::{Capabilities, Capability};
-use millrace::wire::code::Code;
-use millrace::wire::frame;
+use millrace_client::transport::Stream;
+use millrace_node::status_json;
+use millrace_wire::body::{Body, Metadata, MetadataOk, PROTOCOL, Status};
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::frame;
+use millrace_wire::limits::FRAME_HEADER;
+use millrace_wire::types::{LogId, NodeId, ShardId};
 
 use crate::credentials;
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use clap::ValueEnum;
-use millrace::types::ShardId;
+use millrace_wire::types::ShardId;
 
 use crate::random::Random;
 

@@ -20,10 +20,10 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
-use millrace::limits::MAX_NODES;
-use millrace::types::{LogId, Offset, OriginId, ShardId};
-use millrace::wire::code::{Code, Retry};
-use millrace::wire::crc_with_zeroed;
+use millrace_wire::code::{Code, Retry};
+use millrace_wire::crc_with_zeroed;
+use millrace_wire::limits::MAX_NODES;
+use millrace_wire::types::{LogId, Offset, OriginId, ShardId};
 
 use crate::payload::Payload;
 

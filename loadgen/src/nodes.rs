@@ -7,7 +7,7 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use millrace::status_json::{Link, Role, Status, Units};
+use millrace_node::status_json::{Link, Role, Status, Units};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
 

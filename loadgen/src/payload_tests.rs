@@ -1,7 +1,7 @@
 //! Tests of the payloads: exact length, JSON, stamp and CRC, variety, compression ratio.
 
-use millrace::client::codec::{self, Codec};
-use millrace::wire::record::{BatchBuilder, Record};
+use millrace_client::codec::{self, Codec};
+use millrace_wire::record::{BatchBuilder, Record};
 
 use super::*;
 

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use millrace::limits::{FRAME_BODY, FRAME_HEADER};
-use millrace::types::{LogId, NodeId};
-use millrace::wire::body::{Body, Channel};
-use millrace::wire::frame;
+use millrace_wire::body::{Body, Channel};
+use millrace_wire::frame;
+use millrace_wire::limits::{FRAME_BODY, FRAME_HEADER};
+use millrace_wire::types::{LogId, NodeId};
 
 use crate::random::Random;
 
@@ -391,7 +391,7 @@ fn write_late(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>) {
     }
 }
 
-type Hello = millrace::wire::body::Hello;
+type Hello = millrace_wire::body::Hello;
 /// The bytes of a first frame, and the Hello with its log if it is one.
 type First = (Vec<u8>, Option<(Hello, LogId)>);
 

@@ -1,7 +1,7 @@
 //! Tests of the proxy over real sockets: forwarding, delay, and identifying and cutting links.
 
-use millrace::types::{OriginId, ShardId};
-use millrace::wire::body::{Metadata, PROTOCOL};
+use millrace_wire::body::{Metadata, PROTOCOL};
+use millrace_wire::types::{OriginId, ShardId};
 
 use super::*;
 

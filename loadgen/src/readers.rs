@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use hdrhistogram::Histogram;
-use millrace::client::RecordBatch;
-use millrace::client::driver::tokio::Reader;
-use millrace::client::driver::{ClientError as Error, ReaderConfig};
-use millrace::types::LogId;
+use millrace_client::RecordBatch;
+use millrace_client::driver::tokio::Reader;
+use millrace_client::driver::{ClientError as Error, ReaderConfig};
+use millrace_wire::types::LogId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_local, yield_now};
@@ -204,9 +204,7 @@ impl ReadPlan {
                     .await
             };
             match read.await {
-                Err(Error::Failed(millrace::client::Failure::OutOfRange {
-                    start, end, ..
-                })) => {
+                Err(Error::Failed(millrace_client::Failure::OutOfRange { start, end, .. })) => {
                     ranges.push([start, end]);
                 }
                 Err(error) => return Err(format!("cannot find the end of log {log}: {error}")),

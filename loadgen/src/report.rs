@@ -12,7 +12,7 @@ use std::io;
 use std::path::Path;
 
 use hdrhistogram::Histogram;
-use millrace::types::LogId;
+use millrace_wire::types::LogId;
 use serde::{Deserialize, Serialize};
 
 use crate::payload::Payload;

@@ -1,6 +1,6 @@
 //! Tests of the report: the keys that scripts depend on, the rates, the table.
 
-use millrace::types::Offset;
+use millrace_wire::types::Offset;
 
 use super::*;
 use crate::ledger::State;

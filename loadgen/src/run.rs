@@ -12,11 +12,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
-use millrace::client::codec::Codec;
-use millrace::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES};
-use millrace::types::{Level, LogId, OriginId, ShardId, whole};
-use millrace::wire::body::MetadataOk;
-use millrace::wire::record;
+use millrace_client::codec::Codec;
+use millrace_wire::body::MetadataOk;
+use millrace_wire::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES};
+use millrace_wire::record;
+use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
 
 use crate::Failure;
 use crate::driver::library::{self, Library};

@@ -1,6 +1,6 @@
 //! Tests of the counts: what is warm-up, what is measured, what has a latency.
 
-use millrace::types::Offset;
+use millrace_wire::types::Offset;
 
 use super::*;
 

@@ -9,11 +9,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use millrace::limits::{BATCH_HEADER, BLOCK_HEADER, SEGMENT_HEADER};
-use millrace::types::{LogId, Offset, padded};
-use millrace::wire::batch::{self, BatchPrefix, Kind, LeaderHalf};
-use millrace::wire::block::{self, BatchesCrc, BlockHeader};
-use millrace::wire::{record, segment};
+use millrace_wire::batch::{self, BatchPrefix, Kind, LeaderHalf};
+use millrace_wire::block::{self, BatchesCrc, BlockHeader};
+use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, SEGMENT_HEADER};
+use millrace_wire::types::{LogId, Offset, padded};
+use millrace_wire::{record, segment};
 
 use crate::verify::finding::Location;
 use crate::verify::reader::Progress;
@@ -389,13 +389,13 @@ fn place_batch(bytes: &mut [u8], offset: Offset) -> BatchPrefix {
     let half = LeaderHalf {
         kind: kind.unwrap_or(Kind::Data),
         log: LogId {
-            origin: millrace::types::OriginId(field(44, 48) as u32),
-            shard: millrace::types::ShardId(field(48, 50) as u16),
+            origin: millrace_wire::types::OriginId(field(44, 48) as u32),
+            shard: millrace_wire::types::ShardId(field(48, 50) as u16),
         },
         base_offset: offset,
-        tick: millrace::types::Tick(field(24, 32)),
+        tick: millrace_wire::types::Tick(field(24, 32)),
         txn_id: field(32, 40),
-        origin_epoch: millrace::types::Epoch(field(40, 44) as u32),
+        origin_epoch: millrace_wire::types::Epoch(field(40, 44) as u32),
     };
     batch::write_leader_half(bytes, &half);
     batch::read_prefix(bytes).expect("written just now")

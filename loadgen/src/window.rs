@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use millrace::status_json::{Log, Status};
+use millrace_node::status_json::{Log, Status};
 use serde::{Deserialize, Serialize};
 
 use crate::driver::Plan;

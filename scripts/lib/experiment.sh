@@ -44,7 +44,7 @@ build_commit() {
         from="$tree/target/release"
         mkdir -p "$from/deps"
         git -C "$root" archive "$hash" | tar -x -C "$tree"
-        # Reuse this tree's built dependencies, but nothing of its own two packages.
+        # Reuse this tree's built dependencies, but nothing of its own packages.
         cp -a "$bin/build" "$bin/.fingerprint" "$from"
         rm -rf "$from"/.fingerprint/{millrace,loadgen}-*
         find "$bin/deps" -name '*.*' ! -name '*millrace*' ! -name '*loadgen*' \

@@ -55,13 +55,22 @@ fn filter() -> Result<EnvFilter, ConfigError> {
         LEVELS.contains(&level.trim().to_ascii_lowercase().as_str())
     };
     let filter = text.split(',').all(has_level);
-    let filter = filter.then(|| EnvFilter::try_new(&*text).ok()).flatten();
+    let filter = filter
+        .then(|| EnvFilter::try_new(in_every_crate(&text)).ok())
+        .flatten();
     filter.ok_or_else(|| {
         let levels = LEVELS.join(", ");
         let rule = format!("must be one of {levels}, or MODULE=LEVEL, separated by commas");
         let fix = "write for example info or info,glommio=error, or unset it";
         ConfigError::new("MILLRACE_LOG", &text, rule, fix)
     })
+}
+
+/// Lets `millrace::MODULE` name that module in whichever of our crates has it.
+fn in_every_crate(directives: &str) -> String {
+    let crates = ["millrace::", "millrace_node::", "millrace_forward::"];
+    let spelled = crates.map(|name| directives.replace("millrace::", name));
+    spelled.join(",")
 }
 
 fn write_to<W>(writer: W, format: LogFormat, filter: EnvFilter)

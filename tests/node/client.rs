@@ -1,7 +1,7 @@
 //! The client's drivers against real nodes. Acked records can be read, restarts neither duplicate
 //! nor lose records, and only clients decompress batches.
 //!
-//! The session logic has unit tests in `src/client`. These tests add real sockets and threads.
+//! The session logic has unit tests in `crates/client/src`. These tests add real sockets and threads.
 
 use crate::support::{Cluster, Node, PATIENCE, Place, finish, millrace, text};
 use millrace::client::driver::blocking::{Client, Pending, Producer, Reader};

@@ -1,6 +1,6 @@
 //! A set accepts only its own disks, one per node id.
 //!
-//! The rule is in `src/wire/disks.rs`, with its tests. These tests swap, empty and restore real
+//! The rule is in `crates/wire/src/disks.rs`, with its tests. These tests swap, empty and restore real
 //! directories.
 
 use crate::support::load::{Load, now_ms, verify};

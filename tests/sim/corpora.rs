@@ -16,7 +16,7 @@ const FILES: usize = 400;
 
 fn corpus(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/fuzz/corpus")
+        .join("../fuzz/corpus")
         .join(target)
 }
 
@@ -50,32 +50,27 @@ fn files_that_somebody_changed() {
     play_all("files", fuzz::files::play);
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn configurations() {
     play_all("config", fuzz::config::play);
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn star_and_cluster_files() {
     play_all("plans", fuzz::plans::play);
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn what_forwarding_reads() {
     play_all("forward", fuzz::forward::play);
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn certificates_rules_and_tokens() {
     play_all("security", fuzz::security::play);
 }
 
 /// The same inputs, each with a few bytes changed by a seeded generator.
-#[cfg(feature = "node")]
 #[test]
 fn damaged_certificates_rules_and_tokens() {
     use proptest::prelude::Rng;
@@ -92,13 +87,11 @@ fn damaged_certificates_rules_and_tokens() {
     });
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn records_as_gateway() {
     play_all("gateway", fuzz::gateway::play);
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn records_as_json() {
     play_all("json", fuzz::json::play);

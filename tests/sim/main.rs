@@ -24,7 +24,7 @@
 //! | `LINES=n` | the length of a failing seed's trace |
 
 mod checks;
-#[cfg(feature = "client")]
+#[cfg(feature = "node")]
 mod corpora;
 mod crash;
 mod mutants;

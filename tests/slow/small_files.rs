@@ -1,6 +1,6 @@
 //! Damage to the small files of a data directory costs only their node, and does not last.
 //!
-//! The rules are in `src/wire/sealed.rs` and `src/wire/disks.rs`, with their tests. These tests
+//! The rules are in `crates/wire/src/sealed.rs` and `crates/wire/src/disks.rs`, with their tests. These tests
 //! change the files of real nodes.
 
 use crate::support::{

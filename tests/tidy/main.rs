@@ -1,122 +1,45 @@
-//! Keeps the tree tidy. Checks imports, the purity of modules, the length of files, lines and
-//! functions, the placement of `impl` blocks, file names in comments, the contents of the root, and
-//! forbidden words.
+//! Keeps the tree tidy, where cargo and clippy cannot.
 //!
-//! Each test here applies a rule of `rules.rs` to the whole tree and lists every problem at once,
-//! with its place and its fix. The negative tests are in `red.rs`. `manual.rs` checks the manual,
-//! `requirements.rs` the register, `claims.rs` the lists of claims and procedures, `citations.rs`
-//! the comments, and `scripts.rs` the scripts' help.
+//! `rules.rs` checks source files, `manual.rs` the manual, `scripts.rs` the scripts' help, and
+//! `registers.rs` the lists that name tests. Each test reports all its problems at once.
 
-mod citations;
-mod claims;
-mod lex;
 mod manual;
-mod paths;
-mod red;
-mod requirements;
+mod registers;
 mod rules;
 mod scripts;
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rules::Problem;
-
-const RUST_FOLDERS: &[&str] = &["src", "tests", "loadgen", "benches"];
-
-#[test]
-fn modules_name_only_what_the_import_table_allows() {
-    apply(rules::imports);
-}
-
-#[test]
-fn pure_modules_stay_pure() {
-    apply(rules::purity);
-}
-
-#[test]
-fn files_are_narrow_and_open_with_a_module_doc() {
-    apply(rules::shape);
-}
-
-#[test]
-fn functions_are_short() {
-    apply(rules::functions);
-}
-
-#[test]
-fn impl_blocks_stand_in_the_file_of_their_type() {
-    apply(rules::impls);
-}
-
-#[test]
-fn files_named_in_comments_exist() {
-    let folders = rules::TOP_FOLDERS.iter();
-    let mut tree: Vec<String> = folders.flat_map(|top| files(top, |_| true)).collect();
-    tree.extend(rules::TOP_FILES.iter().map(|name| (*name).to_owned()));
-    apply(|path, text| rules::named_files(path, text, &tree));
-}
-
-#[test]
-fn no_forbidden_words() {
-    let tracked = tracked();
-    let problems = tracked.iter().flat_map(|path| {
-        // Binary files count as empty.
-        let text = fs::read_to_string(root().join(path)).unwrap_or_default();
-        rules::words(path, &text)
-    });
-    report(&problems.collect::<Vec<_>>());
-}
-
 #[test]
 fn the_root_holds_what_it_should() {
-    report(&rules::layout(&tracked()));
-}
-
-#[test]
-fn scripts_have_the_run_bit() {
-    let mut scripts = files("scripts", |path| {
-        path.parent() == Some(&root().join("scripts"))
-    });
-    scripts.push(".ci/run".to_owned());
-    let problems = scripts.iter().flat_map(|path| {
-        let metadata = fs::metadata(root().join(path));
-        let metadata = metadata.unwrap_or_else(|error| panic!("{path}: {error}"));
-        rules::run_bit(path, metadata.permissions().mode())
-    });
-    report(&problems.collect::<Vec<_>>());
-}
-
-/// Applies a rule to every Rust file of the tree.
-fn apply(rule: impl Fn(&str, &str) -> Vec<Problem>) {
-    let files = rust_files();
-    let problems = files.iter().flat_map(|path| rule(path, &read(path)));
-    report(&problems.collect::<Vec<_>>());
+    let expected = "Cargo.lock Cargo.toml LICENSE README.md benches clients crates docs examples \
+                    loadgen scripts src tests";
+    let tracked = tracked();
+    let tops = tracked.iter().filter_map(|path| path.split('/').next());
+    let tops = BTreeSet::from_iter(tops.filter(|top| !top.starts_with('.')));
+    assert_eq!(tops, expected.split(' ').collect());
 }
 
 fn rust_files() -> Vec<String> {
-    let is_rust = |path: &Path| path.extension().is_some_and(|end| end == "rs");
-    RUST_FOLDERS
-        .iter()
-        .flat_map(|folder| files(folder, is_rust))
-        .collect()
+    let mut files = tracked();
+    files.retain(|path| path.ends_with(".rs") && !path.starts_with("clients/"));
+    files
 }
 
 /// The text of a file, given its path from the root.
 fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    let bytes = fs::read(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+    // Binary files count as empty.
+    String::from_utf8(bytes).unwrap_or_default()
 }
 
-fn report(problems: &[Problem]) {
-    let list: Vec<String> = problems.iter().map(Problem::to_string).collect();
-    assert!(
-        list.is_empty(),
-        "{} problem(s):\n{}\n",
-        list.len(),
-        list.join("\n")
-    );
+#[track_caller]
+fn assert_none(problems: impl IntoIterator<Item = String>) {
+    let list = Vec::from_iter(problems);
+    assert!(list.is_empty(), "\n{}\n", list.join("\n"));
 }
 
 fn root() -> PathBuf {

@@ -46,7 +46,7 @@ fn anchor(heading: &str) -> String {
 }
 
 /// Whether `FILE` or `FILE#anchor`, relative to the root, exists.
-pub(crate) fn target_exists(target: &str) -> bool {
+fn target_exists(target: &str) -> bool {
     let Some((file, wanted)) = target.split_once('#') else {
         return root().join(target).exists();
     };
@@ -91,12 +91,12 @@ fn broken_links_are_found() {
     );
 }
 
-/// The format tests compare the layouts in `src/wire` with the golden bytes.
+/// The format tests compare the layouts in `crates/wire/src` with the golden bytes.
 #[test]
 fn the_protocol_page_has_every_layout_frame_and_code() {
     let manual = plain(&read("docs/protocol.md"));
     for format in "frame record batch block segment checkpoint producers".split(' ') {
-        let source = read(&format!("src/wire/{format}.rs")).replace("//!", "");
+        let source = read(&format!("crates/wire/src/{format}.rs")).replace("//!", "");
         let layout = source.split("```").nth(1).expect("a layout");
         assert!(manual.contains(&plain(layout)), "{format} differs");
     }
@@ -112,7 +112,14 @@ fn the_protocol_page_has_every_layout_frame_and_code() {
 
 #[test]
 fn every_file_that_the_pages_name_is_there() {
-    let places = ["src/", "scripts/", "tests/", "examples/", "loadgen/"];
+    let places = [
+        "crates/",
+        "src/",
+        "scripts/",
+        "tests/",
+        "examples/",
+        "loadgen/",
+    ];
     let mut seen = 0;
     for name in quoted(&all_pages()) {
         let path = name.split_whitespace().next().unwrap_or_default();
@@ -127,7 +134,6 @@ fn every_file_that_the_pages_name_is_there() {
     assert!(seen > 10, "the pages name files: {seen}");
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn every_key_that_the_pages_name_is_one() {
     let arguments = "config --node-id 1 --data-dir none --cluster-id 1 --nodes 1=127.0.0.1:7100";

@@ -1,6 +1,7 @@
 //! Every script has a help text, and does nothing else on `--help` or on bad arguments.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -64,5 +65,13 @@ fn a_flag_that_there_is_not_is_refused() {
         let said = String::from_utf8_lossy(&output.stderr);
         let named = said.contains(&format!("scripts/{name}: ")) && said.contains("--no-such-flag");
         assert!(named, "{name}: {said}");
+    }
+}
+
+#[test]
+fn scripts_have_the_run_bit() {
+    for script in scripts().into_iter().chain([crate::root().join(".ci/run")]) {
+        let mode = fs::metadata(&script).expect("it is there").mode();
+        assert_eq!(mode & 0o100, 0o100, "chmod +x {}", script.display());
     }
 }

@@ -9,12 +9,12 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use millrace::client::codec::Packer;
-use millrace::limits::BATCH_HEADER;
-use millrace::transport::Stream;
-use millrace::types::LogId;
-use millrace::wire::body::{Append, Body};
-use millrace::wire::record::{self, BatchBuilder, Record};
+use millrace_client::codec::Packer;
+use millrace_client::transport::Stream;
+use millrace_wire::body::{Append, Body};
+use millrace_wire::limits::BATCH_HEADER;
+use millrace_wire::record::{self, BatchBuilder, Record};
+use millrace_wire::types::LogId;
 
 use super::Run;
 use super::session::{Pending, Session, read_answers};

@@ -17,11 +17,11 @@ use std::thread;
 use std::time::Duration;
 
 use futures_lite::future::zip;
-use millrace::client::NewRecord;
-use millrace::client::driver::tokio::{Pending, Producer};
-use millrace::client::driver::{Ack, ClientError as Error, ProducerConfig};
-use millrace::types::LogId;
-use millrace::wire::body::MetadataOk;
+use millrace_client::NewRecord;
+use millrace_client::driver::tokio::{Pending, Producer};
+use millrace_client::driver::{Ack, ClientError as Error, ProducerConfig};
+use millrace_wire::body::MetadataOk;
+use millrace_wire::types::LogId;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{LocalSet, spawn_local, unconstrained, yield_now};
@@ -322,8 +322,8 @@ impl Writer {
         match error {
             _ if error.is_unknown() => State::Unknown(0),
             Error::Failed(
-                millrace::client::Failure::Refused { code, .. }
-                | millrace::client::Failure::NotTaken { code, .. },
+                millrace_client::Failure::Refused { code, .. }
+                | millrace_client::Failure::NotTaken { code, .. },
             ) => State::Failed(code.map_or(0, |code| code.number())),
             _ => State::Failed(0),
         }

@@ -25,8 +25,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use glommio::{LocalExecutorBuilder, Placement, PoolPlacement};
-use millrace::client::codec::Codec;
-use millrace::types::{Level, LogId};
+use millrace_client::codec::Codec;
+use millrace_wire::types::{Level, LogId};
 
 use crate::keys::Keys;
 use crate::ledger::{Entry, State};
@@ -271,7 +271,7 @@ impl Complaints {
         if number == 0 || self.codes.insert(number, ()).is_some() {
             return;
         }
-        match millrace::wire::code::Code::from_number(number) {
+        match millrace_wire::code::Code::from_number(number) {
             Some(code) => say(&format!(
                 "answered {}: {}; fix: {}",
                 code.name(),

@@ -16,11 +16,11 @@ use std::task::{Context, Poll, Waker};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use glommio::net::TcpStream;
-use millrace::limits::FRAME_HEADER;
-use millrace::transport::{Encrypted, Stream};
-use millrace::wire::body::Body;
-use millrace::wire::code::{Code, Retry};
-use millrace::wire::frame::{self, FrameHeader};
+use millrace_client::transport::{Encrypted, Stream};
+use millrace_wire::body::Body;
+use millrace_wire::code::{Code, Retry};
+use millrace_wire::frame::{self, FrameHeader};
+use millrace_wire::limits::FRAME_HEADER;
 
 use super::Run;
 use crate::ledger::{Entry, State};

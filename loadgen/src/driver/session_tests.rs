@@ -1,6 +1,6 @@
 //! Tests of the window of unanswered batches.
 
-use millrace::types::LogId;
+use millrace_wire::types::LogId;
 
 use super::*;
 

@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use millrace::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
+use millrace_wire::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
 use serde::Serialize;
 
 use crate::Failure;

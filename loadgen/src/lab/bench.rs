@@ -20,7 +20,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use millrace::types::whole;
+use millrace_wire::types::whole;
 
 use super::cases::{CASES, Case, NODES};
 use super::{Paths, say, space, write_json};

@@ -153,7 +153,7 @@ fn the_cases_take_the_figures_of_the_source() {
         assert_eq!(case(name).batch_records, 100);
     }
     // The preset waits for 10 ms, and so do the nodes' defaults.
-    assert_eq!(millrace::limits::BATCH_TIMEOUT_MS, 10);
+    assert_eq!(millrace_wire::limits::BATCH_TIMEOUT_MS, 10);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::types::whole;
+use millrace_wire::types::whole;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use millrace::client::driver::Credentials;
+use millrace_client::driver::Credentials;
 
 use super::child::{Child, Ended};
 use super::star::disaster::Processes;

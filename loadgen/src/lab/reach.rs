@@ -11,10 +11,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::client::NewRecord;
-use millrace::client::driver::blocking::{Cursors, Producer};
-use millrace::client::driver::{CursorSetting, CursorsConfig, ProducerConfig};
-use millrace::types::whole;
+use millrace_client::NewRecord;
+use millrace_client::driver::blocking::{Cursors, Producer};
+use millrace_client::driver::{CursorSetting, CursorsConfig, ProducerConfig};
+use millrace_wire::types::whole;
 
 use super::bench::paired::Ratio;
 use super::child::Child;

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::types::whole;
+use millrace_wire::types::whole;
 use serde::Serialize;
 
 use super::accounts::{self, Account};

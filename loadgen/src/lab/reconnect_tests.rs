@@ -1,6 +1,6 @@
 //! Tests that the verdict names each failed check.
 
-use millrace::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
+use millrace_wire::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
 
 use super::*;
 use crate::nodes::Books;

@@ -15,10 +15,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::client::NewRecord;
-use millrace::client::driver::blocking::{Pending, Producer, Reader};
-use millrace::client::driver::{Credentials, ProducerConfig, ReaderConfig};
-use millrace::types::{Level, whole};
+use millrace_client::NewRecord;
+use millrace_client::driver::blocking::{Pending, Producer, Reader};
+use millrace_client::driver::{Credentials, ProducerConfig, ReaderConfig};
+use millrace_wire::types::{Level, whole};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use millrace::limits::INITIAL_CREDIT_BYTES;
-use millrace::types::whole;
+use millrace_wire::limits::INITIAL_CREDIT_BYTES;
+use millrace_wire::types::whole;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};

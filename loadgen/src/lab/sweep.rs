@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use millrace::types::whole;
+use millrace_wire::types::whole;
 use serde::Serialize;
 use serde_json::{Value, json};
 

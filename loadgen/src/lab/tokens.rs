@@ -12,14 +12,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::client::Failure as Refused;
-use millrace::client::driver::blocking::Client;
-use millrace::client::driver::{ClientError, Credentials};
-use millrace::types::{Level, LogId, OriginId, ShardId, whole};
-use millrace::wire::body::Append;
-use millrace::wire::body::Body;
-use millrace::wire::code::Code;
-use millrace::wire::record::{BatchBuilder, Record};
+use millrace_client::Failure as Refused;
+use millrace_client::driver::blocking::Client;
+use millrace_client::driver::{ClientError, Credentials};
+use millrace_wire::body::Append;
+use millrace_wire::body::Body;
+use millrace_wire::code::Code;
+use millrace_wire::record::{BatchBuilder, Record};
+use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
 
 use super::bench::paired::Ratio;
 use super::cluster::{Cluster, Setup};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use millrace::types::whole;
+use millrace_wire::types::whole;
 
 use super::{ReadFrom, ReadPlan, Readers};
 use crate::nodes::Process;

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use millrace::limits::{BATCH_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER};
-use millrace::types::{BlockNo, LogId};
-use millrace::wire::batch;
-use millrace::wire::block;
-use millrace::wire::record;
+use millrace_wire::batch;
+use millrace_wire::block;
+use millrace_wire::limits::{BATCH_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER};
+use millrace_wire::record;
+use millrace_wire::types::{BlockNo, LogId};
 
 use super::finding::{Findings, Kind, Location};
 use super::reader::{Progress, Reader};

@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
-use millrace::client::codec;
-use millrace::limits::{BATCH_HEADER, BLOCK_HEADER};
-use millrace::types::{LogId, Offset};
-use millrace::wire::batch::{self, BatchError, BatchPrefix};
-use millrace::wire::block::{self, BlockError, BlockHeader};
-use millrace::wire::record;
+use millrace_client::codec;
+use millrace_wire::batch::{self, BatchError, BatchPrefix};
+use millrace_wire::block::{self, BlockError, BlockHeader};
+use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER};
+use millrace_wire::record;
+use millrace_wire::types::{LogId, Offset};
 
 use super::finding::{Findings, Kind, Location};
 use super::records;
@@ -456,7 +456,7 @@ impl<'a> Content<'a> {
                 (Kind::Displaced, text)
             }
             State::Failed(code) => {
-                let code = millrace::wire::code::Code::from_number(code);
+                let code = millrace_wire::code::Code::from_number(code);
                 let name = code.map_or("an error", |code| code.name());
                 (
                     Kind::Unexpected,

@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use millrace::types::LogId;
+use millrace_wire::types::LogId;
 use serde::{Deserialize, Serialize};
 
 use crate::ledger::{Ledger, State};

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use millrace::types::ShardId;
-use millrace::wire::record::{Record, Records};
+use millrace_wire::record::{Record, Records};
+use millrace_wire::types::ShardId;
 
 use super::finding::{Findings, Kind, Location};
 use crate::keys;

@@ -13,13 +13,13 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use millrace::limits::{
+use millrace_wire::block::{self, BlockHeader};
+use millrace_wire::checkpoint::{self, Checkpoint, LogStart};
+use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW,
 };
-use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
-use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::checkpoint::{self, Checkpoint, LogStart};
-use millrace::wire::segment::{self, SegmentHeader};
+use millrace_wire::segment::{self, SegmentHeader};
+use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 
 use super::reader::{Progress, Reader};
 

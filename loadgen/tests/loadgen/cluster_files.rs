@@ -11,14 +11,14 @@ use std::process::Command;
 use loadgen::keys;
 use loadgen::ledger::{Entry, Ledger, State};
 use loadgen::payload::{Payload, PayloadMaker, Texts};
-use millrace::client::codec::{self, Codec};
-use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, SEGMENT_HEADER};
-use millrace::types::{BlockNo, Epoch, LogId, Offset, OriginId, ShardId, Tick, padded};
-use millrace::wire::batch::{self, Kind, LeaderHalf};
-use millrace::wire::block::{self, BatchesCrc, BlockHeader};
-use millrace::wire::checkpoint::{self, Checkpoint, LogStart};
-use millrace::wire::record::{BatchBuilder, Record};
-use millrace::wire::segment::{self, SegmentHeader};
+use millrace_client::codec::{self, Codec};
+use millrace_wire::batch::{self, Kind, LeaderHalf};
+use millrace_wire::block::{self, BatchesCrc, BlockHeader};
+use millrace_wire::checkpoint::{self, Checkpoint, LogStart};
+use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, SEGMENT_HEADER};
+use millrace_wire::record::{BatchBuilder, Record};
+use millrace_wire::segment::{self, SegmentHeader};
+use millrace_wire::types::{BlockNo, Epoch, LogId, Offset, OriginId, ShardId, Tick, padded};
 
 /// Records in a batch.
 pub const BATCH_RECORDS: u32 = 10;
@@ -429,7 +429,7 @@ impl Writer {
             .map(|batch| (Kind::Data, batch.bytes.clone()))
             .collect();
         if all.is_empty() {
-            let mut empty = vec![0; millrace::limits::BATCH_HEADER];
+            let mut empty = vec![0; millrace_wire::limits::BATCH_HEADER];
             batch::write_client_half(&mut empty, &Default::default());
             all.push((Kind::Local, empty));
         }

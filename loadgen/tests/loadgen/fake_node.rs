@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use millrace::client::codec;
-use millrace::limits::{BATCH_HEADER, FRAME_HEADER};
-use millrace::status_json::Status;
-use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, Tick};
-use millrace::wire::batch::{self, Kind, LeaderHalf};
-use millrace::wire::body::ReadOk;
-use millrace::wire::body::{AppendOk, Body, Error, MetadataOk, NodeAddress, PROTOCOL, StatusOk};
-use millrace::wire::code::Code;
-use millrace::wire::{frame, record};
+use millrace_client::codec;
+use millrace_node::status_json::Status;
+use millrace_wire::batch::{self, Kind, LeaderHalf};
+use millrace_wire::body::ReadOk;
+use millrace_wire::body::{AppendOk, Body, Error, MetadataOk, NodeAddress, PROTOCOL, StatusOk};
+use millrace_wire::code::Code;
+use millrace_wire::limits::{BATCH_HEADER, FRAME_HEADER};
+use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, Tick};
+use millrace_wire::{frame, record};
 
 const CLUSTER: OriginId = OriginId(7);
 

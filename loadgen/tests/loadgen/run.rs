@@ -136,7 +136,7 @@ fn keys_payloads_and_codec_are_as_asked_for() {
     let batches = node.bodies();
     assert!(!batches.is_empty());
     for (shard, body) in batches {
-        for record in millrace::wire::record::read_all(&body) {
+        for record in millrace_wire::record::read_all(&body) {
             let key = record.expect("sound").key;
             assert!(loadgen::keys::number(key).is_some_and(|number| number < 50));
             assert_eq!(loadgen::keys::shard_of(key, 3).0, shard);

@@ -145,7 +145,7 @@ mod tests {
 
     fn is_in_manual(rule: Rule) -> bool {
         let page = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("docs")
+            .join("../../docs")
             .join(rule.page);
         let text = read(&page);
         Vec::from_iter(text.split_whitespace())
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn every_rule_is_used() {
-        let code = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sim"));
+        let code = sources(Path::new(env!("CARGO_MANIFEST_DIR")));
         let names = ALL.iter().map(|(name, _)| name);
         let unused = Vec::from_iter(names.filter(|it| !code.contains(&format!("excuses::{it}"))));
         assert!(unused.is_empty(), "delete these rules: {unused:?}");

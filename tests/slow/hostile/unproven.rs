@@ -1,6 +1,6 @@
 //! Attacks by a peer that lacks the cluster's secret, or has it and skips a step of the handshake.
 //!
-//! The steps are listed in `src/wire/trust.rs`. The test builds its proofs with that module.
+//! The steps are listed in `crates/wire/src/trust.rs`. The test builds its proofs with that module.
 
 use crate::hostile::frames::{self, Sample, reseal};
 use crate::hostile::members::{Dialing, LED, ME, outcome, sealed, until_still_there};

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use millrace::types::Level;
+use millrace_wire::types::Level;
 
 use super::history::{Append, Content, Cut, End, History};
 

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use millrace::status_json::Role;
+use millrace_node::status_json::Role;
 
 use super::fleet::Fleet;
 use super::load::Setting;

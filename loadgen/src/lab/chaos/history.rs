@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::Range;
 
-use millrace::types::Level;
+use millrace_wire::types::Level;
 
 use crate::payload::Payload;
 

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use millrace::client::driver::blocking::{self, Pending};
-use millrace::client::driver::{ClientError, ProducerConfig, ReaderConfig};
-use millrace::client::{Failure as Refusal, NewRecord, Start};
-use millrace::types::{Level, Offset, ReadLevel};
+use millrace_client::driver::blocking::{self, Pending};
+use millrace_client::driver::{ClientError, ProducerConfig, ReaderConfig};
+use millrace_client::{Failure as Refusal, NewRecord, Start};
+use millrace_wire::types::{Level, Offset, ReadLevel};
 
 use super::history::{Append, Content, End, Producer, Readback, Reads};
 use crate::Failure;

@@ -22,7 +22,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use millrace::types::{ReadLevel, whole};
+use millrace_wire::types::{ReadLevel, whole};
 
 use super::accounts::{self, Account};
 use super::star::{self, Star, disaster::Tail};

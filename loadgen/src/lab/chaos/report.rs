@@ -281,7 +281,7 @@ fn figures(seen: &Seen) -> String {
 mod tests {
     use super::super::history::{Append, Producer};
     use super::*;
-    use millrace::types::Level;
+    use millrace_wire::types::Level;
 
     #[test]
     fn the_summary_tells_slow_from_wrong() {

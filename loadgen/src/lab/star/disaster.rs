@@ -9,7 +9,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use millrace::status_json::MirrorState;
+use millrace_node::status_json::MirrorState;
 use serde::Deserialize;
 
 use super::{Offsets, PATIENCE, Star, nodes_of, other, require, retry};

@@ -6,7 +6,7 @@
 use std::process::Command;
 use std::time::Instant;
 
-use millrace::types::{LogId, Offset, OriginId, ShardId};
+use millrace_wire::types::{LogId, Offset, OriginId, ShardId};
 
 use super::{PATIENCE, SIZE, Star};
 use crate::lab::chaos::history::{End, History};
@@ -114,7 +114,7 @@ pub fn history_of(acks: &[(u16, u64, u64)]) -> History {
             shard,
             sequence,
             digest: 0,
-            level: millrace::types::Level::Quorum,
+            level: millrace_wire::types::Level::Quorum,
             invoked_us: 0,
             ended_us: ms * 1000,
             end: End::Acked(offset),

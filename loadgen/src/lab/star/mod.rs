@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use millrace::status_json::{LinkState, MirrorState, Role, Status};
+use millrace_node::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
 use super::cluster::{Cluster, PEER_PORTS, Setup};

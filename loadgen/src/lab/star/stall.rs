@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::limits::INITIAL_CREDIT_BYTES;
-use millrace::types::whole;
+use millrace_wire::limits::INITIAL_CREDIT_BYTES;
+use millrace_wire::types::whole;
 
 use super::wan::{all_acked, steady_load};
 use super::{Check, PATIENCE, files_check, nodes_of, run};

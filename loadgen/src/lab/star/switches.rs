@@ -11,9 +11,9 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use millrace::types::{Epoch, Level, LogId, OriginId, ShardId, whole};
-use millrace::wire::body::{Append, Body};
-use millrace::wire::record::{BatchBuilder, Record};
+use millrace_wire::body::{Append, Body};
+use millrace_wire::record::{BatchBuilder, Record};
+use millrace_wire::types::{Epoch, Level, LogId, OriginId, ShardId, whole};
 
 use super::{Check, SIZE, SMALL_SEGMENTS, files_check, load, run};
 use crate::lab::chaos::{history::History, load::Setting, report::Acks};

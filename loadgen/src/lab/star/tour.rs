@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use millrace::types::whole;
+use millrace_wire::types::whole;
 
 use super::disaster::Tail;
 use super::{SMALL_SEGMENTS, files_check, load, run};

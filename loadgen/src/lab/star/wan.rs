@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace::status_json::Link;
-use millrace::types::whole;
+use millrace_node::status_json::Link;
+use millrace_wire::types::whole;
 
 use super::{Check, PATIENCE, Star, apart, files_check, run};
 use crate::Failure;

@@ -1,6 +1,6 @@
 //! Corrects lengths and CRCs in fuzz input, so that it reaches the code behind the checks.
 //!
-//! All other bytes stay. Positions follow the layouts in `src/wire`. [`sums`] also makes a block's
+//! All other bytes stay. Positions follow the layouts in `crates/wire/src`. [`sums`] also makes a block's
 //! header agree with its batches, so that whole blocks are accepted.
 
 use millrace::limits::{

@@ -1,0 +1,23 @@
+//! Connects the sessions of `lib.rs` to sockets and a clock. It makes no decisions.
+//!
+//! [`tokio`] is the driver. [`blocking`] runs it on a thread, for programs without an async
+//! runtime. Both take the settings of `setup.rs` and return the errors of `error.rs`.
+
+mod addresses;
+pub mod blocking;
+mod confirming;
+mod cursors;
+mod error;
+mod failures;
+mod frames;
+mod setup;
+mod socket;
+mod stream;
+pub mod tokio;
+
+pub use crate::transport::{Credentials, CredentialsError};
+pub use addresses::Addresses;
+pub use cursors::{Cursor, CursorSetting, Cursors, CursorsConfig};
+pub use error::{Error as ClientError, ErrorKind, in_time};
+pub use setup::{Ack, Expect, Message, ProducerConfig, ReaderConfig};
+pub use stream::ReaderStream;

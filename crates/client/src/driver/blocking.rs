@@ -1,0 +1,351 @@
+//! The client for programs without an async runtime.
+//!
+//! Each [`Producer`] and [`Reader`] has one background thread for its sockets and timers. Calls run
+//! on the caller's thread and sleep only if they must wait for the network. They also work inside a
+//! tokio runtime, where they block the current worker. Settings, records and errors are the same as
+//! for the tokio client.
+
+mod asking;
+mod background;
+
+#[doc(hidden)]
+pub use asking::Client;
+
+use super::addresses::{Addresses, seeds};
+use super::error::Error;
+use super::tokio as driver;
+use super::{
+    Ack, Cursor, CursorSetting, CursorsConfig, Expect, Message, ProducerConfig, ReaderConfig,
+};
+use crate::{Ends, Failure, NewRecord, RecordBatch, Start};
+use background::{Background, wait, wait_until};
+use millrace_wire::body::MetadataOk;
+use millrace_wire::types::{Epoch, Offset};
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The future outcome of one record. Dropping it does not cancel the append, and a failure then
+/// goes to [`ProducerConfig::on_failure`].
+#[derive(Debug)]
+pub struct Pending(Mutex<Option<driver::Pending>>);
+
+impl Pending {
+    fn new(pending: driver::Pending) -> Pending {
+        Pending(Mutex::new(Some(pending)))
+    }
+
+    /// Waits for the outcome, at most for the producer's timeout. If [`Pending::poll`] has already
+    /// returned the outcome, this call reports it as unknown.
+    pub fn wait(self) -> Result<Ack, Error> {
+        let pending = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        wait(pending.ok_or(Failure::Unknown)?)
+    }
+
+    /// Returns the outcome if it has arrived, and only once.
+    pub fn poll(&self) -> Option<Result<Ack, Error>> {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = wait_until(pending.as_mut()?, Some(Instant::now()))?;
+        *pending = None;
+        Some(outcome)
+    }
+}
+
+/// Appends records.
+///
+/// The records of a shard reach the log in the order of `send`, each once. Clones are cheap, and
+/// share connections, batches and limits. Dropping the last clone waits until every record has its
+/// outcome. End with [`finish`](Producer::finish) to learn whether one of them failed.
+#[derive(Clone)]
+#[doc(alias("Client", "Publisher"))]
+pub struct Producer {
+    inner: driver::Producer,
+    _closer: Arc<Closer>,
+}
+
+/// Flushes when a producer's last clone is dropped, and then ends the background thread.
+struct Closer {
+    producer: driver::Producer,
+    _background: Background,
+}
+
+impl Producer {
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub fn connect<A>(
+        addresses: impl Addresses<A>,
+        config: &ProducerConfig,
+    ) -> Result<Producer, Error> {
+        let seeds = seeds(addresses)?;
+        let (inner, _background) =
+            Background::start(&seeds, driver::Producer::connect(&seeds, config))?;
+        let producer = inner.clone();
+        let _closer = Arc::new(Closer {
+            producer,
+            _background,
+        });
+        Ok(Producer { inner, _closer })
+    }
+
+    /// The cluster's metadata.
+    pub fn cluster(&self) -> MetadataOk {
+        self.inner.cluster()
+    }
+
+    /// Adds a record to its batch. Waits while the producer's buffer (`max_held_bytes`) is full. An
+    /// error means that the record was not sent.
+    pub fn send(&self, record: NewRecord) -> Result<Pending, Error> {
+        wait(self.inner.send(record)).map(Pending::new)
+    }
+
+    /// Changes the labels of the earlier record that has the same key and time as `labels`. An
+    /// empty label value removes that label. Waits and fails like [`Producer::send`].
+    pub fn update(&self, labels: NewRecord) -> Result<Pending, Error> {
+        wait(self.inner.update(labels)).map(Pending::new)
+    }
+
+    /// Starts a transaction on a shard.
+    pub fn transaction(&self, shard: u16) -> Transaction<'_> {
+        Transaction(self.inner.transaction(shard))
+    }
+
+    /// Sends all open batches now. Waits until every record sent so far has an outcome, successful
+    /// or not. The producer's timeout limits the wait.
+    pub fn flush(&self) {
+        wait(self.inner.flush());
+    }
+
+    /// Like [`flush`](Producer::flush), but waits at most `most`. Returns whether every record has
+    /// its outcome. The producer goes on sending the others.
+    pub fn flush_within(&self, most: Duration) -> bool {
+        wait_until(self.inner.flush(), Instant::now().checked_add(most)).is_some()
+    }
+
+    /// How many records have no outcome yet. A transaction counts as one.
+    pub fn held_records(&self) -> usize {
+        self.inner.held_records()
+    }
+
+    /// Flushes, and closes the connections if this is the last clone. It reports no failure;
+    /// [`finish`](Producer::finish) does.
+    pub fn close(self) {
+        self.flush();
+    }
+
+    /// Like [`close`](Producer::close), but returns the first failure since `connect`.
+    ///
+    /// `Ok` means that every record sent so far, by any clone, is acknowledged. It makes no
+    /// difference whether a record's [`Pending`] was waited for or dropped. An error that `send`
+    /// itself returned is not repeated.
+    pub fn finish(self) -> Result<(), Error> {
+        wait(self.inner.finish())
+    }
+
+    /// Like [`finish`](Producer::finish), but waits at most `most`. Then all records without an
+    /// outcome time out, also those of other clones.
+    pub fn finish_within(self, most: Duration) -> Result<(), Error> {
+        if !self.flush_within(most) {
+            self.inner.time_out();
+        }
+        self.inner.first_failure()
+    }
+}
+
+impl fmt::Debug for Producer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        wait(self.producer.flush());
+    }
+}
+
+/// Records that are appended to one shard as one batch: all or none, once, at consecutive offsets.
+/// Nothing is sent before `commit` or `send`, so dropping a transaction aborts it.
+#[must_use = "a transaction sends nothing until `commit` or `send`"]
+#[derive(Debug)]
+pub struct Transaction<'a>(driver::Transaction<'a>);
+
+impl Transaction<'_> {
+    /// Adds a record. The limits of a batch are checked when the transaction is sent.
+    pub fn push(&mut self, record: NewRecord) {
+        self.0.push(record);
+    }
+
+    /// Sends the records and waits for their outcome. The ack is that of the first record.
+    pub fn commit(self) -> Result<Ack, Error> {
+        wait(self.0.commit())
+    }
+
+    /// Queues the records without waiting for their outcome. Waits only while the producer's buffer
+    /// is full. An error means that nothing was sent: for example, the transaction is empty or does
+    /// not fit one batch.
+    pub fn send(self) -> Result<Pending, Error> {
+        wait(self.0.send()).map(Pending::new)
+    }
+
+    /// Like [`commit`](Self::commit), but only if the log ends where `expect` says. Otherwise the
+    /// error's kind is `WrongOffset` or `Truncated`. The ack level is at least the cluster's
+    /// default.
+    pub fn commit_if(self, expect: Expect) -> Result<Ack, Error> {
+        wait(self.0.commit_if(expect))
+    }
+
+    /// Like [`commit_if`](Self::commit_if), without waiting. The producer must have
+    /// `stop_at_failure`: after a failed batch, another writer's records could meet this condition.
+    pub fn send_if(self, expect: Expect) -> Result<Pending, Error> {
+        wait(self.0.send_if(expect)).map(Pending::new)
+    }
+}
+
+/// Reads one shard, forward only.
+#[doc(alias("Consumer", "Subscriber"))]
+pub struct Reader {
+    inner: driver::Reader,
+    _background: Background,
+}
+
+impl Reader {
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub fn connect<A>(
+        addresses: impl Addresses<A>,
+        config: &ReaderConfig,
+    ) -> Result<Reader, Error> {
+        let seeds = seeds(addresses)?;
+        let (inner, _background) =
+            Background::start(&seeds, driver::Reader::connect(&seeds, config))?;
+        Ok(Reader { inner, _background })
+    }
+
+    /// The cluster's metadata.
+    pub fn cluster(&self) -> MetadataOk {
+        self.inner.cluster()
+    }
+
+    /// The next batch. At the end of the log, a reader with `follow` set waits. Any other reader
+    /// returns `None`, and a later call continues from there. Do not mix with `next_record`, which
+    /// buffers the rest of its batch.
+    pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, Error> {
+        wait(self.inner.next_batch())
+    }
+
+    /// As `next_batch`, but also returns none if no batch arrives within `most`.
+    pub fn next_batch_within(&mut self, most: Duration) -> Result<Option<RecordBatch>, Error> {
+        let deadline = Instant::now().checked_add(most);
+        wait_until(self.inner.next_batch(), deadline).unwrap_or(Ok(None))
+    }
+
+    /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
+    #[doc(alias("next", "recv"))]
+    pub fn next_record(&mut self) -> Result<Option<Message>, Error> {
+        wait(self.inner.next_record())
+    }
+
+    /// Moves the reader's [cursor](ReaderConfig::cursor) past the records returned so far. It is
+    /// durable when this returns. If a newer reader holds the cursor, the error's kind is
+    /// `CursorTaken`.
+    pub fn commit(&self) -> Result<(), Error> {
+        wait(self.inner.commit())
+    }
+
+    /// Like [`commit`](Self::commit), but only up to `offset`. `epoch` is that of the record before
+    /// it. A cursor never moves backwards by a commit.
+    pub fn commit_at(&self, offset: Offset, epoch: Epoch) -> Result<(), Error> {
+        wait(self.inner.commit_at(offset, epoch))
+    }
+
+    /// The offset after the last record returned, and that record's epoch. Before the first record
+    /// it is the position of the reader's cursor, or none.
+    pub fn position(&self) -> Option<(Offset, Epoch)> {
+        self.inner.position()
+    }
+
+    /// From now on, waits for new records at the end of the log.
+    pub fn follow(&mut self) {
+        self.inner.follow();
+    }
+
+    /// Where the log ended when the reader last reached its end. None before that, or if the node
+    /// does not report it.
+    pub fn ends(&self) -> Option<Ends> {
+        self.inner.ends()
+    }
+
+    /// See [`super::tokio::Reader::is_cut_off`].
+    pub fn is_cut_off(&self) -> bool {
+        self.inner.is_cut_off()
+    }
+
+    /// Continues from another position. Call it after `Truncated` and `OutOfRange`.
+    pub fn seek(&mut self, start: Start) {
+        self.inner.seek(start);
+    }
+}
+
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
+
+/// Lists, sets and deletes cursors. A reader needs none of this: see [`ReaderConfig::cursor`].
+pub struct Cursors {
+    inner: super::Cursors,
+    _background: Background,
+}
+
+impl Cursors {
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub fn connect<A>(
+        addresses: impl Addresses<A>,
+        config: &CursorsConfig,
+    ) -> Result<Cursors, Error> {
+        let seeds = seeds(addresses)?;
+        let (inner, _background) =
+            Background::start(&seeds, super::Cursors::connect(&seeds, config))?;
+        Ok(Cursors { inner, _background })
+    }
+
+    /// The cluster's metadata.
+    pub fn cluster(&self) -> MetadataOk {
+        self.inner.cluster()
+    }
+
+    /// The cursors of a shard, by name.
+    pub fn list(&self, shard: u16) -> Result<Vec<Cursor>, Error> {
+        wait(self.inner.list(shard))
+    }
+
+    /// One cursor. If there is none of this name, the error's kind is `NotFound`.
+    pub fn get(&self, shard: u16, name: &str) -> Result<Cursor, Error> {
+        wait(self.inner.get(shard, name))
+    }
+
+    /// Creates or moves a cursor, also backwards. Its reader's next commit fails.
+    pub fn set(&self, shard: u16, name: &str, to: CursorSetting) -> Result<Cursor, Error> {
+        wait(self.inner.set(shard, name, to))
+    }
+
+    /// Deletes a cursor. If there is none of this name, the error's kind is `NotFound`.
+    pub fn delete(&self, shard: u16, name: &str) -> Result<(), Error> {
+        wait(self.inner.delete(shard, name))
+    }
+
+    /// See [`super::Cursors::confirmed_offsets`].
+    pub fn confirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        wait(self.inner.confirmed_offsets(shard))
+    }
+
+    /// The log start and the high watermark of a shard. See [`super::Cursors::offsets`].
+    pub fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+        wait(self.inner.offsets(shard))
+    }
+}
+
+impl fmt::Debug for Cursors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}

@@ -1,0 +1,157 @@
+//! Sends single requests to one node: metadata, status, topology, and blocks for a backup.
+//!
+//! It needs no session and no thread: it uses one socket and never retries.
+
+use crate::Failure;
+use crate::driver::confirming::{ends_in, ends_request, is_unconfirmable};
+use crate::driver::error::Error;
+use crate::driver::frames::{Frames, READ_BYTES};
+use crate::driver::setup::CONNECT_TIMEOUT;
+use crate::driver::{Credentials, in_time};
+use crate::transport::{Stream, TOKEN_CORRELATION};
+use bytes::Bytes;
+use millrace_wire::body::{
+    Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Progress, Star, Status,
+};
+use millrace_wire::code::Code;
+use millrace_wire::limits::CLIENT_PROGRESS_MS;
+use millrace_wire::topology::Topology;
+use millrace_wire::types::{BlockNo, LogId};
+use std::io::{self, Read as _, Write as _};
+use std::time::{Duration, Instant};
+
+const PROGRESS_EVERY: Duration = Duration::from_millis(CLIENT_PROGRESS_MS);
+
+/// A connection to one node, for single requests.
+#[derive(Debug)]
+pub struct Client {
+    line: Line,
+    cluster: MetadataOk,
+}
+
+#[derive(Debug)]
+struct Line {
+    stream: Stream,
+    frames: Frames,
+    address: String,
+    asked: u64,
+}
+
+impl Client {
+    /// Connects to a node.
+    pub fn connect(address: &str) -> Result<Client, Error> {
+        Client::connect_with(address, &Credentials::default())
+    }
+
+    /// Connects to a node that needs TLS or a token.
+    pub fn connect_with(address: &str, credentials: &Credentials) -> Result<Client, Error> {
+        let fail = |error| Error::Io(address.to_owned(), in_time(error, CONNECT_TIMEOUT));
+        let mut line = Line {
+            stream: credentials.open(address, CONNECT_TIMEOUT).map_err(fail)?,
+            frames: Frames::default(),
+            address: address.to_owned(),
+            asked: 0,
+        };
+        match line.ask(LogId::default(), Metadata { protocol: PROTOCOL })? {
+            (Body::MetadataOk(cluster), _) => Ok(Client { line, cluster }),
+            _ => Err(line.unexpected("no answer to Metadata")),
+        }
+    }
+
+    /// The cluster's metadata, as the node reported it.
+    pub fn cluster(&self) -> &MetadataOk {
+        &self.cluster
+    }
+
+    /// The status of the node, as JSON.
+    pub fn status(&mut self) -> Result<String, Error> {
+        match self.line.ask(LogId::default(), Status {})? {
+            (Body::StatusOk(_), payload) => {
+                let text = String::from_utf8(payload.into());
+                text.map_err(|_| self.line.unexpected("status is no text"))
+            }
+            _ => Err(self.line.unexpected("no answer to Status")),
+        }
+    }
+
+    /// The newest star topology that the node knows. `None` if its cluster is in no star, or if its
+    /// release does not support stars.
+    pub fn topology(&mut self) -> Result<Option<Topology>, Error> {
+        match self.line.ask(LogId::default(), Star {}) {
+            Ok((Body::StarOk(ok), _)) => Ok(ok.topology),
+            Ok(_) => Err(self.line.unexpected("no answer to Star")),
+            Err(Error::Failed(Failure::Refused {
+                code: Some(Code::Unsupported),
+                ..
+            })) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a majority confirms that this node leads the log, or the log needs no confirmation.
+    pub fn is_confirmed_leader(&mut self, log: LogId) -> Result<bool, Error> {
+        let outcome = self.line.ask(log, ends_request());
+        match ends_in(outcome.map(|(body, _)| body)) {
+            Ok(_) => Ok(true),
+            Err(error @ Error::Failed(_)) => Ok(is_unconfirmable(&error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Committed blocks of a log from `first` on, each padded to 4096 bytes: as many as fit into
+    /// `max_bytes`, at least one. Empty if `first` is trimmed or not committed yet. The caller must
+    /// check the blocks. An older node refuses the request with `Unsupported`.
+    pub fn blocks(
+        &mut self,
+        log: LogId,
+        first: BlockNo,
+        max_bytes: u32,
+    ) -> Result<(BlocksOk, Bytes), Error> {
+        match self.line.ask(log, Blocks { first, max_bytes })? {
+            (Body::BlocksOk(ok), payload) => Ok((ok, payload)),
+            _ => Err(self.line.unexpected("no answer to Blocks")),
+        }
+    }
+}
+
+impl Line {
+    /// Asks and waits for the answer; a refusal is an error. Only silence times out.
+    fn ask(&mut self, log: LogId, question: impl Into<Body>) -> Result<(Body, Bytes), Error> {
+        let fail = |error| Error::Io(self.address.clone(), in_time(error, CONNECT_TIMEOUT));
+        self.asked += 1;
+        let head = question.into().encode(self.asked, log, 0);
+        self.stream.write_all(&head).map_err(fail)?;
+        let (mut bytes, mut reported_at) = (vec![0; READ_BYTES], None);
+        loop {
+            let bad = |what| Error::Protocol(self.address.clone(), what);
+            match self.frames.next().map_err(bad)? {
+                Some((_, Body::Progress(_), _)) => continue,
+                // A late answer to a request that has timed out.
+                Some((number, ..)) if (1..self.asked).contains(&number) => continue,
+                Some((_, Body::Error(error), _)) => {
+                    return Err(Error::Failed(Failure::Refused {
+                        code: Code::from_number(error.code),
+                        details: [error.detail, error.detail_two],
+                    }));
+                }
+                Some((_, body, payload)) => return Ok((body, payload)),
+                None => {}
+            }
+            if reported_at.is_some_and(|at: Instant| at.elapsed() >= PROGRESS_EVERY) {
+                // With this correlation, `Frames` drops the refusal of an older node.
+                let report = Body::from(Progress {}).encode(TOKEN_CORRELATION, log, 0);
+                self.stream.write_all(&report).map_err(fail)?;
+                reported_at = None;
+            }
+            match self.stream.read(&mut bytes).map_err(fail)? {
+                0 => return Err(fail(io::ErrorKind::UnexpectedEof.into())),
+                count => self.frames.feed(&bytes[..count]),
+            }
+            reported_at.get_or_insert_with(Instant::now);
+        }
+    }
+
+    fn unexpected(&self, what: &'static str) -> Error {
+        Error::Protocol(self.address.clone(), what)
+    }
+}

@@ -1,0 +1,439 @@
+//! The settings of producers and readers, and the values that they return.
+//!
+//! The blocking client and the tokio client share them.
+
+use super::Credentials;
+use super::error::Error;
+use super::failures::Handler;
+use crate::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Start};
+use millrace_wire::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
+use std::fmt;
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// How long opening a connection may take, over all addresses of a name.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Confirms that a record is in the log and has reached the requested ack level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ack {
+    /// The shard.
+    pub shard: ShardId,
+    /// The record's offset there.
+    pub offset: Offset,
+    /// The offset of the first record of its batch.
+    pub batch: Offset,
+}
+
+impl fmt::Display for Ack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "shard {} offset {}", self.shard, self.offset)
+    }
+}
+
+/// One record as read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its offset there.
+    pub offset: Offset,
+    /// Epoch of the leader that accepted the record.
+    pub epoch: Epoch,
+    /// Record time, microseconds since the Unix epoch.
+    pub timestamp_us: u64,
+    /// The record's key; may be empty.
+    pub key: Vec<u8>,
+    /// Names and values.
+    pub labels: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The payload.
+    pub value: Vec<u8>,
+}
+
+/// The condition of an append: where the log must end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expect {
+    pub(super) offset: Offset,
+    pub(super) epoch: Epoch,
+}
+
+impl Expect {
+    /// The first record must get this offset.
+    pub fn offset(offset: u64) -> Expect {
+        let (offset, epoch) = (Offset(offset), Epoch(0));
+        Expect { offset, epoch }
+    }
+
+    /// The first record must follow this one. If the log has dropped it, the error is `Truncated`.
+    pub fn after(message: &Message) -> Expect {
+        Expect::offset(message.offset.0.saturating_add(1)).epoch(message.epoch)
+    }
+
+    /// The epoch that the record before the offset must have.
+    pub fn epoch(mut self, epoch: Epoch) -> Expect {
+        self.epoch = epoch;
+        self
+    }
+}
+
+/// The records of a batch, each on its own.
+pub(super) fn messages(batch: &RecordBatch) -> impl Iterator<Item = Message> {
+    batch.records().map(|(offset, record)| Message {
+        shard: batch.shard,
+        offset,
+        epoch: batch.epoch,
+        timestamp_us: record.timestamp,
+        key: record.key.to_vec(),
+        labels: record
+            .labels()
+            .map(|(name, value)| (name.to_vec(), value.to_vec()))
+            .collect(),
+        value: record.value.to_vec(),
+    })
+}
+
+/// Checks a label update: it needs the key and time of the record to change, and has no value.
+pub(super) fn check_update(update: &NewRecord) -> Result<(), Error> {
+    let names_record = !update.key.is_empty() && update.timestamp_us.is_some();
+    if names_record && !update.labels.is_empty() && update.value.is_empty() {
+        return Ok(());
+    }
+    let rule = "it needs the key and the time of a record, and labels; it has no value";
+    let fix = "read the record for its time, or send a new one";
+    Err(Error::Setting("update", rule, fix))
+}
+
+/// How a producer works. Every setting has a default; durations are rounded to microseconds.
+#[derive(Clone, Debug)]
+pub struct ProducerConfig {
+    options: ProducerOptions,
+    /// No `linger` was set.
+    pub(super) is_eager: bool,
+    pub(super) on_failure: Option<Handler>,
+    pub(super) connect_timeout: Duration,
+    pub(super) credentials: Credentials,
+}
+
+impl Default for ProducerConfig {
+    fn default() -> ProducerConfig {
+        ProducerConfig::new()
+    }
+}
+
+fn us(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+impl ProducerConfig {
+    /// The defaults.
+    pub fn new() -> ProducerConfig {
+        ProducerConfig {
+            options: ProducerOptions::new(1),
+            is_eager: true,
+            on_failure: None,
+            connect_timeout: Duration::from_secs(10),
+            credentials: Credentials::default(),
+        }
+    }
+
+    /// The ack level. Default: the cluster's default (`quorum` if `cluster.kind` is `set`).
+    pub fn level(mut self, level: Level) -> ProducerConfig {
+        self.options.level = Some(level);
+        self
+    }
+
+    /// How batches are compressed. Default: uncompressed.
+    pub fn codec(mut self, codec: Codec) -> ProducerConfig {
+        self.options.codec = codec;
+        self
+    }
+
+    /// How long a batch that is not full waits for more records. By default it waits only while an
+    /// earlier batch of its shard is in flight, and at most 1 ms.
+    pub fn linger(mut self, linger: Duration) -> ProducerConfig {
+        (self.options.linger_us, self.is_eager) = (us(linger), false);
+        self
+    }
+
+    /// How long a record may wait for its ack. After that it is reported as failed, or its outcome
+    /// as unknown. The time restarts while its shard acks or a slow line moves. Default: 30 s.
+    pub fn timeout(mut self, timeout: Duration) -> ProducerConfig {
+        self.options.timeout_us = us(timeout);
+        self
+    }
+
+    /// Maximum records per batch; does not apply to transactions. Default: the cluster's limit.
+    pub fn max_batch_records(mut self, records: u32) -> ProducerConfig {
+        self.options.max_batch_records = records;
+        self
+    }
+
+    /// Maximum bytes per batch before compression. Default: the cluster's limit.
+    pub fn max_batch_bytes(mut self, bytes: usize) -> ProducerConfig {
+        self.options.max_batch_bytes = bytes;
+        self
+    }
+
+    /// Maximum batches in flight over all shards. Default: 32. One shard never has more than 5.
+    pub fn max_in_flight(mut self, batches: usize) -> ProducerConfig {
+        self.options.max_in_flight_batches = batches;
+        self
+    }
+
+    /// Maximum bytes in flight. The default, 16 MiB, can only be lowered.
+    pub fn max_in_flight_bytes(mut self, bytes: usize) -> ProducerConfig {
+        self.options.max_in_flight_bytes =
+            bytes.min(millrace_wire::limits::CONNECTION_APPEND_BYTES);
+        self
+    }
+
+    /// Maximum memory for records without an outcome. A record counts with its bytes in the batch
+    /// and 128 more, and a batch with 384 more. `send` waits at this limit. Default: 32 MiB.
+    pub fn max_held_bytes(mut self, bytes: usize) -> ProducerConfig {
+        self.options.max_held_bytes = bytes;
+        self
+    }
+
+    /// Stop sending after the first record that fails or has an unknown outcome, so that no later
+    /// record takes the place of a missing one. Default: each record has its own outcome.
+    pub fn stop_at_failure(mut self) -> ProducerConfig {
+        self.options.stop_at_failure = true;
+        self
+    }
+
+    /// Calls `handler` for failed records whose `Pending` was dropped without returning the error.
+    /// It gets the error and the number of records; a transaction counts as one. Default: a line on
+    /// standard error, at most every 10 s.
+    ///
+    /// The producer waits while `handler` runs, so `handler` must not block or use the producer.
+    pub fn on_failure(
+        mut self,
+        handler: impl Fn(Error, usize) + Send + Sync + 'static,
+    ) -> ProducerConfig {
+        self.on_failure = Some(Handler::new(handler));
+        self
+    }
+
+    /// TLS, and who the client is. Default: a plain connection without a name.
+    pub fn credentials(mut self, credentials: Credentials) -> ProducerConfig {
+        self.credentials = credentials;
+        self
+    }
+
+    /// How long `connect` waits for a node. Default: 10 s.
+    pub fn connect_timeout(mut self, timeout: Duration) -> ProducerConfig {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// The settings for a new session, with a fresh producer id.
+    pub(super) fn options(&self) -> Result<ProducerOptions, Error> {
+        let options = ProducerOptions {
+            producer_id: random_id(),
+            ..self.options.clone()
+        };
+        let wrong = |key, rule, fix| Err(Error::Setting(key, rule, fix));
+        if options.max_batch_records == 0 {
+            return wrong("max_batch_records", "must not be 0", "name at least 1");
+        }
+        if options.max_in_flight_batches == 0 {
+            return wrong("max_in_flight", "must not be 0", "name at least 1");
+        }
+        if options.timeout_us == 0 {
+            return wrong("timeout", "must not be 0", "name at least a millisecond");
+        }
+        Ok(options)
+    }
+}
+
+/// A random 64-bit id, so a collision with another producer or reader is very unlikely.
+pub(super) fn random_id() -> u64 {
+    let hasher = RandomState::new().build_hasher();
+    hasher.finish().max(1)
+}
+
+/// How a reader works. Every setting has a default.
+#[derive(Clone, Debug)]
+pub struct ReaderConfig {
+    pub(super) options: ReaderOptions,
+    pub(super) last_epoch: Epoch,
+    pub(super) cursor: Option<String>,
+    is_confirmed: bool,
+    pub(super) connect_timeout: Duration,
+    pub(super) credentials: Credentials,
+}
+
+impl ReaderConfig {
+    /// Reads a shard from its leader, from the log start to the end.
+    pub fn new(shard: u16) -> ReaderConfig {
+        ReaderConfig {
+            options: ReaderOptions::new(ShardId(shard)),
+            last_epoch: Epoch(0),
+            cursor: None,
+            is_confirmed: false,
+            connect_timeout: Duration::from_secs(10),
+            credentials: Credentials::default(),
+        }
+    }
+
+    /// Reads the shard of `ack`, from the acknowledged record on.
+    pub fn at(ack: &Ack) -> ReaderConfig {
+        ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0)
+    }
+
+    /// Reads the shard of `message`, from the next record on. If the log has dropped `message`,
+    /// reading fails with `Truncated`. In a mesh, also set the [`origin`](Self::origin) again.
+    pub fn after(message: &Message) -> ReaderConfig {
+        let next = message.offset.0.saturating_add(1);
+        ReaderConfig::new(message.shard.0).resume(next, message.epoch)
+    }
+
+    /// Begin at the cursor of this name, and take it over from any earlier reader. A new cursor
+    /// begins where the other settings say. The cursor moves only when the reader commits.
+    pub fn cursor(mut self, name: impl Into<String>) -> ReaderConfig {
+        self.cursor = Some(name.into());
+        self
+    }
+
+    /// Begin at this offset.
+    pub fn from_offset(mut self, offset: u64) -> ReaderConfig {
+        self.options.start = Start::Offset(Offset(offset));
+        self
+    }
+
+    /// Begin at `offset`, where an earlier reader stopped after a record of `epoch`. If the log has
+    /// dropped that record, reading fails with `Truncated`.
+    pub fn resume(mut self, offset: u64, epoch: Epoch) -> ReaderConfig {
+        self.last_epoch = epoch;
+        self.from_offset(offset)
+    }
+
+    /// Begin at the first record whose time is not below this, microseconds since the Unix epoch.
+    pub fn from_time_us(mut self, time_us: u64) -> ReaderConfig {
+        self.options.start = Start::Time(time_us);
+        self
+    }
+
+    /// Which records may be returned. Default: as the cluster says (committed in a set, local in a
+    /// mesh).
+    pub fn level(mut self, level: ReadLevel) -> ReaderConfig {
+        self.options.level = Some(level);
+        self
+    }
+
+    /// Make reads linearizable: the reader reports the end of the log only after every record that
+    /// was acknowledged at `quorum` before the call. It reads at the leader, in a star at the
+    /// primary's, and each request costs that leader one round trip to a majority.
+    ///
+    /// Reading fails with the kind `Unsupported` in a mesh, and at a leader of an older version.
+    /// `connect` fails if the level is `Local`, or with `at_node` or `at_seed`.
+    #[doc(alias("linearizable", "consistent"))]
+    pub fn confirmed(mut self) -> ReaderConfig {
+        self.is_confirmed = true;
+        self
+    }
+
+    /// Wait for new records at the end of the log. Default: return `None` there.
+    pub fn follow(mut self) -> ReaderConfig {
+        self.options.follow = true;
+        self
+    }
+
+    /// Read at this node, whether it leads or not. Default: at the leader.
+    pub fn at_node(mut self, node: u32) -> ReaderConfig {
+        self.options.at = At::Node(NodeId(node));
+        self
+    }
+
+    /// Read at the first node that answers. Pass a single address to `connect` to choose the node.
+    pub fn at_seed(mut self) -> ReaderConfig {
+        self.options.at = At::Seed;
+        self
+    }
+
+    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard,
+    /// or if a following reader finds it [cut off](super::tokio::Reader::is_cut_off).
+    pub fn at_seed_or_leader(mut self) -> ReaderConfig {
+        self.options.at = At::SeedOrLeader;
+        self
+    }
+
+    /// Read the log of this origin. In a mesh, that is the id of the node that accepted the
+    /// records. Default: the log that the cluster's clients append to.
+    pub fn origin(mut self, origin: u32) -> ReaderConfig {
+        self.options.origin = Some(OriginId(origin));
+        self
+    }
+
+    /// Maximum bytes per response. A single larger batch is still returned. Default: 1 MiB.
+    pub fn max_bytes(mut self, bytes: u32) -> ReaderConfig {
+        self.options.max_bytes = bytes;
+        self
+    }
+
+    /// How long to wait for a successful response. With `follow`, "no new records" counts as a
+    /// success, so an idle log causes no timeout. The time restarts while a response arrives.
+    /// Default: 30 s.
+    pub fn timeout(mut self, timeout: Duration) -> ReaderConfig {
+        self.options.timeout_us = us(timeout);
+        self
+    }
+
+    /// TLS, and who the client is. Default: a plain connection without a name.
+    pub fn credentials(mut self, credentials: Credentials) -> ReaderConfig {
+        self.credentials = credentials;
+        self
+    }
+
+    /// How long `connect` waits for a node. Default: 10 s.
+    pub fn connect_timeout(mut self, timeout: Duration) -> ReaderConfig {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// A new session with these settings.
+    pub(super) fn session(&self, seeds: Vec<String>) -> Result<Reading, Error> {
+        let options = self.options.clone();
+        if !self.is_confirmed {
+            return Ok(Reading::new(seeds, options).after(self.last_epoch));
+        }
+        let wrong = |rule, fix| Err(Error::Setting("confirmed", rule, fix));
+        if options.level == Some(ReadLevel::Local) {
+            return wrong("it returns only committed records", "leave the level out");
+        }
+        if matches!(options.at, At::Node(_) | At::Seed) {
+            let fix = "leave at_node and at_seed out";
+            return wrong("only the leader can confirm a read", fix);
+        }
+        Ok(Reading::confirmed(seeds, options).after(self.last_epoch))
+    }
+}
+
+/// The wall clock, microseconds since the Unix epoch. It may step in both directions.
+pub(super) fn wall_clock_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, us)
+}
+
+/// The clock of timeouts: the wall-clock time at start plus the monotonic time since then.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clock {
+    start: Instant,
+    start_us: u64,
+}
+
+impl Clock {
+    pub(super) fn new() -> Clock {
+        Clock {
+            start: Instant::now(),
+            start_us: wall_clock_us(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Time {
+        Time(self.start_us).plus_us(us(self.start.elapsed()))
+    }
+
+    pub(super) fn instant(&self, time: Time) -> Instant {
+        self.start + Duration::from_micros(time.since_us(Time(self.start_us)))
+    }
+}

@@ -1,0 +1,249 @@
+//! The one rule for times and durations that people and other programs write.
+//!
+//! millrace counts microseconds since 1970. A number that makes a likely date only in another unit
+//! is refused, with the way to write it: see [`check_us`]. Text may also be a date, a number with
+//! its unit, or an age. The caller has the clock.
+
+/// Microseconds of a second.
+const SECOND: u64 = 1_000_000;
+
+/// Unix times from 1973 to 2100, in seconds. If a number falls into these years when read in a unit
+/// other than microseconds, its writer probably meant that unit.
+const SECONDS_OF_CLOCKS: std::ops::RangeInclusive<u64> = 100_000_000..=4_102_444_800;
+
+/// The units of a time since 1970: symbol, name, and how many make a second.
+const CLOCK_UNITS: [(&str, &str, u64); 4] = [
+    ("s", "seconds", 1),
+    ("ms", "milliseconds", 1000),
+    ("us", "microseconds", SECOND),
+    ("ns", "nanoseconds", 1000 * SECOND),
+];
+
+/// The units of a duration, with their microseconds.
+const SPAN_UNITS: [(&[&str], u64); 7] = [
+    (&["us", "µs"], 1),
+    (&["ms"], 1000),
+    (&["s", "sec", "secs", "second", "seconds"], SECOND),
+    (&["m", "min", "mins", "minute", "minutes"], 60 * SECOND),
+    (&["h", "hr", "hour", "hours"], 3600 * SECOND),
+    (&["d", "day", "days"], 86_400 * SECOND),
+    (&["w", "week", "weeks"], 604_800 * SECOND),
+];
+
+/// A number of microseconds that looks like a time in another unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OtherUnit {
+    /// `seconds`, `milliseconds` or `nanoseconds`.
+    pub name: &'static str,
+    /// `s`, `ms` or `ns`.
+    pub symbol: &'static str,
+    /// The time that the number gives in that unit, as microseconds.
+    pub meant_us: u64,
+}
+
+/// Passes a number of microseconds since 1970, unless it looks like a time in another unit.
+pub fn check_us(number: u64) -> Result<u64, OtherUnit> {
+    let is_meant = |per_second: u64| {
+        per_second != SECOND && SECONDS_OF_CLOCKS.contains(&(number / per_second))
+    };
+    match CLOCK_UNITS.into_iter().find(|unit| is_meant(unit.2)) {
+        None => Ok(number),
+        Some((symbol, name, per_second)) => Err(OtherUnit {
+            name,
+            symbol,
+            meant_us: (u128::from(number) * u128::from(SECOND) / u128::from(per_second)) as u64,
+        }),
+    }
+}
+
+/// Microseconds of a duration such as `90s`, `1.5h`, `1h30m`, `2 days` or `0`.
+pub fn duration_us(text: &str) -> Option<u64> {
+    let (mut rest, mut sum) = (text.trim(), 0_u64);
+    if rest == "0" {
+        return Some(0);
+    }
+    loop {
+        let (number, after) = split_number(rest);
+        let after = after.trim_start();
+        let letters = after.find(|c: char| !c.is_alphabetic());
+        let (unit, after) = after.split_at(letters.unwrap_or(after.len()));
+        // Other programs write a month so.
+        if unit == "M" {
+            return None;
+        }
+        let unit = unit.to_lowercase();
+        let (_, unit_us) = SPAN_UNITS.iter().find(|it| it.0.contains(&&*unit))?;
+        sum = sum.checked_add(scaled(number, *unit_us, 1)?)?;
+        rest = after.trim_start();
+        if rest.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+/// Splits off the leading digits and points.
+fn split_number(text: &str) -> (&str, &str) {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+/// A decimal number times `times / per`, rounded down.
+fn scaled(number: &str, times: u64, per: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    let (whole, parts) = (whole.parse::<u64>().ok()?, fraction.parse::<u64>().ok()?);
+    let all_parts = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let times = u128::from(times);
+    let product = u128::from(whole) * times + u128::from(parts) * times / all_parts;
+    u64::try_from(product / u128::from(per)).ok()
+}
+
+#[cfg(feature = "times")]
+pub use text::{bound_us, record_us};
+
+#[cfg(feature = "times")]
+mod text {
+    use super::{CLOCK_UNITS, SECOND, SECONDS_OF_CLOCKS};
+    use super::{check_us, duration_us, scaled, split_number};
+    use time::OffsetDateTime;
+    use time::format_description::well_known::Rfc3339;
+
+    const RECORD_RULE: &str = "must be a date such as 2026-12-24T18:00:00Z, or a number since \
+                               1970 with its unit: s, ms, us or ns";
+    const BOUND_RULE: &str = "must be a date such as 2026-12-24T18:00:00Z, an age such as 1h30m, \
+                              now, or a number since 1970 with its unit: s, ms, us or ns";
+
+    /// The time of a record, as microseconds since 1970: a date with its zone, a day, or a number
+    /// with or without its unit. The error continues a sentence that begins with the field's name.
+    pub fn record_us(text: &str) -> Result<u64, String> {
+        let text = text.trim();
+        let time_us = absolute_us(text).unwrap_or_else(|| Err(RECORD_RULE.to_owned()))?;
+        // `30s` is an age elsewhere, and milliseconds with an `s` would spoil searches by time.
+        let is_likely = time_us == 0 || SECONDS_OF_CLOCKS.contains(&(time_us / SECOND));
+        if is_likely || !has_coarse_unit(text) {
+            return Ok(time_us);
+        }
+        Err(format!(
+            "is not between 1973 and 2100; fix: correct its unit, or write {time_us}us if you do \
+             mean that time"
+        ))
+    }
+
+    /// Where a range of times begins or ends. Like [`record_us`], but it may also be `now` or an
+    /// age: `1h`, `-1h`, `now-1h` or `1h ago`.
+    pub fn bound_us(text: &str, now_us: u64) -> Result<u64, String> {
+        let text = text.trim();
+        if let Some(day) = day_in_digits(text) {
+            return Err(format!(
+                "may be a date or microseconds since 1970; fix: write {day} or {text}us"
+            ));
+        }
+        match age_us(text) {
+            Some(age_us) => Ok(now_us.saturating_sub(age_us)),
+            None => absolute_us(text).unwrap_or_else(|| Err(BOUND_RULE.to_owned())),
+        }
+    }
+
+    /// The date in `2026`, `202612`, `20261224`, or such a day with its time, written out.
+    fn day_in_digits(text: &str) -> Option<String> {
+        let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_digits || ![4, 6, 8, 12, 14].contains(&text.len()) {
+            return None;
+        }
+        let all = format!("{text}{}", &"00000101000000"[text.len()..]);
+        let [month, day, hour, minute, second] = [4, 6, 8, 10, 12].map(|at| &all[at..at + 2]);
+        let date = format!("{}-{month}-{day}T{hour}:{minute}:{second}Z", &all[..4]);
+        let is_likely = date_us(&date).is_some_and(|us| us / SECOND <= *SECONDS_OF_CLOCKS.end());
+        is_likely.then_some(date)
+    }
+
+    fn age_us(text: &str) -> Option<u64> {
+        if text.eq_ignore_ascii_case("now") {
+            return Some(0);
+        }
+        let marked = text.strip_prefix("now-").or(text.strip_suffix("ago"));
+        if let Some(age) = marked.or(text.strip_prefix('-')) {
+            return duration_us(age);
+        }
+        // A unit of clocks counts from 1970, except for up to three years of `s` or `ms`.
+        let (_, unit) = split_number(text);
+        let is_age = |us: &u64| match has_coarse_unit(text) {
+            true => (1..*SECONDS_OF_CLOCKS.start() * SECOND).contains(us),
+            false => !["", "us"].contains(&&*unit.trim().to_lowercase()),
+        };
+        duration_us(text).filter(is_age)
+    }
+
+    /// Whether the text is a number of seconds or milliseconds.
+    fn has_coarse_unit(text: &str) -> bool {
+        ["s", "ms"].contains(&&*split_number(text).1.trim().to_lowercase())
+    }
+
+    /// None if the text has no known form.
+    fn absolute_us(text: &str) -> Option<Result<u64, String>> {
+        let (number, unit) = split_number(text);
+        if unit.is_empty() {
+            return plain_us(number);
+        }
+        let mut units = CLOCK_UNITS.iter();
+        if let Some((.., per_second)) = units.find(|it| it.0.eq_ignore_ascii_case(unit.trim())) {
+            return scaled(number, SECOND, *per_second).map(Ok);
+        }
+        date_us(text).map(Ok).or_else(|| {
+            date_us(&format!("{text}Z"))?;
+            let why = "has no time zone; fix: add Z for UTC, or an offset such as +01:00";
+            Some(Err(why.to_owned()))
+        })
+    }
+
+    fn plain_us(number: &str) -> Option<Result<u64, String>> {
+        match check_us(scaled(number, 1, 1)?) {
+            // A small number with a fraction hardly counts microseconds.
+            Ok(time_us)
+                if number.contains('.') && time_us / SECOND < *SECONDS_OF_CLOCKS.start() =>
+            {
+                None
+            }
+            Ok(time_us) => Some(Ok(time_us)),
+            Err(other) => Some(Err(format!(
+                "looks like {}, but a plain number counts microseconds; fix: write {number}{}, or \
+                 {number}us if you do mean microseconds",
+                other.name, other.symbol
+            ))),
+        }
+    }
+
+    /// A date of RFC 3339, or the day alone, which begins at midnight UTC. The seconds may be
+    /// missing, and the zone may be written as `date`, git and ISO 8601 do.
+    fn date_us(text: &str) -> Option<u64> {
+        let (day, rest) = text.split_at_checked(10)?;
+        let rest = match rest {
+            "" => "00:00Z",
+            _ => rest.strip_prefix(['T', 't', ' '])?,
+        };
+        let clock_end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?;
+        let (clock, zone) = rest.split_at(clock_end);
+        let mut clock = clock.replace(',', ".");
+        if clock.len() == "18:00".len() {
+            clock.push_str(":00");
+        }
+        // Unix time counts a leap second as the first second of the next minute.
+        let is_leap = clock.get(6..8) == Some("60");
+        if is_leap {
+            clock.replace_range(6..8, "59");
+        }
+        let zone = match zone.trim_start() {
+            "UTC" | "GMT" => "Z".to_owned(),
+            zone if zone.len() == "+01".len() => format!("{zone}:00"),
+            zone if zone.len() == "+0100".len() => format!("{}:{}", zone.get(..3)?, &zone[3..]),
+            zone => zone.to_owned(),
+        };
+        let date = OffsetDateTime::parse(&format!("{day}T{clock}{zone}"), &Rfc3339).ok()?;
+        let leap_us = if is_leap { SECOND } else { 0 };
+        u64::try_from(date.unix_timestamp_nanos().div_euclid(1000) + i128::from(leap_us)).ok()
+    }
+}
+
+#[cfg(test)]
+#[path = "time_tests.rs"]
+mod tests;

@@ -1,0 +1,142 @@
+//! Reads certificates and keys from PEM files, and tokens.
+//!
+//! Text around the PEM blocks, byte order marks, indentation and any kind of line end are accepted.
+//! One file may hold both a key and its certificates. A certificate that cannot be read is an
+//! error, never skipped. No error shows a file's contents.
+
+use millrace_wire::limits::SECURITY_FILE_BYTES;
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+pub(super) const TOKEN_FIX: &str = "use the output of `millrace token new`";
+
+/// Why a file is of no use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unusable {
+    /// What is wrong with it.
+    pub why: String,
+    /// What to do.
+    pub fix: &'static str,
+}
+
+impl Unusable {
+    /// A reason and its fix.
+    pub fn new(why: impl ToString, fix: &'static str) -> Unusable {
+        let why = why.to_string();
+        Unusable { why, fix }
+    }
+}
+
+/// The contents of a small file, without a byte order mark.
+pub fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
+    let mut bytes = Vec::new();
+    let most = SECURITY_FILE_BYTES as u64;
+    let read = File::open(path).and_then(|file| file.take(most + 1).read_to_end(&mut bytes));
+    read.map_err(|error| Unusable::new(error, "name a file that this user can read"))?;
+    if bytes.len() > SECURITY_FILE_BYTES {
+        let why = format!("it has more than {most} bytes");
+        return Err(Unusable::new(why, "name the right file"));
+    }
+    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+        return Err(Unusable::new("it is UTF-16", "save it as UTF-8"));
+    }
+    if bytes.starts_with(b"\xef\xbb\xbf") {
+        bytes.drain(..3);
+    }
+    Ok(bytes)
+}
+
+/// The token of a file, without the white space around it.
+pub fn token(bytes: &[u8]) -> Result<String, Unusable> {
+    let token = String::from_utf8_lossy(bytes).trim().to_owned();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let why = "it must hold a token and nothing else: one word of ASCII characters";
+        return Err(Unusable::new(why, TOKEN_FIX));
+    }
+    Ok(token)
+}
+
+/// All certificates of a file, at least one.
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {
+    let fix = "name a PEM file with BEGIN CERTIFICATE; `openssl x509 -inform der` converts DER";
+    let text = tidy(pem);
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let all = all.map_err(|_| Unusable::new("a PEM block is incomplete or damaged", fix))?;
+    // The library takes a block with an unknown or damaged first line for a comment.
+    let is_edge = |line: &&str| {
+        let is_edge = line.contains("BEGIN ") || line.contains("END ");
+        is_edge && line.contains("CERTIFICATE") && !line.contains("REQUEST")
+    };
+    if text.lines().filter(is_edge).count() > 2 * all.len() {
+        let fix = "give each certificate its lines -----BEGIN CERTIFICATE----- and -----END \
+                   CERTIFICATE-----; `openssl x509` converts a TRUSTED CERTIFICATE";
+        return Err(Unusable::new("a certificate in it cannot be read", fix));
+    }
+    if all.is_empty() && PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok() {
+        let why = "it holds a key, not a certificate";
+        return Err(Unusable::new(why, "swap the two files"));
+    }
+    if all.is_empty() {
+        return Err(Unusable::new("it holds no certificate", fix));
+    }
+    if pem.contains(&0) {
+        let fix = "convert each part to PEM in UTF-8 before you join them";
+        return Err(Unusable::new("a part of it is UTF-16 or DER", fix));
+    }
+    Ok(all)
+}
+
+/// The text with each BEGIN at the start of a line, where the library looks for it, and without
+/// the lines that begin with `#`. Files that were joined with `cat` may have a byte order mark or
+/// no newline between them.
+fn tidy(pem: &[u8]) -> String {
+    let text = String::from_utf8_lossy(pem).replace("----------BEGIN ", "-----\n-----BEGIN ");
+    let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
+    lines.join("\n")
+}
+
+/// The certificates of a file as trusted CAs.
+pub fn authorities(pem: &[u8]) -> Result<RootCertStore, Unusable> {
+    let mut roots = RootCertStore::empty();
+    match roots.add_parsable_certificates(certificates(pem)?) {
+        (0, _) => Err(damaged_certificate()),
+        _ => Ok(roots),
+    }
+}
+
+/// The error for a PEM block that is no X.509 certificate.
+pub fn damaged_certificate() -> Unusable {
+    Unusable::new("a certificate is damaged", "copy the file again")
+}
+
+/// The key of a file, together with the `chain` of certificates that it belongs to.
+pub fn key(pem: &[u8], chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKey, Unusable> {
+    let key = PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes()).map_err(|_| {
+        let fix = "name a PEM file with BEGIN PRIVATE KEY; `openssl pkey` removes a passphrase";
+        Unusable::new("it holds no unencrypted private key", fix)
+    })?;
+    CertifiedKey::from_der(chain, key, &super::PROVIDER).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => Unusable::new(
+            "the key does not belong to the first certificate",
+            "name a matching pair, with the own certificate before those of CAs",
+        ),
+        rustls::Error::InvalidCertificate(_) => Unusable::new(
+            "the key's certificate is damaged, or is not of X.509 version 3",
+            "make a certificate with a subjectAltName",
+        ),
+        _ => Unusable::new(
+            "this kind of key is not supported",
+            "use ECDSA P-256 or P-384, Ed25519, or RSA of 2,048 to 4,096 bits, without passphrase",
+        ),
+    })
+}
+
+#[cfg(test)]
+#[path = "pem_tests.rs"]
+mod tests;

@@ -1,0 +1,21 @@
+//! The engine: the log, its replication and its mirrors. Events go in and actions come out.
+//!
+//! It has no I/O, clock or thread, and depends only on the formats. So the simulator runs the same
+//! code as a node. [`wal`] and [`replica`] do not know of each other. [`shard`] joins them with
+//! [`star`], and is all that a node drives. Read `shard.rs` first.
+
+#![deny(
+    clippy::disallowed_macros,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    unsafe_code
+)]
+
+pub mod buffers;
+pub mod faults;
+pub mod link;
+pub mod placement;
+pub mod replica;
+pub mod shard;
+pub mod star;
+pub mod wal;

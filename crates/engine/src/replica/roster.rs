@@ -1,0 +1,310 @@
+//! Spreads a log's roster (`wire/roster.rs`), and lets this node act on it.
+//!
+//! Only the leader of an open epoch writes a roster (`moves.rs`). Every node saves the highest
+//! stamp that it sees, and only then acts on it. A node that the roster omits is *idle*: it deletes
+//! its copy, and remembers only who leads. A cluster that was never resized has no rosters, and
+//! sends none.
+
+use super::opening::Phase;
+use super::{LogView, Output, Promise, State, fresh_epoch};
+use crate::faults::{Fault, active};
+use millrace_wire::body::{self, Ping, ReplicaHistory};
+use millrace_wire::capability::Capabilities;
+use millrace_wire::message::Message;
+use millrace_wire::roster::{Listed, Roster, Stamp, Step};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use std::collections::BTreeMap;
+
+/// What a peer last said about its checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// None if it has saved no roster.
+    pub stamp: Option<Stamp>,
+    pub promised: Epoch,
+    pub history: ReplicaHistory,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    control: Option<ConnectionId>,
+    capabilities: Capabilities,
+    report: Option<Report>,
+}
+
+/// This node's roster, and what it knows of the others'.
+#[derive(Debug, Default)]
+pub struct Rosters {
+    /// The roster that counts. It is on disk, unless it is the first one.
+    current: Option<Roster>,
+    is_saved: bool,
+    /// A higher one that waits to be saved.
+    seen: Option<Roster>,
+    /// The nodes of a resized cluster.
+    listed: Option<Listed>,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The leader that an idle log has heard, with its open epoch and the time.
+    watched: Option<(NodeId, Epoch, Time)>,
+    is_deleting: bool,
+    /// From when `--new-member` may declare the log whole.
+    adopt_at: Option<Time>,
+}
+
+impl Rosters {
+    /// Takes the roster of the checkpoint, or else that of the configuration.
+    pub fn start(&mut self, roster: Option<Roster>, is_saved: bool) {
+        (self.current, self.is_saved) = (roster, is_saved);
+    }
+
+    pub fn take_listed(&mut self) -> Option<Listed> {
+        self.listed.take()
+    }
+
+    pub fn listed(&self) -> Option<&[NodeId]> {
+        self.listed.as_ref().map(Listed::nodes)
+    }
+
+    pub fn is_resized(&self) -> bool {
+        self.listed.is_some() || !self.stamp().is_first()
+    }
+
+    pub fn list(&mut self, listed: Listed) {
+        let is_news = !self.is_resized();
+        self.peers
+            .retain(|peer, it| listed.nodes().contains(peer) || it.control.is_some());
+        self.listed = Some(listed);
+        if is_news && !self.is_saved && !active(Fault::RosterFromConfiguration) {
+            // The configuration may name former holders.
+            self.current = None;
+        }
+    }
+
+    pub fn current(&self) -> Option<&Roster> {
+        self.current.as_ref()
+    }
+
+    pub fn stamp(&self) -> Stamp {
+        self.current().map(|it| it.stamp).unwrap_or_default()
+    }
+
+    /// A checkpoint was saved, with `roster` or else with the current one.
+    pub fn saved(&mut self, roster: Option<Roster>) {
+        self.current = roster.or(self.current.take());
+        self.is_saved = self.current.is_some();
+    }
+
+    /// Whether this node takes no part in the log, because of its roster or for lack of one.
+    pub fn is_idle(&self, node: NodeId) -> bool {
+        self.current().is_none_or(|it| !it.replicates_to(node))
+    }
+
+    /// Whether votes must wait for a roster to be saved, or for a deletion.
+    pub fn is_busy(&self) -> bool {
+        self.is_deleting || self.seen.as_ref().is_some_and(|it| self.is_newer(it))
+    }
+
+    fn is_newer(&self, roster: &Roster) -> bool {
+        self.current().is_none_or(|own| roster.stamp > own.stamp)
+    }
+
+    /// Whether the log may be new. In a resized cluster, any listed node might know better.
+    pub fn may_found(&self, node: NodeId) -> bool {
+        // A node without a vote saves the first roster only for a log that has a past.
+        let votes = |peer| self.current().is_some_and(|it| it.voters.has(peer));
+        let is_new = |peer, it: Report| {
+            let is_blank = it.history == ReplicaHistory::Blank;
+            it.stamp.is_none_or(Stamp::is_first) && (is_blank || votes(peer))
+        };
+        !self.is_resized() || self.all_report(node, is_new) || active(Fault::FoundAmongVoters)
+    }
+
+    /// Whether no listed node can have a newer roster than this one.
+    pub fn is_informed(&self, node: NodeId) -> bool {
+        !self.is_resized() || !self.is_busy() && self.all_report(node, |_, _| true)
+    }
+
+    fn all_report(&self, node: NodeId, holds: impl Fn(NodeId, Report) -> bool) -> bool {
+        let listed = self.listed().unwrap_or_default();
+        let agrees = |peer: &NodeId| self.report_of(*peer).is_some_and(|it| holds(*peer, it));
+        listed.contains(&node) && listed.iter().filter(|it| **it != node).all(agrees)
+    }
+
+    pub fn report_of(&self, peer: NodeId) -> Option<Report> {
+        self.peers.get(&peer)?.report
+    }
+
+    pub fn on_roster(&mut self, connection: ConnectionId, body: &body::Roster) {
+        // Only the control connection has a peer's reports in order.
+        let mut peers = self.peers.values_mut();
+        if let Some(peer) = peers.find(|it| it.control == Some(connection)) {
+            peer.report = Some(Report {
+                stamp: body.saved.as_ref().map(|it| it.stamp),
+                promised: body.promised,
+                history: body.history,
+            });
+        }
+        let seen = self.seen.as_ref().map(|it| it.stamp);
+        if let Some(roster) = body.saved.as_ref().filter(|it| Some(it.stamp) > seen) {
+            self.seen = Some(roster.clone());
+        }
+    }
+
+    /// The frame that tells peers of this node's checkpoint; none unless the cluster is resized.
+    pub fn frame(&self, promise: Promise) -> Option<body::Roster> {
+        self.is_resized().then(|| body::Roster {
+            saved: self.current.clone().filter(|_| self.is_saved),
+            promised: promise.epoch,
+            history: promise.history,
+        })
+    }
+
+    pub fn peer_can(&mut self, peer: NodeId, capabilities: Capabilities) {
+        self.peers.entry(peer).or_default().capabilities = capabilities;
+    }
+
+    pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId) {
+        let peer = self.peers.entry(peer).or_default();
+        (peer.control, peer.report) = (Some(connection), None);
+    }
+
+    pub fn connection_down(&mut self, connection: ConnectionId) {
+        for (node, peer) in &mut self.peers {
+            if peer.control.take_if(|it| *it == connection).is_some() {
+                peer.report = None;
+                self.watched.take_if(|(leader, ..)| leader == node);
+            }
+        }
+    }
+
+    /// A peer's control connection and capabilities.
+    pub fn peer(&self, peer: NodeId) -> (Option<ConnectionId>, Capabilities) {
+        let known = self.peers.get(&peer);
+        known.map_or_else(Default::default, |it| (it.control, it.capabilities))
+    }
+
+    pub fn controls(&self) -> impl Iterator<Item = (NodeId, ConnectionId)> {
+        let peers = self.peers.iter();
+        peers.filter_map(|(node, peer)| Some((*node, peer.control?)))
+    }
+
+    /// An idle log got a heartbeat.
+    pub fn watch(&mut self, now: Time, peer: NodeId, ping: &Ping) {
+        let known = self.watched.map_or(self.stamp().epoch, |it| it.1);
+        if ping.epoch >= known.max(Epoch(1)) {
+            self.watched = Some((peer, ping.epoch, now));
+        }
+    }
+
+    /// The leader of an idle log and its epoch, if it was heard within `lasts_us`.
+    pub fn watched(&self, now: Time, lasts_us: u64) -> Option<(NodeId, Epoch)> {
+        let (leader, epoch, at) = self.watched?;
+        (now.since_us(at) < lasts_us && epoch >= self.stamp().epoch).then_some((leader, epoch))
+    }
+
+    /// The next leader may belong to another branch of a star, and so have a lower epoch.
+    pub fn forget_leader(&mut self) {
+        self.watched = None;
+    }
+
+    pub fn deleted(&mut self) {
+        self.is_deleting = false;
+    }
+
+    pub fn adopt_from(&mut self, at: Time) {
+        self.adopt_at = Some(at);
+    }
+
+    pub fn due(&self, now: Time) -> Option<Time> {
+        self.adopt_at.filter(|at| *at > now)
+    }
+}
+
+/// What [`advance`] has changed at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    None,
+    /// The first roster counts from now on. It is saved only with a vote or a topology, or the log
+    /// could never be founded.
+    FirstRoster,
+    /// The copy is being deleted.
+    Deletion,
+}
+
+/// Saves a newer roster, or carries out the current one.
+pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
+    let node = state.config().node;
+    let is_free = state.is_running() && !state.is_saving() && !state.rosters().is_deleting;
+    if !state.rosters().is_resized() || !is_free {
+        return Change::None;
+    }
+    if super::promises::forgets_roster(state) {
+        return Change::None;
+    }
+    let shard = state.config().log.shard;
+    let rosters = state.rosters_mut();
+    let mut next = rosters.seen.take().filter(|it| rosters.is_newer(it));
+    if rosters.current.is_none() && rosters.all_report(node, |_, it| it.stamp.is_none()) {
+        next = next.or_else(|| rosters.listed.as_ref()?.first_roster(shard));
+    }
+    match next {
+        Some(first) if first.stamp.is_first() => {
+            rosters.current = Some(first);
+            return Change::FirstRoster;
+        }
+        Some(roster) => state.save_roster(roster),
+        None if must_delete(state, log) && !log.is_truncating() => {
+            state.rosters_mut().is_deleting = true;
+            state.lose_copy();
+            return Change::Deletion;
+        }
+        None if phase <= Phase::Gathering => adopt(state, log),
+        None => {}
+    }
+    Change::None
+}
+
+fn must_delete(state: &State, log: &dyn LogView) -> bool {
+    let Some(roster) = state.rosters().current() else {
+        return false;
+    };
+    let node = state.config().node;
+    let is_early = matches!(roster.step, Step::Leaving(_)) && active(Fault::DeleteEarly);
+    let is_named =
+        roster.voters.has(node) || roster.step.other().is_some_and(|it| it.has(node)) && !is_early;
+    // After a lost checkpoint, a sleeper's old roster could otherwise delete the only copy.
+    let is_outdated = log.last_epoch() > roster.stamp.epoch && !active(Fault::DeleteByOldRoster);
+    let has_copy = log.log_end() > BlockNo(0) || state.is_whole();
+    !is_named && !is_outdated && !roster.stamp.is_first() && has_copy
+}
+
+/// Carries out `--new-member=SHARDS`, once every connected peer has sent its roster.
+fn adopt(state: &mut State, log: &dyn LogView) {
+    let (rosters, now) = (state.rosters(), state.now());
+    let mut connected = rosters.peers.values().filter(|it| it.control.is_some());
+    let is_informed = connected.all(|it| it.report.is_some()) && rosters.current.is_some();
+    if !is_informed || rosters.adopt_at.is_none_or(|at| at > now) {
+        return;
+    }
+    state.rosters_mut().adopt_at = None;
+    let (config, promise) = (state.config(), state.promise());
+    if state.is_whole() || !config.is_voter(config.node) {
+        return;
+    }
+    let (end, last) = (log.log_end(), log.last_epoch());
+    let text = format!("adopted the blocks below {end} as the complete log (--new-member)");
+    state.notice(Message::LogAdopted, text);
+    let known = promise.epoch.max(last).max(state.rosters().stamp().epoch);
+    state.save(Promise {
+        epoch: fresh_epoch(known, now),
+        leader: None,
+        history: ReplicaHistory::Whole,
+    });
+}
+
+/// Sends this node's roster to a peer, if the cluster is resized.
+pub fn tell(connection: ConnectionId, state: &mut State) {
+    let frame = state.rosters().frame(state.promise());
+    if let Some(frame) = frame.filter(|_| state.is_started()) {
+        let body = frame.into();
+        state.push(Output::Send { connection, body });
+    }
+}

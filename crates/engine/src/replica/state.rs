@@ -1,0 +1,342 @@
+//! What all parts of a replica share: settings, time, promise, roster, high watermark and outputs.
+//!
+//! A promise or a roster counts only once it is on disk, and one save runs at a time. The time
+//! never moves back, nor does the high watermark of a copy.
+
+use super::doubts::TailReport;
+use super::election::{Election, Heard};
+use super::roster::Rosters;
+use super::{Config, Membership, Output, Promise, SaveToken};
+use millrace_wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
+use millrace_wire::code::Code;
+use millrace_wire::doubt::Doubt;
+use millrace_wire::message::Message;
+use millrace_wire::roster::Roster;
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use std::collections::VecDeque;
+
+#[derive(Debug)]
+pub struct State {
+    config: Config,
+    now: Time,
+    promise: Promise,
+    tail: TailReport,
+    rosters: Rosters,
+    saving: Option<(SaveToken, Promise, Option<Roster>)>,
+    next_token: u64,
+    high_watermark: BlockNo,
+    started: bool,
+    failed: bool,
+    membership: Option<Membership>,
+    election: Election,
+    outputs: VecDeque<Output>,
+}
+
+impl State {
+    pub fn new(config: Config) -> State {
+        State {
+            election: Election::new(&config),
+            config,
+            now: Time(0),
+            promise: Promise {
+                epoch: Epoch(0),
+                leader: None,
+                history: ReplicaHistory::Blank,
+            },
+            tail: TailReport::default(),
+            rosters: Rosters::default(),
+            saving: None,
+            next_token: 0,
+            high_watermark: BlockNo(0),
+            started: false,
+            failed: false,
+            membership: Some(Membership::default()),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Adopts the promise and high watermark that recovery found.
+    pub fn start(&mut self, promise: Promise, high_watermark: BlockNo) {
+        assert!(!self.started, "a replica starts once");
+        self.started = true;
+        self.promise = promise;
+        self.high_watermark = high_watermark;
+        self.election.start(self.now, promise, &self.config);
+    }
+
+    pub fn is_started(&self) -> bool {
+        self.started
+    }
+
+    /// A disk error closed the log.
+    pub fn fail(&mut self) {
+        self.failed = true;
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.failed
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.started && !self.failed
+    }
+
+    /// None while the log is a mirror.
+    pub fn membership(&self) -> Option<Membership> {
+        self.membership
+    }
+
+    /// Returns whether the replica has entered or left a reign (a cluster's time as primary).
+    pub fn set_membership(&mut self, membership: Option<Membership>) -> bool {
+        let changes = membership.map(|it| it.reign) != self.membership.map(|it| it.reign);
+        self.membership = membership;
+        changes
+    }
+
+    /// Forgets all leaders. The preferred leader starts an election at once.
+    pub fn restart_election(&mut self) {
+        self.rosters.forget_leader();
+        self.election = Election::new(&self.config);
+        self.election.start(self.now, self.promise, &self.config);
+    }
+
+    pub fn rosters(&self) -> &Rosters {
+        &self.rosters
+    }
+
+    pub fn rosters_mut(&mut self) -> &mut Rosters {
+        &mut self.rosters
+    }
+
+    /// Lets the roster replace the configured voters.
+    pub fn follow_roster(&mut self) {
+        self.config.follow(self.rosters.current());
+    }
+
+    /// Whether this node takes no part in the log of its resized cluster.
+    pub fn is_idle(&self) -> bool {
+        self.started && self.rosters.is_resized() && self.rosters.is_idle(self.config.node)
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The latest time that an input carried.
+    pub fn now(&self) -> Time {
+        self.now
+    }
+
+    pub fn set_time(&mut self, now: Time) {
+        self.now = self.now.max(now);
+    }
+
+    pub fn election(&self) -> &Election {
+        &self.election
+    }
+
+    pub fn election_mut(&mut self) -> &mut Election {
+        &mut self.election
+    }
+
+    /// `node` leads `epoch`, or has this node's vote for it.
+    pub fn hear(&mut self, node: NodeId, epoch: Epoch) {
+        self.hear_at(self.now, node, epoch);
+    }
+
+    /// As [`State::hear`], for a sign of life that came earlier.
+    pub fn hear_at(&mut self, at: Time, node: NodeId, epoch: Epoch) {
+        self.election.hear(Heard { node, epoch, at }, &self.config);
+    }
+
+    /// A dial to `node` failed.
+    pub fn unreachable(&mut self, node: NodeId) {
+        self.election.unreachable(self.now, node, &self.config);
+    }
+
+    /// Another node that was recently heard as leader.
+    pub fn heard_leader(&self) -> Option<Heard> {
+        self.election.heard_except(self.now, self.config.node)
+    }
+
+    /// The sole candidate, even without a heartbeat; else another node recently heard as leader.
+    pub fn known_leader(&self) -> Option<NodeId> {
+        let heard = match self.is_idle() {
+            true => self.watched().map(|(leader, _)| leader),
+            false => self.heard_leader().map(|heard| heard.node),
+        };
+        let sole_candidate = (!self.config.electing).then_some(self.config.leader);
+        self.membership.and(sole_candidate.or(heard))
+    }
+
+    /// The leader of an idle log, and its open epoch. Such a log gets heartbeats only rarely.
+    pub fn watched(&self) -> Option<(NodeId, Epoch)> {
+        self.rosters.watched(self.now, 2 * self.config.rest_us())
+    }
+
+    /// The promise on disk.
+    pub fn promise(&self) -> Promise {
+        self.promise
+    }
+
+    /// Whether this replica has its whole history: all its votes and acknowledged blocks.
+    pub fn is_whole(&self) -> bool {
+        self.promise.history == ReplicaHistory::Whole
+    }
+
+    /// Whether this replica lost its history and has no other member to catch up from.
+    pub fn is_alone_and_lost(&self) -> bool {
+        self.config.members == [self.config.node] && self.promise.history == ReplicaHistory::Lost
+    }
+
+    /// What this replica reports beside its position.
+    pub fn tail(&self) -> TailReport {
+        // A former leader that lost blocks is no witness of its epoch.
+        let led = if self.is_whole() {
+            self.tail.led
+        } else {
+            Epoch(0)
+        };
+        TailReport { led, ..self.tail }
+    }
+
+    pub fn start_tail(&mut self, doubt: Option<Doubt>, has_crashed: bool) {
+        (self.tail.doubt, self.tail.has_crashed) = (doubt, has_crashed);
+    }
+
+    /// This replica has opened `epoch`.
+    pub fn note_led(&mut self, epoch: Epoch) {
+        self.tail.led = epoch;
+    }
+
+    /// Nothing waits for the save: a doubt that comes back only delays an election.
+    pub fn end_doubt(&mut self) {
+        if self.tail.doubt.take().is_some() {
+            self.push(Output::EndDoubt);
+        }
+    }
+
+    /// This replica durably holds every block that can have been committed before its start.
+    pub fn caught_up(&mut self) {
+        self.tail.has_crashed = false;
+        self.end_doubt();
+    }
+
+    /// Marks the history as lost. Unlike a promise, the mark takes effect before it is saved.
+    pub fn lose_history(&mut self) {
+        self.promise.history = ReplicaHistory::Lost;
+        self.save(self.promise);
+    }
+
+    /// Deletes the log's blocks. Only then does the high watermark go back.
+    pub fn lose_copy(&mut self) {
+        self.lose_history();
+        (self.high_watermark, self.tail) = (BlockNo(0), TailReport::default());
+        self.push(Output::Delete);
+    }
+
+    /// Saves that the history is whole.
+    pub fn save_whole(&mut self) {
+        self.save(Promise {
+            history: ReplicaHistory::Whole,
+            ..self.promise
+        });
+    }
+
+    pub fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+
+    /// Saves `promise`, which counts after [`State::saved`].
+    pub fn save(&mut self, promise: Promise) {
+        self.save_both(promise, None);
+    }
+
+    /// Saves `roster`, which counts after [`State::saved`]. A blank log has then lost its history.
+    pub fn save_roster(&mut self, roster: Roster) {
+        let mut promise = self.promise;
+        if promise.history == ReplicaHistory::Blank {
+            promise.history = ReplicaHistory::Lost;
+        }
+        self.save_both(promise, Some(roster));
+    }
+
+    fn save_both(&mut self, promise: Promise, roster: Option<Roster>) {
+        assert!(self.saving.is_none(), "one save at a time");
+        assert!(
+            promise.epoch >= self.promise.epoch,
+            "a promise never goes back"
+        );
+        assert!(
+            promise.history != ReplicaHistory::Blank,
+            "a log with a checkpoint is not blank"
+        );
+        let token = SaveToken(self.next_token);
+        self.next_token += 1;
+        let current = self.rosters.current().filter(|_| self.rosters.is_resized());
+        if let Some(roster) = roster.as_ref().or(current) {
+            self.push(Output::SaveRoster(Box::new(roster.clone())));
+        }
+        self.saving = Some((token, promise, roster));
+        self.push(Output::Save { token, promise });
+    }
+
+    /// A save is on disk. Returns whether it had a new roster; none for a stale token.
+    pub fn saved(&mut self, token: SaveToken) -> Option<bool> {
+        let (_, promise, roster) = self.saving.take_if(|(saving, ..)| *saving == token)?;
+        let is_new = roster.is_some();
+        self.promise = promise;
+        self.rosters.saved(roster);
+        Some(is_new)
+    }
+
+    pub fn high_watermark(&self) -> BlockNo {
+        self.high_watermark
+    }
+
+    pub fn commit(&mut self, end: BlockNo) {
+        if end > self.high_watermark {
+            self.high_watermark = end;
+            self.push(Output::Committed { end });
+        }
+    }
+
+    pub fn push(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+
+    pub fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
+    pub fn pop(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub fn send(&mut self, connection: ConnectionId, body: impl Into<Body>) {
+        let body = body.into();
+        self.push(Output::Send { connection, body });
+    }
+
+    pub fn close(&mut self, connection: ConnectionId, code: Code) {
+        self.push(Output::Close { connection, code });
+    }
+
+    pub fn notice(&mut self, message: Message, text: impl Into<String>) {
+        let text = text.into();
+        self.push(Output::Notice { message, text });
+    }
+
+    /// A refusal without hints or credit.
+    pub fn nack(&self, code: Code, first: BlockNo, next: BlockNo) -> Nack {
+        Nack {
+            code: code.number(),
+            first,
+            next,
+            promised: self.promise.epoch,
+            hint_epoch: Epoch(0),
+            hint_first: BlockNo(0),
+            limits: CreditLimits::default(),
+        }
+    }
+}

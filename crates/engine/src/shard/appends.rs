@@ -1,0 +1,519 @@
+//! Appends, from the client's request to its answer.
+//!
+//! A batch is checked once, waits for room in the WAL's open block, and is then pending until its
+//! block reaches the requested ack level. A retry of a batch that is already in the log is not
+//! written again: it waits for the block of the first copy, at the retry's own level. `pump` in
+//! `shard.rs` seals the block and replicates it.
+
+use super::cursors::{self, Outcome};
+use super::held::{self, Release};
+use super::{Context, CursorOrder, Event, Refusal, Request, Role, View, confirming, error_of};
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+use crate::replica::Pending;
+use crate::wal::{AppendRefusal, Common, Sequence};
+use millrace_wire::batch::{self, BatchError, ClientHalf};
+use millrace_wire::body::{AppendOk, Body, CursorOk, Progress};
+use millrace_wire::code::Code;
+use millrace_wire::cursors::{Entry, Position};
+use millrace_wire::limits::PENDING_APPENDS;
+use millrace_wire::types::{
+    BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time,
+};
+use std::collections::VecDeque;
+
+/// The unanswered appends and cursor requests of one log.
+#[derive(Debug, Default)]
+pub(super) struct Appends {
+    /// Requests that wait for room in the open block, oldest first.
+    waiting: VecDeque<Waiting>,
+    /// Requests in the log that wait for their ack level.
+    pending: Pending<Accepted>,
+    latency: Buckets,
+    stopped: bool,
+    /// Whether the log was last seen to wait for space.
+    is_blocked: bool,
+}
+
+/// A checked request that is not in the log yet.
+#[derive(Debug)]
+struct Waiting {
+    asked: Asked,
+    what: What,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    request: Request,
+    level: Level,
+    arrived: Time,
+    deadline: Time,
+}
+
+#[derive(Debug)]
+enum What {
+    Batch(Batch),
+    Cursor(Box<CursorOrder>),
+}
+
+#[derive(Debug)]
+struct Batch {
+    buffer: BufferId,
+    start: usize,
+    len: usize,
+    half: ClientHalf,
+    client_crc: u32,
+    condition: Option<(Offset, Epoch)>,
+}
+
+/// A request in the log, with the answer that its client will get.
+#[derive(Debug)]
+struct Accepted {
+    request: Request,
+    arrived: Time,
+    deadline: Time,
+    answer: Answer,
+}
+
+#[derive(Debug)]
+enum Answer {
+    Appended(AppendOk),
+    /// The cursor request has written an entry.
+    Cursors(Vec<Entry>),
+    /// Its entry is not committed (`held.rs`), so its answer also waits for `confirming.rs`.
+    Held(Vec<Entry>, Option<Release>),
+    /// The request has written nothing, so its answer also waits for `confirming.rs`.
+    Unchanged(Result<Vec<Entry>, Refusal>),
+}
+
+impl Asked {
+    fn new(request: Request, level: Level, now: Time, timeout_ms: u32) -> Asked {
+        Asked {
+            request,
+            level,
+            arrived: now,
+            deadline: now.plus_us(u64::from(timeout_ms) * 1000),
+        }
+    }
+}
+
+impl Waiting {
+    fn refuse(&self, cx: &mut Context, (code, detail): Refusal) {
+        cx.refuse(self.asked.request, code, detail);
+        self.release(cx);
+    }
+
+    fn release(&self, cx: &mut Context) {
+        if let What::Batch(batch) = &self.what {
+            cx.release(batch.buffer);
+        }
+    }
+}
+
+/// The level at which no single fault takes a block out of the log.
+fn safe_level(cx: &Context) -> Level {
+    match cx.replica.config().mesh {
+        true => Level::Leader,
+        false => Level::Quorum,
+    }
+}
+
+/// Why a new batch does not meet its condition, if it has one.
+fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
+    let ((offset, epoch), end) = (batch.condition?, cx.log.open_end_offset());
+    match cx.log.common(epoch, offset) {
+        Common::Parted(from, epoch) => Some((Code::Truncated, [from.0, epoch.0.into()])),
+        _ if offset != end => Some((Code::WrongOffset, [end.0, offset.0])),
+        Common::Behind => Some((Code::NotReady, [0; 2])),
+        Common::Same => None,
+    }
+}
+
+fn cursors_ok(cx: &Context, entries: Vec<Entry>) -> Body {
+    let ok = CursorOk {
+        log_start: cx.log.log_start().offset,
+        high_watermark: cx.committed_offset,
+        entries,
+    };
+    ok.into()
+}
+
+impl Appends {
+    /// Handles an [`Event::Append`].
+    pub fn on_append(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        event: &Event,
+        buffers: &mut dyn Buffers,
+    ) {
+        let Event::Append {
+            request,
+            mut level,
+            timeout_ms,
+            buffer,
+            start,
+            len,
+            condition,
+        } = *event
+        else {
+            unreachable!("only appends are dispatched here");
+        };
+        let bytes = &buffers.bytes(buffer)[start..start + len];
+        let half = match self.check(cx, bytes) {
+            Ok(half) => half,
+            Err((code, detail)) => {
+                cx.counters.crc_failures += u64::from(code == Code::BadCrc);
+                cx.refuse(request, code, detail);
+                return cx.release(buffer);
+            }
+        };
+        // If an acknowledged record were lost, its writer's next condition could match the record
+        // of another writer.
+        if condition.is_some() && level.number() < safe_level(cx).number() {
+            level = safe_level(cx);
+        }
+        let what = What::Batch(Batch {
+            buffer,
+            start,
+            len,
+            half,
+            client_crc: batch::client_crc(bytes),
+            condition,
+        });
+        let asked = Asked::new(request, level, now, timeout_ms);
+        self.queue(cx, now, Waiting { asked, what }, buffers);
+    }
+
+    /// Handles an [`Event::Cursor`].
+    pub fn on_cursor(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        order: Box<CursorOrder>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let asked = Asked::new(order.request, safe_level(cx), now, order.body.timeout_ms);
+        let what = What::Cursor(order);
+        let one = Waiting { asked, what };
+        match self.refusal_of(cx, &one.what).or(self.overload()) {
+            Some(refusal) => one.refuse(cx, refusal),
+            None => self.queue(cx, now, one, buffers),
+        }
+    }
+
+    fn queue(&mut self, cx: &mut Context, now: Time, one: Waiting, buffers: &mut dyn Buffers) {
+        if !self.waiting.is_empty() || !self.try_to_add(cx, now, &one, buffers) {
+            self.waiting.push_back(one);
+        }
+    }
+
+    fn overload(&self) -> Option<Refusal> {
+        let is_full = self.pending.len() + self.waiting.len() >= PENDING_APPENDS;
+        is_full.then_some((Code::Overloaded, [PENDING_APPENDS as u64, 0]))
+    }
+
+    /// Checks a batch before it is accepted, cheapest check first.
+    fn check(&self, cx: &Context, bytes: &[u8]) -> Result<ClientHalf, Refusal> {
+        if let Some(refusal) = self.refusal(cx).or(self.overload()) {
+            return Err(refusal);
+        }
+        let max = cx.config.wal.max_batch_bytes;
+        if bytes.len() > max {
+            return Err((Code::TooLarge, [bytes.len() as u64, max as u64]));
+        }
+        let half = batch::check_from_client(bytes).map_err(|error| match error {
+            BatchError::ClientCrc | BatchError::HeaderCrc => (Code::BadCrc, [0; 2]),
+            BatchError::RecordCount => (Code::EmptyBatch, [0; 2]),
+            _ => (Code::BadBatch, [0; 2]),
+        })?;
+        let max_records = cx.config.wal.max_block_records;
+        if half.record_count > max_records {
+            let detail = [u64::from(half.record_count), u64::from(max_records)];
+            return Err((Code::TooLarge, detail));
+        }
+        Ok(half)
+    }
+
+    /// The reason why this node accepts no appends now, if there is one.
+    fn refusal(&self, cx: &Context) -> Option<Refusal> {
+        let redirect = |leader: NodeId| (Code::NotLeader, [u64::from(leader.0), 0]);
+        if self.stopped {
+            let next = cx.replica.leader().filter(|node| *node != cx.config.node);
+            return Some(next.map_or((Code::Stopping, [0; 2]), redirect));
+        }
+        let not_ready = (Code::NotReady, [0; 2]);
+        let of_star = cx.star.refuses_appends(&View(&cx.log));
+        match cx.role() {
+            Role::Failed => Some((Code::LogFailed, [0; 2])),
+            Role::Mirror => of_star.or(Some(not_ready)),
+            Role::Idle if cx.star.is_mirror() => of_star.or(Some(not_ready)),
+            Role::Leader if of_star.is_some() => of_star,
+            Role::Follower | Role::Idle => Some(cx.redirect()),
+            Role::Recovering | Role::Opening => Some(not_ready),
+            Role::Leader if cx.log.is_full() => Some((Code::NoSpace, [0; 2])),
+            Role::Leader => Some((Code::RetentionFull, cx.log.retention_refuses()?)),
+        }
+    }
+
+    /// As `refusal`. A cursor may be what lets a full log or disk be trimmed.
+    fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refusal> {
+        match (what, self.refusal(cx)?) {
+            (What::Cursor(_), (Code::RetentionFull | Code::NoSpace, _)) => None,
+            (_, refusal) => Some(refusal),
+        }
+    }
+
+    /// Puts a request into the open block, or refuses it. Returns false if it has to wait.
+    fn try_to_add(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        one: &Waiting,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        if cx.holds_appends_back() {
+            return false;
+        }
+        match &one.what {
+            What::Batch(batch) => self.try_append(cx, now, one.asked, batch, buffers),
+            // A new leader's high watermark may still be below acknowledged records.
+            What::Cursor(order)
+                if order.body.position == Position::End && cx.replica.awaits_first_commit() =>
+            {
+                false
+            }
+            What::Cursor(order) => self.try_cursor(cx, now, one.asked, order, buffers),
+        }
+    }
+
+    fn try_append(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        mut asked: Asked,
+        batch: &Batch,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let (request, buffer) = (asked.request, batch.buffer);
+        let range = batch.start..batch.start + batch.len;
+        let epoch = cx.replica.epoch();
+        let appended = |base_offset, block, epoch| {
+            Answer::Appended(AppendOk {
+                base_offset,
+                block,
+                epoch,
+            })
+        };
+        let sequence = cx.log.sequence_of(&batch.half, batch.client_crc);
+        // A retry of an accepted batch gets its first answer, although the log has grown.
+        let is_new = sequence == Sequence::Next || faults::active(Fault::ConditionBeforeRetry);
+        match sequence {
+            _ if is_new && let Some(refusal) = unmet(cx, batch) => {
+                self.await_log(cx, asked, Answer::Unchanged(Err(refusal)));
+            }
+            Sequence::Next => match cx
+                .log
+                .append(now, epoch, buffer, range, &batch.half, buffers)
+            {
+                Ok(at) => {
+                    cx.counters.appends += 1;
+                    let answer = appended(at.base_offset, at.block, epoch);
+                    self.await_level(asked, at.block, answer);
+                }
+                Err(AppendRefusal::Full) => return false,
+                Err(_) => cx.refuse(request, Code::LogFailed, [0; 2]),
+            },
+            Sequence::Known(first) => {
+                cx.counters.retries += 1;
+                if faults::active(Fault::AnswerDuplicateAtOnce) {
+                    asked.level = Level::Local;
+                }
+                let answer = appended(first.base_offset, first.block, first.epoch);
+                self.await_level(asked, first.block, answer);
+            }
+            Sequence::Gap { expected } => {
+                cx.refuse(request, Code::SequenceGap, [expected.into(), 0])
+            }
+            Sequence::Reused { offset } => cx.refuse(request, Code::SequenceReused, [offset.0, 0]),
+            Sequence::TooOld => cx.refuse(request, Code::Unknown, [0; 2]),
+            Sequence::UnknownProducer => cx.refuse(request, Code::UnknownProducer, [0; 2]),
+            Sequence::Fenced { epoch } => {
+                cx.refuse(request, Code::ProducerFenced, [epoch.into(), 0])
+            }
+        }
+        if cx.log.open_block().is_none_or(|(open, _)| open != buffer) {
+            cx.release(buffer);
+        }
+        true
+    }
+
+    fn try_cursor(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        mut asked: Asked,
+        order: &CursorOrder,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let answer = match cursors::carry_out(cx, now, order, buffers) {
+            Outcome::Waits => return false,
+            Outcome::Refused((code, detail)) => {
+                cx.refuse(asked.request, code, detail);
+                return true;
+            }
+            Outcome::Written(entries) => Answer::Cursors(entries),
+            Outcome::Held(entries) => Answer::Held(entries, held::release(cx)),
+            // The retry of a held commit must free space too.
+            Outcome::Unchanged(Ok(entries)) if held::is_short_of_space(cx) => {
+                Answer::Held(entries, held::release(cx))
+            }
+            Outcome::Unchanged(result) => {
+                if faults::active(Fault::AnswerCommitAtOnce) {
+                    asked.level = Level::Local;
+                }
+                Answer::Unchanged(result)
+            }
+        };
+        if held::is_blocked(cx) {
+            // Forward changes in the blocks that wait for space count as held.
+            let last = cx.log.cursors().setbacks_end().previous();
+            self.await_level(asked, last.unwrap_or_default(), answer);
+        } else {
+            self.await_log(cx, asked, answer);
+        }
+        true
+    }
+
+    /// Holds an answer that may rest on any block so far: a retry may have found its own entry
+    /// there, and a condition may have failed on a record that is never committed.
+    fn await_log(&mut self, cx: &Context, asked: Asked, answer: Answer) {
+        let open = cx.log.open_block().map(|(_, header)| header.block);
+        let last = open.or(cx.log.log_end().previous()).unwrap_or_default();
+        self.await_level(asked, last, answer);
+    }
+
+    fn await_level(&mut self, asked: Asked, block: BlockNo, answer: Answer) {
+        let accepted = Accepted {
+            request: asked.request,
+            arrived: asked.arrived,
+            deadline: asked.deadline,
+            answer,
+        };
+        let connection = asked.request.connection;
+        self.pending
+            .accept(accepted, connection, block, asked.level, asked.deadline);
+    }
+
+    /// Moves waiting requests into the log while there is room.
+    pub fn retry(&mut self, cx: &mut Context, now: Time, buffers: &mut dyn Buffers) {
+        let was_blocked = core::mem::replace(&mut self.is_blocked, held::is_blocked(cx));
+        if self.is_blocked && !was_blocked {
+            // These would wait for the space that they are to free. Their retries will not.
+            let is_cursor = |it: &Accepted| !matches!(it.answer, Answer::Appended(_));
+            self.pending.end_some(Code::Unknown, is_cursor);
+        }
+        while let Some(first) = self.waiting.pop_front() {
+            if let Some(refusal) = self.refusal_of(cx, &first.what) {
+                first.refuse(cx, refusal);
+            } else if !self.try_to_add(cx, now, &first, buffers) {
+                return self.waiting.push_front(first);
+            }
+        }
+    }
+
+    /// Blocks below `end` have reached the level `leader`.
+    pub fn durable(&mut self, end: BlockNo) {
+        self.pending.durable(end);
+    }
+
+    /// Blocks below `end` have reached the level `quorum`.
+    pub fn committed(&mut self, end: BlockNo) {
+        self.pending.committed(end);
+    }
+
+    /// The next block to commit is slowly reaching a majority. Keeps the appends that wait for a
+    /// quorum from timing out, here and at their clients.
+    pub fn commit_nears(&mut self, cx: &mut Context, now: Time) {
+        let until = now.plus_us(cx.config.link.rpc_timeout_us);
+        for connection in self.pending.postpone_quorum(until) {
+            let correlation = 0;
+            let request = Request {
+                connection,
+                correlation,
+            };
+            cx.reply(request, Progress {}.into(), None);
+        }
+    }
+
+    /// Answers the appends that reached their level, timed out or were abandoned.
+    pub fn answer(&mut self, cx: &mut Context, now: Time) {
+        while let Some((accepted, result)) = self.pending.poll() {
+            match (result, accepted.answer) {
+                (Ok(()), Answer::Appended(ok)) => {
+                    self.latency.record(now.since_us(accepted.arrived));
+                    cx.reply(accepted.request, ok.into(), None);
+                }
+                (Ok(()), Answer::Cursors(entries)) => {
+                    cx.reply(accepted.request, cursors_ok(cx, entries), None);
+                }
+                (Ok(()), Answer::Held(entries, release)) => {
+                    let answer = (cursors_ok(cx, entries), release);
+                    confirming::reply_held(cx, accepted.request, answer, accepted.deadline);
+                }
+                (Ok(()), Answer::Unchanged(result)) => {
+                    let body = result.map_or_else(error_of, |entries| cursors_ok(cx, entries));
+                    confirming::reply(cx, accepted.request, body, accepted.deadline);
+                }
+                // The outcome of a refusal is known: nothing was written.
+                (Err(_), Answer::Unchanged(Err(_))) => {
+                    cx.refuse(accepted.request, Code::NotReady, [0; 2]);
+                }
+                (Err(code), _) => cx.refuse(accepted.request, code, [0; 2]),
+            }
+        }
+    }
+
+    /// Ends all pending appends as `Unknown`: followers may hold their blocks and commit them.
+    pub fn abandon(&mut self) {
+        self.pending.end_all(Code::Unknown);
+    }
+
+    /// Refuses all waiting and future appends.
+    pub fn stop(&mut self) {
+        self.stopped = true;
+    }
+
+    /// Drops the appends of a closed connection.
+    pub fn forget(&mut self, cx: &mut Context, connection: ConnectionId) {
+        self.pending.drop_connection(connection);
+        self.waiting.retain(|one| {
+            let gone = one.asked.request.connection == connection;
+            if gone {
+                one.release(cx);
+            }
+            !gone
+        });
+    }
+
+    /// Ends the appends whose deadline has passed.
+    pub fn on_time(&mut self, cx: &mut Context, now: Time) {
+        self.pending.on_time(now);
+        self.waiting.retain(|one| {
+            let expired = one.asked.deadline <= now;
+            if expired {
+                one.refuse(cx, (Code::Overloaded, [0; 2]));
+            }
+            !expired
+        });
+    }
+
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let deadlines = self.waiting.iter().map(|one| one.asked.deadline);
+        deadlines.chain(self.pending.poll_timeout()).min()
+    }
+
+    pub fn latency(&self) -> Buckets {
+        self.latency
+    }
+}

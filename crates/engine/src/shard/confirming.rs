@@ -1,0 +1,172 @@
+//! Holds requests until a majority has confirmed that this node still leads.
+//!
+//! A write needs none of this: its commit proves the leadership. A confirmed read writes nothing,
+//! nor does a refused condition or a cursor request that changes nothing. A deposed leader would
+//! answer those from a stale log. `replica/confirming.rs` asks the majority.
+
+use super::held::Release;
+use super::reads::{Read, Reads};
+use super::{Context, Refusal, Request, Role, View};
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+use crate::replica::{Confirmation, Ticket};
+use millrace_wire::body::Body;
+use millrace_wire::code::Code;
+use millrace_wire::limits::WAITING_READS;
+use millrace_wire::types::{ConnectionId, Time};
+
+/// The requests of one log that wait for a majority, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Unconfirmed(Vec<Held>);
+
+#[derive(Debug)]
+struct Held {
+    request: Request,
+    what: What,
+    deadline: Time,
+    /// None until the end of the round of events in which the request came.
+    ticket: Option<Ticket>,
+}
+
+#[derive(Debug)]
+enum What {
+    /// A read, and how long it may wait for records afterwards, in milliseconds.
+    Read(Read, u32),
+    /// An answer that is already decided.
+    Answer(Box<Body>),
+    /// The same for a change of a cursor that is not committed, with the trim that it allows.
+    Change(Box<(Body, Option<Release>)>),
+}
+
+impl Unconfirmed {
+    /// Drops the requests of a closed connection.
+    pub fn forget(&mut self, connection: ConnectionId) {
+        self.0.retain(|held| held.request.connection != connection);
+    }
+
+    pub fn poll_timeout(&self) -> Option<Time> {
+        self.0.iter().map(|held| held.deadline).min()
+    }
+}
+
+/// Holds a confirmed read. It looks at the log only after the confirmation.
+pub(super) fn read(cx: &mut Context, now: Time, read: Read, wait_ms: u32) {
+    let deadline = now.plus_us(cx.config.link.rpc_timeout_us);
+    hold(cx, read.request, What::Read(read, wait_ms), deadline);
+}
+
+/// Sends an answer that rests on this leader's log, once that log is known to be current. The
+/// request must have changed nothing: it is refused if no majority answers by `deadline`.
+pub(super) fn reply(cx: &mut Context, request: Request, body: Body, deadline: Time) {
+    // Without elections no other node can lead, and such a log stays available in a partition.
+    if !cx.replica.config().electing || faults::active(Fault::AnswerUnconfirmed) {
+        return cx.reply(request, body, None);
+    }
+    hold(cx, request, What::Answer(Box::new(body)), deadline);
+}
+
+/// As [`reply`], for a change that this leader only holds (`held.rs`). It has taken effect here, so
+/// without a majority its outcome is unknown.
+pub(super) fn reply_held(
+    cx: &mut Context,
+    request: Request,
+    answer: (Body, Option<Release>),
+    deadline: Time,
+) {
+    match cx.replica.config().electing {
+        true => hold(cx, request, What::Change(Box::new(answer)), deadline),
+        false => send_change(cx, request, answer),
+    }
+}
+
+fn send_change(cx: &mut Context, request: Request, (body, release): (Body, Option<Release>)) {
+    release.into_iter().for_each(|it| cx.held.on_answer(it));
+    cx.reply(request, body, None);
+}
+
+fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refusal) {
+    match what {
+        What::Change(_) => cx.refuse(request, Code::Unknown, [0; 2]),
+        What::Read(..) | What::Answer(_) => cx.refuse(request, code, detail),
+    }
+}
+
+fn hold(cx: &mut Context, request: Request, what: What, deadline: Time) {
+    if cx.unconfirmed.0.len() >= WAITING_READS {
+        return refuse(
+            cx,
+            request,
+            &what,
+            (Code::Overloaded, [WAITING_READS as u64, 0]),
+        );
+    }
+    cx.unconfirmed.0.push(Held {
+        request,
+        what,
+        deadline,
+        ticket: None,
+    });
+}
+
+/// Serves the requests that are confirmed, and refuses those that cannot be. Returns whether the
+/// replica has a new ticket to act on.
+pub(super) fn advance(
+    cx: &mut Context,
+    reads: &mut Reads,
+    now: Time,
+    buffers: &mut dyn Buffers,
+) -> bool {
+    if cx.unconfirmed.0.is_empty() {
+        return false;
+    }
+    let refusal = refusal(cx);
+    // Until a new leader commits, acknowledged records may lie above its high watermark.
+    let knows_end =
+        !cx.replica.awaits_first_commit() || faults::active(Fault::ConfirmBeforeFirstCommit);
+    let mut has_new_ticket = false;
+    for mut held in std::mem::take(&mut cx.unconfirmed.0) {
+        if let Some(refusal) = refusal {
+            refuse(cx, held.request, &held.what, refusal);
+            continue;
+        }
+        has_new_ticket |= held.ticket.is_none();
+        let ticket = *held.ticket.get_or_insert_with(|| cx.replica.ticket());
+        // A first block may wait for the very space that a change is to free.
+        let may_answer = knows_end || matches!(held.what, What::Change(_));
+        let code = match cx.replica.confirmation(ticket) {
+            Confirmation::Confirmed if may_answer => {
+                match held.what {
+                    What::Read(read, wait_ms) => reads.begin(cx, now, read, wait_ms, buffers),
+                    What::Answer(body) => cx.reply(held.request, *body, None),
+                    What::Change(answer) => send_change(cx, held.request, *answer),
+                }
+                continue;
+            }
+            Confirmation::NoMajority => Code::NoMajority,
+            Confirmation::Deposed => Code::NotReady,
+            _ if held.deadline <= now => Code::NotReady,
+            Confirmation::Confirmed | Confirmation::Pending => {
+                cx.unconfirmed.0.push(held);
+                continue;
+            }
+        };
+        refuse(cx, held.request, &held.what, (code, [0; 2]));
+    }
+    has_new_ticket
+}
+
+/// Why this node can confirm nothing now. Only a log that takes the appends is current.
+fn refusal(cx: &Context) -> Option<Refusal> {
+    let not_ready = (Code::NotReady, [0; 2]);
+    let of_star = cx.star.refuses_appends(&View(&cx.log));
+    match cx.role() {
+        _ if cx.replica.config().mesh => Some((Code::CannotConfirm, [0; 2])),
+        Role::Failed => Some((Code::LogFailed, [0; 2])),
+        Role::Mirror => of_star.or(Some(not_ready)),
+        Role::Idle if cx.star.is_mirror() => of_star.or(Some(not_ready)),
+        Role::Follower | Role::Idle => Some(cx.redirect()),
+        _ if cx.stopping => Some((Code::Stopping, [0; 2])),
+        Role::Recovering | Role::Opening => Some(not_ready),
+        Role::Leader => of_star,
+    }
+}

@@ -1,0 +1,193 @@
+//! Decides what a cursor request does, as the leader of the log.
+//!
+//! The decision sees the open block and uncommitted blocks too. So `appends.rs` holds every answer,
+//! even a refusal, until the blocks so far have reached the ack level. `wal/cursors.rs` has the
+//! table, `held.rs` writes the changes, and `stamps.rs` shuts late copies of a request out.
+
+use super::event::CursorOrder;
+use super::{Context, Refusal, held, stamps};
+use crate::buffers::Buffers;
+use crate::wal::{AppendRefusal, Common};
+use millrace_wire::body::Cursor;
+use millrace_wire::code::Code;
+use millrace_wire::cursors::{Entry, Marking, Name, Operation, Position};
+use millrace_wire::limits::cursors_of;
+use millrace_wire::types::{Epoch, Offset, Time};
+
+/// What became of a request.
+pub(super) enum Outcome {
+    /// It must wait for room in the open block.
+    Waits,
+    /// It has changed nothing, and its refusal rests on no block.
+    Refused(Refusal),
+    /// It has changed nothing, and gets this answer.
+    Unchanged(Result<Vec<Entry>, Refusal>),
+    /// Its change is in the log. The entry is missing after a deletion.
+    Written(Vec<Entry>),
+    /// Its change is only in this leader's memory.
+    Held(Vec<Entry>),
+}
+
+/// Decides a request, and stores its change.
+pub(super) fn carry_out(
+    cx: &mut Context,
+    now: Time,
+    order: &CursorOrder,
+    buffers: &mut dyn Buffers,
+) -> Outcome {
+    let (body, unchanged) = (&order.body, Outcome::Unchanged);
+    let name = match (body.name, body.operation) {
+        (Some(name), _) => name,
+        (None, Operation::List) => return unchanged(Ok(held::applied(cx, cx.log.cursors().all()))),
+        (None, _) => return unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+    };
+    let before = held::cursor(cx, name);
+    if let Some(stamp) = order.stamp {
+        // A copy that finds the work of an earlier copy gets the same answer.
+        match (body.operation, before) {
+            (Operation::Delete, None) => return unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+            (Operation::Open | Operation::Set, Some(it))
+                if it.holder == body.holder && it.holder != 0 =>
+            {
+                return unchanged(Ok(vec![it]));
+            }
+            _ if stamps::is_stale(cx, name, stamp) => {
+                return Outcome::Refused((Code::CursorChanged, stamps::current(cx).details()));
+            }
+            _ => {}
+        }
+    }
+    let after = decide(cx, now, order, name);
+    let change = after.ok().filter(|after| *after != before);
+    match change.map(|after| held::store(cx, now, name, after, buffers)) {
+        None | Some(Ok(())) => {}
+        Some(Err(AppendRefusal::Full)) => return Outcome::Waits,
+        Some(Err(AppendRefusal::NoSpace)) => return Outcome::Refused((Code::NoSpace, [0; 2])),
+        Some(Err(_)) => return Outcome::Refused((Code::LogFailed, [0; 2])),
+    }
+    // A refusal counts too: a later copy might pass, after its client has given up.
+    if !matches!(body.operation, Operation::Commit | Operation::List) {
+        cx.stamps.note(name, change.unwrap_or(before).is_some());
+    }
+    match change {
+        None => unchanged(after.map(Vec::from_iter)),
+        Some(after) if after == cx.log.cursors().get(name) => {
+            Outcome::Written(Vec::from_iter(after))
+        }
+        Some(after) => Outcome::Held(Vec::from_iter(after)),
+    }
+}
+
+/// The named cursor after the request; none if the request deletes it.
+fn decide(
+    cx: &Context,
+    now: Time,
+    order: &CursorOrder,
+    name: Name,
+) -> Result<Option<Entry>, Refusal> {
+    let (body, before) = (&order.body, held::cursor(cx, name));
+    let refuse = |code| Err((code, [0; 2]));
+    let after = match (body.operation, before) {
+        (Operation::List, _) => before,
+        (Operation::Commit | Operation::Delete, None) => return refuse(Code::NoSuchCursor),
+        (Operation::Delete, Some(_)) => None,
+        (Operation::Commit, Some(entry)) if entry.holder != body.holder || body.holder == 0 => {
+            return refuse(Code::CursorTaken);
+        }
+        (Operation::Commit, Some(entry)) => {
+            let moved = moved(cx, now, body, entry)?;
+            Some(if moved.offset > entry.offset {
+                moved
+            } else {
+                entry
+            })
+        }
+        (Operation::Open, Some(entry)) => Some(Entry {
+            holder: body.holder,
+            ..entry
+        }),
+        (Operation::Open, None) => Some(Entry {
+            holder: body.holder,
+            ..placed(cx, now, body, new(cx, now, order, name)?)?
+        }),
+        (Operation::Set, _) => {
+            let entry = before.map_or_else(|| new(cx, now, order, name), Ok)?;
+            Some(Entry {
+                // No reader knows the id of a request.
+                holder: order.stamp.map_or(0, |_| body.holder),
+                trim_after_s: match body.marking {
+                    Marking::Keep => entry.trim_after_s,
+                    Marking::Replace => body.trim_after_s,
+                },
+                ..placed(cx, now, body, entry)?
+            })
+        }
+    };
+    let mark = |entry: Option<Entry>| entry?.trim_after_s;
+    if mark(before) != mark(after) && !order.may_mark {
+        return refuse(Code::NoTrimRight);
+    }
+    Ok(after)
+}
+
+/// A cursor at offset 0, if the log can take another one.
+fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refusal> {
+    let count = cx.log.cursors().all().len();
+    let most = cursors_of(cx.config.wal.max_block_bytes);
+    // Restored and replaced nodes forget that they were finalized, so only the first cursor asks.
+    if count == 0 && !order.is_finalized {
+        return Err((Code::NotFinalized, [0; 2]));
+    }
+    if count >= most {
+        return Err((Code::TooManyCursors, [most as u64, 0]));
+    }
+    Ok(Entry {
+        name,
+        offset: Offset(0),
+        epoch: Epoch(0),
+        holder: 0,
+        moved_us: now.0,
+        trim_after_s: None,
+    })
+}
+
+/// As [`moved`], but refuses an offset below the log start. Only a commit may name one: its reader
+/// has those records.
+fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
+    let moved = moved(cx, now, body, entry)?;
+    if moved.offset < cx.log.log_start().offset {
+        return Err(out_of_range(cx));
+    }
+    Ok(moved)
+}
+
+/// The entry at the position that the request names.
+fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
+    let (offset, epoch) = match body.position {
+        Position::Offset => (body.offset, body.epoch),
+        Position::Start => (cx.log.log_start().offset, Epoch(0)),
+        Position::End => (cx.committed_offset, Epoch(0)),
+    };
+    let is_inside = offset <= cx.log.open_end_offset();
+    match cx.log.common(epoch, offset) {
+        Common::Parted(from, epoch) => Err((Code::Truncated, [from.0, epoch.0.into()])),
+        // This leader may be deposed, or waits for a repair.
+        Common::Behind if is_inside || epoch > cx.replica.epoch() => Err((Code::NotReady, [0; 2])),
+        _ if !is_inside => Err(out_of_range(cx)),
+        _ if offset == entry.offset => Ok(entry),
+        _ => Ok(Entry {
+            offset,
+            epoch: match epoch {
+                Epoch(0) => cx.log.epoch_before(offset),
+                named => named,
+            },
+            moved_us: now.0,
+            ..entry
+        }),
+    }
+}
+
+fn out_of_range(cx: &Context) -> Refusal {
+    let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
+    (Code::OutOfRange, [start.0, end.0])
+}

@@ -1,0 +1,137 @@
+//! Watches for a disk that hangs or is full, and tells operators and `replica`.
+//!
+//! A hanging disk reports no error, so only time reveals it. The disk counts as hanging once an
+//! operation that appends or elections wait for is older than `LinkConfig::disk_hangs_us`. That
+//! includes a write that waits for space. The node does not lead while its disk hangs.
+
+use super::Context;
+use millrace_wire::message::Message;
+use millrace_wire::types::Time;
+
+/// A second check after this delay confirms a hang. Operations also look overdue after the process
+/// was paused, but then they complete at once.
+const AGAIN_US: u64 = 100_000;
+
+/// A disk must have space for this long before that is logged. A nearly full disk alternates
+/// between full and not full with every file that is created or deleted.
+const CALM_US: u64 = 5_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct DiskWatch {
+    hang: Hang,
+    space: Space,
+}
+
+impl DiskWatch {
+    /// Checks whether the disk has started or stopped hanging.
+    pub fn check(&mut self, cx: &mut Context, now: Time) {
+        let seconds = |since| now.since_us(since) as f64 / 1e6;
+        let before = self.hang;
+        self.hang = before.after(now, cx.log.owed_since(), cx.config.link.disk_hangs_us);
+        match (before, self.hang) {
+            (Hang::Yes(_), Hang::Yes(_)) => {}
+            (_, Hang::Yes(since)) => {
+                let full = cx.log.is_full();
+                let what = if full { "been full" } else { "not responded" };
+                let text = format!(
+                    "the disk has {what} for {:.1} s: this node will not lead until it recovers",
+                    seconds(since)
+                );
+                cx.notice(Message::DiskHangs, text);
+                cx.replica.disk_hangs(true);
+            }
+            (Hang::Yes(since), _) => {
+                let text = format!("the disk responds again after {:.1} s", seconds(since));
+                cx.notice(Message::DiskAnswers, text);
+                cx.replica.disk_hangs(false);
+            }
+            _ => {}
+        }
+        if cx.stopping && matches!(self.hang, Hang::Yes(_)) {
+            let text = "the disk does not answer, so the log could not be stopped cleanly";
+            cx.log.latch(text.to_owned());
+        }
+    }
+
+    pub fn on_space(&mut self, cx: &mut Context, now: Time, full: bool) {
+        if self.space.note(now, full) {
+            let text = "the disk is full: appends are refused until there is space for a segment";
+            cx.notice(Message::DiskFull, text.to_owned());
+        }
+        if !full {
+            cx.replica.has_space();
+        }
+    }
+
+    pub fn on_time(&mut self, cx: &mut Context, now: Time) {
+        if self.space.is_calm(now) {
+            cx.notice(Message::DiskHasSpace, "the disk has space again".to_owned());
+        }
+    }
+
+    pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
+        let hangs_us = cx.config.link.disk_hangs_us;
+        let hang = self.hang.timeout(cx.log.owed_since(), hangs_us);
+        hang.into_iter().chain(self.space.calm_at).min()
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Hang {
+    #[default]
+    No,
+    /// A check at this time found an overdue operation.
+    Suspected(Time),
+    /// The disk has hung since this time.
+    Yes(Time),
+}
+
+impl Hang {
+    /// The next state, given the start time of the oldest unfinished operation.
+    fn after(self, now: Time, owes_since: Option<Time>, hangs_us: u64) -> Hang {
+        let late = owes_since.filter(|since| now >= since.plus_us(hangs_us));
+        match (late, self) {
+            (None, _) => Hang::No,
+            (Some(_), Hang::No) => Hang::Suspected(now),
+            (Some(since), Hang::Suspected(at)) if now >= at.plus_us(AGAIN_US) => Hang::Yes(since),
+            (Some(_), known) => known,
+        }
+    }
+
+    fn timeout(self, owes_since: Option<Time>, hangs_us: u64) -> Option<Time> {
+        match self {
+            Hang::No => owes_since.map(|since| since.plus_us(hangs_us)),
+            Hang::Suspected(at) => Some(at.plus_us(AGAIN_US)),
+            Hang::Yes(_) => None,
+        }
+    }
+}
+
+/// Keeps the log lines about a full disk from flapping.
+#[derive(Debug, Default)]
+struct Space {
+    /// The last log line said that the disk is full.
+    full: bool,
+    calm_at: Option<Time>,
+}
+
+impl Space {
+    /// Records the state of the disk. Returns whether to log that it is full.
+    fn note(&mut self, now: Time, full: bool) -> bool {
+        self.calm_at = (!full && self.full).then(|| now.plus_us(CALM_US));
+        full && !core::mem::replace(&mut self.full, true)
+    }
+
+    /// Whether to log now that the disk has space again.
+    fn is_calm(&mut self, now: Time) -> bool {
+        let calm = self.calm_at.is_some_and(|at| at <= now);
+        if calm {
+            *self = Space::default();
+        }
+        calm
+    }
+}
+
+#[cfg(test)]
+#[path = "disk_tests.rs"]
+mod tests;

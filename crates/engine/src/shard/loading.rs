@@ -1,0 +1,137 @@
+//! The loads from disk that are in flight, and what each is for.
+//!
+//! Every read and fetch checks the number of loads against a limit. The counts are therefore
+//! updated as loads begin and end, and never computed by a scan.
+
+use super::event::{BlocksWanted, Request};
+use super::reads::Read;
+use crate::replica::{SendRun, ServeFetch};
+use millrace_wire::types::{ConnectionId, Offset};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+pub(super) enum Purpose {
+    Read(Read),
+    /// Nobody waits for it: a read ahead at this offset, or the load of a client that has left.
+    Ahead(Option<Offset>),
+    Find(Request),
+    Blocks(BlocksWanted),
+    Run(SendRun),
+    Fetch(ServeFetch),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Loading {
+    purposes: BTreeMap<u64, Purpose>,
+    last_id: u64,
+    reads: usize,
+    /// The number of reads per client connection; no entry is zero.
+    reads_of: BTreeMap<ConnectionId, usize>,
+    fetches: usize,
+    /// The offsets at which loads for readers begin, each with the load's id.
+    offsets: BTreeSet<(Offset, u64)>,
+}
+
+impl Loading {
+    pub fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Loads of any kind.
+    pub fn len(&self) -> usize {
+        self.purposes.len()
+    }
+
+    /// Loads for readers: the total, and the number for this connection.
+    pub fn reads(&self, connection: ConnectionId) -> (usize, usize) {
+        let own = self.reads_of.get(&connection).copied();
+        let sums = (self.reads, own.unwrap_or_default());
+        debug_assert_eq!(sums, self.walked(connection), "sums of the loads");
+        sums
+    }
+
+    /// Loads for peers that fetch blocks.
+    pub fn fetches(&self) -> usize {
+        self.fetches
+    }
+
+    /// Whether a load for readers begins at this offset.
+    pub fn begins_at(&self, offset: Offset) -> bool {
+        let mut there = self.offsets.range((offset, 0)..=(offset, u64::MAX));
+        there.next().is_some()
+    }
+
+    /// Lets the loads of a closed connection end without an answer.
+    pub fn forget(&mut self, connection: ConnectionId) {
+        if !self.reads_of.contains_key(&connection) {
+            return;
+        }
+        let own = self.purposes.iter();
+        let own = own.filter(|(_, purpose)| reader(purpose) == Some(connection));
+        let own: Vec<_> = own.map(|(id, purpose)| (*id, offset(purpose))).collect();
+        for (id, offset) in own {
+            self.end(id);
+            self.begin(id, Purpose::Ahead(offset));
+        }
+    }
+
+    /// Records a load under an id from [`Loading::next_id`].
+    pub fn begin(&mut self, id: u64, purpose: Purpose) {
+        if let Some(connection) = reader(&purpose) {
+            self.reads += 1;
+            *self.reads_of.entry(connection).or_default() += 1;
+        }
+        self.fetches += usize::from(matches!(purpose, Purpose::Fetch(_)));
+        self.offsets.extend(offset(&purpose).map(|at| (at, id)));
+        let before = self.purposes.insert(id, purpose);
+        assert!(before.is_none(), "load {id} begins twice");
+    }
+
+    /// Removes a finished load and returns its purpose.
+    pub fn end(&mut self, id: u64) -> Option<Purpose> {
+        let purpose = self.purposes.remove(&id)?;
+        if let Some(connection) = reader(&purpose) {
+            self.reads -= 1;
+            let own = self.reads_of.get_mut(&connection);
+            let own = own.expect("counted when it began");
+            *own -= 1;
+            if *own == 0 {
+                self.reads_of.remove(&connection);
+            }
+        }
+        if let Some(offset) = offset(&purpose) {
+            self.offsets.remove(&(offset, id));
+        }
+        self.fetches -= usize::from(matches!(purpose, Purpose::Fetch(_)));
+        Some(purpose)
+    }
+
+    /// The result of [`Loading::reads`] computed by a scan, for assertions.
+    fn walked(&self, connection: ConnectionId) -> (usize, usize) {
+        let reads = self.purposes.values().filter_map(reader);
+        let own = reads.clone().filter(|of| *of == connection).count();
+        (reads.count(), own)
+    }
+}
+
+/// The client connection whose answer will hold the load's buffer, if any.
+fn reader(purpose: &Purpose) -> Option<ConnectionId> {
+    match purpose {
+        Purpose::Read(read) => Some(read.request.connection),
+        Purpose::Blocks(wanted) => Some(wanted.request.connection),
+        Purpose::Ahead(_) | Purpose::Find(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
+    }
+}
+
+fn offset(purpose: &Purpose) -> Option<Offset> {
+    match purpose {
+        Purpose::Read(read) => Some(read.offset),
+        Purpose::Ahead(offset) => *offset,
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+#[path = "loading_tests.rs"]
+mod tests;

@@ -1,0 +1,101 @@
+//! Trims a log, and tells operators about trims by age and about clocks that disagree.
+//!
+//! A leader or a mirror trims by its own retention settings (`wal/retention.rs`) and by the marked
+//! cursors. A follower trims to its leader's log start.
+//!
+//! A cursor counts once its entry is committed. While disks are too full for that, the leader's
+//! answer to the reader is enough (`held.rs`): a trim needs no space.
+
+use super::{Context, Role};
+use crate::faults::{self, Fault};
+use crate::wal::Mark;
+use millrace_wire::limits::TICK_AHEAD_S;
+use millrace_wire::message::Message;
+use millrace_wire::types::{BlockNo, Time};
+
+const SECOND_US: u64 = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Trimming {
+    /// Whether this process has warned of a tick that is ahead of its clock.
+    has_warned: bool,
+    /// What the marked cursors allow once the blocks below this end are committed.
+    noted: Option<(BlockNo, Mark)>,
+    committed: Option<Mark>,
+}
+
+impl Trimming {
+    pub fn advance(&mut self, cx: &mut Context, now: Time) {
+        self.note_committed_mark(cx);
+        let mark = self.mark(cx);
+        let (to, decides) = match cx.role() {
+            Role::Leader | Role::Mirror => {
+                (cx.log.retention_point(now, mark, cx.star.needed()), true)
+            }
+            Role::Follower => (Some(cx.replica.leader_start()), false),
+            Role::Recovering | Role::Opening | Role::Idle | Role::Failed => return,
+        };
+        self.check_tick(cx, now);
+        let before = cx.log.log_start();
+        let Some(to) = to.filter(|to| *to > before.block) else {
+            return;
+        };
+        let expired_us = cx.log.expired_us(now, to);
+        cx.log.trim(to);
+        let start = cx.log.log_start();
+        if let (Some(age_us), Some(limit_us)) = (expired_us, cx.config.wal.retention.age_us)
+            && decides
+            && start != before
+        {
+            let (age_s, limit_s) = (age_us / SECOND_US, limit_us / SECOND_US);
+            let text = format!(
+                "trimmed records {} to {}: a segment is at least {age_s} s old, and \
+                 log.retention_age_s is {limit_s}",
+                before.offset, start.offset
+            );
+            cx.notice(Message::TrimmedByAge, text);
+        }
+    }
+
+    /// As leader or mirror: when the oldest segment is old enough to go.
+    pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
+        cx.log.retention_timeout(self.mark(cx))
+    }
+
+    fn mark(&self, cx: &Context) -> Option<Mark> {
+        let marks = cx.held.mark().into_iter().chain(self.committed);
+        marks.max_by_key(|mark| mark.offset)
+    }
+
+    /// Notes what the committed cursors allow. A later entry that allows less counts at once.
+    fn note_committed_mark(&mut self, cx: &Context) {
+        let decides = || matches!(cx.role(), Role::Leader | Role::Mirror);
+        let Some(newest) = cx.log.cursors().mark().filter(|_| decides()) else {
+            (self.noted, self.committed) = (None, None);
+            return;
+        };
+        let (end, committed_end) = (cx.log.log_end(), cx.replica.high_watermark());
+        if end <= committed_end || faults::active(Fault::TrimByUncommittedCursor) {
+            self.noted = Some((committed_end, newest));
+        }
+        self.noted.take_if(|(_, mark)| mark.since != newest.since);
+        self.committed.take_if(|mark| mark.since != newest.since);
+        if let Some((_, mark)) = self.noted.take_if(|(end, _)| *end <= committed_end) {
+            self.committed = Some(mark);
+        }
+        self.noted.get_or_insert((end, newest));
+    }
+
+    fn check_tick(&mut self, cx: &mut Context, now: Time) {
+        let ahead_us = cx.log.last_tick().0.saturating_sub(now.0);
+        if ahead_us > TICK_AHEAD_S * SECOND_US && !self.has_warned {
+            self.has_warned = true;
+            let text = format!(
+                "the log's last append time is {} s ahead of this node's clock: this clock is \
+                 behind, or a leader's clock was ahead. No record is trimmed early",
+                ahead_us / SECOND_US
+            );
+            cx.notice(Message::TickAhead, text);
+        }
+    }
+}

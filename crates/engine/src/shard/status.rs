@@ -1,0 +1,168 @@
+//! The status of one log, shared by the wire protocol, the status page and the HTTP API.
+//!
+//! It holds numbers and enums; the code that displays them chooses the words. End positions are
+//! exclusive and times are in microseconds. The leader measures lag, per link.
+
+pub use crate::link::{LinkStatus, PEER_FULL};
+pub use crate::replica::{Account, Following, LinkView, Obstacle, PAUSED_THERE, Refused};
+use millrace_wire::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset};
+
+/// This node's role for a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Recovery is reading the log.
+    Recovering,
+    /// About to lead, but its epoch is not open yet.
+    Opening,
+    /// Leader with an open epoch.
+    Leader,
+    /// Replicates from the leader, or waits for one.
+    Follower,
+    /// Copies the primary of a star; never votes or leads.
+    Mirror,
+    /// Other nodes hold the log.
+    Idle,
+    /// Closed until restart: see `failed`.
+    Failed,
+}
+
+/// One log on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogStatus {
+    /// The log's id.
+    pub log: LogId,
+    /// This node's role.
+    pub role: Role,
+    /// The leader, as far as this node knows.
+    pub leader: Option<NodeId>,
+    /// This node's current epoch.
+    pub epoch: Epoch,
+    /// The epoch in which its leader takes appends, as far as this node knows.
+    pub open_epoch: Option<Epoch>,
+    /// First block kept.
+    pub log_start: BlockNo,
+    /// Offset of its first record.
+    pub log_start_offset: Offset,
+    /// Committed blocks.
+    pub high_watermark: BlockNo,
+    /// Durable blocks.
+    pub durable_end: BlockNo,
+    /// Blocks held.
+    pub log_end: BlockNo,
+    /// Offset after the last durable record.
+    pub durable_offset: Offset,
+    /// Offset after the last committed record.
+    pub committed_offset: Offset,
+    /// The end offset and the last epoch that this start's recovery found; `None` until it ends.
+    pub recovered_end: Option<(Offset, Epoch)>,
+    /// Whether its disk has no space for the next segment file.
+    pub is_full: bool,
+    /// Age of the oldest unfinished disk operation that appends or elections wait for.
+    pub disk_waits_us: Option<u64>,
+    /// Below this block, a follower's log is known to match its leader's.
+    pub verified_end: BlockNo,
+    /// The link to the leader; `None` on the leader.
+    pub following: Option<Following>,
+    /// Time from arrival to answer, over all acknowledged appends.
+    pub append_latency: Buckets,
+    /// What this node waits for before it can lead; empty if it is not waiting.
+    pub waits_for: String,
+    /// What this node may have acknowledged and no longer holds.
+    pub doubt: Option<crate::replica::DoubtView>,
+    /// Why the log is closed and how to fix it; empty while it is not.
+    pub failed: String,
+    /// Counters since start.
+    pub counters: Counters,
+    /// Limit on this node's catch-up rate, in bytes per second; 0 for no limit.
+    pub catch_up_bytes_per_s: u64,
+    /// Whether this node is catching up at that rate now.
+    pub catches_up: bool,
+    /// What is damaged on the disk, and what the scrub does.
+    pub damage: DamageView,
+    /// Credit that this node granted the leader, and how much of it is in use.
+    pub granted: Account,
+    /// What its files hold, and may hold.
+    pub size: Size,
+    /// The cursors, as of the last sealed block, with the changes that the leader holds.
+    pub cursors: Vec<millrace_wire::cursors::Entry>,
+    /// This leader's links to its followers.
+    pub links: Vec<LinkView>,
+    /// Who holds the log, in a resized cluster.
+    pub roster: Option<millrace_wire::roster::Roster>,
+    /// What this leader's move waits for.
+    pub obstacle: Option<Obstacle>,
+    /// Its part in a star.
+    pub star: crate::star::Status,
+}
+
+/// The bytes of a log's files, without the unused part of the newest one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Bytes that retention counts.
+    pub record_bytes: u64,
+    /// Bytes that blocks without records take.
+    pub bookkeeping_bytes: u64,
+    /// With `hard` retention, the `record_bytes` at which this node refuses appends as leader.
+    pub refuse_bytes: Option<u64>,
+}
+
+/// Damage in the files of a log. Times in microseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DamageView {
+    /// Damaged ranges: first block, end, and time since the damage was found.
+    pub ranges: Vec<(BlockNo, BlockNo, u64)>,
+    /// What their repair waits for, in a few words.
+    pub waits_for: String,
+    /// Whether the log is scrubbed: it is open and has other members.
+    pub is_scrubbed: bool,
+    /// The pass under way.
+    pub running: Option<ScrubView>,
+    /// The last pass that ended since the start.
+    pub last: Option<ScrubView>,
+    /// Size of the log's files, without the unused part of the newest segment.
+    pub bytes: u64,
+}
+
+/// A pass of the scrub. Times in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubView {
+    /// Time since the pass ended, or since it began if it is still running.
+    pub since_us: u64,
+    /// How long it took so far.
+    pub lasted_us: u64,
+    /// Bytes read.
+    pub bytes: u64,
+    /// Places found damaged.
+    pub found: u64,
+}
+
+/// Counts since the process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Batches accepted from clients.
+    pub appends: u64,
+    /// Retries of batches that were in the log already.
+    pub retries: u64,
+    /// Blocks sealed here as leader.
+    pub blocks_sealed: u64,
+    /// Blocks admitted here as follower.
+    pub blocks_admitted: u64,
+    /// Blocks or batches refused for a CRC.
+    pub crc_failures: u64,
+    /// Blocks truncated, torn tails included.
+    pub blocks_cut: u64,
+    /// Times that the log was discarded and reset to the leader's log start.
+    pub resets: u64,
+    /// Bytes handed to the disk, padding included.
+    pub bytes_written: u64,
+    /// Damage found: ranges of blocks, headers of segments, copies of the checkpoint.
+    pub damage_found: u64,
+    /// Blocks written again with the right bytes.
+    pub blocks_repaired: u64,
+    /// Segment headers and checkpoint copies rewritten from memory.
+    pub rewritten: u64,
+    /// Passes of the scrub that ended.
+    pub scrubs: u64,
+    /// Bytes that they read.
+    pub scrub_bytes: u64,
+}

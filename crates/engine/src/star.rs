@@ -1,0 +1,962 @@
+//! One log's part in a star: a primary cluster, and secondary clusters that mirror its blocks.
+//!
+//! Like `replica`, this module is pure. Its owner reports each event, then calls [`Star::poll`]
+//! until it returns none. While the log is a mirror, its [`Replica`] only keeps the high watermark
+//! and fetches repairs. Without a *topology* (the versioned list of clusters, which names the
+//! primary) the star does nothing.
+//!
+//! This file adopts new topologies, changes the log's role and handles *orders* (an operator's
+//! changes). Read `star/standing.rs` first: it defines member, mirror, reign and branch. Then read
+//! `star/feeds.rs` and `star/mirror.rs` for the flow of blocks.
+//!
+//! In a resized cluster, an idle log only watches and reports. It neither takes nor feeds blocks.
+
+pub mod change;
+
+mod addresses;
+mod choice;
+mod feeds;
+mod mirror;
+mod output;
+mod sources;
+mod standing;
+
+pub use addresses::Neighbour;
+pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Status};
+
+use crate::faults::{Fault, active};
+use crate::link::{LinkView, Refused};
+use crate::replica::admit::Place;
+use crate::replica::{self, LogView, Replica, Role, Verdict};
+use change::{Order, Refusal};
+use choice::Choice;
+use feeds::Feeds;
+use millrace_wire::block::BlockHeader;
+use millrace_wire::body::{Body, Fetch, ReplicaHistory, Replicate, Report, Watch};
+use millrace_wire::code::Code;
+use millrace_wire::limits::{STAR_PATIENCE_MS, STAR_START_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS};
+use millrace_wire::message::Message;
+use millrace_wire::topology::{Cluster, Topology, Version};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, OriginId, ShardId, Time};
+use mirror::Mirror;
+use output::Outputs;
+use sources::Sources;
+use standing::Standing;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One log's part in a star.
+#[derive(Debug)]
+pub struct Star {
+    config: Config,
+    /// Its `members` are all nodes of this cluster, whichever of them hold the log.
+    set: replica::Config,
+    standing: Standing,
+    node: NodeView,
+    sources: Sources,
+    feeds: Feeds,
+    mirror: Mirror,
+    out: Outputs,
+    now: Time,
+    running: bool,
+    /// Checkpoint writes in flight. A log takes up its new role only when there are none.
+    saving: usize,
+    /// An operator's change that waits for the WAL.
+    ordered: Option<Topology>,
+    /// After a start, appends wait until the other clusters have reported, or until this time.
+    asks_until: Time,
+    /// When another cluster was last heard.
+    contact_at: Time,
+    /// Whether the addresses of `star.join` are among the watched ones.
+    asks_join: bool,
+    /// When the mirror was last replicating, or the primary last changed.
+    settled_at: Time,
+    /// Nodes of this cluster that reported being mirrors while this log was one too.
+    fellow_mirrors: BTreeSet<NodeId>,
+    state: (MirrorState, Time),
+}
+
+// Events.
+impl Star {
+    /// The star of a log that is still being recovered.
+    pub fn new(config: Config, set: replica::Config) -> Star {
+        Star {
+            standing: Standing::new(&config, None, Version(0)),
+            mirror: Mirror::new(&set),
+            config,
+            set,
+            node: NodeView::default(),
+            sources: Sources::default(),
+            feeds: Feeds::default(),
+            out: Outputs::default(),
+            now: Time(0),
+            running: false,
+            saving: 0,
+            ordered: None,
+            asks_until: Time(0),
+            contact_at: Time(0),
+            asks_join: false,
+            settled_at: Time(0),
+            fellow_mirrors: BTreeSet::new(),
+            state: Default::default(),
+        }
+    }
+
+    /// Advances the time. Call it before each event.
+    pub fn look(&mut self, now: Time) {
+        self.now = self.now.max(now);
+    }
+
+    /// Restores the last [`Output::Save`], as recovery found it. Call it before the replica starts.
+    pub fn started(
+        &mut self,
+        known: Option<Topology>,
+        joined: Version,
+        replica: &mut Replica,
+        log: &dyn LogView,
+    ) {
+        self.standing = Standing::new(&self.config, known, joined);
+        (self.running, self.settled_at, self.state.1) = (true, self.now, self.now);
+        replica.set_membership(self.standing.membership(log));
+        self.follow_list(replica);
+        if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
+            self.asks_until = self.now.plus_us(STAR_START_MS * 1000);
+            self.watch(log);
+        }
+    }
+
+    /// The log has stopped or failed. Closes its feeds; peers time out on its other connections.
+    pub fn stop(&mut self) {
+        self.running = false;
+        self.end_intake(Code::Stopping);
+        self.feeds.end(|_| true, Code::Stopping, &mut self.out);
+    }
+
+    /// An [`Output::Save`] is on disk.
+    pub fn saved(&mut self) {
+        self.saving -= 1;
+    }
+
+    /// Updates the star state that all logs of this node share.
+    pub fn set_node_view(&mut self, view: NodeView) {
+        self.node = view;
+    }
+
+    /// A star connection is open.
+    pub fn peer_up(
+        &mut self,
+        peer: Peer,
+        connection: ConnectionId,
+        dialed: bool,
+        replica: &mut Replica,
+    ) {
+        if dialed && peer.cluster == self.config.cluster {
+            // The peer may have restarted. Mirrors send nothing else on their control connection,
+            // so this is what shows a dead one.
+            replica.repeat_roster(peer.node);
+        }
+        if !self.running {
+            self.out.close(connection, Code::NotReady);
+        } else if dialed {
+            self.sources.up(self.now, peer, connection, &mut self.out);
+        } else {
+            self.feeds.up(self.now, peer, connection, &mut self.out);
+        }
+    }
+
+    /// A connection is gone.
+    pub fn peer_down(&mut self, connection: ConnectionId) {
+        self.feeds.down(connection);
+        self.sources.down(self.now, connection, &self.set);
+        if self.is_intake(connection) {
+            self.mirror.stop();
+        }
+    }
+
+    /// An [`Output::Dial`] failed.
+    pub fn dial_failed(&mut self, peer: Peer, why: Option<Refused>) {
+        self.sources.dial_failed(self.now, peer, why, &self.set);
+    }
+
+    /// Whether this is one of the star's connections.
+    pub fn uses(&self, connection: ConnectionId) -> bool {
+        self.sources
+            .peer_of(connection)
+            .or(self.feeds.peer_of(connection))
+            .is_some()
+    }
+
+    /// A frame without payload arrived on one of the star's connections.
+    pub fn on_body(
+        &mut self,
+        connection: ConnectionId,
+        body: &Body,
+        replica: &mut Replica,
+        log: &dyn LogView,
+    ) {
+        self.sources.heard(self.now, connection);
+        let watcher = self.feeds.peer_of(connection);
+        let result = match (body, watcher) {
+            _ if !self.running => Err(Code::Stopping),
+            (Body::Report(report), None) => self.on_report(connection, report, replica, log),
+            // The answer to a repair fetch.
+            (Body::Nack(_), None) => return replica.on_body(self.now, connection, body, log),
+            (_, None) => Err(Code::WrongDirection),
+            (Body::Fetch(fetch), Some(peer)) => {
+                let share = self.share(peer.cluster, replica, log).unwrap_or_default();
+                let fetch = Fetch {
+                    epoch: log.last_epoch(),
+                    ..*fetch
+                };
+                return replica.serve_mirror(connection, &fetch, share.end, log);
+            }
+            (_, Some(peer)) => {
+                if peer.cluster == self.config.cluster && self.sources.is_empty() {
+                    // A node of this cluster is in a star that this log does not know yet. Ask the
+                    // cluster's nodes for the topology.
+                    self.follow_list(replica);
+                    self.watch(log);
+                }
+                self.feeds
+                    .on_body(self.now, connection, body, log, &mut self.out)
+            }
+        };
+        if let Err(code) = result {
+            self.close(connection, code);
+        }
+    }
+
+    fn on_report(
+        &mut self,
+        connection: ConnectionId,
+        report: &Report,
+        replica: &mut Replica,
+        log: &dyn LogView,
+    ) -> Result<(), Code> {
+        let peer = self.sources.peer_of(connection).ok_or(Code::Replaced)?;
+        if peer.cluster.0 > 0 && (peer.cluster, peer.node) != (report.cluster, report.node) {
+            return Err(Code::WrongCluster);
+        }
+        if peer.cluster.0 == 0 && self.standing.known().is_some() {
+            // This address of `star.join` is no source of blocks, and renews no lease. It may be
+            // outdated and now belong to a drill, so it counts only if a node has moved there.
+            let address = &self.config.join[peer.node.0 as usize - 1];
+            let has_moved = |it: &&Topology| {
+                let mut nodes = others(Some(it), self.config.cluster).flat_map(|it| &it.nodes);
+                nodes.any(|node| node.address == *address)
+            };
+            if let Some(topology) = report.topology.as_ref().filter(has_moved) {
+                self.learn(topology, replica, log);
+            }
+            return Ok(());
+        }
+        self.sources.on_report(connection, report);
+        if self.is_intake(connection) {
+            self.mirror.on_growth(self.now, report.bytes);
+        }
+        if let Some(topology) = &report.topology {
+            self.learn(topology, replica, log);
+        }
+        if peer.cluster != self.config.cluster {
+            self.contact_at = self.now;
+        } else if !report.member && self.is_mirror() {
+            self.fellow_mirrors.insert(peer.node);
+        }
+        Ok(())
+    }
+
+    /// A `Replicate` arrived on one of the star's connections; see [`Replica::on_run`].
+    pub fn on_run(
+        &mut self,
+        connection: ConnectionId,
+        body: &Replicate,
+        headers: Option<&[BlockHeader]>,
+        replica: &Replica,
+        log: &dyn LogView,
+    ) -> Verdict {
+        self.sources.heard(self.now, connection);
+        let mut result = Err(Code::WrongDirection);
+        if self.is_intake(connection) && !replica.is_idle() {
+            let keeps_records = !self.standing.is_on_branch(replica.high_watermark(), log);
+            let place = match self.standing.trimmed_fork(log) {
+                Some(at) => Place::Diverged(at),
+                None => Mirror::place(body, headers, keeps_records, replica, log),
+            };
+            result = self
+                .mirror
+                .on_run(self.now, body, place, log, &mut self.out);
+        }
+        result.unwrap_or_else(|code| {
+            self.close(connection, code);
+            Verdict::Refuse(code)
+        })
+    }
+
+    /// See [`Replica::receiving`].
+    pub fn receiving(&mut self, connection: ConnectionId) {
+        self.sources.receiving(self.now, connection);
+        if self.is_intake(connection) {
+            self.mirror.receiving();
+        }
+    }
+
+    /// See [`Replica::run_sent`].
+    pub fn run_sent(&mut self, connection: ConnectionId, run: (&[BlockHeader], usize)) {
+        self.feeds.run_sent(self.now, connection, run);
+    }
+
+    /// Lets the feeds ask again for blocks that found no room.
+    pub fn retry_loads(&mut self) {
+        self.feeds.retry_loads();
+    }
+
+    /// See [`Replica::payload_left`].
+    pub fn payload_left(&mut self, connection: ConnectionId, bytes: usize) {
+        self.feeds.payload_left(connection, bytes);
+    }
+
+    /// The next thing to do. Poll the replica afterwards too.
+    pub fn poll(&mut self, replica: &mut Replica, log: &dyn LogView) -> Option<Output> {
+        self.out.pop().or_else(|| {
+            let is_alone = self.sources.is_empty() && self.feeds.is_empty();
+            let has_topology = log.topology().or(self.node.newest.as_ref()).is_some();
+            if self.running && (has_topology || !is_alone) {
+                self.advance(replica, log);
+            }
+            self.out.pop()
+        })
+    }
+
+    /// When to poll again.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let due = self.sources.due().into_iter().chain(self.mirror.due());
+        self.running.then(|| due.min())?
+    }
+
+    fn is_intake(&self, connection: ConnectionId) -> bool {
+        self.mirror.source().is_some_and(|it| it.1 == connection)
+    }
+
+    fn close(&mut self, connection: ConnectionId, code: Code) {
+        self.out.close(connection, code);
+        self.peer_down(connection);
+    }
+
+    fn end_intake(&mut self, code: Code) {
+        if let Some((_, connection)) = self.mirror.source() {
+            self.close(connection, code);
+        }
+    }
+}
+
+// Topologies and roles.
+impl Star {
+    fn advance(&mut self, replica: &mut Replica, log: &dyn LogView) {
+        let now = self.now;
+        if replica.is_idle() {
+            self.end_intake(Code::NoSource);
+            self.mirror.forget();
+        }
+        self.mirror.advance(now, replica, log, &mut self.out);
+        let is_new_list = self.follow_list(replica);
+        self.learn_locally(replica, log);
+        let watches = !self.sources.is_empty() || self.standing.known().is_some();
+        if is_new_list && watches || self.asks_join != self.needs_join() && !self.sources.is_empty()
+        {
+            self.watch(log);
+        }
+        let correction = self.follow_addresses(replica, log);
+        let (version, epoch) = self
+            .standing
+            .known()
+            .map(Topology::rank)
+            .unwrap_or_default();
+        self.sources
+            .advance(now, &Watch { version, epoch }, &self.set, &mut self.out);
+        if self.mirror.source().is_some_and(|it| !self.uses(it.1)) {
+            self.mirror.stop();
+        }
+        if now < self.asks_until && self.have_all_reported() {
+            self.asks_until = now;
+        }
+        // A mirror becomes a member only once that is saved. An existing member is updated even
+        // during a save, because a new commit limit must apply at once.
+        if self.saving == 0 || replica.is_member() {
+            replica.set_membership(self.standing.membership(log));
+        }
+        if self.saving == 0 && self.is_mirror() {
+            self.advance_mirror(replica, log);
+        }
+        self.update_state(replica, log);
+        let (mut report, standing) = (self.report(replica, log), &self.standing);
+        report.topology = correction;
+        self.feeds
+            .report(now, &report, standing.known(), &self.set, &mut self.out);
+        let share = |cluster| standing.share(cluster, report.committed_end, report.sound);
+        let share = |cluster| share(cluster).filter(|_| !replica.is_idle());
+        self.feeds.send(now, share, &self.set, log, &mut self.out);
+    }
+
+    /// Takes over the nodes of a resized cluster. Returns whether they have changed.
+    fn follow_list(&mut self, replica: &Replica) -> bool {
+        let changed = replica.listed().filter(|it| *it != self.set.members);
+        changed.map(|it| self.set.members = it.to_vec()).is_some()
+    }
+
+    /// Orders the topology change for nodes that have moved, come or gone, if this log takes orders
+    /// now. Returns the correction for this node's reports; see `addresses.rs`.
+    fn follow_addresses(&mut self, replica: &Replica, log: &dyn LogView) -> Option<Topology> {
+        let known = self.standing.known();
+        let known = known.filter(|_| self.set.log.shard == ShardId(0))?;
+        let here = self.config.cluster;
+        let correction = addresses::corrected(known, here, &self.node.neighbours);
+        if replica.role() == Role::Leader && !self.is_busy(log) {
+            let reports = self.sources.seen().map(|it| it.report);
+            let reports = reports.filter(|it| it.cluster != here && it.reign == known.reign);
+            let is_due = reports.clone().any(|it| it.topology.is_some());
+            let reported = is_due.then(|| addresses::reported(known, reports));
+            let resized = addresses::resized(known, here, &self.node.neighbours, replica.listed());
+            if let Some(mut next) = correction.clone().or(reported.flatten()).or(resized) {
+                next.version = next.version.next();
+                self.ordered = Some(next);
+            }
+        }
+        correction
+    }
+
+    /// Whether a topology change or the node's start is under way.
+    fn is_busy(&self, log: &dyn LogView) -> bool {
+        let version = self.standing.version();
+        self.ordered.is_some()
+            || logged(log) != version
+            || self.node.held != version
+            || self.now < self.asks_until
+    }
+
+    /// Learns from the log's own blocks, and from the other logs of this node.
+    fn learn_locally(&mut self, replica: &mut Replica, log: &dyn LogView) {
+        if let Some(logged) = log.topology().filter(|_| !replica.is_idle()) {
+            if self.standing.knows(logged) && logged.block < log.durable_end() {
+                // The block holds the known topology, so it is committed. Do not wait for a
+                // heartbeat to say so: the leader that committed it may never send another.
+                replica.commit(logged.block.next());
+            }
+            if logged.block < replica.high_watermark() {
+                self.learn(logged, replica, log);
+            }
+        }
+        if let Some(newest) = &self.node.newest
+            && newest.reign.is_forced()
+            && newest.reign > self.standing.version()
+        {
+            let mut order = newest.placed(self.standing.known(), BlockNo(0), Epoch(0));
+            // Adopt only the forced promotion from the other log. Later versions take effect in
+            // this shard only once they are committed in it.
+            order.version = order.reign;
+            self.learn(&order, replica, log);
+        }
+    }
+
+    fn learn(&mut self, topology: &Topology, replica: &mut Replica, log: &dyn LogView) {
+        let (old, old_reign) = (self.standing.version(), self.standing.reign());
+        let (was_levelling, was_alone) = (self.standing.is_levelling(), self.others().count() == 0);
+        if !self.standing.learn(topology) {
+            return;
+        }
+        if topology.version.branch() != old.branch() || was_levelling {
+            self.end_intake(Code::NoSource);
+            self.feeds.end(|_| true, Code::NoSource, &mut self.out);
+            self.mirror.forget();
+        }
+        if was_levelling && !self.standing.is_on_branch(replica.high_watermark(), log) {
+            // The promoted cluster has committed the promotion without this replica, which may hold
+            // extra blocks from the old primary. As a follower it would truncate them; as a mirror
+            // it keeps them.
+            self.standing.leave();
+        }
+        if topology.reign != old_reign || old.0 == 0 {
+            self.settled_at = self.now;
+        }
+        if was_alone {
+            // The primary's lease (`Config::lease_us`) starts when the first secondary is added.
+            self.contact_at = self.now;
+        }
+        if self.is_mirror() {
+            replica.set_membership(None);
+        } else {
+            self.end_intake(Code::Replaced);
+        }
+        if topology.version != old {
+            let (version, primary) = (topology.version, topology.primary);
+            let text = format!("topology {version} is in force: cluster {primary} is the primary");
+            self.out.notice(Message::TopologyChanged, text);
+        }
+        self.watch(log);
+        self.save();
+    }
+
+    fn save(&mut self) {
+        let known = self
+            .standing
+            .known()
+            .expect("a role follows from a topology");
+        if known.is_written() || !active(Fault::ForgetOrder) {
+            self.saving += 1;
+            self.out
+                .push(Output::Save(known.clone(), self.standing.joined()));
+        }
+    }
+
+    /// Watches the nodes of this cluster, and those that the topology or the settings name.
+    fn watch(&mut self, log: &dyn LogView) {
+        let mut peers = BTreeMap::new();
+        let mut add = |cluster, node, address| peers.insert(Peer { cluster, node }, address);
+        let topology = self.standing.known().or(log.topology());
+        for cluster in others(topology, self.config.cluster) {
+            for node in &cluster.nodes {
+                add(cluster.id, node.id, Some(node.address.clone()));
+            }
+        }
+        let asks_join = self.needs_join();
+        for (index, address) in (1..).zip(&self.config.join) {
+            let mut listed = others(topology, self.config.cluster).flat_map(|it| &it.nodes);
+            let is_new =
+                self.standing.known().is_none() || !listed.any(|it| it.address == *address);
+            if asks_join && is_new {
+                add(OriginId(0), NodeId(index), Some(address.clone()));
+            }
+        }
+        for node in self.set.members.iter().filter(|it| **it != self.set.node) {
+            add(self.config.cluster, *node, None);
+        }
+        self.sources.set(peers, &mut self.out);
+        self.asks_join = asks_join;
+    }
+
+    /// Whether to ask the addresses of `star.join` for the topology: this log has none, or no node
+    /// of another cluster answers. All of them may have moved while this node was away.
+    fn needs_join(&self) -> bool {
+        let mut seen = self.sources.seen();
+        let is_cut_off = !seen.any(|it| it.peer.cluster != self.config.cluster);
+        self.standing.known().is_none() || is_cut_off && self.others().next().is_some()
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Cluster> {
+        others(self.standing.known(), self.config.cluster)
+    }
+
+    /// Whether a majority of the nodes in each other cluster has reported. If a promotion took
+    /// effect in one of those clusters, at least one node of that majority knows of it.
+    fn have_all_reported(&self) -> bool {
+        let has_reported = |cluster: &Cluster| {
+            let seen = self
+                .sources
+                .seen()
+                .filter(|it| it.peer.cluster == cluster.id);
+            2 * seen.count() > cluster.nodes.len()
+        };
+        self.standing.known().is_some() && self.others().all(has_reported)
+    }
+
+    fn advance_mirror(&mut self, replica: &mut Replica, log: &dyn LogView) {
+        assert!(!replica.is_member(), "a mirror neither votes nor leads");
+        if !self.standing.is_primary() {
+            replica.forget_crash();
+        }
+        // This node may have forgotten votes and acks. They matter only while some node of this
+        // cluster is a member, so the history counts as complete once all of them are mirrors.
+        let is_mirror = |it: &NodeId| *it == self.set.node || self.fellow_mirrors.contains(it);
+        let is_between_reigns = self.set.members.iter().all(is_mirror)
+            && (!self.standing.is_primary() || self.standing.is_levelling());
+        if is_between_reigns && self.standing.known().is_some() {
+            replica.restore_history();
+        }
+        if self.may_join(replica, log) {
+            self.end_intake(Code::Replaced);
+            self.mirror.forget();
+            self.fellow_mirrors.clear();
+            self.standing.join();
+            (self.asks_until, self.contact_at) = (self.now, self.now);
+            return self.save();
+        }
+        if replica.is_idle() {
+            return;
+        }
+        let choice = self.choice(replica, log);
+        let best = choice
+            .best(self.is_patient())
+            .map(|it| (it.peer, it.connection));
+        if best != self.mirror.source() {
+            self.end_intake(Code::Replaced);
+            if let Some((peer, connection)) = best {
+                self.mirror
+                    .start(peer, connection, replica, log, &mut self.out);
+            }
+        }
+    }
+
+    fn update_state(&mut self, replica: &Replica, log: &dyn LogView) {
+        if !self.is_mirror() || replica.is_idle() {
+            self.state = (MirrorState::NoSource, self.now);
+            return;
+        }
+        let state = match self.choice(replica, log).state() {
+            // Do not report `Replicating` yet: the feed may still show that this log has diverged.
+            MirrorState::Replicating if !self.is_sound(replica, log) => MirrorState::NoSource,
+            state => state,
+        };
+        if state == MirrorState::Replicating {
+            self.settled_at = self.now;
+        }
+        if core::mem::replace(&mut self.state.0, state).name() != state.name() {
+            self.state.1 = self.now;
+            let text = format!("mirror is {}: {}", state.name(), self.cause(replica, log));
+            let message = match state {
+                MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
+                MirrorState::NoSource | MirrorState::Stalled => Message::MirrorWaits,
+                MirrorState::Gap(..) | MirrorState::Diverged(_) => Message::MirrorStopped,
+            };
+            self.out
+                .notice(message, text.trim_end_matches(": ").to_owned());
+        }
+    }
+
+    fn is_patient(&self) -> bool {
+        self.now.since_us(self.settled_at) < STAR_PATIENCE_MS * 1000
+    }
+
+    /// Whether this mirror may become a member of the primary's set.
+    fn may_join(&self, replica: &Replica, log: &dyn LogView) -> bool {
+        if !self.standing.is_primary() || log.is_truncating() {
+            return false;
+        }
+        let differs = self.mirror.diverged_at().is_some();
+        let (reign, nodes) = (self.standing.reign(), self.set.members.len());
+        let own = self
+            .sources
+            .seen()
+            .filter(|it| it.peer.cluster == self.config.cluster);
+        let mut informed = own.filter(|it| it.report.reign == reign);
+        if replica.is_idle() {
+            // Blocks that it still has may differ from the primary's. As a mirror it keeps them.
+            let is_bare = replica.roster().is_some() && log.log_end() == BlockNo(0);
+            return is_bare && informed.any(|it| it.report.member);
+        }
+        if self.standing.is_levelling() {
+            let count = 1 + informed.count();
+            let enough = count == nodes || 2 * count > nodes && !self.is_patient();
+            // Catch up with the other nodes first, unless this replica has diverged from them. In
+            // that case the election decides whose log wins.
+            return enough && (differs || !self.choice(replica, log).is_behind());
+        }
+        let holds = self.standing.held(replica.high_watermark(), log) >= reign
+            && log.topology().is_some_and(|it| it.reign == reign);
+        // In a planned switch, no shard of the new primary may accept appends until every shard of
+        // the old primary has stopped accepting them.
+        let all_closed = self.node.held >= reign || informed.any(|it| it.report.member);
+        holds && !differs && (all_closed || reign.is_forced() || active(Fault::JoinEarly))
+    }
+
+    fn choice<'a>(&'a self, replica: &'a Replica, log: &'a dyn LogView) -> Choice<'a> {
+        Choice {
+            cluster: self.config.cluster,
+            standing: &self.standing,
+            sources: &self.sources,
+            mirror: &self.mirror,
+            replica,
+            log,
+        }
+    }
+
+    fn is_sound(&self, replica: &Replica, log: &dyn LogView) -> bool {
+        let committed = replica.high_watermark();
+        let verified = self.is_mirror() && self.mirror.verified_end() >= committed;
+        let may_be = self.mirror.diverged_at().is_none() && !replica.is_idle();
+        may_be && self.standing.is_sound(verified, committed, log)
+    }
+
+    fn share(
+        &self,
+        cluster: OriginId,
+        replica: &Replica,
+        log: &dyn LogView,
+    ) -> Option<core::ops::Range<BlockNo>> {
+        let sound = self.is_sound(replica, log);
+        let share = self
+            .standing
+            .share(cluster, replica.high_watermark(), sound);
+        share.filter(|_| !replica.is_idle())
+    }
+
+    fn report(&self, replica: &Replica, log: &dyn LogView) -> Report {
+        let leads = replica.role() == Role::Leader;
+        // An idle log offers no blocks, even if it still has some.
+        let (log_start, committed_end) = match replica.is_idle() {
+            true => (BlockNo(0), BlockNo(0)),
+            false => (log.log_start(), replica.high_watermark()),
+        };
+        let fed = if self.is_mirror() {
+            self.state.0 == MirrorState::Replicating
+        } else {
+            replica.epoch_known_open(self.now).is_some()
+        };
+        Report {
+            cluster: self.config.cluster,
+            node: self.set.node,
+            reign: self.standing.reign(),
+            leads: if leads { replica.epoch() } else { Epoch(0) },
+            member: !self.is_mirror(),
+            sound: self.is_sound(replica, log),
+            fed: fed && !replica.is_idle(),
+            level: self.mirror.is_level(),
+            log_start,
+            start_offset: log.end_offset_of(log_start).unwrap_or_default(),
+            committed_end,
+            committed_offset: log.end_offset_of(committed_end).unwrap_or_default(),
+            bytes: log.bytes_written(),
+            topology: None,
+        }
+    }
+}
+
+// Orders, appends and status.
+impl Star {
+    /// Starts an operator's change, and returns its version. Only the log of shard 0 takes orders.
+    /// Except for a forced promotion, a change may be lost if this leader steps down before it is
+    /// committed.
+    pub fn order(
+        &mut self,
+        order: &Order,
+        replica: &mut Replica,
+        log: &dyn LogView,
+    ) -> Result<Version, Refusal> {
+        if self.set.mesh {
+            return Err(Refusal::Mesh);
+        }
+        if !self.running {
+            return Err(Refusal::Busy);
+        }
+        let (known, version) = (self.standing.known(), self.standing.version());
+        let leads = replica.role() == Role::Leader;
+        if *order == Order::Force {
+            let newest = self.node.newest.as_ref().filter(|it| it.version > version);
+            let next = change::next(newest.or(known), self.config.cluster, order)?;
+            let leader = self.choice(replica, log).leader().map(|it| it.peer.cluster);
+            if let Some(primary) = leader.or(leads.then_some(self.config.cluster))
+                && self.standing.removed_at().is_none()
+            {
+                return Err(Refusal::PrimaryAnswers(primary));
+            }
+            self.learn(&next.placed(known, BlockNo(0), Epoch(0)), replica, log);
+            return Ok(next.version);
+        }
+        let next = change::next(known, self.config.cluster, order)?;
+        let own = next.cluster(self.config.cluster).ok_or(Refusal::NoStar)?;
+        let nodes = replica.listed().unwrap_or(&self.set.members);
+        if !own.nodes.iter().map(|it| &it.id).eq(nodes) {
+            return Err(Refusal::BadNodes(own.id));
+        }
+        if !leads {
+            return Err(Refusal::NotLeader);
+        }
+        if self.is_busy(log) {
+            return Err(Refusal::Busy);
+        }
+        if let Order::Switch(to) = order {
+            let is_near = |(cluster, feed): &(OriginId, LinkView)| {
+                cluster == to && feed.lag_us.is_some_and(|us| us < SWITCH_LAG_MS * 1000)
+            };
+            if !self.feeds.views(self.now, log).iter().any(is_near) {
+                return Err(Refusal::Behind(*to));
+            }
+            if replica.epoch().0 > SWITCH_EPOCH_MAX {
+                return Err(Refusal::NoEpochs);
+            }
+        }
+        Ok(self.ordered.insert(next).version)
+    }
+
+    /// The topology that this leader must append now: an order, a forced promotion, or a change
+    /// that another log of this node has committed.
+    pub fn topology_to_append(
+        &mut self,
+        replica: &Replica,
+        log: &dyn LogView,
+    ) -> Option<&Topology> {
+        let (leads, logged) = (replica.role() == Role::Leader, logged(log));
+        self.ordered.take_if(|it| !leads || it.version <= logged);
+        if !leads || replica.hands_over() || self.standing.closing(log).is_some() {
+            return None;
+        }
+        let (reign, here) = (self.standing.reign(), self.config.cluster);
+        // This cluster may have lost and regained the primary role without this leader noticing.
+        // The leader must not append topologies of that later reign.
+        let follows = |it: &&Topology| {
+            it.reign == reign || it.version.branch() == reign.branch() && it.primary != here
+        };
+        if self.standing.is_levelling() {
+            return self.standing.known().filter(|it| it.version > logged);
+        }
+        let all = [
+            self.ordered.as_ref(),
+            self.node.newest.as_ref().filter(follows),
+        ];
+        all.into_iter().flatten().find(|it| it.version > logged)
+    }
+
+    /// Why the star forbids appends to this log now.
+    pub fn refuses_appends(&self, log: &dyn LogView) -> Option<Refused> {
+        let redirect = |to: &Topology| Some((Code::NotPrimary, [u64::from(to.primary.0), 0]));
+        if !self.standing.is_primary() {
+            return self
+                .standing
+                .known()
+                .map_or(Some((Code::NotReady, [0; 2])), redirect);
+        }
+        if let Some(closing) = self.standing.closing(log)
+            && !active(Fault::AppendBehindTopology)
+        {
+            return redirect(closing);
+        }
+        let lease_us = self.config.lease_us;
+        let expired = lease_us > 0 && self.now.since_us(self.contact_at) >= lease_us;
+        if self.is_mirror() || self.standing.is_levelling() || self.now < self.asks_until {
+            Some((Code::NotReady, [0; 2]))
+        } else if expired && self.others().next().is_some() {
+            Some((Code::LeaseExpired, [0; 2]))
+        } else {
+            None
+        }
+    }
+
+    /// The oldest block that retention should keep for the mirrors that this log feeds.
+    pub fn needed(&self) -> Option<BlockNo> {
+        self.feeds.needed(self.now)
+    }
+
+    /// Whether the log is a mirror.
+    pub fn is_mirror(&self) -> bool {
+        !self.standing.is_member()
+    }
+
+    /// For a log that is idle and a mirror: a connected node that holds it, if possible a fed one.
+    pub fn holder(&self, replica: &Replica) -> Option<NodeId> {
+        let roster = replica
+            .roster()
+            .filter(|_| replica.is_idle() && self.is_mirror())?;
+        let holders = self
+            .sources
+            .seen()
+            .filter(|it| it.peer.cluster == self.config.cluster && roster.voters.has(it.peer.node));
+        let best = holders.max_by_key(|it| (it.report.fed, it.peer.node == roster.voters.leader));
+        best.map(|it| it.peer.node)
+    }
+
+    /// The nodes from which this mirror may fetch its damaged blocks.
+    pub fn repair_sources(&self) -> Vec<(NodeId, ConnectionId)> {
+        let branch = self.standing.version().branch();
+        let usable = self.sources.seen().filter(|it| {
+            let is_near = self.is_intake(it.connection) || it.peer.cluster == self.config.cluster;
+            is_near
+                && it.report.sound
+                && it.report.reign.branch() == branch
+                && self.mirror.diverged_at().is_none()
+        });
+        usable.map(|it| (it.peer.node, it.connection)).collect()
+    }
+
+    /// The log's part in the star, for operators.
+    pub fn status(&self, now: Time, replica: &Replica, log: &dyn LogView) -> Status {
+        let refuses = match self.refuses_appends(log) {
+            _ if replica.role() != Role::Leader => String::new(),
+            Some(_) if self.now < self.asks_until => {
+                "it is asking the other clusters for their topology".to_owned()
+            }
+            Some((code, details)) => code.explain(details),
+            None => String::new(),
+        };
+        let known = self.standing.known();
+        let held = match replica.is_idle() {
+            true => known.filter(|it| it.is_written()).map(|it| it.version),
+            false => Some(self.standing.held(replica.high_watermark(), log)),
+        };
+        let mirrors = self.is_mirror() && !replica.is_idle();
+        Status {
+            topology: known.cloned(),
+            held: held.unwrap_or_default(),
+            holder: self.holder(replica),
+            can_vote: replica.promise().history == ReplicaHistory::Whole,
+            refuses,
+            mirror: mirrors.then(|| self.mirror_view(now, replica, log)),
+            feeds: self.feeds.views(now, log),
+        }
+    }
+
+    /// The last report of the primary's leader. None unless this log is a mirror whose committed
+    /// blocks are known to match the primary's.
+    pub fn leader_report<'a>(
+        &'a self,
+        replica: &'a Replica,
+        log: &'a dyn LogView,
+    ) -> Option<&'a Report> {
+        if !self.is_mirror() || !self.is_sound(replica, log) {
+            return None;
+        }
+        Some(self.choice(replica, log).leader()?.report)
+    }
+
+    /// What the mirror's state means, and its fix.
+    fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
+        match (self.state.0, self.choice(replica, log).stall()) {
+            (MirrorState::Stalled, Some(stall)) => stall.to_owned(),
+            (state, _) => state.cause(),
+        }
+    }
+
+    /// Whether this mirror is catching up at a limited rate.
+    pub fn catches_up(&self) -> bool {
+        self.mirror.is_paced()
+    }
+
+    fn mirror_view(&self, now: Time, replica: &Replica, log: &dyn LogView) -> MirrorView {
+        let (state, since) = self.state;
+        // A leader with a topology is sound, unless a forced promotion has started its reign.
+        let primary = self.standing.known().map(|it| it.primary);
+        let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
+            Some(it.cluster) == primary && it.leads.0 > 0 && !it.sound && it.reign.0 == 0
+        });
+        let cause = match (state, self.sources.refusal()) {
+            (MirrorState::NoSource, _) if has_forgotten => Refusal::LostStar.to_string(),
+            (MirrorState::NoSource, Some(refusal)) => refusal,
+            _ if self.standing.known().is_none() => Refusal::NoStar.to_string(),
+            _ => self.cause(replica, log),
+        };
+        let reached = log
+            .end_offset_of(replica.high_watermark())
+            .unwrap_or_default();
+        let leader = self.leader_report(replica, log);
+        // The report that would show the lag may wait behind a block on a slow line.
+        let least = u64::from(self.sources.is_receiving());
+        let lag = leader.map(|it| it.committed_offset.0.saturating_sub(reached.0).max(least));
+        // A leader that this mirror cannot copy from may have another log.
+        let is_comparable = !matches!(state, MirrorState::NoSource | MirrorState::Diverged(_));
+        MirrorView {
+            state,
+            cause,
+            since_us: now.since_us(since),
+            source: self.mirror.source().map(|it| it.0),
+            lag_records: lag.filter(|lag| is_comparable || *lag > 0),
+            hears_leader: leader.is_some(),
+        }
+    }
+}
+
+/// The version of the newest topology in the log.
+fn logged(log: &dyn LogView) -> Version {
+    log.topology().map(|it| it.version).unwrap_or_default()
+}
+
+/// The clusters that `here` watches.
+fn others(topology: Option<&Topology>, here: OriginId) -> impl Iterator<Item = &Cluster> {
+    let clusters = topology.into_iter().flat_map(|it| &it.clusters);
+    clusters.filter(move |cluster| cluster.id != here && !cluster.removed)
+}

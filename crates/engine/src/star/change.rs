@@ -1,0 +1,348 @@
+//! An operator's changes to a topology, and the reasons to refuse them.
+//!
+//! [`next`] is pure. The command line calls it to show what an order would do, and the node calls
+//! it again to carry the order out.
+
+use core::fmt;
+use millrace_wire::limits::{MAX_CLUSTERS, MAX_NODES, TOPOLOGY_BYTES};
+use millrace_wire::topology::{Cluster, Node, Topology};
+use millrace_wire::types::{NodeId, OriginId};
+use std::collections::BTreeSet;
+
+/// What an operator asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Adds and removes secondaries, and changes addresses, so that the star matches the plan.
+    Apply(Plan),
+    /// Hands the primary role to this secondary.
+    Switch(OriginId),
+    /// Makes the cluster that gets the order the primary, without asking the old primary.
+    Force,
+}
+
+/// The star that an operator wants.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// All clusters, including the primary.
+    pub clusters: Vec<Planned>,
+    /// Pairs of a source and a cluster that mirrors it.
+    pub edges: Vec<(OriginId, OriginId)>,
+}
+
+/// A cluster in a [`Plan`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Planned {
+    /// Its `cluster.id`.
+    pub id: OriginId,
+    /// Its `cluster.shards`.
+    pub shards: u16,
+    /// Whether it skips the records written before it is added.
+    pub from_now: bool,
+    /// Its nodes.
+    pub nodes: Vec<Node>,
+}
+
+/// Why an order is refused. `Display` gives the cause and the fix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Refusal {
+    BadId(OriginId),
+    BadNodes(OriginId),
+    BadAddress(String),
+    UnequalShards(OriginId),
+    UnknownCluster(OriginId),
+    SelfEdge(OriginId),
+    DoubledEdge(OriginId, OriginId),
+    NoCentre,
+    TwoCentres(OriginId, OriginId),
+    Relay(OriginId),
+    Unconnected(OriginId),
+    OtherCentre(OriginId),
+    ChangedCluster(OriginId),
+    TooLarge,
+    Unchanged,
+    NoStar,
+    LostStar,
+    Mesh,
+    NotPrimary(OriginId),
+    NotLeader,
+    Busy,
+    PrimaryAnswers(OriginId),
+    Behind(OriginId),
+    NoEpochs,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; fix: {}", self.cause(), self.fix())
+    }
+}
+
+impl Refusal {
+    fn cause(&self) -> String {
+        use Refusal::*;
+        match self {
+            BadId(id) => format!("cluster id {id} is 0 or listed twice"),
+            BadNodes(id) => format!("the node list of cluster {id} is invalid"),
+            BadAddress(text) => format!("address {text:?} is malformed or listed twice"),
+            UnequalShards(id) => format!("cluster {id} and the primary differ in shard count"),
+            UnknownCluster(id) => format!("cluster {id} is not part of the star"),
+            SelfEdge(id) => format!("cluster {id} mirrors itself"),
+            DoubledEdge(from, to) => format!("the edge from {from} to {to} is listed twice"),
+            NoCentre => "the star has no centre: no cluster is only a source".into(),
+            TwoCentres(one, two) => format!("clusters {one} and {two} are both centres"),
+            Relay(id) => format!("cluster {id} is both a secondary and a source"),
+            Unconnected(id) => format!("no edge leads to cluster {id}"),
+            OtherCentre(id) => format!("the current primary is cluster {id}, not the one named"),
+            ChangedCluster(id) => format!("the node ids or `from` of cluster {id} have changed"),
+            TooLarge => format!("the star exceeds {MAX_CLUSTERS} clusters or {TOPOLOGY_BYTES} B"),
+            Unchanged => "the star is already as requested".into(),
+            NoStar => "this cluster is not part of a star".into(),
+            LostStar => "the primary has lost its disks and started new logs".into(),
+            Mesh => "a mesh cannot be part of a star".into(),
+            NotPrimary(id) => format!("the primary is cluster {id}, not this cluster"),
+            NotLeader => "this node does not lead shard 0".into(),
+            Busy => "Busy: another change or the node's start is under way".into(),
+            PrimaryAnswers(id) => format!("the primary, cluster {id}, is still working"),
+            Behind(id) => format!("no node of cluster {id} keeps up with the leader of shard 0"),
+            NoEpochs => "the logs have no epoch numbers left for another switch".into(),
+        }
+    }
+
+    fn fix(&self) -> &'static str {
+        use Refusal::*;
+        match self {
+            BadId(_) => "list each cluster once, with its cluster.id",
+            BadNodes(_) => "list each of its nodes once, with its id",
+            BadAddress(_) => "give each node its own host:port",
+            UnequalShards(_) => "create the secondary with the primary's cluster.shards",
+            UnknownCluster(_) => "name a listed cluster, or add it first",
+            SelfEdge(_) | DoubledEdge(..) | NoCentre | TwoCentres(..) | Relay(_)
+            | Unconnected(_) => "give each secondary exactly one edge, from the primary",
+            OtherCentre(_) => "name it as `primary`; only `millrace star switch` changes it",
+            ChangedCluster(_) => {
+                "start from the file that `millrace star show --toml` prints; `millrace resize` \
+                 adds and removes nodes"
+            }
+            TooLarge => "use shorter host names, or reuse the id of a removed cluster",
+            Unchanged => "none is needed",
+            NoStar => "run `millrace star apply` on the primary",
+            LostStar => {
+                "keep the secondaries' data; stop the primary, run `millrace star promote --force` \
+                 on a secondary, then start the old primary with star.origin, star.join and new \
+                 data directories"
+            }
+            Mesh => "use a cluster with cluster.kind = \"set\"",
+            NotPrimary(_) => "send the order to the primary",
+            NotLeader => "send the order to the leader of shard 0",
+            Busy | Behind(_) => "watch `millrace star show`, then retry",
+            PrimaryAnswers(_) => "use `millrace star switch`, or stop the primary first",
+            NoEpochs => "keep this primary",
+        }
+    }
+}
+
+/// The topology after cluster `here` has carried out `order`. Its block numbers and epoch differ
+/// for each log, and are set later by `Topology::placed`.
+pub fn next(
+    current: Option<&Topology>,
+    here: OriginId,
+    order: &Order,
+) -> Result<Topology, Refusal> {
+    let mut next = match (current, order) {
+        (Some(current), _) => current.clone(),
+        (None, Order::Apply(_)) => Topology {
+            primary: here,
+            ..Topology::default()
+        },
+        (None, _) => return Err(Refusal::NoStar),
+    };
+    match order {
+        Order::Force => {
+            let own = next.cluster(here).ok_or(Refusal::NoStar)?.clone();
+            if own.removed {
+                // A removed cluster starts a new star that lists only itself. If it listed the
+                // other clusters, a node that missed the removal would adopt this topology, and the
+                // old star's primary would stop accepting appends.
+                next.clusters = vec![Cluster {
+                    removed: false,
+                    ..own.clone()
+                }];
+            }
+            next.version = next.version.forced(own.slot);
+            (next.primary, next.reign) = (here, next.version);
+        }
+        Order::Switch(to) if *to == next.primary => return Err(Refusal::Unchanged),
+        _ if next.primary != here => return Err(Refusal::NotPrimary(next.primary)),
+        Order::Switch(to) => {
+            if next.cluster(*to).is_none_or(|cluster| cluster.removed) {
+                return Err(Refusal::UnknownCluster(*to));
+            }
+            next.version = next.version.next();
+            (next.primary, next.reign) = (*to, next.version);
+        }
+        Order::Apply(plan) => {
+            apply(&mut next, plan)?;
+            if current == Some(&next) {
+                return Err(Refusal::Unchanged);
+            }
+            next.version = next.version.next();
+        }
+    }
+    Ok(next)
+}
+
+fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
+    if plan.centre()? != topology.primary {
+        return Err(Refusal::OtherCentre(topology.primary));
+    }
+    let mut planned = plan.clusters.clone();
+    // The star's first primary gets slot 0. A slot is bits 16 to 19 of a cluster's epochs, and
+    // those bits are already 0 in the epochs from before the star.
+    planned.sort_by_key(|cluster| cluster.id != topology.primary);
+    for Planned {
+        id,
+        from_now,
+        mut nodes,
+        ..
+    } in planned
+    {
+        nodes.sort_by_key(|node| node.id);
+        let slot = topology.clusters.last().map_or(0, |last| last.slot + 1);
+        match topology.clusters.iter_mut().find(|it| it.id == id) {
+            Some(old) if old.removed => {
+                (old.removed, old.from_now, old.nodes) = (false, from_now, nodes);
+            }
+            Some(old) if old.from_now == from_now && ids(&old.nodes).eq(ids(&nodes)) => {
+                old.nodes = nodes;
+            }
+            Some(_) => return Err(Refusal::ChangedCluster(id)),
+            None => topology.clusters.push(Cluster {
+                id,
+                slot,
+                from_now,
+                nodes,
+                ..Cluster::default()
+            }),
+        }
+    }
+    for cluster in &mut topology.clusters {
+        cluster.removed = plan.clusters.iter().all(|it| it.id != cluster.id);
+    }
+    let lacks_slot = |it: &Cluster| usize::from(it.slot) >= MAX_CLUSTERS;
+    if topology.clusters.iter().any(lacks_slot) || topology.encode().len() > TOPOLOGY_BYTES {
+        return Err(Refusal::TooLarge);
+    }
+    Ok(())
+}
+
+/// The topology once cluster `here` is resized to `nodes`. Those that stay keep their addresses.
+pub fn with_nodes(
+    known: &Topology,
+    here: OriginId,
+    mut nodes: Vec<Node>,
+) -> Result<Topology, Refusal> {
+    let mut next = known.clone();
+    let own = next.clusters.iter_mut().find(|it| it.id == here);
+    let own = own.ok_or(Refusal::UnknownCluster(here))?;
+    for node in &mut nodes {
+        if let Some(listed) = own.nodes.iter().find(|it| it.id == node.id) {
+            node.clone_from(listed);
+        }
+    }
+    nodes.sort_by_key(|node| node.id);
+    own.nodes = nodes;
+    let planned = |it: &Cluster| Planned {
+        id: it.id,
+        shards: 0,
+        from_now: it.from_now,
+        nodes: it.nodes.clone(),
+    };
+    let clusters = next.clusters.iter().filter(|it| !it.removed);
+    let plan = Plan {
+        clusters: clusters.map(planned).collect(),
+        edges: Vec::new(),
+    };
+    plan.check_clusters()?;
+    let fits = next.encode().len() <= TOPOLOGY_BYTES;
+    fits.then_some(next).ok_or(Refusal::TooLarge)
+}
+
+fn ids(nodes: &[Node]) -> impl Iterator<Item = NodeId> {
+    nodes.iter().map(|node| node.id)
+}
+
+impl Plan {
+    /// Checks that the plan is a star, and returns its centre: the primary.
+    pub fn centre(&self) -> Result<OriginId, Refusal> {
+        let ids = self.check_clusters()?;
+        let mut edges = BTreeSet::new();
+        for &(from, to) in &self.edges {
+            if let Some(id) = [from, to].into_iter().find(|id| !ids.contains(id)) {
+                return Err(Refusal::UnknownCluster(id));
+            }
+            if from == to {
+                return Err(Refusal::SelfEdge(from));
+            }
+            if !edges.insert((from, to)) {
+                return Err(Refusal::DoubledEdge(from, to));
+            }
+        }
+        let feeds = |id| edges.iter().any(|(from, _)| *from == id);
+        let is_fed = |id| edges.iter().any(|(_, to)| *to == id);
+        let is_centre = |it: &&Planned| ids.len() == 1 || feeds(it.id) && !is_fed(it.id);
+        let mut centres = self.clusters.iter().filter(is_centre);
+        let centre = centres.next().ok_or(Refusal::NoCentre)?;
+        if let Some(second) = centres.next() {
+            return Err(Refusal::TwoCentres(centre.id, second.id));
+        }
+        for cluster in self.clusters.iter().filter(|it| it.id != centre.id) {
+            if feeds(cluster.id) {
+                return Err(Refusal::Relay(cluster.id));
+            }
+            if !is_fed(cluster.id) {
+                return Err(Refusal::Unconnected(cluster.id));
+            }
+            if cluster.shards != centre.shards {
+                return Err(Refusal::UnequalShards(cluster.id));
+            }
+        }
+        Ok(centre.id)
+    }
+
+    fn check_clusters(&self) -> Result<BTreeSet<OriginId>, Refusal> {
+        if self.clusters.len() > MAX_CLUSTERS {
+            return Err(Refusal::TooLarge);
+        }
+        let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        for Planned { id, nodes, .. } in &self.clusters {
+            if id.0 == 0 || !ids.insert(*id) {
+                return Err(Refusal::BadId(*id));
+            }
+            let distinct: BTreeSet<u32> = nodes.iter().map(|node| node.id.0).collect();
+            let counted = (1..=MAX_NODES).contains(&nodes.len());
+            if !counted || distinct.len() < nodes.len() || distinct.contains(&0) {
+                return Err(Refusal::BadNodes(*id));
+            }
+            for Node { address, .. } in nodes {
+                if address.len() > TOPOLOGY_BYTES {
+                    return Err(Refusal::TooLarge);
+                }
+                if !is_address(address) || !addresses.insert(address) {
+                    return Err(Refusal::BadAddress(address.clone()));
+                }
+            }
+        }
+        Ok(ids)
+    }
+}
+
+pub(super) fn is_address(text: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]%".contains(&byte);
+    let (host, port) = text.rsplit_once(':').unwrap_or_default();
+    !host.is_empty() && text.bytes().all(allowed) && port.parse::<u16>().is_ok_and(|port| port > 0)
+}
+
+#[cfg(test)]
+#[path = "change_tests.rs"]
+mod tests;

@@ -1,0 +1,472 @@
+//! Groups the components that track sealed blocks (segments, index, writer, cache and others), and
+//! keeps them consistent with each other.
+//!
+//! Blocks enter by [`Files::push`], and leave by a trim, a truncation or a reset. `log.rs` decides
+//! when each of these happens. Read `writer.rs` for how blocks become durable.
+
+use super::bookkeeping;
+use super::config::Config;
+use super::damage::Damages;
+use super::disk::{Disk, Purpose, Work};
+use super::index::{Index, Tail};
+use super::op::DEVICE_FIX;
+use super::output::{Health, Loaded, Output, SaveId};
+use super::producers::Producers;
+use super::reader::Reader;
+use super::recent::Recent;
+use super::saver::Saver;
+use super::segments::{Segment, Segments};
+use super::steps::{Step, Steps};
+use super::writer::{Job, Writer};
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+use millrace_wire::block::BlockHeader;
+use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
+use millrace_wire::limits::SEGMENT_HEADER;
+use millrace_wire::types::{BlockNo, BufferId, Tick, Time};
+
+/// The components of one log. Each keeps its own state private.
+#[derive(Debug)]
+pub(super) struct Files {
+    pub(super) config: Config,
+    pub(super) disk: Disk,
+    pub(super) saver: Saver,
+    pub(super) segments: Segments,
+    pub(super) index: Index,
+    pub(super) producers: Producers,
+    pub(super) writer: Writer,
+    pub(super) recent: Recent,
+    pub(super) damage: Damages,
+    pub(super) steps: Steps,
+    pub(super) reader: Reader,
+    committed: BlockNo,
+    /// Bytes of bookkeeping in the sealed segments.
+    sealed_bookkeeping: u64,
+    /// The checkpoint save that lists the newest damage. The durable end does not advance until
+    /// this save is done.
+    damage_save: SaveId,
+    /// The checkpoint save that announces leftovers. Files are reused only after it.
+    reuse_save: Option<SaveId>,
+    /// `next.seg` may still be on its way out, so no new one can be provided.
+    frees_next: bool,
+    failure: Option<String>,
+}
+
+impl Files {
+    pub(super) fn new(config: Config) -> Files {
+        Files {
+            disk: Disk::default(),
+            saver: Saver::default(),
+            segments: Segments::new([].into(), config.segment_bytes),
+            index: Index::default(),
+            producers: Producers::new(config.block_bytes()),
+            writer: Writer::new(config.write_depth),
+            recent: Recent::default(),
+            damage: Damages::default(),
+            steps: Steps::default(),
+            reader: Reader::default(),
+            committed: BlockNo(0),
+            sealed_bookkeeping: 0,
+            damage_save: SaveId(0),
+            reuse_save: None,
+            frees_next: false,
+            failure: None,
+            config,
+        }
+    }
+
+    /// Appends blocks that lie one after the other in `buffer`, with one write for each segment.
+    pub(super) fn push(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
+        let (bytes, now) = (buffers.bytes(buffer), self.disk.clock());
+        let (mut placed, mut start) = (Vec::with_capacity(blocks.len()), 0);
+        for header in blocks {
+            let tail = self.index.tail();
+            assert!(tail.continued_by(header), "{header:?} continues {tail:?}");
+            // Lag is measured from this tick, and would read 0 while ticks are ahead of the clock.
+            let tick = header.last_tick.min(Tick(now.0));
+            if header.first_in_segment || self.segments.is_empty() {
+                if header.record_count == 0 {
+                    bookkeeping::claim_unused_end(&self.segments, &mut self.index);
+                }
+                self.segments.roll(tail.segment(self.config.log), tick, now);
+                self.count_bookkeeping();
+            }
+            let len = header.padded_len();
+            let (segment, position) = self.segments.place(&bytes[start..start + len]);
+            self.index.push(header, segment, position);
+            self.index.cap_ticks(tick);
+            self.producers.take_in(&bytes[start..], header);
+            self.writer.push(Job {
+                buffer,
+                bytes: start..start + len,
+                segment,
+                position,
+                end: header.block.next(),
+                end_offset: header.end_offset,
+                done: false,
+            });
+            placed.push((*header, start));
+            start += len;
+        }
+        self.recent.push(buffer, bytes.len(), placed);
+        self.index
+            .forget_oldest(self.config.held_blocks, self.committed_end());
+        self.relieve(0);
+    }
+
+    /// Call it whenever the sealed segments have changed.
+    pub(super) fn count_bookkeeping(&mut self) {
+        let of_sealed = |(one, next)| bookkeeping::of_sealed(one, next, &self.index);
+        self.sealed_bookkeeping = self.segments.sealed().map(of_sealed).sum();
+    }
+
+    /// See `Log::bookkeeping_bytes`.
+    pub(super) fn bookkeeping_bytes(&self) -> u64 {
+        self.sealed_bookkeeping + bookkeeping::of_newest(&self.segments, &self.index)
+    }
+
+    /// The bytes that retention counts: the used part of the files, without the bookkeeping.
+    pub(super) fn record_bytes(&self) -> u64 {
+        let used = self.segments.used_bytes();
+        match faults::active(Fault::CountBookkeeping) {
+            true => used,
+            false => used.saturating_sub(self.bookkeeping_bytes()),
+        }
+    }
+
+    /// Advances the durable end over the finished writes. Returns whether the end moved.
+    pub(super) fn advance(&mut self) -> bool {
+        if !self.saver.is_saved(self.damage_save) || !self.writer.advance(&self.segments) {
+            return false;
+        }
+        if let Some((from, end)) = self.damage.refilled(self.writer.durable_end()) {
+            self.disk
+                .say(Output::Health(Health::Repaired { from, end }));
+            self.save_damage();
+        }
+        self.say_durable();
+        self.relieve(0);
+        true
+    }
+
+    fn say_durable(&mut self) {
+        let (end, offset) = (self.writer.durable_end(), self.writer.durable_offset());
+        self.disk.say(Output::Durable { end, offset });
+    }
+
+    /// Evicts durable blocks from memory until `bytes` are freed and the log is within its limits.
+    pub(super) fn relieve(&mut self, bytes: usize) {
+        let (durable_end, now) = (self.writer.durable_end(), self.disk.clock());
+        let for_readers = self.config.reader_cache_bytes;
+        self.disk
+            .release(self.recent.evict(durable_end, bytes, (now, for_readers)));
+    }
+
+    /// See `Log::shelve`. A log that no longer `serves` keeps nothing.
+    pub(super) fn shelve(&mut self, loaded: Loaded, serves: bool, buffers: &dyn Buffers) {
+        let last = loaded.blocks.last().map(|(header, _)| header.block);
+        if serves && last.is_some_and(|last| self.is_committed(last)) {
+            let capacity = buffers.bytes(loaded.buffer).len();
+            self.recent.shelve(loaded, capacity);
+            self.relieve(0);
+        } else {
+            self.disk.release([loaded.buffer]);
+        }
+    }
+
+    pub(super) fn commit(&mut self, end: BlockNo) {
+        self.committed = self.committed.max(end);
+    }
+
+    pub(super) fn is_committed(&self, block: BlockNo) -> bool {
+        block < self.committed
+    }
+
+    /// Blocks below it are committed and durable here.
+    pub(super) fn committed_end(&self) -> BlockNo {
+        self.committed.min(self.writer.durable_end())
+    }
+
+    /// Header CRC of a recent block, or of the last block of a segment.
+    pub(super) fn crc_of(&self, block: BlockNo) -> Option<u32> {
+        let tail = self.index.tail();
+        if block.next() == tail.next {
+            return Some(tail.crc);
+        }
+        let held = self.index.held(block).map(|held| held.header_crc);
+        held.or_else(|| Some(self.segments.starting_at(block.next())?.header.prev_crc))
+    }
+
+    /// See `Log::rest_from`.
+    pub(super) fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
+        if from >= self.index.tail().next {
+            return Some((0, Tick(0)));
+        }
+        let (index, segments) = (&self.index, &self.segments);
+        let (first, header) = (segments.of(from)?, SEGMENT_HEADER as u64);
+        let (position, tick) = match index.held(from) {
+            Some(held) => (held.position, held.last_tick),
+            None if first.base() == from && first.first_tick > Tick(0) => {
+                (header, first.first_tick)
+            }
+            None => return None,
+        };
+        let mut bytes = header;
+        for one in segments.iter().filter(|one| one.base() >= first.base()) {
+            // The unused end of a sealed file holds no block.
+            let last = index.held(segments.end_of(one.base()).previous()?);
+            bytes += last.map_or(one.end, |held| held.position + held.padded_len() as u64) - header;
+        }
+        Some((bytes - position, tick))
+    }
+
+    /// Whether the checkpoint's *hints*, `scan_from` and `high_watermark`, are out of date.
+    pub(super) fn hints_lag(&self) -> bool {
+        let saved = self.saver.checkpoint();
+        saved.scan_from < self.writer.durable_end() || saved.high_watermark < self.committed_end()
+    }
+
+    /// Saves a blank log's first checkpoint.
+    pub fn save_first(&mut self, history: History) -> SaveId {
+        let first = Checkpoint {
+            log: self.config.log,
+            members: self.config.first_members(),
+            history,
+            boot_id: self.config.boot_id,
+            volatile: !self.config.writes_survive,
+            ..Checkpoint::default()
+        };
+        self.saver.save(|saved| *saved = first)
+    }
+
+    /// Whether a write or a background operation is queued or under way.
+    pub fn works(&self) -> bool {
+        !self.writer.is_idle() || !self.steps.is_empty() || self.disk.has_background_op()
+    }
+
+    /// Saves the checkpoint of a clean stop. Until `zero_until`, a call zeroes leftovers instead:
+    /// files without them equal those of other replicas, and older versions open them.
+    pub fn save_clean(&mut self, zero_until: Time, buffers: &mut dyn Buffers) {
+        let Files { segments, disk, .. } = self;
+        let has_time = disk.clock() < zero_until && !disk.is_full();
+        if has_time && segments.zero_before(BlockNo(u64::MAX), disk, buffers) {
+            return;
+        }
+        let has_leftovers = segments.has_leftovers();
+        self.save_hints();
+        self.saver
+            .save(|saved| (saved.clean, saved.has_leftovers) = (true, has_leftovers));
+    }
+
+    /// Saves the hints and the list of damage. Do not call it while a truncation erases blocks.
+    pub(super) fn save_hints(&mut self) -> SaveId {
+        let (durable_end, committed_end) = (self.writer.durable_end(), self.committed_end());
+        let faulty = self.listable(self.faulty());
+        self.saver.save(|saved| {
+            saved.scan_from = saved.scan_from.max(durable_end);
+            saved.high_watermark = saved.high_watermark.max(committed_end);
+            saved.faulty = faulty;
+        })
+    }
+
+    /// As many of these ranges as the checkpoint can list. If there are more, the log closes.
+    fn listable(&mut self, mut faulty: Vec<(BlockNo, BlockNo)>) -> Vec<(BlockNo, BlockNo)> {
+        let most = self.saver.checkpoint().most_faulty();
+        if faulty.len() > most {
+            faulty.truncate(most);
+            self.fail(format!(
+                "more than {most} ranges of blocks are damaged: the device cannot be trusted; \
+                 fix: {DEVICE_FIX}"
+            ));
+        }
+        faulty
+    }
+
+    /// Changes the checkpoint, and acts on its roster.
+    pub(super) fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
+        let id = self.saver.save(change);
+        let saved = self.saver.checkpoint();
+        self.config.follow(saved);
+        if saved.faulty.len() > saved.most_faulty() {
+            let faulty = self.listable(saved.faulty.clone());
+            return self.saver.save(|saved| saved.faulty = faulty);
+        }
+        id
+    }
+
+    /// Continues a roll. A node that does not hold the log keeps no file for the next one.
+    pub(super) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
+        let saved = self.saver.checkpoint();
+        let has_moved = saved.roster.is_some() || saved.members.is_empty();
+        if has_moved && !saved.members.contains(&self.config.node) && self.segments.is_quiet() {
+            let unused = self.segments.take_next().map(Step::Free);
+            self.frees_next |= unused.is_some();
+            return self.steps.push(Work::Trim, unused);
+        }
+        self.frees_next &= !self.steps.is_empty() || self.disk.has_background_op();
+        if self.frees_next {
+            return;
+        }
+        let may_reuse = self.may_reuse();
+        self.segments.poll(may_reuse, &mut self.disk, buffers);
+    }
+
+    /// Queues the steps that delete all blocks. The first save decides it, even across a crash.
+    pub(super) fn delete(&mut self) {
+        self.saver.restart_at(LogStart::default());
+        let begun = self.saver.save(|saved| {
+            (saved.deleting, saved.history, saved.doubt) = (true, History::Lost, None);
+        });
+        let frees = self.segments.iter().filter_map(|one| one.file);
+        let steps = [Step::Saved(begun)]
+            .into_iter()
+            .chain(frees.map(Step::Free));
+        self.steps.push(Work::Truncate, steps);
+    }
+
+    /// Blocks no longer count as committed, because all are about to be deleted.
+    pub(super) fn forget_commits(&mut self) {
+        (self.committed, self.reuse_save) = (BlockNo(0), None);
+    }
+
+    fn faulty(&self) -> Vec<(BlockNo, BlockNo)> {
+        let ranges = self.damage.ranges(self.writer.durable_end());
+        ranges.into_iter().map(|(range, _)| range).collect()
+    }
+
+    pub(super) fn save_damage(&mut self) {
+        let faulty = self.faulty();
+        if faulty != self.saver.checkpoint().faulty {
+            let id = self.save_hints();
+            if !faulty.is_empty() {
+                self.damage_save = id;
+            }
+        }
+    }
+
+    /// Notes that a durable block seems to be damaged.
+    pub(super) fn suspect(&mut self, block: BlockNo) {
+        if let Some(one) = self.segments.of(block)
+            && block < self.writer.durable_end()
+        {
+            self.damage.suspect(one.base(), block, self.disk.clock());
+        }
+    }
+
+    /// Segments below this block may be trimmed. A log with a producer table keeps its last
+    /// committed block, whose segment has a snapshot of the table. Later snapshots are not
+    /// committed, so a truncation could remove them all.
+    pub(super) fn trim_end(&self) -> BlockNo {
+        let kept = u64::from(!self.producers.is_empty());
+        BlockNo(self.committed_end().0.saturating_sub(kept))
+    }
+
+    /// Removes whole segments below `to`. The new log start is saved before any file is freed.
+    pub(super) fn trim(&mut self, to: BlockNo) {
+        let (to, segments) = (to.min(self.trim_end()), self.segments.iter().skip(1));
+        let starts = segments.take_while(|one| one.named && one.base() <= to);
+        let Some(first) = starts.last() else { return };
+        let start = Tail::before(&first.header).log_start();
+        assert!(
+            start.block <= self.committed_end(),
+            "only committed blocks are trimmed"
+        );
+        self.index.trim(start);
+        self.damage.keep(start.block..self.index.tail().next);
+        // If a power loss can drop completed writes, it could bring back leftovers anywhere.
+        let reuses = self.config.reuses_files && self.config.writes_survive;
+        self.saver.save(|saved| {
+            saved.log_start = start;
+            saved.has_leftovers |= reuses;
+        });
+        let saved = self.save_hints();
+        self.reuse_save = self.reuse_save.or(reuses.then_some(saved));
+        self.steps.push(Work::Trim, [Step::Saved(saved)]);
+        self.free_below(start.block, reuses);
+        self.count_bookkeeping();
+    }
+
+    fn free_below(&mut self, start: BlockNo, reuses: bool) {
+        let free = |one: Segment| match reuses && one.is_reusable {
+            true => Step::Recycle(one.place().file),
+            false => Step::Free(one.place().file),
+        };
+        self.steps
+            .push(Work::Trim, self.segments.trim(start).map(free));
+    }
+
+    /// Whether the next segment may be a reused file.
+    fn may_reuse(&self) -> bool {
+        self.reuse_save.is_some_and(|id| self.saver.is_saved(id))
+    }
+
+    /// Cancels unstarted writes and rolls from `from` on. On a full disk they might never finish.
+    pub(super) fn drop_unwritten(&mut self, from: BlockNo) {
+        self.writer.drop_from(from);
+        self.segments.drop_waiting(from);
+    }
+
+    /// See `Log::owed_since`. The durable end last moved at `quiet_since`.
+    pub(super) fn owed_since(&self, quiet_since: Time) -> Option<Time> {
+        let owed = |(purpose, since): (Purpose, Time)| match purpose {
+            // Files are requested in advance, which is slow if many logs ask at once. So such a
+            // request counts only while blocks wait for the file.
+            Purpose::Provide if !self.segments.needs_file() => None,
+            Purpose::Provide => Some(since.max(quiet_since)),
+            Purpose::Background(Work::Settle | Work::Truncate) => Some(since),
+            // These may be slow without a hung disk: a drive can retry a bad sector for 30 s.
+            Purpose::Background(_) | Purpose::Load(_) => None,
+            Purpose::Save | Purpose::SegmentHeader | Purpose::Leftovers => Some(since),
+            Purpose::Name | Purpose::Write(_) => Some(since),
+        };
+        self.disk.purposes().filter_map(owed).min()
+    }
+
+    /// Whether no write, roll or load is under way.
+    pub(super) fn is_quiet(&self) -> bool {
+        let mut purposes = self.disk.purposes();
+        let loads = purposes.any(|(purpose, _)| matches!(purpose, Purpose::Load(_)));
+        self.writer.is_idle() && self.segments.is_quiet() && !loads
+    }
+
+    /// Updates memory once the blocks after `tail` are erased. The last block ends at byte `end`.
+    pub(super) fn truncate(&mut self, tail: Tail, end: u64) {
+        self.index.truncate(tail);
+        self.segments.truncate(tail.next, end);
+        self.count_bookkeeping();
+        self.writer.restart_at(&tail);
+        self.disk.release(self.recent.truncate(tail.next));
+        self.committed = self.committed.min(tail.next);
+        self.damage.keep(self.index.start().block..tail.next);
+        self.damage.set_missing(None);
+    }
+
+    /// Empties the log in memory, once the blocks from `erased` on are erased and `start` is saved.
+    pub(super) fn reset(&mut self, erased: BlockNo, start: LogStart) {
+        self.segments.truncate(erased, SEGMENT_HEADER as u64);
+        self.free_below(erased, false);
+        self.disk.release(self.recent.truncate(BlockNo(0)));
+        (self.index, self.committed) = (Index::new(start), start.block);
+        self.producers = self.producers.emptied();
+        self.truncate(self.index.tail(), SEGMENT_HEADER as u64);
+        self.say_durable();
+    }
+
+    /// Asks the log to close, with a text for operators.
+    pub(super) fn fail(&mut self, reason: String) {
+        self.failure.get_or_insert(reason);
+    }
+
+    pub(super) fn take_failure(&mut self) -> Option<String> {
+        self.failure.take()
+    }
+
+    /// Releases every buffer; no operation follows.
+    pub(super) fn close(&mut self) {
+        self.disk.close();
+        self.disk.release(self.saver.release());
+        self.disk.release(self.recent.truncate(BlockNo(0)));
+        self.steps.close(&mut self.disk);
+        self.reader.release(&mut self.disk);
+    }
+}

@@ -1,0 +1,1050 @@
+//! The write-ahead log as its owner uses it: calls in, disk operations and outputs out.
+//!
+//! After every call that takes `&mut self`, the owner polls outputs and operations until none is
+//! left. Work that gets no buffer waits for the next poll.
+//!
+//! The open block is sealed when it is full, when no earlier block is on its way to the disk, or
+//! after `batch_timeout`. So an idle log writes one block for each append, and a busy log fills
+//! its blocks. One background job runs at a time: see `job.rs`. Read `open.rs` next.
+
+use super::arrange::DAMAGE_FIX;
+use super::config::Config;
+use super::cursors::{Cursors, Mark};
+use super::damage::Range;
+use super::disk::{Purpose, Work};
+use super::files::Files;
+use super::hints::HintTimer;
+use super::job::{Job, Progress};
+use super::loads::{Goal, Loads};
+use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
+use super::open::OpenBlock;
+use super::output::{
+    AppendRefusal, Appended, Common, From, Held, Load, Loaded, Output, RepairRefusal, SaveId,
+    ScrubReport, State, Wanted,
+};
+use super::producers::Sequence;
+use super::recent::InMemory;
+use super::recovery::Recovery;
+use super::retention;
+use super::scrub::Scrub;
+use super::summary::Summaries;
+use super::truncate::Truncation;
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+use millrace_wire::batch::{self, ClientHalf, Kind};
+use millrace_wire::block::BlockHeader;
+use millrace_wire::body::ReplicaHistory;
+use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
+use millrace_wire::cursors::{Entry, Name};
+use millrace_wire::limits::{
+    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, STOP_ZERO_MS,
+};
+use millrace_wire::producers::{KnownBatch, Producer};
+use millrace_wire::summary::Summary;
+use millrace_wire::topology::Topology;
+use millrace_wire::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time, padded};
+
+/// One log on one node.
+#[derive(Debug)]
+pub struct Log {
+    state: State,
+    files: Files,
+    open: Option<OpenBlock>,
+    loads: Loads,
+    job: Job,
+    scrub: Scrub,
+    summaries: Summaries,
+    /// The save of the first checkpoint; none while the log is blank.
+    created: Option<SaveId>,
+    hints: HintTimer,
+    /// When the durable end last moved.
+    quiet_since: Time,
+    /// A stopping log zeroes leftovers until this time.
+    zero_until: Time,
+}
+
+/// Driving the log.
+impl Log {
+    /// Starts the recovery of a log whose directory holds `entries`.
+    pub fn new(config: Config, entries: &[FileEntry], now: Time) -> Log {
+        let fits = config.segment_bytes >= (SEGMENT_HEADER + config.block_bytes()) as u64;
+        assert!(
+            fits && config.max_block_bytes > BLOCK_HEADER && config.write_depth > 0,
+            "bounds are checked with the configuration"
+        );
+        let mut log = Log {
+            state: State::Recovering,
+            open: None,
+            loads: Loads::default(),
+            job: Job::Recover(Box::new(Recovery::new(entries))),
+            scrub: Scrub::new(now, &config),
+            summaries: Summaries::new(now),
+            created: None,
+            hints: HintTimer::default(),
+            quiet_since: now,
+            zero_until: now,
+            files: Files::new(config),
+        };
+        log.look(now);
+        log
+    }
+
+    /// Hands over the summary that the last process saved. Call it before recovery ends.
+    pub fn set_summary(&mut self, summary: Summary) {
+        self.summaries.set_found(summary);
+    }
+
+    /// The summary to save, if one is due. Ask about once a second, and a last time after the stop.
+    pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
+        self.summaries.poll(now, is_last, &self.files)
+    }
+
+    /// Updates the log's clock, which gives disk operations and segments their start time.
+    pub fn look(&mut self, now: Time) {
+        self.files.disk.set_clock(now);
+    }
+
+    /// The next operation for the disk.
+    pub fn poll_op(&mut self, buffers: &mut dyn Buffers) -> Option<DiskOp> {
+        self.files.disk.poll_op().or_else(|| {
+            self.pump(buffers);
+            self.files.disk.poll_op()
+        })
+    }
+
+    /// The next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.files.disk.poll_output()
+    }
+
+    /// Whether [`Log::poll_output`] has an output.
+    pub fn has_output(&self) -> bool {
+        self.files.disk.has_output()
+    }
+
+    /// A disk operation ended.
+    pub fn on_disk(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        result: DiskResult,
+        buffers: &mut dyn Buffers,
+    ) {
+        if self.is_closed() {
+            return;
+        }
+        self.look(now);
+        // A stopping log does not retry on a full disk: the write was never reported as durable.
+        let (files, may_retry) = (&mut self.files, self.state != State::Stopping);
+        match files.disk.complete(ticket, result, may_retry) {
+            None => {}
+            Some((Purpose::Load(id), result)) => self.loads.on_read(id, result, files, buffers),
+            Some((Purpose::Provide | Purpose::Name, Err(DiskError::NoSpace))) => {
+                files.segments.on_done(false);
+                files.disk.found_no_space();
+            }
+            Some((purpose, Err(error))) => {
+                return self.fail(format!("{}: {}", purpose.text(), error.text()));
+            }
+            Some((Purpose::Write(number), Ok(_))) => {
+                files.writer.on_written(number);
+                self.hints.on_written();
+            }
+            Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
+            Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
+            Some((Purpose::Leftovers, Ok(_))) => files.segments.on_zeroed(),
+            Some((purpose @ (Purpose::Provide | Purpose::Name), Ok(reused))) => {
+                files.segments.on_done(true);
+                files.disk.found_space();
+                if purpose == Purpose::Name {
+                    self.advance();
+                    self.raise_hints();
+                } else {
+                    files.segments.on_provided(reused > 0);
+                }
+            }
+            Some((Purpose::Background(work), Ok(count))) => {
+                files.reader.on_done(count, buffers);
+                match work {
+                    Work::Trim => files.disk.retry_now(),
+                    Work::Scrub => self.scrub.on_read(now, count as u64, &files.config),
+                    _ => {}
+                }
+            }
+        }
+        self.advance();
+        self.pump(buffers);
+    }
+
+    fn advance(&mut self) {
+        if self.files.advance() {
+            self.quiet_since = self.files.disk.clock();
+        }
+    }
+
+    /// Starts every operation that can start.
+    fn pump(&mut self, buffers: &mut dyn Buffers) {
+        if self.is_closed() {
+            return;
+        }
+        self.files.disk.retry_writes();
+        if self.state == State::Stopping {
+            self.seal_open(buffers);
+        }
+        self.run_background(buffers);
+        if let Some(reason) = self.files.take_failure() {
+            return self.fail(reason);
+        }
+        if self.state == State::Stopping {
+            self.finish_stop(buffers);
+        }
+        if self.is_closed() {
+            return;
+        }
+        let files = &mut self.files;
+        self.hints.watch(files.disk.clock(), files.hints_lag());
+        files.saver.poll(&mut files.disk, buffers);
+        if self.created.is_some_and(|id| files.saver.is_saved(id)) {
+            files.poll_segments(buffers);
+            files.writer.poll(&mut files.disk, &files.segments);
+            if let Job::Scrub = self.job {
+                self.loads.poll(files, buffers);
+            }
+        }
+        let short_bytes = files.disk.take_shortage();
+        files.relieve(short_bytes);
+        if faults::active(Fault::AckEarly) {
+            self.advance();
+        }
+    }
+
+    /// Starts queued file changes (`steps.rs`). Runs the background job only when none is queued.
+    fn run_background(&mut self, buffers: &mut dyn Buffers) {
+        while !self.is_closed() && !self.files.disk.has_background_op() {
+            let Files {
+                steps, disk, saver, ..
+            } = &mut self.files;
+            if !steps.is_empty() {
+                if steps.start_next(disk, saver, buffers).is_none() {
+                    return;
+                }
+            } else if let Some(work) = self.run_job(buffers)
+                && self.files.steps.is_empty()
+            {
+                let may_wait =
+                    work == Work::Recover || work == Work::Scrub && self.scrub.may_wait();
+                let Files { reader, disk, .. } = &mut self.files;
+                return reader.poll((work, may_wait), disk, buffers);
+            }
+        }
+    }
+
+    /// Runs the background job until it must wait, and returns its kind. `None` if the job ended.
+    fn run_job(&mut self, buffers: &dyn Buffers) -> Option<Work> {
+        let files = &mut self.files;
+        match self.job.run(files, buffers) {
+            Progress::Waits(Work::Scrub) => {
+                if self.state != State::Open || self.scrub.run(files, buffers).is_some() {
+                    files.reader.release(&mut files.disk);
+                }
+                return Some(Work::Scrub);
+            }
+            Progress::Waits(work) => return Some(work),
+            Progress::Refused(refusal) => self.close(State::Refused, Output::Refused(refusal)),
+            Progress::Recovered(recovered) => {
+                self.state = State::Open;
+                self.summaries.restore(files);
+                self.scrub.plan(files.disk.clock(), &files.config);
+                self.created = (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
+                files.disk.say(Output::Recovered(recovered));
+            }
+            Progress::Truncated { is_done } => {
+                if is_done {
+                    self.loads.restart(files.writer.durable_end());
+                    files.disk.say(Output::Truncated);
+                }
+                self.scrub.interrupt();
+                self.files.save_damage();
+            }
+        }
+        self.job = Job::Scrub;
+        None
+    }
+
+    /// When [`Log::on_time`] wants to be called.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let retry = self.files.disk.timeout();
+        if !self.is_ready() {
+            return retry;
+        }
+        let open = self.open.as_ref().filter(|open| open.may_seal(&self.files));
+        let seal = open.map(|open| open.due(&self.files.config));
+        let hints = self.hints.due(&self.files.config);
+        let times = [retry, seal, hints, self.scrub.timeout()];
+        times.into_iter().flatten().min()
+    }
+
+    /// Handles expired timers: disk retries, sealing, the scrub and the hints.
+    pub fn on_time(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        self.look(now);
+        self.files.disk.on_time();
+        if !self.is_ready() {
+            return;
+        }
+        self.seal_if_due(now, buffers);
+        self.scrub.on_time(now, &self.files.config);
+        self.hints.watch(now, self.files.hints_lag());
+        if self.hints.fires(now, &self.files.config) {
+            self.raise_hints();
+        }
+    }
+
+    fn raise_hints(&mut self) {
+        if !self.is_truncating() && self.files.hints_lag() {
+            self.files.save_hints();
+        }
+    }
+
+    /// Changes the checkpoint; `Saved` follows unless the log is closed. The log must be recovered
+    /// and created.
+    pub fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
+        assert!(self.is_closed() || !self.is_blank(), "it has a checkpoint");
+        let id = self.files.save(change);
+        self.scrub.plan(self.files.disk.clock(), &self.files.config);
+        if self.checkpoint().history == History::Whole {
+            // The replica has caught up, so no block is missing, even if the log is now shorter.
+            self.files.damage.set_missing(None);
+            self.save_damage();
+        }
+        id
+    }
+
+    /// Removes the doubt from the checkpoint. The same save records the blocks that replace it.
+    pub fn end_doubt(&mut self) {
+        if self.state == State::Open && self.checkpoint().doubt.is_some() {
+            self.files.save(|saved| saved.doubt = None);
+            self.raise_hints();
+        }
+    }
+
+    /// Writes a blank log's first checkpoint. Blocks are accepted at once, and written after it.
+    pub fn create(&mut self, history: History) -> SaveId {
+        assert!(self.state == State::Open && self.is_blank());
+        *self.created.insert(self.files.save_first(history))
+    }
+
+    /// Refuses further appends, writes what was accepted, then the checkpoint; `Stopped` follows.
+    pub fn stop(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        if !self.serves() {
+            return self.close(State::Stopped, Output::Stopped);
+        }
+        (self.state, self.zero_until) = (State::Stopping, now.plus_us(STOP_ZERO_MS * 1000));
+        self.pump(buffers);
+    }
+
+    fn finish_stop(&mut self, buffers: &mut dyn Buffers) {
+        if self.is_full() && self.files.writer.in_flight() == 0 {
+            // Blocks that wait for space were never reported as durable, so they may be dropped.
+            self.discard_open();
+            self.files.writer.drop_waiting();
+            if self.job.truncation().is_some_and(Truncation::waits) {
+                self.job = Job::Scrub;
+            }
+        }
+        let works = self.open.is_some() || self.is_truncating() || self.files.works();
+        if works || !self.loads.is_idle() {
+            return;
+        }
+        if !self.is_blank() && !self.checkpoint().clean {
+            self.files.save_clean(self.zero_until, buffers);
+        } else if self.files.saver.is_idle() {
+            self.close(State::Stopped, Output::Stopped);
+        }
+    }
+
+    /// Closes the log until a restart, for a reason that its owner found.
+    pub fn latch(&mut self, reason: String) {
+        if self.serves() {
+            self.fail(reason);
+        }
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.close(State::Failed, Output::Failed(reason));
+    }
+
+    fn close(&mut self, state: State, output: Output) {
+        (self.state, self.job) = (state, Job::Scrub);
+        self.loads.close(&mut self.files.disk);
+        self.discard_open();
+        self.files.close();
+        self.files.disk.say(output);
+    }
+
+    fn is_closed(&self) -> bool {
+        matches!(self.state, State::Refused | State::Failed | State::Stopped)
+    }
+
+    fn serves(&self) -> bool {
+        matches!(self.state, State::Open | State::Stopping)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.state == State::Open && !self.is_blank() && !self.is_truncating()
+    }
+}
+
+/// Appending.
+impl Log {
+    /// As leader: puts the batch in a range of `from` into the open block. The caller has checked
+    /// the batch and parsed its header into `half`. The range starts at 0 or at `BLOCK_HEADER`. In
+    /// the second case the log may take `from` as its [`Log::open_block`]; otherwise it copies.
+    pub fn append(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        from: BufferId,
+        range: core::ops::Range<usize>,
+        half: &ClientHalf,
+        buffers: &mut dyn Buffers,
+    ) -> Result<Appended, AppendRefusal> {
+        let len = range.len();
+        assert!(len <= self.files.config.max_batch_bytes, "checked before");
+        let (most, records) = (self.files.config.block_bytes(), half.record_count);
+        let least = padded(BLOCK_HEADER + if range.start > 0 { 0 } else { len });
+        if range.start > 0 && self.is_ready() && !self.seal_open(buffers) {
+            return Err(AppendRefusal::Full);
+        }
+        // Even a new block may be too full, if it starts with a snapshot of the producers.
+        let appended = loop {
+            self.ensure_open(now, epoch, (least, most), records, buffers)?;
+            let open = self.open.as_mut().expect("just opened");
+            if open.takes(len, records, &self.files.config)
+                && let Some(appended) =
+                    open.add(now, (from, range.clone()), half, &mut self.files, buffers)
+            {
+                break appended;
+            }
+            if !self.seal_open(buffers) {
+                return Err(AppendRefusal::Full);
+            }
+        };
+        let batch = KnownBatch {
+            base_sequence: half.base_sequence,
+            record_count: records,
+            client_crc: batch::client_crc(&buffers.bytes(from)[range]),
+            epoch,
+            base_offset: appended.base_offset,
+            block: appended.block,
+        };
+        self.files.producers.accept(half, batch, appended.tick);
+        Ok(appended)
+    }
+
+    /// As leader: puts a cursor's new entry, or its deletion, into the open block. On a full disk
+    /// it gets a block of its own in the newest segment. An urgent change may then take half of the
+    /// room that is reserved there.
+    pub fn append_cursor(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        (name, entry): (Name, Option<Entry>),
+        is_urgent: bool,
+        buffers: &mut dyn Buffers,
+    ) -> Result<(), AppendRefusal> {
+        if self.is_full() {
+            let kept = self.files.segments.reserved_bytes() / if is_urgent { 2 } else { 1 };
+            if self.waits_for_space() || !self.files.segments.fits(DISK_ALIGNMENT + kept) {
+                return Err(AppendRefusal::NoSpace);
+            }
+            let mut open = self.small_block(now, epoch, buffers)?;
+            let added = open.add_cursor(now, name, entry, &mut self.files, buffers);
+            assert!(added.is_some(), "an empty block takes one entry");
+            open.seal(&mut self.files, buffers);
+            return Ok(());
+        }
+        let bytes = (DISK_ALIGNMENT, self.files.config.block_bytes());
+        loop {
+            self.ensure_open(now, epoch, bytes, 0, buffers)?;
+            let (open, files) = (self.open.as_mut().expect("just opened"), &mut self.files);
+            if open.add_cursor(now, name, entry, files, buffers).is_some() {
+                return Ok(());
+            }
+            if !self.seal_open(buffers) {
+                return Err(AppendRefusal::Full);
+            }
+        }
+    }
+
+    /// As leader: appends and seals the block without records that opens an epoch.
+    pub fn append_local(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        buffers: &mut dyn Buffers,
+    ) -> Result<BlockNo, AppendRefusal> {
+        let mut open = self.small_block(now, epoch, buffers)?;
+        let block = self.log_end();
+        if open.header().batch_count < 2 {
+            // A snapshot and a topology may fill the block.
+            open.add_own(now, Kind::Local, &[], buffers);
+        }
+        open.seal(&mut self.files, buffers);
+        Ok(block)
+    }
+
+    /// Opens a block of the smallest size, which the caller must seal at once.
+    fn small_block(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        buffers: &mut dyn Buffers,
+    ) -> Result<OpenBlock, AppendRefusal> {
+        if self.is_ready()
+            && !(self.seal_open(buffers) && self.files.writer.may_write(DISK_ALIGNMENT))
+        {
+            return Err(AppendRefusal::Full);
+        }
+        self.ensure_open(now, epoch, (DISK_ALIGNMENT, DISK_ALIGNMENT), 0, buffers)?;
+        Ok(self.open.take().expect("just opened"))
+    }
+
+    /// As leader: appends and seals a block with a new topology, unless the disk is busy.
+    pub fn append_topology(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        topology: &Topology,
+        buffers: &mut dyn Buffers,
+    ) {
+        let (bytes, topology) = ((DISK_ALIGNMENT, DISK_ALIGNMENT), Some(topology));
+        if self.is_ready()
+            && self.seal_open(buffers)
+            && self.files.writer.may_write(DISK_ALIGNMENT)
+            && let Some(open) =
+                OpenBlock::new(now, epoch, bytes, topology, &mut self.files, buffers)
+        {
+            open.seal(&mut self.files, buffers);
+        }
+    }
+
+    /// The newest topology in the sealed blocks.
+    pub fn topology(&self) -> Option<&Topology> {
+        self.files.producers.topology()
+    }
+
+    /// Opens a block unless one is open. `bytes` are its first and its largest size.
+    fn ensure_open(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        bytes: (usize, usize),
+        records: u32,
+        buffers: &mut dyn Buffers,
+    ) -> Result<(), AppendRefusal> {
+        if self.state == State::Failed {
+            return Err(AppendRefusal::Failed);
+        }
+        if !self.is_ready() {
+            return Err(AppendRefusal::Closed);
+        }
+        self.look(now);
+        if self.open.is_none() {
+            self.open = OpenBlock::new(now, epoch, bytes, None, &mut self.files, buffers);
+        }
+        let open = self.open.as_ref().ok_or(AppendRefusal::Full)?;
+        assert_eq!(open.header().epoch, epoch, "an epoch starts a block");
+        if open.has_numbers(records) {
+            return Ok(());
+        }
+        let (tick, offset) = (self.last_tick(), self.open_end_offset());
+        self.fail(format!(
+            "no tick above {tick} or no offset above {offset} is left: a node sent blocks with \
+             impossible numbers; fix: {DAMAGE_FIX}"
+        ));
+        Err(AppendRefusal::Failed)
+    }
+
+    /// Checks a batch's sequence against its producer's last batches, including unsealed ones.
+    pub fn sequence_of(&self, half: &ClientHalf, client_crc: u32) -> Sequence {
+        self.files.producers.judge(half, client_crc)
+    }
+
+    /// As leader: seals the open block if it is due. Call it after every round of events.
+    pub fn seal_if_due(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let Some(open) = &self.open else { return };
+        let is_full = !open.takes(BATCH_HEADER + 1, 1, &self.files.config);
+        if self.files.writer.is_idle() || now >= open.due(&self.files.config) || is_full {
+            self.seal_open(buffers);
+        }
+    }
+
+    /// Seals the open block if the disk can take it. Returns false if a block stays open.
+    fn seal_open(&mut self, buffers: &mut dyn Buffers) -> bool {
+        if let Some(open) = self.open.take_if(|open| open.may_seal(&self.files)) {
+            open.seal(&mut self.files, buffers);
+        }
+        self.open.is_none()
+    }
+
+    /// Drops the open block with its batches. Called when the leader steps down.
+    pub fn discard_open(&mut self) {
+        self.files.producers.drop_open();
+        let buffer = self.open.take().map(|open| open.buffer());
+        self.files.disk.release(buffer);
+    }
+
+    /// As follower: appends checked blocks verbatim, and takes their buffer. The link's credit
+    /// bounds how many blocks wait for the disk. A stopping or failed log drops the blocks.
+    pub fn write_run(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
+        if self.state != State::Open {
+            return self.files.disk.release([buffer]);
+        }
+        assert!(self.is_ready() && self.open.is_none(), "it takes blocks");
+        self.files.push(buffer, blocks, buffers);
+    }
+
+    /// Blocks below `end` are committed, and are never truncated.
+    pub fn note_committed(&mut self, end: BlockNo) {
+        self.files.commit(end);
+        self.hints
+            .watch(self.files.disk.clock(), self.files.hints_lag());
+    }
+}
+
+/// Reading.
+impl Log {
+    /// Loads consecutive blocks below `end`, up to `max_bytes` of their size on disk. The first
+    /// block is loaded even if it is larger.
+    pub fn load(&mut self, request: u64, from: From, end: BlockNo, max_bytes: usize) -> Load {
+        let (start, end) = (self.log_start(), end.min(self.log_end()));
+        let (block, goal) = match from {
+            From::Block(block) if block >= start.block => (Some(block), Goal::Block(block)),
+            From::Offset(offset) if (start.offset..self.end_offset()).contains(&offset) => {
+                (self.files.index.held_at(offset), Goal::Offset(offset))
+            }
+            _ => return Load::NotHeld,
+        };
+        if !self.serves() || block >= Some(end) {
+            return Load::NotHeld;
+        }
+        let recent = block.and_then(|block| self.files.recent.load(block, end, max_bytes));
+        if let Some(loaded) = recent {
+            return Load::Now(loaded);
+        }
+        // Blocks that are not durable yet are always in memory, so read only durable ones.
+        let end = end.min(self.files.writer.durable_end());
+        self.loads.push(request, goal, end, max_bytes);
+        Load::Later
+    }
+
+    /// The blocks that share a buffer with the record at `offset`, from its block on. None if they
+    /// must be loaded.
+    pub fn in_memory(&self, offset: Offset) -> Option<InMemory<'_>> {
+        self.files.recent.at(offset)
+    }
+
+    /// A client reads, so more recent blocks stay in memory for a while.
+    pub fn note_reader(&mut self, now: Time) {
+        self.files.recent.note_reader(now);
+    }
+
+    /// Takes back the buffer of a load, and keeps its blocks for other readers if they are
+    /// committed.
+    pub fn shelve(&mut self, loaded: Loaded, buffers: &dyn Buffers) {
+        self.files.shelve(loaded, self.serves(), buffers);
+    }
+
+    /// Bytes of buffers that [`Log::relieve`] could free.
+    pub fn spare_bytes(&self) -> usize {
+        self.files.recent.spare_bytes(self.durable_end())
+    }
+
+    /// Finds the first batch below `end` with a record at or after `timestamp`; `Output::Found`
+    /// follows. Reads the block headers of the first segment that may hold such a record, and of
+    /// segments whose latest record time is still unknown.
+    pub fn find(&mut self, request: u64, timestamp: u64, end: BlockNo) {
+        let end = end.min(self.files.writer.durable_end());
+        let bases = self.files.segments.iter().map(|one| one.base());
+        let may_match = bases
+            .take_while(|base| *base < end)
+            .any(|base| self.files.index.may_be_as_late(base, timestamp));
+        if end <= self.log_start().block || !may_match || !self.serves() {
+            let result = Ok(None);
+            return self.files.disk.say(Output::Found { request, result });
+        }
+        self.loads.push(request, Goal::Time(timestamp), end, 0);
+    }
+
+    /// Drops durable blocks from `block` on from memory, so that they are read from the disk.
+    pub fn forget_recent(&mut self, block: BlockNo) {
+        let forgotten = self.files.recent.forget(block, self.durable_end());
+        self.files.disk.release(forgotten);
+    }
+
+    /// Evicts the oldest durable blocks from memory, to return `bytes` bytes to the buffer pool.
+    pub fn relieve(&mut self, bytes: usize) {
+        self.files.relieve(bytes);
+    }
+}
+
+/// Removing blocks.
+impl Log {
+    /// Whether a truncation at `from` can start. A truncation reads the blocks before `from` in the
+    /// last segment that it keeps, so damage among them must be repaired first.
+    pub fn can_truncate(&self, from: BlockNo) -> bool {
+        let stays = self.files.segments.before(from);
+        let damaged = stays.and_then(|one| self.files.damage.first_in(one.base()));
+        self.is_ready() && damaged.is_none_or(|block| block >= from)
+    }
+
+    /// Removes the open block and all blocks from `from` on, if [`Log::can_truncate`]. `Truncated`
+    /// follows, unless the truncation finds new damage and changes nothing.
+    pub fn truncate(&mut self, from: BlockNo) {
+        if !self.can_truncate(from) {
+            return;
+        }
+        let is_held = (self.log_start().block..=self.log_end()).contains(&from);
+        let is_free = !self.files.is_committed(from) || faults::active(Fault::TruncateBelowCommit);
+        assert!(is_held, "a truncation at {from}, outside the log");
+        assert!(is_free, "a truncation at {from}, below the committed end");
+        self.discard_open();
+        if from == self.log_end() {
+            return self.files.disk.say(Output::Truncated);
+        }
+        self.job = Job::Truncate(Box::new(Truncation::new(from, None, &mut self.files)));
+    }
+
+    /// As follower: removes all blocks and restarts the log at `start`; `Truncated` follows.
+    pub fn reset(&mut self, start: LogStart) {
+        if !self.is_ready() {
+            return;
+        }
+        assert!(
+            !self.files.is_committed(start.block),
+            "nothing committed lies after the new start"
+        );
+        self.discard_open();
+        // Erase old blocks from the new start on first: they would not chain to that start.
+        let from = start.block.min(self.log_end());
+        let reset = Truncation::new(from, Some(start), &mut self.files);
+        self.job = Job::Truncate(Box::new(reset));
+    }
+
+    /// Removes all blocks and files, and restarts the log at block 0; `Truncated` follows.
+    pub fn delete(&mut self) {
+        if self.is_ready() {
+            self.discard_open();
+            self.job = Job::Truncate(Box::new(Truncation::deletion(&mut self.files)));
+        }
+    }
+
+    /// Whether a truncation or a reset is under way. The log takes no blocks meanwhile.
+    pub fn is_truncating(&self) -> bool {
+        self.job.truncation().is_some()
+    }
+
+    /// The first block that the running truncation removes. `log_end` changes only on completion.
+    pub fn truncating_from(&self) -> Option<BlockNo> {
+        self.job.truncation().map(Truncation::from)
+    }
+
+    /// The new log start, during a reset.
+    pub fn resetting_to(&self) -> Option<LogStart> {
+        self.job.truncation()?.new_start()
+    }
+
+    /// Removes whole committed segments below `to`. This is allowed while a truncation waits for
+    /// writes, because those writes may need the freed space.
+    pub fn trim(&mut self, to: BlockNo) {
+        if self.state == State::Open && self.job.truncation().is_none_or(Truncation::waits) {
+            self.files.trim(to);
+        }
+    }
+
+    /// As leader: where retention and a committed `mark` want the log to start, for [`Log::trim`].
+    /// Unless appends lack room, some segments stay for a mirror's `needed` block.
+    pub fn retention_point(
+        &self,
+        now: Time,
+        mark: Option<Mark>,
+        needed: Option<BlockNo>,
+    ) -> Option<BlockNo> {
+        let point = retention::trim_point(now, mark, &self.files)?;
+        let has_room = || !self.is_full() && self.retention_refuses().is_none();
+        let spare = |needed| retention::spare(point, needed, &self.files);
+        Some(needed.filter(|_| has_room()).map_or(point, spare))
+    }
+
+    /// As leader: when the oldest segment becomes too old.
+    pub fn retention_timeout(&self, mark: Option<Mark>) -> Option<Time> {
+        self.is_ready()
+            .then(|| retention::timeout(mark, &self.files))?
+    }
+
+    /// The age of the newest segment below `end` that is too old to keep, if there is one.
+    pub fn expired_us(&self, now: Time, end: BlockNo) -> Option<u64> {
+        retention::expired_us(now, end, &self.files)
+    }
+
+    /// As leader: `[bytes used, limit]` if the log has reached the size at which appends fail.
+    pub fn retention_refuses(&self) -> Option<[u64; 2]> {
+        let most = self.files.config.retention.refuse_bytes?;
+        let held = self.record_bytes();
+        (held >= most).then_some([held, most])
+    }
+
+    /// The bytes that count against a limit: [`Log::bytes`] and the open block, without the
+    /// bookkeeping.
+    pub fn record_bytes(&self) -> u64 {
+        let open = self.open.as_ref().map(OpenBlock::header);
+        let open = open.filter(|header| header.record_count > 0);
+        self.files.record_bytes() + open.map_or(0, |header| header.padded_len() as u64)
+    }
+
+    /// The part of [`Log::bytes`] that blocks without records take.
+    pub fn bookkeeping_bytes(&self) -> u64 {
+        self.files.bookkeeping_bytes()
+    }
+
+    /// Whether a cursor that moves between these offsets leaves a segment behind.
+    pub fn ends_segment(&self, from: Offset, to: Offset) -> bool {
+        self.files.segments.begins_between(from, to)
+    }
+}
+
+/// Damage and repair.
+impl Log {
+    /// Whether another voter can supply damaged blocks.
+    pub fn repairs(&self) -> bool {
+        self.files.config.repairs
+    }
+
+    /// The cluster is resized from now on.
+    pub fn set_resized(&mut self) {
+        self.files.config.is_resized = true;
+    }
+
+    /// Starts a pass of the scrub. False if the log is not open, or has no other member.
+    pub fn scrub(&mut self, now: Time) -> bool {
+        let scrubs = self.files.config.repairs && self.state == State::Open && !self.is_blank();
+        if scrubs {
+            self.scrub.start_pass(now);
+        }
+        scrubs
+    }
+
+    /// Reports of the running scrub pass and of the last finished pass.
+    pub fn scrubs(&self) -> [Option<ScrubReport>; 2] {
+        self.scrub.reports()
+    }
+
+    /// Reports that a load found `block` damaged. The scrub checks the block's segment next.
+    pub fn suspect(&mut self, block: BlockNo) {
+        if self.state == State::Open {
+            self.files.suspect(block);
+            self.save_damage();
+        }
+    }
+
+    fn save_damage(&mut self) {
+        if self.serves() && !self.is_truncating() {
+            self.files.save_damage();
+        }
+    }
+
+    /// The damaged blocks to fetch now.
+    pub fn wanted(&self) -> impl Iterator<Item = Wanted> {
+        let sites =
+            (self.is_ready() && self.scrub.takes_repair()).then(|| self.files.damage.sites());
+        sites.into_iter().flatten().map(|site| Wanted {
+            from: site.walk.tail.next,
+            prev_epoch: site.walk.tail.epoch,
+            max_bytes: self.files.config.block_bytes() as u64,
+        })
+    }
+
+    /// Overwrites damage with checked blocks from a member whose high watermark is `committed_end`.
+    /// On success the log owns `buffer`; on refusal the caller keeps it.
+    pub fn repair(
+        &mut self,
+        buffer: BufferId,
+        headers: &[BlockHeader],
+        committed_end: BlockNo,
+    ) -> Result<(), RepairRefusal> {
+        self.wanted().next().ok_or(RepairRefusal::NotWanted)?;
+        self.scrub
+            .repair(&mut self.files, buffer, headers, committed_end)
+    }
+
+    /// How far this node may acknowledge: the durable end, or the first uncommitted damaged block.
+    pub fn sound_end(&self) -> BlockNo {
+        let damaged = self.files.damage.first_from(self.committed_end());
+        damaged.unwrap_or(self.durable_end())
+    }
+
+    /// The first uncommitted damaged block, if the scrub confirmed it and truncation is possible.
+    pub fn damaged_from(&self) -> Option<BlockNo> {
+        let from = self.sound_end();
+        (self.files.damage.site(from).is_some() && self.can_truncate(from)).then_some(from)
+    }
+
+    /// How many blocks are known or suspected to be damaged.
+    pub fn damaged_blocks(&self) -> u64 {
+        let ranges = self.faulty();
+        ranges.iter().map(|((from, end), _)| end.0 - from.0).sum()
+    }
+
+    /// Ranges of damaged blocks, first and end, each with the time when it was found.
+    pub fn faulty(&self) -> Vec<(Range, Time)> {
+        self.files.damage.ranges(self.durable_end())
+    }
+}
+
+/// Queries that need no disk read. Ends are exclusive.
+impl Log {
+    /// Whether the last attempt to get space failed. Blocks that need a new file wait for it.
+    pub fn is_full(&self) -> bool {
+        self.files.disk.is_full()
+    }
+
+    /// Whether the disk is full, and an accepted block may have to wait for the next file.
+    pub fn waits_for_space(&self) -> bool {
+        self.is_full() && (self.open.is_some() || self.files.segments.needs_file())
+    }
+
+    /// Start time of the oldest pending disk operation that appends, votes or elections wait for.
+    pub fn owed_since(&self) -> Option<Time> {
+        self.files.owed_since(self.quiet_since)
+    }
+
+    /// The buffer of the open block, and its header so far, without CRCs.
+    pub fn open_block(&self) -> Option<(BufferId, BlockHeader)> {
+        let open = self.open.as_ref()?;
+        Some((open.buffer(), *open.header()))
+    }
+
+    /// Header CRC of a recent block, or of the last block of a segment.
+    pub fn crc_of(&self, block: BlockNo) -> Option<u32> {
+        self.files.crc_of(block)
+    }
+
+    /// Padded bytes of the blocks from `from` on, and the tick of the first (0 if there is none).
+    /// None if the block is neither recent nor the first of a segment.
+    pub fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
+        self.files.rest_from(from)
+    }
+
+    /// What the log is doing.
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    /// Whether the log has yet to be created: it has no checkpoint and no segment.
+    pub fn is_blank(&self) -> bool {
+        self.created.is_none()
+    }
+
+    /// End of the blocks that are durable here and known to be committed.
+    pub fn committed_end(&self) -> BlockNo {
+        self.files.committed_end()
+    }
+
+    /// Where the log begins.
+    pub fn log_start(&self) -> LogStart {
+        self.files.index.start()
+    }
+
+    /// End of the blocks that were sealed or received; the open block does not count.
+    pub fn log_end(&self) -> BlockNo {
+        self.files.index.tail().next
+    }
+
+    /// Offset after the last record of the block before `log_end`.
+    pub fn end_offset(&self) -> Offset {
+        self.files.index.tail().end_offset
+    }
+
+    /// Offset after the last record accepted, including the open block.
+    pub fn open_end_offset(&self) -> Offset {
+        let open = self.open.as_ref().map(|open| open.header().end_offset);
+        open.unwrap_or(self.files.index.tail().end_offset)
+    }
+
+    /// The producer table as of the last sealed block, ascending by id.
+    pub fn producers(&self) -> impl Iterator<Item = &Producer> {
+        self.files.producers.sealed()
+    }
+
+    /// The cursors.
+    pub fn cursors(&self) -> &Cursors {
+        &self.files.producers.cursors
+    }
+
+    /// Epoch of the record before `offset`, which is at most the open end; 0 if it is not known.
+    pub fn epoch_before(&self, offset: Offset) -> Epoch {
+        self.files.index.epoch_before(offset)
+    }
+
+    /// Whether a reader's last batch, which is of `epoch` and ends at `offset`, is in this log.
+    pub fn common(&self, epoch: Epoch, offset: Offset) -> Common {
+        let end = self.open_end_offset();
+        self.files.index.common(epoch, offset, end)
+    }
+
+    /// End of the durable blocks.
+    pub fn durable_end(&self) -> BlockNo {
+        self.files.writer.durable_end()
+    }
+
+    /// Offset after the last durable record.
+    pub fn durable_offset(&self) -> Offset {
+        self.files.writer.durable_offset()
+    }
+
+    /// Epoch of the block before `log_end`, 0 if there is none.
+    pub fn last_epoch(&self) -> Epoch {
+        self.files.index.tail().epoch
+    }
+
+    /// Tick of the last batch accepted, the open block's included.
+    pub fn last_tick(&self) -> Tick {
+        let open = self.open.as_ref().map(|open| open.header().last_tick);
+        open.unwrap_or(self.files.index.tail().tick)
+    }
+
+    /// Bytes of blocks handed to the disk since the start, padding included.
+    pub fn bytes_written(&self) -> u64 {
+        self.files.writer.bytes_written()
+    }
+
+    /// Total size of the segment files. Only the used part of the newest file counts.
+    pub fn bytes(&self) -> u64 {
+        self.files.segments.used_bytes()
+    }
+
+    /// The checkpoint as it will be after every save asked for so far.
+    pub fn checkpoint(&self) -> &Checkpoint {
+        self.files.saver.checkpoint()
+    }
+
+    /// Metadata of a block, if it is among the newest `HELD_BLOCKS`.
+    pub fn held(&self, block: BlockNo) -> Option<Held> {
+        self.files.index.held(block).copied()
+    }
+
+    /// Epoch of a block of the log, or of the block before the log start.
+    pub fn epoch_of(&self, block: BlockNo) -> Option<Epoch> {
+        self.files.index.epoch_of(block)
+    }
+
+    /// First block of this log that was written under `epoch`.
+    pub fn first_of_epoch(&self, epoch: Epoch) -> Option<BlockNo> {
+        self.files.index.first_of_epoch(epoch)
+    }
+
+    /// Offset after the last record below `block_end`. Known for recent blocks and the log start.
+    pub fn end_offset_of(&self, block_end: BlockNo) -> Option<Offset> {
+        self.files.index.end_offset_of(block_end)
+    }
+}

@@ -1,0 +1,199 @@
+//! What a log asks of its disk, and what the disk answers.
+//!
+//! The shell (the I/O layer) may run operations concurrently and in any order. Where order matters,
+//! the log waits for one completion before it issues the next operation. Every operation gets
+//! exactly one completion, with its ticket. The shell never retries. "Durably" means that the
+//! effect survives a power loss once the operation has completed.
+
+use millrace_wire::types::{BlockNo, BufferId, FileId, Ticket};
+
+/// A file in the directory of one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileName {
+    /// `checkpoint`: 8192 bytes, two copies. Before the log starts, the shell durably creates the
+    /// directory and this file, filled with zeros. The file always exists and is always open as
+    /// [`CHECKPOINT_FILE`].
+    Checkpoint,
+    /// `next.seg`: the file that the next roll will use.
+    Next,
+    /// `<base_block, 20 digits>.seg`.
+    Segment(BlockNo),
+}
+
+/// A file found in the log's directory at start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileEntry {
+    /// Which file.
+    pub name: FileName,
+    /// Its length in bytes.
+    pub len: u64,
+}
+
+/// The checkpoint file's id: it is open from the start.
+pub const CHECKPOINT_FILE: FileId = FileId(0);
+
+/// One operation. Positions, lengths and buffer ranges are multiples of 4096.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskOp {
+    /// Opens an existing file of the log's directory as `file`.
+    Open {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The id it gets.
+        file: FileId,
+        /// Which file.
+        name: FileName,
+    },
+    /// Puts a preallocated, zeroed file of `segment_bytes` into the log's directory as `next.seg`,
+    /// makes the name durable, and opens it as `file`. No `next.seg` exists beforehand, so no file
+    /// is replaced. Completes with 1 if the file is a reused one, which is not zeroed.
+    Provide {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The id it gets.
+        file: FileId,
+        /// Whether a file will do that this process has freed as reusable, from any log.
+        may_reuse: bool,
+    },
+    /// Renames `next.seg` to the segment name for `base`, durably. The id stays.
+    Name {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// First block it holds.
+        base: BlockNo,
+    },
+    /// Removes a file from the log's directory, durably, and closes it. The shell may zero the file
+    /// and reuse it for a later segment.
+    Free {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// Whether the shell may provide it again without zeroing it.
+        is_reusable: bool,
+    },
+    /// Writes `len` bytes of a buffer, from `start` on, at `position`, durably. Completes with the
+    /// count of bytes written, which may be short.
+    Write {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// Where in the file.
+        position: u64,
+        /// From which buffer.
+        buffer: BufferId,
+        /// First byte in the buffer.
+        start: usize,
+        /// Bytes.
+        len: usize,
+    },
+    /// Reads `len` bytes at `position` into the start of a buffer. Completes with the byte count,
+    /// which is short at the end of the file. An unreadable page is returned as 0xFF bytes, which
+    /// fail every check. The read fails only if the whole file is unreadable.
+    Read {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// Where in the file.
+        position: u64,
+        /// Into which buffer.
+        buffer: BufferId,
+        /// Bytes.
+        len: usize,
+    },
+    /// Makes everything in the file durable, including writes of an earlier process.
+    Sync {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+    },
+    /// Makes the names in the log's directory durable.
+    SyncDirectory {
+        /// Names the operation.
+        ticket: Ticket,
+    },
+}
+
+impl DiskOp {
+    /// The ticket that its completion will carry.
+    pub fn ticket(mut self) -> Ticket {
+        *self.ticket_mut()
+    }
+
+    pub(super) fn ticket_mut(&mut self) -> &mut Ticket {
+        match self {
+            DiskOp::Open { ticket, .. }
+            | DiskOp::Provide { ticket, .. }
+            | DiskOp::Name { ticket, .. }
+            | DiskOp::Free { ticket, .. }
+            | DiskOp::Write { ticket, .. }
+            | DiskOp::Read { ticket, .. }
+            | DiskOp::Sync { ticket, .. }
+            | DiskOp::SyncDirectory { ticket } => ticket,
+        }
+    }
+}
+
+/// Why an operation failed. What it has done to the disk is then unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskError {
+    /// The device or the file system answered this errno.
+    Errno(i32),
+    /// No space left.
+    NoSpace,
+}
+
+/// The fix for a device or file system that fails.
+pub const DEVICE_FIX: &str = "see the kernel's log for the device's errors, repair or replace the \
+    device, then restart the node";
+
+impl DiskError {
+    /// Whether the kernel did not carry out the operation, and may do so later: EINTR, EAGAIN, or
+    /// ECANCELED, which io_uring answers if it cannot start a worker thread.
+    pub fn passes(self) -> bool {
+        matches!(self, DiskError::Errno(4 | 11 | 125))
+    }
+
+    /// What happened, and the fix.
+    pub fn text(self) -> String {
+        let DiskError::Errno(errno) = self else {
+            return "no space left; fix: free space on the file system of node.data_dir, or raise \
+                its quota, then restart the node"
+                .to_owned();
+        };
+        let (what, fix) = match errno {
+            1 | 13 => (
+                "permission denied",
+                "give the files of node.data_dir to the user that the node runs as (chown -R), let \
+                 that user read and write them (chmod -R u+rwX), then restart the node; the node's \
+                 log line names the file and the user",
+            ),
+            23 | 24 => (
+                "no descriptor is left",
+                "raise the limit of open files (ulimit -n, LimitNOFILE in the service): a log \
+                 needs one for each of its segment files and three more; then restart the node",
+            ),
+            2 => (
+                "a file of the log is gone",
+                "move the data directory back to node.data_dir, then restart the node",
+            ),
+            _ if self.passes() => (
+                "the kernel keeps refusing the operation, probably for lack of threads or memory",
+                "raise the limit of processes (ulimit -u, TasksMax and LimitNPROC in the service) \
+                 or free memory, then restart the node",
+            ),
+            5 => ("input/output error", DEVICE_FIX),
+            30 => ("the file system is read-only", DEVICE_FIX),
+            _ => ("an error of the device or file system", DEVICE_FIX),
+        };
+        format!("{what} (errno {errno}); fix: {fix}")
+    }
+}
+
+/// What an operation answered: bytes for reads and writes, and mostly 0 for the others.
+pub type DiskResult = Result<usize, DiskError>;

@@ -1,0 +1,233 @@
+//! Opens a log: reads the checkpoint and the segment headers, scans, and makes the result durable.
+//!
+//! Nothing changes on the disk until the scan has accepted the log. A log with neither a valid
+//! checkpoint nor segments is *blank* (new). A log with segments but no valid checkpoint may have
+//! lost votes and blocks. Such a loss is also assumed after an unclean stop and a reboot, if
+//! `writes_survive` was off. Read `arrange.rs`, `scan.rs` and `start.rs` next.
+
+use super::arrange::{Found, arrange};
+use super::config::Config;
+use super::disk::{Purpose, Work};
+use super::files::Files;
+use super::op::{DiskOp, FileEntry, FileName};
+use super::output::{Recovered, Refusal};
+use super::reader::ReadableFile;
+use super::saver::{CHECKPOINT, read_copies};
+use super::scan::Scan;
+use super::start;
+use super::walk::sound_header;
+use crate::buffers::Buffers;
+use millrace_wire::all_zero;
+use millrace_wire::body::ReplicaHistory;
+use millrace_wire::checkpoint::{self, Checkpoint, History};
+use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
+use millrace_wire::types::BlockNo;
+use millrace_wire::{crc_with_zeroed, segment};
+
+/// Why recovery cannot continue.
+#[derive(Debug)]
+pub(super) enum Halt {
+    /// It waits for the disk.
+    Wait,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Halt {
+    fn from(refusal: Refusal) -> Halt {
+        Halt::Refused(refusal)
+    }
+}
+
+/// What is known from the checkpoint file alone.
+#[derive(Clone, Debug)]
+pub(super) struct Past {
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) first_copy: u64,
+    pub(super) history: ReplicaHistory,
+    /// A power loss may have dropped completed writes, so blocks that the checkpoint refers to may
+    /// be absent without any damage.
+    pub(super) unsafe_loss: bool,
+    /// The position of a checkpoint copy that is invalid and not all zero.
+    pub(super) rotten_copy: Option<u64>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Checkpoint,
+    /// Reads the segment headers. The number counts the files opened so far.
+    Headers(Past, usize),
+    Scan(Box<Scan>),
+    Settle(Recovered),
+    Save(Recovered),
+}
+
+#[derive(Debug)]
+pub(super) struct Recovery {
+    stage: Stage,
+    found: Vec<Found>,
+}
+
+impl Recovery {
+    pub(super) fn new(entries: &[FileEntry]) -> Recovery {
+        let mut found: Vec<Found> = entries.iter().copied().map(Found::new).collect();
+        found.retain(|one| one.entry.name != FileName::Checkpoint);
+        found.sort_by_key(|one| (one.entry.name == FileName::Next, one.entry.name));
+        let stage = Stage::Checkpoint;
+        Recovery { stage, found }
+    }
+
+    pub(super) fn run(
+        &mut self,
+        files: &mut Files,
+        buffers: &dyn Buffers,
+    ) -> Result<Recovered, Halt> {
+        while files.steps.is_empty() {
+            self.stage = match &mut self.stage {
+                Stage::Checkpoint => {
+                    let bytes = files.reader.get_all(CHECKPOINT, buffers);
+                    let past = self.past(&files.config, bytes.ok_or(Halt::Wait)?)?;
+                    files
+                        .config
+                        .follow(&past.checkpoint.clone().unwrap_or_default());
+                    Stage::Headers(past, 0)
+                }
+                Stage::Headers(past, open) => {
+                    if let Some(last) = self.found[..*open].last_mut() {
+                        read_headers(last, files, buffers)?;
+                    }
+                    if let Some(next) = self.found.get_mut(*open) {
+                        let (file, name) = (files.disk.new_file(), next.entry.name);
+                        next.file = file;
+                        *open += 1;
+                        let op = |ticket| DiskOp::Open { ticket, file, name };
+                        files.disk.submit(Purpose::Background(Work::Recover), op);
+                        break;
+                    }
+                    let layout = arrange(&files.config, past.clone(), self.found.clone())?;
+                    Stage::Scan(Box::new(Scan::new(&files.config, layout)))
+                }
+                Stage::Scan(scan) => {
+                    let scanned = scan.run(&mut files.reader, buffers)?;
+                    Stage::Settle(start::install(scanned, files))
+                }
+                Stage::Settle(recovered) => {
+                    start::first_save(recovered, files);
+                    Stage::Save(recovered.clone())
+                }
+                Stage::Save(recovered) => return Ok(recovered.clone()),
+            };
+        }
+        Err(Halt::Wait)
+    }
+
+    fn past(&self, config: &Config, bytes: &[u8]) -> Result<Past, Refusal> {
+        for at in [0, CHECKPOINT_COPY] {
+            refuse_version(&bytes[at..], b"MRCP", "checkpoint", at as u64, BlockNo(0))?;
+        }
+        let mut past = Past {
+            checkpoint: None,
+            first_copy: 0,
+            history: ReplicaHistory::Lost,
+            unsafe_loss: false,
+            rotten_copy: None,
+        };
+        let is_next = |one: &Found| one.entry.name == FileName::Next;
+        // The second copy is all zero in a log that was never created.
+        let is_new = all_zero(&bytes[CHECKPOINT_COPY..]) && self.found.iter().all(is_next);
+        match read_copies(bytes) {
+            None if is_new => past.history = ReplicaHistory::Blank,
+            None => {}
+            Some((saved, first_copy)) => {
+                check_identity(config, &saved)?;
+                // Writes may be lost if `writes_survive` is off now or was off in the last run.
+                let volatile = saved.volatile || !config.writes_survive;
+                past.unsafe_loss = volatile && !saved.clean && saved.boot_id != config.boot_id;
+                if !past.unsafe_loss && saved.history == History::Whole {
+                    past.history = ReplicaHistory::Whole;
+                }
+                (past.checkpoint, past.first_copy) = (Some(saved), first_copy);
+                past.rotten_copy = rotten_copy(bytes);
+            }
+        }
+        Ok(past)
+    }
+}
+
+fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusal> {
+    let has_moved = checkpoint.roster.is_some() || checkpoint.members.is_empty();
+    let (rule, fix) = if checkpoint.log != config.log {
+        let (found, wanted) = (checkpoint.log, config.log);
+        let rule = format!("the directory holds log {found}, log {wanted} was expected");
+        (rule, "correct data_dir, or the directory's name")
+    } else if checkpoint.members != config.members && !config.is_resized && !has_moved {
+        let ids = |list: &[millrace_wire::types::NodeId]| {
+            let list: Vec<String> = list.iter().map(ToString::to_string).collect();
+            list.join(", ")
+        };
+        let (found, wanted) = (ids(&checkpoint.members), ids(&config.members));
+        let rule = format!("the log's members are [{found}], the configuration says [{wanted}]");
+        (rule, "restore the former [[cluster.nodes]]")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal {
+        file: "checkpoint".to_owned(),
+        position: 0,
+        block: BlockNo(0),
+        rule,
+        fix,
+    })
+}
+
+/// Reads the header of a segment file and that of its first block.
+fn read_headers(found: &mut Found, files: &mut Files, buffers: &dyn Buffers) -> Result<(), Halt> {
+    let (file, len) = (found.file, 2 * SEGMENT_HEADER as u64);
+    let bytes = files.reader.get_all(ReadableFile { file, len }, buffers);
+    let bytes = bytes.ok_or(Halt::Wait)?;
+    refuse_version(bytes, b"MRSG", &found.name(), 0, BlockNo(0))?;
+    found.header = segment::read(bytes);
+    found.first = sound_header(&bytes[SEGMENT_HEADER..], files.config.log);
+    Ok(())
+}
+
+/// The position of a checkpoint copy that is damaged, or torn by a crash.
+fn rotten_copy(bytes: &[u8]) -> Option<u64> {
+    let mut copies = [0, CHECKPOINT_COPY].into_iter();
+    let rotten = copies.find(|at| {
+        let copy = &bytes[*at..*at + CHECKPOINT_COPY];
+        checkpoint::read(copy).is_none() && !all_zero(copy)
+    });
+    rotten.map(|at| at as u64)
+}
+
+/// Refuses a sound header of an unknown version, so that it is never erased as torn. In every
+/// version the CRC is at byte 8, and the length of a block header at byte 6.
+pub(super) fn refuse_version(
+    bytes: &[u8],
+    magic: &[u8; 4],
+    file: &str,
+    position: u64,
+    block: BlockNo,
+) -> Result<(), Refusal> {
+    if bytes.len() < BLOCK_HEADER || &bytes[..4] != magic || bytes[4] == 1 {
+        return Ok(());
+    }
+    if magic == b"MRCP" && checkpoint::read(bytes).is_some() {
+        return Ok(());
+    }
+    let len = match magic {
+        b"MRBK" => usize::from(u16::from_le_bytes([bytes[6], bytes[7]])),
+        _ => DISK_ALIGNMENT,
+    };
+    let whole = (BLOCK_HEADER..=bytes.len()).contains(&len);
+    if !whole || crc_with_zeroed(&bytes[..len], 8).to_le_bytes() != bytes[8..12] {
+        return Ok(());
+    }
+    Err(Refusal {
+        file: file.to_owned(),
+        position,
+        block,
+        rule: format!("format version {}, known here is 1", bytes[4]),
+        fix: "start the version that wrote it",
+    })
+}

@@ -1,0 +1,154 @@
+//! Decides which segments a leader trims, by bytes, by age and by marked cursors. Followers trim
+//! what it trimmed.
+//!
+//! Only whole, committed segments are trimmed, and only the bytes of records count against a limit
+//! (`bookkeeping.rs`). Each node measures a segment's age itself, from the moment when the next
+//! segment began on that node. Neither ticks nor record times count, because they come from other
+//! clocks.
+//!
+//! Running time is monotonic, so it always counts. Only the wall clock can tell how long a node was
+//! stopped, and a step of that clock looks like a stop. So the two longest stops never count: the
+//! clock may have been behind when the segment was sealed, and may be ahead now. Errors in between
+//! cancel out. `summary.rs` carries the ages over a restart.
+
+use super::bookkeeping;
+use super::cursors::Mark;
+use super::files::Files;
+use super::segments::Segment;
+use crate::faults::{self, Fault};
+use millrace_wire::limits::MIRROR_SEGMENTS;
+use millrace_wire::types::{BlockNo, Time};
+
+/// What a log keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// Bytes of records in segment files above which the oldest are trimmed.
+    pub trim_bytes: Option<u64>,
+    /// Bytes of records in segment files at which appends are refused.
+    pub refuse_bytes: Option<u64>,
+    /// A segment is trimmed when its last block reaches this age, microseconds.
+    pub age_us: Option<u64>,
+}
+
+impl Retention {
+    /// The limit in bytes, of either kind.
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.trim_bytes.or(self.refuse_bytes)
+    }
+}
+
+/// A lower bound for the age of a sealed segment. All times are by this node's clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Age {
+    pub(super) sealed_at: Time,
+    /// Running time before `since`.
+    pub(super) ran_us: u64,
+    /// The start of this process, or the moment of sealing if that is later.
+    pub(super) since: Time,
+    /// The two longest stops since `sealed_at`, the longer one first.
+    pub(super) stops_us: [u64; 2],
+}
+
+impl Age {
+    /// The age of a segment that is sealed now.
+    pub(super) fn new(now: Time) -> Age {
+        Age {
+            sealed_at: now,
+            ran_us: 0,
+            since: now,
+            stops_us: [0; 2],
+        }
+    }
+
+    /// The same age after a time that only the wall clock has measured.
+    pub(super) fn after_stop(mut self, stop_us: u64) -> Age {
+        let [longest, second] = self.stops_us;
+        self.stops_us = [longest.max(stop_us), second.max(longest.min(stop_us))];
+        self
+    }
+
+    pub(super) fn running_us(&self, now: Time) -> u64 {
+        self.ran_us.saturating_add(now.since_us(self.since))
+    }
+
+    /// The moment from which the wall clock counts.
+    fn counted_from(&self) -> Time {
+        let [longest, second] = self.stops_us;
+        self.sealed_at.plus_us(longest).plus_us(second)
+    }
+
+    fn at_least_us(&self, now: Time) -> u64 {
+        self.running_us(now).max(now.since_us(self.counted_from()))
+    }
+
+    /// When the segment reaches the age `age_us`.
+    fn due(&self, age_us: u64) -> Time {
+        let by_running = self.since.plus_us(age_us.saturating_sub(self.ran_us));
+        by_running.min(self.counted_from().plus_us(age_us))
+    }
+}
+
+/// When the segment before `next` is too old.
+fn due(next: &Segment, files: &Files) -> Option<Time> {
+    let age_us = files.config.retention.age_us?;
+    if faults::active(Fault::TrimByTick) && files.index.tail().tick.0 >= next.first_tick.0 + age_us
+    {
+        return Some(Time(0));
+    }
+    Some(next.age_before.due(age_us))
+}
+
+/// When the segment before `next` goes: by its age, or because the marked cursors have passed it.
+fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> {
+    let mark = mark.filter(|mark| next.header.base_offset <= mark.offset);
+    let released = mark.map(|mark| next.age_before.due(mark.age_us));
+    due(next, files).into_iter().chain(released).min()
+}
+
+/// The new log start that retention calls for, or `None` if there is nothing to trim.
+pub(super) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
+    let (retention, segment_bytes) = (files.config.retention, files.config.segment_bytes);
+    let (mut bytes, mut record_bytes) = (files.segments.bytes(), files.record_bytes());
+    let mut point = None;
+    for (one, next) in trimmable(files) {
+        let is_young = first_due(next, mark, files).is_none_or(|due| due > now);
+        let is_over = retention.limit_bytes().is_some_and(|most| bytes > most);
+        // Records need whole files, so the rest of the limit holds none.
+        let is_pushed_out = |most: u64| record_bytes > most - most % segment_bytes;
+        let may_go = one.header.base_offset == next.header.base_offset
+            || retention.trim_bytes.is_some_and(is_pushed_out);
+        if is_young && !(is_over && may_go) {
+            break;
+        }
+        bytes -= one.len;
+        let records = one.len - bookkeeping::of_sealed(one, next, &files.index);
+        record_bytes = record_bytes.saturating_sub(records);
+        point = Some(next.base());
+    }
+    point
+}
+
+/// Moves a trim `point` back by up to [`MIRROR_SEGMENTS`] segments, to keep a `needed` block.
+pub(super) fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
+    let earlier = |at, _| files.segments.before(at).map_or(at, |it| it.base());
+    needed.clamp((0..MIRROR_SEGMENTS).fold(point, earlier), point)
+}
+
+/// When the oldest segment becomes too old.
+pub(super) fn timeout(mark: Option<Mark>, files: &Files) -> Option<Time> {
+    files.config.retention.age_us.or(mark.map(|it| it.age_us))?;
+    first_due(trimmable(files).next()?.1, mark, files)
+}
+
+/// The age of the newest segment below `end` that is too old, if there is one.
+pub(super) fn expired_us(now: Time, end: BlockNo, files: &Files) -> Option<u64> {
+    let is_old = |next: &Segment| due(next, files).is_some_and(|due| due <= now);
+    let old = trimmable(files).take_while(|(_, next)| next.base() <= end && is_old(next));
+    Some(old.last()?.1.age_before.at_least_us(now))
+}
+
+/// Each sealed and committed segment, with the segment after it.
+fn trimmable(files: &Files) -> impl Iterator<Item = (&Segment, &Segment)> {
+    let pairs = files.segments.sealed();
+    pairs.take_while(|(_, next)| next.named && next.base() <= files.trim_end())
+}

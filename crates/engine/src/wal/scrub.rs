@@ -1,0 +1,323 @@
+//! Finds and repairs damage in a replicated log by walking whole segments.
+//!
+//! A *pass* reads all committed blocks at a limited rate, then both copies of the checkpoint. A
+//! segment with suspected damage is read first, at full speed. At a damaged block the walk stops
+//! until another member sends a copy. The copy is written and read back, and the walk resumes.
+//! Damaged segment headers and checkpoint copies are rewritten from memory. Read `repair.rs` for
+//! which fetched blocks are accepted.
+
+use super::arrange::DAMAGE_FIX;
+use super::config::Config;
+use super::damage::Site;
+use super::disk::Work;
+use super::files::Files;
+use super::op::DEVICE_FIX;
+use super::output::{Damage, Health, Output, RepairRefusal, SaveId, ScrubReport};
+use super::reader::ReadableFile;
+use super::repair::proven;
+use super::saver::CHECKPOINT;
+use super::search::Search;
+use super::steps::Step;
+use super::walk::{Seen, Walk};
+use crate::buffers::Buffers;
+use core::ops::Range;
+use millrace_wire::block::BlockHeader;
+use millrace_wire::checkpoint;
+use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER};
+use millrace_wire::segment::{self, SegmentHeader, file_name};
+use millrace_wire::types::{BlockNo, BufferId, Time};
+
+/// The walk of one segment.
+#[derive(Debug)]
+struct Inspection {
+    segment: SegmentHeader,
+    walk: Walk,
+    end: BlockNo,
+    stage: Stage,
+    /// True for a walk of the rate-limited pass; false for a suspected or just repaired segment.
+    is_paced: bool,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Header,
+    Blocks,
+    /// Checks the blocks that a repair wrote.
+    ReadBack(Range<BlockNo>),
+    /// Collects the sound headers after a damaged block.
+    Locate(Search),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scrub {
+    inspection: Option<Inspection>,
+    /// The running pass, and the next block that it will check.
+    pass: Option<(ScrubReport, BlockNo)>,
+    last: Option<ScrubReport>,
+    rest_until: Option<Time>,
+    next_pass_at: Option<Time>,
+    /// The last save before the pass began to read the checkpoint.
+    read_after: Option<SaveId>,
+}
+
+impl Scrub {
+    pub(super) fn new(now: Time, config: &Config) -> Scrub {
+        let mut scrub = Scrub::default();
+        scrub.plan(now, config);
+        scrub
+    }
+
+    /// Starts or ends the periodic passes, when the log gains or loses its other voters.
+    pub(super) fn plan(&mut self, now: Time, config: &Config) {
+        let is_periodic = config.repairs && config.scrub_bytes_per_s > 0;
+        let first_us = config.scrub_interval_us.min(FIRST_SCRUB_S * 1_000_000);
+        let next = self.next_pass_at.unwrap_or(now.plus_us(first_us));
+        self.next_pass_at = is_periodic.then_some(next);
+    }
+
+    pub(super) fn start_pass(&mut self, now: Time) {
+        if self.pass.is_none() {
+            let report = ScrubReport {
+                began: now,
+                ..ScrubReport::default()
+            };
+            (self.pass, self.rest_until) = (Some((report, BlockNo(0))), None);
+        }
+    }
+
+    pub(super) fn reports(&self) -> [Option<ScrubReport>; 2] {
+        [self.pass.map(|(report, _)| report), self.last]
+    }
+
+    pub(super) fn timeout(&self) -> Option<Time> {
+        self.pass.map_or(self.next_pass_at, |_| self.rest_until)
+    }
+
+    pub(super) fn on_time(&mut self, now: Time, config: &Config) {
+        self.rest_until.take_if(|until| *until <= now);
+        if self.pass.is_none() && self.next_pass_at.is_some_and(|at| at <= now) {
+            self.next_pass_at = Some(now.plus_us(config.scrub_interval_us));
+            self.start_pass(now);
+        }
+    }
+
+    pub(super) fn on_read(&mut self, now: Time, bytes: u64, config: &Config) {
+        if let Some((report, _)) = &mut self.pass {
+            report.bytes += bytes;
+            let rest_us = (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s);
+            self.rest_until = rest_us.map(|rest_us| now.plus_us(rest_us));
+        }
+    }
+
+    /// Drops the current walk; its segment is walked again from the start.
+    pub(super) fn interrupt(&mut self) {
+        self.inspection = None;
+    }
+
+    /// Whether a repair can start now.
+    pub(super) fn takes_repair(&self) -> bool {
+        self.inspection.as_ref().is_none_or(|one| one.is_paced)
+    }
+
+    /// Whether the scrub only continues its pass, so that no damage waits for it.
+    pub(super) fn may_wait(&self) -> bool {
+        self.inspection.as_ref().is_some_and(|one| one.is_paced)
+    }
+
+    /// Continues the scrub. Returns `None` while it waits for a read, a write or the rate limit.
+    pub(super) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        loop {
+            let suspected = files.damage.suspected();
+            self.inspection.take_if(|one| {
+                one.segment.base_block < files.index.start().block
+                    || one.is_paced && suspected.is_some()
+            });
+            if self.inspection.is_none() {
+                let next = self.pass.and_then(|(_, next)| {
+                    let mut bases = files.segments.iter().map(|one| one.base());
+                    bases.find(|base| (next..files.committed_end()).contains(base))
+                });
+                let Some(base) = suspected.or(next) else {
+                    return self.end_pass(files, buffers);
+                };
+                files.reader.forget();
+                self.inspection = Some(Inspection::new(base, suspected.is_none(), files));
+            }
+            let inspection = self.inspection.as_mut()?;
+            if inspection.is_paced && self.rest_until.is_some() || !files.steps.is_empty() {
+                return None;
+            }
+            let mut no_pass = Default::default();
+            let (report, next) = self.pass.as_mut().unwrap_or(&mut no_pass);
+            inspection.run(&mut report.found, files, buffers)?;
+            if inspection.is_paced {
+                *next = inspection.end;
+            }
+            self.inspection = None;
+            files.save_damage();
+        }
+    }
+
+    /// Checks both copies of the checkpoint, unless a save is rewriting them anyway.
+    fn end_pass(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        let Some((mut report, _)) = self.pass else {
+            return Some(());
+        };
+        let save = files.saver.last_wanted();
+        if files.saver.is_idle() && *self.read_after.get_or_insert(save) == save {
+            let bytes = files.reader.get_all(CHECKPOINT, buffers)?;
+            let saved = files.saver.checkpoint();
+            let is_damaged = |at: &usize| {
+                let copy = checkpoint::read(&bytes[*at..]);
+                copy.is_none_or(|copy| (copy.sequence, copy.log) != (saved.sequence, saved.log))
+            };
+            if let Some(at) = [0, CHECKPOINT_COPY].into_iter().find(is_damaged) {
+                files.saver.save(|_| {});
+                let what = format!("both copies of the checkpoint: the one at {at} was damaged");
+                files.disk.say(Output::Health(Health::Rewritten(what)));
+                report.found += 1;
+            }
+        }
+        report.ended = files.disk.clock();
+        (self.pass, self.read_after, self.last) = (None, None, Some(report));
+        files.disk.say(Output::Health(Health::Scrubbed(report)));
+        Some(())
+    }
+
+    /// Overwrites damage with those of the fetched blocks that [`proven`] accepts.
+    pub(super) fn repair(
+        &mut self,
+        files: &mut Files,
+        buffer: BufferId,
+        headers: &[BlockHeader],
+        committed_end: BlockNo,
+    ) -> Result<(), RepairRefusal> {
+        let first = headers.first().ok_or(RepairRefusal::NotWanted)?.block;
+        let site = files.damage.site(first).ok_or(RepairRefusal::NotWanted)?;
+        let (walk, from) = (site.walk, site.walk.tail.next);
+        let base = files.segments.of(from).expect("damage is held").base();
+        let mut inspection = Inspection::new(base, false, files);
+        let within = headers.partition_point(|header| header.block < inspection.end);
+        let headers = &headers[..proven(files, site, &headers[..within], committed_end)?];
+        if let Some(header) = headers
+            .iter()
+            .find(|one| one.first_in_segment && one.block != base)
+        {
+            let (name, block) = (file_name(header.block), header.block);
+            files.fail(format!(
+                "{name}: the file is missing: block {block} begins it; fix: {DAMAGE_FIX}"
+            ));
+            return Err(RepairRefusal::NotWanted);
+        }
+        let len: usize = headers.iter().map(BlockHeader::padded_len).sum();
+        if walk.position + len as u64 > inspection.walk.place.len {
+            return Err(RepairRefusal::Differs);
+        }
+        // Checkpoint the damage first. If a crash tears the repair, the restart then rechecks it.
+        let saved = Step::Saved(files.saver.last_wanted());
+        let write = Step::Write(walk.place.file, walk.position, buffer, len);
+        files.steps.push(Work::Repair, [saved, write]);
+        files.damage.note(base, from, None, files.disk.clock());
+        (inspection.walk.position, inspection.walk.tail) = (walk.position, walk.tail);
+        inspection.stage = Stage::ReadBack(from..BlockNo(from.0 + headers.len() as u64));
+        self.inspection = Some(inspection);
+        Ok(())
+    }
+}
+
+impl Inspection {
+    fn new(base: BlockNo, is_paced: bool, files: &Files) -> Inspection {
+        let one = files.segments.of(base).expect("the log holds it");
+        let most = if is_paced {
+            files.committed_end()
+        } else {
+            files.writer.durable_end()
+        };
+        Inspection {
+            segment: one.header,
+            walk: Walk::new(&one.header, one.place()),
+            end: files.segments.end_of(base).min(most),
+            stage: Stage::Header,
+            is_paced,
+        }
+    }
+
+    /// Checks blocks up to `self.end` or the first damaged one, and counts new damage in `found`.
+    /// Returns `None` while it waits for the disk.
+    fn run(&mut self, found: &mut u64, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        let base = self.segment.base_block;
+        while self.walk.tail.next < self.end {
+            let walk = self.walk;
+            match &mut self.stage {
+                Stage::Header => {
+                    let bytes = files.reader.get(walk.place, 0, SEGMENT_HEADER, buffers)?;
+                    let mut expected = vec![0; SEGMENT_HEADER];
+                    segment::write(&mut expected, &self.segment);
+                    self.stage = Stage::Blocks;
+                    if bytes != expected {
+                        let step = Step::Header(walk.place.file, self.segment);
+                        files.steps.push(Work::Repair, [step]);
+                        let what = format!("the header of {}", file_name(base));
+                        files.disk.say(Output::Health(Health::Rewritten(what)));
+                        *found += 1;
+                        return None;
+                    }
+                }
+                Stage::Blocks | Stage::ReadBack(_) => self.check_block(files, buffers)?,
+                Stage::Locate(search) => {
+                    search.run(&mut files.reader, buffers)?;
+                    let (from, marks) = (walk.tail.next, search.marks().to_vec());
+                    if files.damage.site(from).is_none() {
+                        *found += 1;
+                        files.disk.say(Output::Health(Health::Damaged(Damage {
+                            file: file_name(base),
+                            position: walk.position,
+                            from,
+                            end: from.next(),
+                        })));
+                    }
+                    let site = Some(Site { walk, marks });
+                    files.damage.note(base, from, site, files.disk.clock());
+                    return Some(());
+                }
+            }
+        }
+        files.damage.clear(base, self.end);
+        Some(())
+    }
+
+    fn check_block(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+        let (block, position) = (self.walk.tail.next, self.walk.position);
+        let known = files.crc_of(block);
+        match (self.walk.block(&mut files.reader, buffers)?, &self.stage) {
+            (Seen::Block(header, _), stage) if known.is_none_or(|crc| crc == header.header_crc) => {
+                files.index.learn(&header);
+                self.walk.pass(&header);
+                if let &Stage::ReadBack(Range { start: from, end }) = stage
+                    && end == header.block.next()
+                {
+                    files
+                        .disk
+                        .say(Output::Health(Health::Repaired { from, end }));
+                    self.stage = Stage::Blocks;
+                }
+            }
+            (_, Stage::ReadBack(_)) => {
+                files.fail(format!(
+                    "block {} was rewritten at {position} and is still damaged; fix: {DEVICE_FIX}",
+                    block
+                ));
+                return None;
+            }
+            _ => {
+                // Search the range that one fetch can repair, plus the block header after it.
+                let Walk { log, place, .. } = self.walk;
+                let reach = files.config.block_bytes() + DISK_ALIGNMENT;
+                let len = place.len.min(position + reach as u64);
+                let places = [ReadableFile { len, ..place }].into();
+                self.stage = Stage::Locate(Search::new(log, block, places, position));
+            }
+        }
+        Some(())
+    }
+}

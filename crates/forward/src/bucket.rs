@@ -1,0 +1,372 @@
+//! The bucket of a node: its keyed records, and the tasks that forward them to other stores.
+//!
+//! An *entry* is all records with one key. A *reference* names a record of an entry by its time. A
+//! *ring* is a file that queues the references that one task still has to send for one entry.
+//!
+//! The bucket runs inside the node's process but reads committed records like any other client. It
+//! shares no lock, queue or thread with appends. If one of its threads fails, the thread restarts
+//! and the node keeps running. To follow a record, read `follow.rs`, `indexer.rs`, `rings.rs` and
+//! `send.rs`, in that order.
+//!
+//! ```text
+//! logs --follow--> indexer --rows--> index      a thread for each shard, and one that writes
+//!                     |                ^
+//!                references        look up
+//!                     v                |
+//!                   rings ---------> senders --HTTP--> targets      a thread for each task
+//! ```
+//!
+//! `api.rs` serves the bucket over HTTP. `desk.rs` reports its status and takes operators' orders.
+
+mod api;
+mod desk;
+mod files;
+mod follow;
+mod history;
+mod index;
+mod indexer;
+mod marks;
+mod pages;
+mod rebuild;
+pub mod records;
+mod requeue;
+mod rings;
+mod send;
+mod store;
+mod sweep;
+mod tally;
+mod target;
+mod trimmed;
+
+pub use crate::rules::ring::Operation;
+/// The released name of [`RecordPosition`].
+pub use index::RecordPosition as Place;
+pub use index::{RecordPosition, Row};
+
+use crate::rules::filter::Filter;
+use follow::News;
+use millrace_node::background::run_in_background;
+use millrace_node::config::{Config, ConfigError, Mode};
+use millrace_node::security::member;
+use millrace_node::status::{BUCKET_THREADS, Board};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use store::{Base, Store, Task, Told, Trouble, lock, paths};
+
+/// Pauses before the bucket is opened again.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+/// How long a stop waits for the index. If that is too short, the next start checks the index.
+const CLOSE: Duration = Duration::from_secs(4);
+
+/// Capacity of the channel from the readers to the indexer.
+const NEWS: usize = 16;
+
+/// Senders get a tenth of a busy CPU. The indexer keeps normal priority, because HTTP reads wait
+/// for the index.
+const SENDER_NICENESS: i32 = 10;
+
+/// Whether a record key names an entry: parts of letters, digits, `_` and `-`, with `/` between
+/// them.
+pub fn is_entry(key: &str) -> bool {
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    let mut parts = key.split('/');
+    key.len() <= 255 && parts.all(|part| !part.is_empty() && part.bytes().all(good))
+}
+
+/// Checks what the configuration module cannot: the filters, and the files that tasks need.
+pub fn check(config: &Config) -> Result<(), ConfigError> {
+    filters(config)?;
+    api::token(config)?;
+    for task in &config.forward {
+        target::Target::new(task).map_err(|error| {
+            let key = format!("forward {:?}", task.name);
+            let rule = "its files must be readable, and its proxy usable";
+            ConfigError::new(key, error.why, rule, error.fix)
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks only the filters. A node starts even if a task's files are missing, and reports that in
+/// its status.
+pub fn check_filters(config: &Config) -> Result<(), ConfigError> {
+    filters(config).map(|_| ())
+}
+
+fn filters(config: &Config) -> Result<Vec<Filter>, ConfigError> {
+    let filter = |task: &millrace_node::config::Forward| {
+        Filter::parse(&task.entries, &task.when).map_err(|error| {
+            let key = format!("forward {:?}: entries and when", task.name);
+            let value = format!("{:?} and {:?}", task.entries, task.when);
+            let fix = "correct the filter; docs/forward.md has examples";
+            ConfigError::new(key, value, error.to_string(), fix)
+        })
+    };
+    config.forward.iter().map(filter).collect()
+}
+
+/// State that survives reopening the index.
+struct Bucket {
+    base: Arc<Base>,
+    /// The open index, or the reason why it is closed.
+    store: RwLock<Option<Arc<Store>>>,
+    problem: Mutex<Option<String>>,
+}
+
+/// A bucket that runs.
+pub struct Running {
+    base: Arc<Base>,
+    /// Gets a message when the index is closed for good.
+    closed: Receiver<()>,
+    api: Option<api::Serving>,
+}
+
+impl Running {
+    /// Closes the HTTP API, and lets its requests finish. They need the node's cores.
+    pub fn finish_requests(&self) {
+        if let Some(api) = &self.api {
+            api.finish();
+        }
+    }
+
+    /// Lets the tasks finish their writes. Then saves and closes the index, so that the next start
+    /// need not check it or repeat work.
+    pub fn close(self) {
+        send::finish_writes(&self.base.run);
+        self.base.run.is_stopping.store(true, Ordering::Release);
+        // An index that is closed already may not answer.
+        let _ = self.closed.recv_timeout(CLOSE);
+    }
+}
+
+/// Starts the bucket of a node, if it has one. Call it before the node takes appends.
+pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<Option<Running>, ConfigError> {
+    let Some(named) = &config.bucket else {
+        return Ok(None);
+    };
+    let api = api::bind(config)?;
+    let filters = filters(config)?.into_iter();
+    let tasks = config.forward.iter().zip(filters).map(|(task, filter)| {
+        Arc::new(Task {
+            config: task.clone(),
+            filter,
+            is_paused: AtomicBool::new(task.mode != Mode::Enabled),
+            hurry: AtomicBool::new(false),
+            told: Mutex::new(Told::default()),
+        })
+    });
+    let base = Arc::new(Base {
+        name: named.name.clone(),
+        listen: named.listen.clone(),
+        folder: config.node.data_dir.join(&named.name),
+        node: local(&config.node.address),
+        credentials: member::credentials(board.security()),
+        origin: config.cluster.origin_of(config.node.id),
+        shards: config.cluster.shards,
+        started_us: now_us(),
+        retention: config.log.retention,
+        tasks: tasks.collect(),
+        board,
+        restarts: AtomicU64::new(0),
+        removed: AtomicU64::new(0),
+        left_out: Default::default(),
+        segment_bytes: config.log.segment_bytes,
+        run: Default::default(),
+    });
+    if let Err(trouble) = store::note_new_tasks(&base) {
+        // Opening the index meets the same trouble, and reports it.
+        tracing::debug!(%trouble, "new tasks are not noted yet");
+    }
+    let bucket = Arc::new(Bucket {
+        base: base.clone(),
+        store: RwLock::new(None),
+        problem: Mutex::new(None),
+    });
+    let api = api.map(|api| api.start(bucket.clone())).transpose()?;
+    let desk = bucket.clone();
+    spawn("desk", move || desk::run(&desk)).map_err(refused)?;
+    let (open, closed) = mpsc::channel();
+    spawn("open", move || bucket.keep_open(&open)).map_err(refused)?;
+    Ok(Some(Running { base, closed, api }))
+}
+
+fn refused(error: std::io::Error) -> ConfigError {
+    let rule = "a bucket needs a few threads";
+    let fix = "raise the limit of processes (ulimit -u)";
+    ConfigError::new("bucket.name", error, rule, fix)
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    let thread = thread::Builder::new().name(format!("{BUCKET_THREADS}{name}"));
+    thread.spawn(work).map(|_| ())
+}
+
+/// Runs the indexer on a thread of its own, so that the readers do not inherit its scheduling.
+fn run_indexer(store: &Store, inbox: Receiver<News>) -> Trouble {
+    let work = move || {
+        run_in_background(0);
+        caught(|| indexer::run(store, &inbox))
+    };
+    let builder = thread::Builder::new().name(format!("{BUCKET_THREADS}index"));
+    thread::scope(|scope| match builder.spawn_scoped(scope, work) {
+        Ok(indexer) => indexer.join().unwrap_or(Trouble::Panic),
+        Err(error) => Trouble::Io(store.base.folder.clone(), error),
+    })
+}
+
+/// The wall clock, microseconds since the Unix epoch.
+fn now_us() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| now.as_micros() as u64)
+}
+
+/// Converts a listen address into an address that this machine can connect to.
+fn local(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
+        Some(("[::]", port)) => format!("[::1]:{port}"),
+        _ => address.to_owned(),
+    }
+}
+
+impl Bucket {
+    /// Opens and runs the index, and reopens it after any failure until the node stops.
+    fn keep_open(&self, stop: &Sender<()>) {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let began = Instant::now();
+            let trouble = caught(|| self.work());
+            if !trouble.is_damage() && self.base.run.is_stopping.load(Ordering::Acquire) {
+                // The stop may have given up waiting.
+                let _ = stop.send(());
+                return;
+            }
+            if began.elapsed() > LONGEST_PAUSE {
+                pause = FIRST_PAUSE;
+            }
+            if trouble.is_damage() {
+                tracing::warn!(
+                    id = "BucketIndex",
+                    "{trouble}; it is made anew from the logs"
+                );
+                for path in paths(&self.base.folder) {
+                    // A failed deletion is reported when the next open fails.
+                    let _ = std::fs::remove_file(path);
+                }
+            } else {
+                tracing::error!(
+                    id = "BucketClosed",
+                    "{trouble}; until this is fixed, records are \
+                    neither indexed nor forwarded; the next attempt is in {} s",
+                    pause.as_secs()
+                );
+            }
+            *lock(&self.problem) = Some(trouble.to_string());
+            self.base.restarts.fetch_add(1, Ordering::Relaxed);
+            thread::sleep(pause);
+            pause = (2 * pause).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Opens the index once; ends when it is closed, with the reason.
+    fn work(&self) -> Result<(), Trouble> {
+        let store = Arc::new(Store::open(&self.base)?);
+        *write(&self.store) = Some(store.clone());
+        *lock(&self.problem) = None;
+        let (news, inbox) = mpsc::sync_channel(NEWS);
+        let ended = match start_threads(&store, &news) {
+            Ok(()) => run_indexer(&store, inbox),
+            Err(trouble) => trouble,
+        };
+        *write(&self.store) = None;
+        if let (Some(index), Trouble::Stopped) = (store.close(), &ended) {
+            index.close()?;
+        }
+        Err(ended)
+    }
+
+    /// The index, while it is open.
+    fn store(&self) -> Option<Arc<Store>> {
+        let store = self.store.read();
+        store.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+fn write<T>(value: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    value.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs `work` and returns why it ended. A panic becomes an ordinary error.
+fn caught(work: impl FnOnce() -> Result<(), Trouble>) -> Trouble {
+    match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(Ok(())) => Trouble::Closed,
+        Ok(Err(trouble)) => trouble,
+        Err(_) => Trouble::Panic,
+    }
+}
+
+/// Starts everything beside the indexer: each thread ends when the store is closed.
+fn start_threads(store: &Arc<Store>, news: &SyncSender<News>) -> Result<(), Trouble> {
+    let no_thread = |error| Trouble::Io(store.base.folder.clone(), error);
+    let next = store.index(|index| index.logs())?;
+    for shard in 0..store.base.shards {
+        let (store, news) = (store.clone(), news.clone());
+        let from = next.get(&shard).copied();
+        let work = move || {
+            let ended = caught(|| follow::follow(&store, shard, from, &news));
+            // Without a receiver the store is closed already.
+            let _ = news.send(News::Failed(ended));
+        };
+        spawn(&format!("read-{shard}"), work).map_err(no_thread)?;
+    }
+    let (again, inbox) = (store.clone(), news.clone());
+    let work = move || {
+        run_in_background(SENDER_NICENESS);
+        keep_on(&again, &inbox, || requeue::run(&again, &inbox));
+    };
+    spawn("requeue", work).map_err(no_thread)?;
+    for place in 0..store.base.tasks.len() {
+        let (store, news) = (store.clone(), news.clone());
+        let work = move || {
+            run_in_background(SENDER_NICENESS);
+            keep_on(&store, &news, || send::run(&store, place, &news));
+        };
+        spawn(&format!("send-{place}"), work).map_err(no_thread)?;
+    }
+    Ok(())
+}
+
+/// Restarts `work` until the store is closed. Reports errors that affect the whole store to the
+/// indexer.
+fn keep_on(store: &Store, news: &SyncSender<News>, work: impl Fn() -> Result<(), Trouble>) {
+    while !store.is_closed() {
+        match caught(&work) {
+            Trouble::Closed => {}
+            // The node starts, stops, or is behind.
+            error @ (Trouble::Node(_) | Trouble::Later) => {
+                tracing::debug!(%error, "the bucket waits for the node");
+            }
+            Trouble::Renewed(what) => tracing::debug!(what, "a queue file is made anew"),
+            Trouble::Panic => {
+                store.base.restarts.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(
+                    id = "BucketPanic",
+                    "a thread of the bucket failed, see above; it is \
+                    started again; fix: report this with the lines above"
+                );
+            }
+            trouble => {
+                // Without a receiver the store is closed already.
+                let _ = news.send(News::Failed(trouble));
+                return;
+            }
+        }
+        thread::sleep(FIRST_PAUSE);
+    }
+}

@@ -1,0 +1,615 @@
+//! The only thread that writes the index and appends to the rings.
+//!
+//! The indexer collects records for up to 100 ms, applies each task's filter, commits the rows, and
+//! then appends references to the rings. So a sender always finds the index row that a reference
+//! points to.
+//!
+//! From time to time it durably commits each ring's positions together with the log offsets read.
+//! After a crash it replays from those offsets, which puts the same references into the same slots.
+//! `forward/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
+//! `sweep.rs` next.
+
+use super::files::{self, RingError};
+use super::follow::{Again, News};
+use super::history;
+use super::index::{Changes, Gap, Look, RecordPosition, Row};
+use super::rebuild;
+use super::records::{self, At, Labels, Records};
+use super::rings::Rings;
+use super::store::{LeftOut, Store, Trouble, lock};
+use super::sweep::Sweep;
+use crate::rules::ring::{Operation, Reference};
+use crate::rules::verdict::Loss;
+use millrace_client::RecordBatch;
+use millrace_wire::record::Record;
+use millrace_wire::types::Epoch;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+/// How long records are collected for one commit. `GATHER_FULL` applies while a ring is full: every
+/// commit is then durable, and frequent syncs would slow the writers down.
+const GATHER: Duration = Duration::from_millis(100);
+const GATHER_FULL: Duration = Duration::from_secs(1);
+/// Rows of one commit, about.
+const GATHER_ROWS: usize = 4_096;
+/// Between two rounds of housekeeping, each of which may commit durably.
+const KEEP: Duration = Duration::from_secs(5);
+/// A durable commit writes many pages, which would wear out the flash memory of a quiet node. So it
+/// waits until a crash would repeat this much work, or for `DURABLE` at most. Each record that is
+/// read or sent counts as its bytes plus `RECORD_WORK`.
+const DURABLE_WORK: u64 = 4 << 20;
+const RECORD_WORK: u64 = 4 << 10;
+const DURABLE: Duration = Duration::from_secs(300);
+/// Entries whose latest time is kept in memory.
+const LATEST_MOST: usize = 100_000;
+/// The index stores one append time (tick) of each shard per interval, in microseconds.
+const TICK_US: u64 = 1_000_000;
+
+/// New references of each ring, after the offset of the first one.
+type Queued = BTreeMap<(usize, Arc<str>), (u64, Vec<Reference>)>;
+
+pub(super) struct Indexer<'a> {
+    pub(super) store: &'a Store,
+    pub(super) records: Records,
+    /// The next offset to read in each log. Below `queued_to`, the references are in the rings too.
+    pub(super) next: BTreeMap<u16, u64>,
+    queued_to: BTreeMap<u16, u64>,
+    /// The epochs of the records just before `next` and `queued_to`.
+    epochs: BTreeMap<u16, Epoch>,
+    queued_epochs: BTreeMap<u16, Epoch>,
+    changes: Changes,
+    queued: Queued,
+    /// Entries and times in `changes`, which nobody can look up yet.
+    fresh: BTreeSet<(Arc<str>, u64)>,
+    /// The latest time of each entry: a later record cannot be a duplicate and needs no look-up.
+    latest: BTreeMap<Arc<str>, u64>,
+    look: Option<Look>,
+    /// When a tick was last noted, for each shard.
+    ticks: BTreeMap<u16, u64>,
+    /// Shards not yet read to the end that they had when the index was opened.
+    unread: BTreeSet<u16>,
+    /// The index is being made anew.
+    rebuilds: bool,
+    /// Tasks that had rings before the index was lost: `rebuild.rs` queues their records.
+    pub(super) had_rings: Vec<bool>,
+    stored_gaps: Vec<Gap>,
+    stored_marks: Vec<u8>,
+    /// The start of each task in the shard of the current batch.
+    starts: Vec<u64>,
+    kept_at: Instant,
+    durable_at: Instant,
+    /// Where a crash would continue in each log, unless nothing was read from it since.
+    replay_from: BTreeMap<u16, u64>,
+    /// The work of reading, ever, and all work as of the last durable commit.
+    read_work: u64,
+    durable_work: u64,
+    is_dirty: bool,
+    is_full: bool,
+    sweep: Sweep,
+}
+
+/// Works until the store is closed or fails.
+pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
+    let next = store.index(|index| index.logs())?;
+    let rebuilds = store.rebuilds.load(Ordering::Acquire);
+    let mut indexer = Indexer {
+        store,
+        records: store.base.records(),
+        queued_to: next.clone(),
+        next,
+        epochs: BTreeMap::new(),
+        queued_epochs: BTreeMap::new(),
+        changes: Changes::default(),
+        queued: Queued::new(),
+        fresh: BTreeSet::new(),
+        latest: BTreeMap::new(),
+        look: None,
+        ticks: BTreeMap::new(),
+        unread: (0..store.base.shards).collect(),
+        rebuilds,
+        had_rings: if rebuilds {
+            rebuild::had_rings(&store.base)?
+        } else {
+            Vec::new()
+        },
+        stored_gaps: lock(&store.gaps).clone(),
+        stored_marks: Vec::new(),
+        starts: Vec::new(),
+        kept_at: Instant::now(),
+        durable_at: Instant::now(),
+        replay_from: BTreeMap::new(),
+        read_work: 0,
+        durable_work: 0,
+        is_dirty: true,
+        is_full: false,
+        sweep: Sweep::default(),
+    };
+    // Persist the changes from opening the rings before anything depends on them.
+    indexer.commit_durably()?;
+    while !store.is_closed() {
+        indexer.gather(news)?;
+        indexer.flush()?;
+        if store.base.run.is_stopping.load(Ordering::Acquire) {
+            indexer.commit_durably()?;
+            return Err(Trouble::Stopped);
+        }
+        // Another thread may have read a damaged page.
+        store.index(|_| Ok(()))?;
+        indexer.sweep()?;
+        if indexer.kept_at.elapsed() >= KEEP || !lock(&store.removed).is_empty() {
+            indexer.keep()?;
+        }
+    }
+    Err(Trouble::Closed)
+}
+
+impl Indexer<'_> {
+    /// Collects incoming messages until the next commit is due.
+    fn gather(&mut self, news: &Receiver<News>) -> Result<(), Trouble> {
+        let hurry = &self.store.progress.hurry;
+        let time = if self.is_full { GATHER_FULL } else { GATHER };
+        let mut until = Instant::now() + time;
+        let mut is_first = true;
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            // Wake often: another thread may set `hurry` at any moment.
+            let left = left.min(Duration::from_millis(5));
+            match news.recv_timeout(left) {
+                Ok(news) => self.take_news(news)?,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Err(Trouble::Closed),
+            }
+            if is_first && !self.changes.rows.is_empty() {
+                (is_first, until) = (false, Instant::now() + time);
+            }
+            let is_hurried = !self.changes.rows.is_empty() && hurry.swap(false, Ordering::AcqRel);
+            if is_hurried || self.changes.rows.len() >= GATHER_ROWS || Instant::now() >= until {
+                return Ok(());
+            }
+        }
+    }
+
+    fn take_news(&mut self, news: News) -> Result<(), Trouble> {
+        match news {
+            News::Batch(batch) => self.take(&batch),
+            News::Reached(shard) => {
+                self.flush()?;
+                self.store.progress.reach(shard);
+                let is_last = self.unread.remove(&shard) && self.unread.is_empty();
+                if is_last && std::mem::take(&mut self.rebuilds) {
+                    rebuild::finish(self)?;
+                } else if is_last {
+                    // The starts of new tasks are known now.
+                    self.commit_durably()?;
+                }
+                Ok(())
+            }
+            News::Again(again) => self.queue_again(&again),
+            News::Damaged(task, entry) => {
+                self.flush()?;
+                self.renew(task, &entry)
+            }
+            News::Truncated(places) => {
+                let mut marks = lock(&self.store.marks);
+                marks.truncate(&places);
+                marks.save()?;
+                let RecordPosition { shard, offset } = places[0];
+                Err(Trouble::Stale(format!(
+                    "shard {shard} lacks indexed records from offset {offset} on"
+                )))
+            }
+            News::Failed(trouble) => Err(trouble),
+        }
+    }
+
+    /// Recreates a damaged ring and marks its references for requeuing.
+    fn renew(&mut self, task: usize, entry: &Arc<str>) -> Result<(), Trouble> {
+        let from = lock(&self.store.rings[task]).renew(entry)?;
+        let end = self.next_of(self.store.shard_of(entry));
+        self.store.open_gap(task, entry, (from, end));
+        // Commit before newer references overwrite slots that the index still counts as pending.
+        self.commit_durably()
+    }
+
+    /// Runs an operation on a ring. If the ring is damaged, recreates it and retries.
+    fn with_ring<T>(
+        &mut self,
+        task: usize,
+        entry: &Arc<str>,
+        work: impl Fn(&mut Rings) -> files::Result<T>,
+    ) -> Result<T, Trouble> {
+        let done = work(&mut lock(&self.store.rings[task]));
+        match done {
+            Err(RingError::Damaged(_)) => {
+                self.renew(task, entry)?;
+                Ok(work(&mut lock(&self.store.rings[task]))?)
+            }
+            other => Ok(other?),
+        }
+    }
+
+    pub(super) fn next_of(&self, shard: u16) -> u64 {
+        self.next.get(&shard).copied().unwrap_or(0)
+    }
+
+    fn take(&mut self, batch: &RecordBatch) -> Result<(), Trouble> {
+        let shard = batch.shard.0;
+        if batch.is_update() {
+            // Flush first, so that a lookup finds the record being updated.
+            self.flush()?;
+        }
+        let offset = batch.first().0;
+        let first = RecordPosition { shard, offset };
+        let noted = self.ticks.entry(shard).or_default();
+        if batch.tick.0 >= *noted + TICK_US {
+            *noted = batch.tick.0;
+            self.changes.ticks.push((first, batch.tick.0));
+        }
+        self.replay_from.entry(shard).or_insert(offset);
+        lock(&self.store.marks).lower_starts(first, batch.epoch);
+        let tasks = 0..self.store.base.tasks.len();
+        self.starts = tasks.map(|task| self.store.start(task, shard)).collect();
+        for (offset, record) in batch.records() {
+            self.read_work += RECORD_WORK + record.value.len() as u64;
+            let offset = offset.0;
+            let Some(entry) = self.entry_of(shard, &record) else {
+                self.store.base.leave_out(LeftOut::Key, 1);
+                continue;
+            };
+            let place = RecordPosition { shard, offset };
+            if batch.is_update() {
+                self.take_update(entry, place, &record)?;
+            } else if self.is_taken(&entry, record.timestamp, place)? {
+                self.store.base.leave_out(LeftOut::Taken, 1);
+            } else {
+                self.take_record(entry, place, &record)?;
+            }
+        }
+        self.next.insert(shard, batch.end().0);
+        self.epochs.insert(shard, batch.epoch);
+        if batch.is_update() {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// The entry of a record. None if the key is not a valid entry name or maps to another shard.
+    fn entry_of(&self, shard: u16, record: &Record<'_>) -> Option<Arc<str>> {
+        let entry = std::str::from_utf8(record.key).ok();
+        let entry = entry.filter(|entry| super::is_entry(entry))?;
+        (self.store.shard_of(entry) == shard).then(|| match self.latest.get_key_value(entry) {
+            Some((known, _)) => known.clone(),
+            None => entry.into(),
+        })
+    }
+
+    fn look(&mut self) -> Result<&Look, Trouble> {
+        if self.look.is_none() {
+            self.look = Some(self.store.index(|index| index.look())?);
+        }
+        Ok(self.look.as_ref().expect("made above"))
+    }
+
+    /// Whether the log has a record of this entry and time before `place`. Only the first such
+    /// record is indexed.
+    fn is_taken(
+        &mut self,
+        entry: &Arc<str>,
+        time: u64,
+        place: RecordPosition,
+    ) -> Result<bool, Trouble> {
+        let latest = match self.latest.get(entry) {
+            Some(latest) => Some(*latest),
+            None => {
+                let ends = self.look()?.ends(entry)?;
+                ends.map(|(_, last)| last.time)
+            }
+        };
+        if latest.is_none_or(|latest| time > latest) {
+            self.latest.insert(entry.clone(), time);
+            return Ok(false);
+        }
+        self.latest
+            .entry(entry.clone())
+            .or_insert(latest.unwrap_or(time));
+        if self.fresh.contains(&(entry.clone(), time)) {
+            return Ok(true);
+        }
+        let start = self.sweep.start(self.store.shard_of(entry));
+        let rows = self.look()?.rows(entry, time, time, usize::MAX)?;
+        let before = start..place.offset;
+        Ok(rows.iter().any(|row| before.contains(&row.place.offset)))
+    }
+
+    fn take_record(
+        &mut self,
+        entry: Arc<str>,
+        place: RecordPosition,
+        record: &Record<'_>,
+    ) -> Result<(), Trouble> {
+        let time = record.timestamp;
+        let row = Row {
+            time,
+            place,
+            operation: Operation::Write,
+        };
+        self.fresh.insert((entry.clone(), time));
+        self.offer(&entry, row, &records::labels_of(record), &[])?;
+        let size = self.changes.sizes.entry(entry.clone()).or_default();
+        size.records += 1;
+        size.bytes += record.value.len() as u64;
+        self.changes.rows.push((entry, row));
+        Ok(())
+    }
+
+    fn take_update(
+        &mut self,
+        entry: Arc<str>,
+        place: RecordPosition,
+        record: &Record<'_>,
+    ) -> Result<(), Trouble> {
+        let time = record.timestamp;
+        let mut rows = self.look()?.rows(&entry, time, time, usize::MAX)?;
+        let more = self.changes.rows.iter();
+        let more = more.filter(|(other, row)| *other == entry && row.time == time);
+        rows.extend(more.map(|(_, row)| *row));
+        rows.retain(|row| row.place.offset < place.offset);
+        let mut found = match self.records.read(&entry, &rows)? {
+            At::There(found) => found,
+            At::Later => return Err(Trouble::Later),
+            At::Trimmed | At::Other => {
+                self.store.base.leave_out(LeftOut::NoRecord, 1);
+                return Ok(());
+            }
+        };
+        records::change(&mut found.labels, records::labels_of(record));
+        let row = Row {
+            time,
+            place,
+            operation: Operation::Update,
+        };
+        self.offer(&entry, row, &found.labels, &rows)?;
+        self.changes.rows.push((entry, row));
+        Ok(())
+    }
+
+    /// Queues a record or an update for every task that wants it. An update comes with the
+    /// `earlier` rows of its record.
+    fn offer(
+        &mut self,
+        entry: &Arc<str>,
+        row: Row,
+        labels: &Labels,
+        earlier: &[Row],
+    ) -> Result<(), Trouble> {
+        let store = self.store;
+        for (place, task) in store.base.tasks.iter().enumerate() {
+            if row.place.offset < self.starts[place] || self.rebuilds && self.had_rings[place] {
+                continue;
+            }
+            if task.passes(entry, labels)
+                || history::has_passed(store, place, &mut self.records, entry, earlier)?
+            {
+                let queue = self.queued.entry((place, entry.clone()));
+                let (_, references) = queue.or_insert((row.place.offset, Vec::new()));
+                references.push(Reference {
+                    operation: row.operation,
+                    time_us: row.time,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn queue_again(&mut self, again: &Again) -> Result<(), Trouble> {
+        // Flush first, so that earlier references stay ahead.
+        self.flush()?;
+        let (task, entry) = (again.task, &again.entry);
+        let count = again.references.len();
+        let (fits, has_room) = {
+            let rings = lock(&self.store.rings[task]);
+            let fits = rings.takes(entry) && rings.free(entry) >= count as u64;
+            (fits, rings.has_room(entry, count))
+        };
+        if fits && !has_room {
+            self.commit_durably()?;
+        }
+        if let Some(moves) = again.moves.filter(|_| fits) {
+            // Move the gap now: the next overflow may discard these same references.
+            self.store.move_gap(task, entry, moves);
+            lock(&self.store.rings[task]).count(entry, |it| it.lose(Loss::Trimmed, again.trimmed));
+            self.is_dirty = true;
+        }
+        if fits && count > 0 {
+            let append = |rings: &mut Rings| rings.append(entry, &again.references, again.oldest);
+            let lost = self.with_ring(task, entry, append)?;
+            self.lose(task, entry, &lost)?;
+            lock(&self.store.rings[task]).queue_again(entry, count as u64);
+            self.is_dirty = true;
+        }
+        // The requesting thread may have ended.
+        let _ = again.done.send(fits);
+        Ok(())
+    }
+
+    /// Commits the rows, and appends what is queued to the rings.
+    pub(super) fn flush(&mut self) -> Result<(), Trouble> {
+        let queued = std::mem::take(&mut self.queued);
+        self.make_room(&queued)?;
+        self.look = None;
+        self.fresh.clear();
+        let changes = std::mem::take(&mut self.changes);
+        if !changes.is_empty() {
+            self.store.index(|index| index.commit(&changes, false))?;
+        }
+        let mut has_overflowed = false;
+        for ((task, entry), (oldest, references)) in &queued {
+            if !lock(&self.store.rings[*task]).takes(entry) {
+                let count = references.len() as u64;
+                self.store.base.leave_out(LeftOut::Entries, count);
+                continue;
+            }
+            let append = |rings: &mut Rings| rings.append(entry, references, *oldest);
+            let lost = self.with_ring(*task, entry, append)?;
+            self.lose(*task, entry, &lost)?;
+            has_overflowed |= !lost.is_empty();
+        }
+        if self.queued_to != self.next {
+            self.queued_to.clone_from(&self.next);
+            self.queued_epochs.clone_from(&self.epochs);
+            self.is_dirty = true;
+            self.store.progress.set(&self.next);
+        }
+        if has_overflowed {
+            // More references came at once than a ring holds. Save the gap that they left.
+            self.commit_durably()?;
+        }
+        Ok(())
+    }
+
+    /// Makes room in rings that are full, durably, before newer references take the slots.
+    fn make_room(&mut self, queued: &Queued) -> Result<(), Trouble> {
+        self.is_full = false;
+        for ((task, entry), (_, references)) in queued {
+            let count = references.len();
+            if lock(&self.store.rings[*task]).has_room(entry, count) {
+                continue;
+            }
+            self.is_full = true;
+            let make_room = |rings: &mut Rings| rings.make_room(entry, count);
+            let lost = self.with_ring(*task, entry, make_room)?;
+            self.lose(*task, entry, &lost)?;
+        }
+        if self.is_full {
+            self.commit_durably()?;
+        }
+        Ok(())
+    }
+
+    /// Marks the log range of discarded references for requeuing.
+    fn lose(&mut self, task: usize, entry: &Arc<str>, lost: &[Reference]) -> Result<(), Trouble> {
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let offsets = self.store.index(|index| {
+            let look = index.look()?;
+            let mut offsets = Vec::new();
+            for lost in lost {
+                let rows = look.rows(entry, lost.time_us, lost.time_us, usize::MAX)?;
+                let of_lost = rows.iter().filter(|row| row.operation == lost.operation);
+                offsets.extend(of_lost.map(|row| row.place.offset));
+            }
+            Ok(offsets)
+        })?;
+        if let (Some(first), Some(last)) = (offsets.iter().min(), offsets.iter().max()) {
+            self.store.open_gap(task, entry, (*first, last + 1));
+        }
+        Ok(())
+    }
+
+    /// Deletes some rows of trimmed records, if a sweep is due.
+    fn sweep(&mut self) -> Result<(), Trouble> {
+        if !self.rebuilds {
+            self.changes.trimmed = self.sweep.step(self.store, &self.next)?;
+        }
+        if self.latest.len() > LATEST_MOST {
+            self.latest.clear();
+        }
+        Ok(())
+    }
+
+    /// Housekeeping that runs every few seconds.
+    fn keep(&mut self) -> Result<(), Trouble> {
+        if !self.rebuilds {
+            for (task, entry) in self.sweep.note_oldest(self.store)? {
+                self.renew(task, &entry)?;
+            }
+            self.changes.ticks_from = self.sweep.ticks_from(self.store)?;
+            self.flush()?;
+        }
+        if self.needs_durable_commit() {
+            self.commit_durably()?;
+        }
+        self.kept_at = Instant::now();
+        Ok(())
+    }
+
+    fn needs_durable_commit(&self) -> bool {
+        let store = self.store;
+        let is_urgent = store.rings.iter().any(|rings| lock(rings).is_urgent);
+        // After a crash, records that retention has removed meanwhile would count as never indexed.
+        let mut replays = self.replay_from.iter();
+        let is_trimmed = replays.any(|(shard, from)| *from < self.sweep.start(*shard));
+        let is_old = self.durable_at.elapsed() >= DURABLE && (self.is_dirty || store.has_news());
+        let is_much = self.work() >= self.durable_work + DURABLE_WORK;
+        is_urgent || is_trimmed || is_old || is_much || !lock(&store.removed).is_empty()
+    }
+
+    /// The work of reading and sending, ever.
+    fn work(&self) -> u64 {
+        let done = self.store.rings.iter().map(|rings| lock(rings).done());
+        let sent = done.map(|(references, bytes)| references * RECORD_WORK + bytes);
+        self.read_work + sent.sum::<u64>()
+    }
+
+    /// Makes all appends and commits so far durable: first the ring slots, then the index with the
+    /// ring totals. Queued references and collected rows go into a later commit.
+    pub(super) fn commit_durably(&mut self) -> Result<(), Trouble> {
+        let mut changes = Changes::default();
+        for rings in &self.store.rings {
+            let files = lock(rings).unsynced();
+            for path in files {
+                let synced = File::open(&path).and_then(|file| file.sync_data());
+                synced.map_err(|error| Trouble::Io(path, error))?;
+            }
+        }
+        changes.marks = self.save_marks()?;
+        (self.durable_at, self.durable_work) = (Instant::now(), self.work());
+        self.replay_from.clear();
+        for (task, rings) in self.store.base.tasks.iter().zip(&self.store.rings) {
+            let name: Arc<str> = task.config.name.as_str().into();
+            let news = lock(rings).news().into_iter();
+            let news = news.map(|(entry, state)| (name.clone(), entry, Some(state)));
+            changes.rings.extend(news);
+        }
+        let removed = lock(&self.store.removed).clone();
+        let forgotten = removed.iter().cloned();
+        let forgotten = forgotten.map(|(task, entry)| (task, entry, None));
+        changes.rings.extend(forgotten);
+        let gaps = lock(&self.store.gaps).clone();
+        let before = std::mem::replace(&mut self.stored_gaps, gaps.clone());
+        let kept: BTreeSet<&Gap> = gaps.iter().collect();
+        let before = before.into_iter();
+        changes.closed = before.filter(|gap| !kept.contains(gap)).collect();
+        changes.gaps = gaps;
+        changes.logs.clone_from(&self.queued_to);
+        changes.epochs.clone_from(&self.queued_epochs);
+        self.store.index(|index| index.commit(&changes, true))?;
+        lock(&self.store.removed).drain(..removed.len());
+        for rings in &self.store.rings {
+            lock(rings).saved();
+        }
+        self.is_dirty = false;
+        Ok(())
+    }
+
+    /// Saves the marks in their file. Returns them if the index's copy is out of date.
+    fn save_marks(&mut self) -> Result<Option<Vec<u8>>, Trouble> {
+        let gaps = lock(&self.store.gaps).clone();
+        let mut marks = lock(&self.store.marks);
+        // During a rebuild the saved gaps are still needed.
+        if !self.rebuilds {
+            marks.set_gaps(&gaps);
+        }
+        let saved = marks.save()?;
+        if saved == self.stored_marks {
+            return Ok(None);
+        }
+        self.stored_marks = saved.to_vec();
+        Ok(Some(saved.to_vec()))
+    }
+}

@@ -1,0 +1,200 @@
+//! Reads records from the log by shard and offset, and applies their label updates.
+//!
+//! It reads as an ordinary client of the node. For each shard it keeps one reader and caches the
+//! last batch, because consecutive records of an entry are often adjacent in the log.
+
+use super::index::{RecordPosition, Row};
+use crate::rules::ring::Operation;
+use millrace_client::driver::Credentials;
+use millrace_client::driver::blocking::Reader;
+use millrace_client::driver::{ClientError, ReaderConfig};
+use millrace_client::{Failure, RecordBatch, Start};
+use millrace_wire::limits::BUCKET_READ_BYTES;
+use millrace_wire::record::Record;
+use millrace_wire::types::{Offset, ReadLevel};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the node may take for one answer.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Names and values.
+pub type Labels = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// A record with its current labels.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    /// Its labels, updates included.
+    pub labels: Labels,
+    /// Its value.
+    pub value: Vec<u8>,
+}
+
+/// What is at a place of the log.
+#[derive(Debug)]
+pub enum At {
+    /// The record, or the update.
+    There(Found),
+    /// Retention removed it.
+    Trimmed,
+    /// The node does not know yet that it is committed.
+    Later,
+    /// Another record: the index does not fit the log.
+    Other,
+}
+
+/// Reads records of one node.
+#[derive(Default)]
+pub struct Records {
+    node: String,
+    credentials: Credentials,
+    readers: BTreeMap<u16, (Reader, Option<RecordBatch>)>,
+}
+
+impl Records {
+    /// Reads at the node with this address.
+    pub fn new(node: &str, credentials: &Credentials) -> Records {
+        Records {
+            node: node.to_owned(),
+            credentials: credentials.clone(),
+            readers: BTreeMap::new(),
+        }
+    }
+
+    /// Reads the first record in `rows` and applies the updates after it. All rows must have the
+    /// same entry and time.
+    pub fn read(&mut self, entry: &str, rows: &[Row]) -> Result<At, ClientError> {
+        let records = rows.iter().enumerate();
+        for (place, first) in records.filter(|(_, row)| row.operation == Operation::Write) {
+            let mut found = match self.at(entry, first.time, first.place)? {
+                At::There(found) => found,
+                // A later record may have reused the timestamp.
+                At::Trimmed => continue,
+                other => return Ok(other),
+            };
+            let updates = rows[place..].iter();
+            for row in updates.filter(|row| row.operation == Operation::Update) {
+                match self.at(entry, row.time, row.place)? {
+                    At::There(update) => change(&mut found.labels, update.labels),
+                    other => return Ok(other),
+                }
+            }
+            return Ok(At::There(found));
+        }
+        Ok(At::Trimmed)
+    }
+
+    /// The merged label updates of one record. An empty value means that the label is removed.
+    pub fn updates(&mut self, entry: &str, rows: &[Row]) -> Result<At, ClientError> {
+        let mut all = Found::default();
+        for row in rows.iter().filter(|row| row.operation == Operation::Update) {
+            match self.at(entry, row.time, row.place)? {
+                At::There(update) => all.labels.extend(update.labels),
+                At::Trimmed => {}
+                other => return Ok(other),
+            }
+        }
+        Ok(match all.labels.is_empty() {
+            true => At::Trimmed,
+            false => At::There(all),
+        })
+    }
+
+    /// The batch at a place; none if retention removed it, or it is not known to be committed.
+    pub(super) fn kept(
+        &mut self,
+        place: RecordPosition,
+    ) -> Result<Option<&RecordBatch>, ClientError> {
+        match self.batch(place) {
+            Err(ClientError::Failed(Failure::OutOfRange { offset, start, .. }))
+                if offset < start =>
+            {
+                Ok(None)
+            }
+            other => other,
+        }
+    }
+
+    fn at(&mut self, entry: &str, time: u64, place: RecordPosition) -> Result<At, ClientError> {
+        let batch = match self.batch(place) {
+            Ok(Some(batch)) => batch,
+            Ok(None) => return Ok(At::Later),
+            Err(ClientError::Failed(Failure::OutOfRange { offset, start, .. })) => {
+                return Ok(if offset < start {
+                    At::Trimmed
+                } else {
+                    At::Later
+                });
+            }
+            Err(error) => {
+                // A new connection may do better.
+                self.readers.remove(&place.shard);
+                return Err(error);
+            }
+        };
+        let mut records = batch.records();
+        let record = records.find(|(offset, _)| offset.0 == place.offset);
+        let fits = |record: &Record<'_>| record.key == entry.as_bytes() && record.timestamp == time;
+        Ok(match record {
+            Some((_, record)) if fits(&record) => At::There(Found {
+                labels: labels_of(&record),
+                value: record.value.to_vec(),
+            }),
+            _ => At::Other,
+        })
+    }
+
+    /// The batch that holds a place; none if the log ends before it.
+    fn batch(&mut self, place: RecordPosition) -> Result<Option<&RecordBatch>, ClientError> {
+        let RecordPosition { shard, offset } = place;
+        if !self.readers.contains_key(&shard) {
+            let config = ReaderConfig::new(shard)
+                .at_seed()
+                .level(ReadLevel::Committed)
+                .max_bytes(BUCKET_READ_BYTES)
+                .timeout(PATIENCE)
+                .credentials(self.credentials.clone())
+                .from_offset(offset);
+            let reader = Reader::connect([&self.node[..]], &config)?;
+            self.readers.insert(shard, (reader, None));
+        }
+        let (reader, held) = self.readers.get_mut(&shard).expect("made above");
+        let holds = |batch: &RecordBatch| (batch.first().0..batch.end().0).contains(&offset);
+        if !held.as_ref().is_some_and(holds) {
+            if held.as_ref().is_none_or(|batch| batch.end().0 != offset) {
+                reader.seek(Start::Offset(Offset(offset)));
+            }
+            *held = None;
+            *held = reader.next_batch()?;
+        }
+        Ok(held.as_ref())
+    }
+}
+
+/// Labels as filters see them. A label that is not text counts as missing.
+pub(super) fn texts(labels: &Labels) -> Vec<(&str, &str)> {
+    let texts = labels.iter().filter_map(|(name, value)| {
+        let name = std::str::from_utf8(name).ok()?;
+        Some((name, std::str::from_utf8(value).ok()?))
+    });
+    texts.collect()
+}
+
+/// The labels of a record; the last of several with one name counts.
+pub(super) fn labels_of(record: &Record<'_>) -> Labels {
+    let labels = record.labels();
+    labels
+        .map(|(name, value)| (name.to_vec(), value.to_vec()))
+        .collect()
+}
+
+/// Changes labels as an update says: an empty value removes one.
+pub(super) fn change(labels: &mut Labels, update: Labels) {
+    for (name, value) in update {
+        if value.is_empty() {
+            labels.remove(&name);
+        } else {
+            labels.insert(name, value);
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Queues records from the log again: after an overflow, after damage, or for a backfill.
+//!
+//! A gap is a range of offsets that must be queued again. One thread handles the gaps of all rings.
+//! It refills a ring only when the ring is half empty, so old records never push out new ones. A
+//! backfill is safe to repeat, because the target reports each record that it already has. This
+//! thread finds and filters rows; the indexer appends them.
+
+use super::follow::{Again, News};
+use super::history;
+use super::index::{Gap, Row};
+use super::records::{At, Records};
+use super::store::{LeftOut, Store, Trouble, lock};
+use super::trimmed::Trimmed;
+use crate::rules::filter::Entries;
+use crate::rules::ring::{Operation, Reference};
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+use std::sync::mpsc::{self, SyncSender};
+use std::thread;
+use std::time::Duration;
+
+/// How often to poll for work.
+const LOOK: Duration = Duration::from_millis(500);
+/// Rows handed over at once.
+const STEP: usize = 4_096;
+
+/// A backfill: an operator's request to forward older records.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Copying {
+    pub(super) task: usize,
+    pub(super) entries: Option<Entries>,
+    /// First and last time.
+    pub(super) times: (u64, u64),
+    /// The entry being copied. `row` is its last row handled. The search for the next entry starts
+    /// after the name in `behind`.
+    pub(super) entry: Option<Arc<str>>,
+    pub(super) row: Option<Row>,
+    pub(super) behind: Arc<str>,
+    /// Records seen and queued so far.
+    pub(super) seen: u64,
+    pub(super) queued: u64,
+    /// Of those queued, the records of entries that cannot get a ring.
+    pub(super) left_out: u64,
+    pub(super) is_queued: bool,
+    /// The task's count of lost records when the backfill began.
+    pub(super) lost_before: u64,
+    /// For each entry, the ring's write total after the backfill was queued. The backfill is done
+    /// when every ring has been read that far.
+    pub(super) last: Vec<(Arc<str>, u64)>,
+}
+
+pub(super) struct Requeue<'a> {
+    store: &'a Store,
+    news: &'a SyncSender<News>,
+    records: Records,
+    trimmed: Trimmed,
+}
+
+/// Works until the store is closed.
+pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble> {
+    let mut requeue = Requeue {
+        store,
+        news,
+        records: store.base.records(),
+        trimmed: Trimmed::default(),
+    };
+    while !store.is_closed() {
+        requeue.trimmed.count(store)?;
+        let gaps = lock(&store.gaps).clone();
+        let mut is_idle = true;
+        for gap in gaps {
+            match requeue.fill(&gap) {
+                // Other entries may be readable.
+                Err(Trouble::Node(_) | Trouble::Later) => {}
+                done => is_idle &= !done?,
+            }
+        }
+        is_idle &= !requeue.copy()?;
+        if is_idle {
+            thread::sleep(LOOK);
+        }
+    }
+    Err(Trouble::Closed)
+}
+
+impl Requeue<'_> {
+    /// Queues the oldest records of a gap, if there is room. Returns whether there was work.
+    fn fill(&mut self, gap: &Gap) -> Result<bool, Trouble> {
+        let Some(task) = self.store.place_of(&gap.task) else {
+            return Ok(false);
+        };
+        // Until then the index may lack rows of the gap.
+        if !self.store.is_whole(gap.first.shard) {
+            return Ok(false);
+        }
+        if !lock(&self.store.rings[task]).takes(&gap.entry) {
+            self.store.base.leave_out(LeftOut::Entries, 1);
+            lock(&self.store.gaps).retain(|known| known != gap);
+            return Ok(true);
+        }
+        let start = self.start(gap.first.shard);
+        if gap.first.offset < start {
+            return self.count_trimmed(task, gap, start.min(gap.end));
+        }
+        let Some(room) = self.room(task, &gap.entry) else {
+            return Ok(false);
+        };
+        let rows = self.oldest(gap, room)?;
+        let end = if rows.len() < room {
+            gap.end
+        } else {
+            rows.last().map_or(gap.end, |row| row.place.offset + 1)
+        };
+        let moves = Some((gap.first.offset, end));
+        Ok(self.queue(task, &gap.entry, &rows, moves, 0)?.is_some())
+    }
+
+    /// Counts a gap's records below offset `end` as lost, and moves the gap past them. Their labels
+    /// are gone too, so the count includes records that the task's `when` would have left out.
+    fn count_trimmed(&mut self, task: usize, gap: &Gap, end: u64) -> Result<bool, Trouble> {
+        let mut trimmed = 0;
+        if self.store.base.tasks[task]
+            .filter
+            .entries
+            .matches(&gap.entry)
+        {
+            let counted = self.trimmed.counted(task, &gap.entry);
+            self.visit(gap, |row| {
+                let is_counted = counted.is_some_and(|it| it.contains(&row.place.offset));
+                trimmed += u64::from(row.place.offset < end && !is_counted);
+            })?;
+        }
+        let moves = Some((gap.first.offset, end));
+        self.trimmed.note(self.store, task, trimmed);
+        Ok(self.queue(task, &gap.entry, &[], moves, trimmed)?.is_some())
+    }
+
+    /// Visits the rows of a gap, in the order of their times.
+    fn visit(&self, gap: &Gap, mut visit: impl FnMut(&Row)) -> Result<(), Trouble> {
+        let (range, all) = (gap.first.offset..gap.end, (0, u64::MAX));
+        let mut last = None;
+        loop {
+            let rows = self
+                .store
+                .index(|index| index.look()?.page(&gap.entry, last.as_ref(), all, STEP))?;
+            let inside = rows.iter().filter(|row| range.contains(&row.place.offset));
+            inside.for_each(&mut visit);
+            if rows.len() < STEP {
+                return Ok(());
+            }
+            last = rows.last().copied();
+        }
+    }
+
+    /// The log start. Earlier records are trimmed.
+    fn start(&self, shard: u16) -> u64 {
+        let logs = self.store.base.logs();
+        logs.get(&shard).map_or(0, |(start, _)| *start)
+    }
+
+    /// How many references a ring accepts now. None until the ring is half empty: each refill scans
+    /// the whole entry, so refills must be large.
+    fn room(&self, task: usize, entry: &str) -> Option<usize> {
+        let capacity = u64::from(self.store.base.tasks[task].config.capacity);
+        let free = lock(&self.store.rings[task]).free(entry);
+        let room = free.saturating_sub(capacity / 2).min(STEP as u64);
+        let least = (capacity / 8).clamp(1, STEP as u64);
+        (room >= least).then_some(room as usize)
+    }
+
+    /// The first `most` rows of a gap, in log order.
+    fn oldest(&self, gap: &Gap, most: usize) -> Result<Vec<Row>, Trouble> {
+        let mut lowest = BinaryHeap::new();
+        self.visit(gap, |row| {
+            lowest.push((row.place, row.time, row.operation == Operation::Update));
+            if lowest.len() > most {
+                lowest.pop();
+            }
+        })?;
+        let rows = lowest.into_sorted_vec().into_iter();
+        Ok(rows
+            .map(|(place, time, is_update)| Row {
+                time,
+                place,
+                operation: if is_update {
+                    Operation::Update
+                } else {
+                    Operation::Write
+                },
+            })
+            .collect())
+    }
+
+    /// Queues the rows that pass the filter. Returns their count, or none if there was no room.
+    fn queue(
+        &mut self,
+        task: usize,
+        entry: &Arc<str>,
+        rows: &[Row],
+        moves: Option<(u64, u64)>,
+        trimmed: u64,
+    ) -> Result<Option<u64>, Trouble> {
+        let mut references = Vec::new();
+        for row in rows {
+            if self.passes(task, entry, row, moves.is_some())? {
+                references.push(Reference {
+                    operation: row.operation,
+                    time_us: row.time,
+                });
+            }
+        }
+        let count = references.len() as u64;
+        let has_ring = lock(&self.store.rings[task]).takes(entry);
+        if moves.is_none() && (count == 0 || !has_ring) {
+            self.store.base.leave_out(LeftOut::Entries, count);
+            return Ok(Some(count));
+        }
+        let oldest = rows.iter().map(|row| row.place.offset).min();
+        let (done, told) = mpsc::sync_channel(1);
+        let again = News::Again(Again {
+            task,
+            entry: entry.clone(),
+            references,
+            oldest: oldest.unwrap_or(0),
+            moves,
+            trimmed,
+            done,
+        });
+        self.news.send(again).map_err(|_| Trouble::Closed)?;
+        let fits = told.recv().map_err(|_| Trouble::Closed)?;
+        Ok(fits.then_some(count))
+    }
+
+    /// A backfill judges a record by its current labels. A gap restores what the indexer queued.
+    fn passes(
+        &mut self,
+        place: usize,
+        entry: &str,
+        row: &Row,
+        is_gap: bool,
+    ) -> Result<bool, Trouble> {
+        let task = &self.store.base.tasks[place];
+        if !task.filter.entries.matches(entry) {
+            return Ok(false);
+        }
+        if task.config.when.trim().is_empty() {
+            return Ok(true);
+        }
+        let time = row.time;
+        let rows = self
+            .store
+            .index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+        match self.records.read(entry, &rows)? {
+            At::There(found) if task.passes(entry, &found.labels) => Ok(true),
+            At::There(_) if is_gap && rows.len() > 1 => {
+                history::has_passed(self.store, place, &mut self.records, entry, &rows)
+            }
+            At::There(_) => Ok(false),
+            // The sender will count it as lost.
+            At::Trimmed => Ok(true),
+            At::Later => Err(Trouble::Later),
+            At::Other => Err(Trouble::Stale(format!(
+                "a record of {entry} is not where it should be"
+            ))),
+        }
+    }
+
+    /// Advances backfills while there is room. Returns whether any made progress.
+    fn copy(&mut self) -> Result<bool, Trouble> {
+        let copies = lock(&self.store.copies).clone();
+        let mut has_moved = false;
+        if !(0..self.store.base.shards).all(|shard| self.store.is_whole(shard)) {
+            return Ok(false);
+        }
+        for mut copying in copies.into_iter().filter(|copying| !copying.is_queued) {
+            if self.copy_some(&mut copying)? {
+                self.publish(&copying);
+                has_moved = true;
+            }
+        }
+        Ok(has_moved)
+    }
+
+    fn copy_some(&mut self, copying: &mut Copying) -> Result<bool, Trouble> {
+        let Some(entry) = copying.entry.clone() else {
+            let next = self
+                .store
+                .index(|index| index.look()?.next_entry(&copying.behind))?;
+            copying.is_queued = next.is_none();
+            copying.behind = next.clone().unwrap_or_default();
+            let wanted = copying.entries.as_ref();
+            copying.entry = next.filter(|entry| wanted.is_none_or(|wanted| wanted.matches(entry)));
+            copying.row = None;
+            return Ok(true);
+        };
+        let Some(room) = self.room(copying.task, &entry) else {
+            return Ok(false);
+        };
+        let (last, times) = (copying.row, copying.times);
+        let rows = self
+            .store
+            .index(|index| index.look()?.page(&entry, last.as_ref(), times, room))?;
+        let start = self.start(self.store.shard_of(&entry));
+        let writes = rows.iter().filter(|row| row.operation == Operation::Write);
+        let writes = writes.filter(|row| row.place.offset >= start);
+        let writes: Vec<Row> = writes.copied().collect();
+        let Some(queued) = self.queue(copying.task, &entry, &writes, None, 0)? else {
+            return Ok(false);
+        };
+        if !lock(&self.store.rings[copying.task]).takes(&entry) {
+            copying.left_out += queued;
+        }
+        copying.seen += writes.len() as u64;
+        copying.queued += queued;
+        copying.row = rows.last().copied();
+        if rows.is_empty() {
+            let written = lock(&self.store.rings[copying.task]).written(&entry);
+            copying.last.push((entry, written));
+            copying.entry = None;
+        }
+        Ok(true)
+    }
+
+    fn publish(&self, copying: &Copying) {
+        let mut copies = lock(&self.store.copies);
+        if let Some(known) = copies.iter_mut().find(|known| known.task == copying.task) {
+            known.clone_from(copying);
+        }
+    }
+}

@@ -1,0 +1,470 @@
+//! Configuration: the checked values and the source of each.
+//!
+//! A value comes from a flag, else the environment (`MILLRACE_LOG_SYNC` style), else the file, else
+//! the preset (`link.preset`), else its default. Nothing is silently corrected: an unknown key, a
+//! value out of range or two values that contradict each other end the start with one
+//! [`ConfigError`] that names key, value, rule and fix. Other modules see only the finished
+//! [`Config`]. Read `config/keys.rs` for the list of keys, `config/presets.rs` for the presets,
+//! `config/check.rs` for the rules between values, `config/forward.rs` for the tasks that forward
+//! records.
+
+mod bucket;
+mod check;
+mod file;
+mod forward;
+mod keys;
+mod layers;
+mod paths;
+pub mod presets;
+mod resize;
+mod security;
+mod source;
+mod star;
+
+use millrace_wire::types::{LogId, NodeId, OriginId, ShardId};
+use std::fmt;
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+pub use bucket::Bucket;
+pub use forward::{Forward, Mode};
+pub use keys::KEYS;
+pub use layers::{Overrides, list, load};
+pub use security::{Tls, TlsMode};
+pub use star::Star;
+
+/// A finished configuration: every value checked, alone and against the others.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node.
+    pub node: Node,
+    /// The cluster: the same on all its nodes.
+    pub cluster: Cluster,
+    /// The cores of this node.
+    pub cores: Cores,
+    /// The logs.
+    pub log: Log,
+    /// The links between nodes.
+    pub link: Link,
+    /// How the cluster takes part in a star.
+    pub star: Star,
+    /// What is encrypted.
+    pub tls: Tls,
+    /// The file of access rules; without one, every caller may do everything.
+    pub access_file: Option<PathBuf>,
+    /// The bucket, if configured: this node's keyed records, grouped by key.
+    pub bucket: Option<Bucket>,
+    /// The tasks that send records of the bucket to other stores.
+    pub forward: Vec<Forward>,
+    /// Every key with its value and source, in the order of the key list. One value per cluster
+    /// node follows, then one per `[[forward]]`.
+    pub values: Vec<Value>,
+    /// Warnings to log at start, about values that work only in the current environment.
+    pub warnings: Vec<String>,
+}
+
+/// `[node]`.
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// Its number, one of the cluster's nodes.
+    pub id: NodeId,
+    /// Its data directory.
+    pub data_dir: PathBuf,
+    /// Where it listens: host and base port; core `k` listens on `port + k`.
+    pub address: String,
+    /// Host and port of its admin HTTP server; `None` disables the server.
+    pub admin: Option<String>,
+    /// Whether the admin server accepts requests that change state, such as pausing a link.
+    pub admin_control: bool,
+    /// How its log lines look.
+    pub log: LogFormat,
+    /// Bytes of all its buffers and caches; `None` lets the machine's memory decide.
+    pub memory_bytes: Option<usize>,
+    /// Connections that append or read, on each core.
+    pub max_clients: usize,
+}
+
+/// `node.log`: how the lines that a node prints look.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+/// `[cluster]`.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// Its number.
+    pub id: OriginId,
+    /// The origin in the ids of a set's logs. In a star it is the id of the star's first primary;
+    /// otherwise it is this cluster's id.
+    pub origin: OriginId,
+    /// How its nodes replicate.
+    pub kind: Kind,
+    /// Shards, fixed for the life of the cluster.
+    pub shards: u16,
+    /// Whether leaders are elected instead of fixed. Requires a set of at least three nodes.
+    pub election: bool,
+    /// Whether it can never be resized: a mesh, or a set with `cluster.election = false`.
+    pub is_fixed: bool,
+    /// Whether this node gets its node list and its rosters from a resized cluster.
+    pub join: bool,
+    /// Copies of each shard in a new cluster, which then counts as resized from its first start.
+    pub copies: Option<u8>,
+    /// Minimum election timeout, milliseconds. The maximum is twice this value.
+    pub election_timeout_ms: u64,
+    /// Its nodes, by ascending id.
+    pub nodes: Vec<NodeEntry>,
+    /// The secret's files: none, one, or two during rotation. Their contents are not part of the
+    /// configuration: see `runtime/secret.rs`.
+    pub secret_files: Vec<PathBuf>,
+}
+
+/// `cluster.kind`: how the nodes replicate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Each shard has one log. One node leads it, and the others follow.
+    Set,
+    /// Each shard has one log per node. A node leads its own log and follows the logs of all other
+    /// nodes.
+    Mesh,
+}
+
+impl Kind {
+    /// The value as written in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Set => "set",
+            Kind::Mesh => "mesh",
+        }
+    }
+}
+
+/// One `[[cluster.nodes]]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeEntry {
+    /// The node.
+    pub id: NodeId,
+    /// Host and base port.
+    pub address: String,
+    /// Its rack, with `cluster.copies`; else empty.
+    pub rack: String,
+}
+
+/// `[cores]`.
+#[derive(Clone, Debug)]
+pub struct Cores {
+    /// The number of executor threads, one per core.
+    pub count: usize,
+    /// The CPU of each executor; empty: the first ones that the process may use.
+    pub cpus: Vec<usize>,
+    /// How long an idle executor spins before it sleeps, microseconds.
+    pub spin_us: u64,
+}
+
+/// `[log]`.
+#[derive(Clone, Debug)]
+pub struct Log {
+    /// Bytes of a segment file.
+    pub segment_bytes: u64,
+    /// A block closes before it grows past this, unless a single batch needs more.
+    pub max_block_bytes: usize,
+    /// Largest batch, header included.
+    pub max_batch_bytes: usize,
+    /// Maximum records per block, unless a single batch has more.
+    pub max_block_records: u32,
+    /// Maximum disk writes in flight per log.
+    pub write_depth: usize,
+    /// How long an append may wait in the open block while earlier blocks are being written,
+    /// milliseconds.
+    pub batch_timeout_ms: u64,
+    /// How soon the checkpoint records new blocks, milliseconds.
+    pub checkpoint_interval_ms: u64,
+    /// Whether every write waits until it is on stable storage (`sync = "dsync"`).
+    pub dsync: bool,
+    /// What the logs keep.
+    pub retention: Retention,
+    /// Pace at which logs are read again to find damage, bytes a second; 0: only when asked.
+    pub scrub_bytes_per_s: u64,
+    /// Time between the starts of two scrub passes, seconds.
+    pub scrub_interval_s: u64,
+}
+
+/// `log.retention` and its limits. Whole segments are trimmed; the leader decides for all nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// The oldest segments are trimmed when a log's segment files exceed this many bytes (`fifo`).
+    pub trim_bytes: Option<u64>,
+    /// Bytes of a log's segment files at which appends are refused (`hard`).
+    pub refuse_bytes: Option<u64>,
+    /// A segment is trimmed when its last block is this old, seconds.
+    pub age_s: Option<u64>,
+}
+
+impl Retention {
+    /// The limit in bytes, of either kind.
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.trim_bytes.or(self.refuse_bytes)
+    }
+}
+
+/// `[link]`.
+#[derive(Clone, Debug)]
+pub struct Link {
+    /// The preset. Explicit settings override its values.
+    pub preset: Option<String>,
+    /// Flow-control credit per link: how many records may be in flight.
+    pub initial_credit: u64,
+    /// Flow-control credit per link in bytes, including the padding of blocks.
+    pub initial_credit_bytes: u64,
+    /// This node's catch-up rate limit, bytes per second, shared evenly by its logs; 0 for no
+    /// limit.
+    pub catch_up_bytes_per_s: u64,
+    /// Silence after which a link counts as disconnected, milliseconds.
+    pub rpc_timeout_ms: u64,
+    /// Time between two attempts to connect, milliseconds.
+    pub retry_backoff_ms: u64,
+    /// Whether large sends avoid the kernel's copy.
+    pub zero_copy: ZeroCopy,
+}
+
+/// Whether large sends to other nodes avoid the kernel's copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ZeroCopy {
+    /// On each connection, until the kernel reports that it copied anyway.
+    Auto,
+    /// Even if the kernel copies anyway.
+    On,
+    /// Never.
+    Off,
+}
+
+impl Log {
+    /// The least memory with which a core can serve such logs.
+    pub fn least_core_memory(&self) -> usize {
+        use millrace_wire::limits::{BLOCK_HEADER, CORE_MEMORY_BLOCKS, CORE_MEMORY_LEAST};
+        let block = self
+            .max_block_bytes
+            .max(self.max_batch_bytes + BLOCK_HEADER);
+        CORE_MEMORY_LEAST.max(CORE_MEMORY_BLOCKS * block.next_power_of_two())
+    }
+}
+
+/// Where a value came from: one of the layers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// Nobody set it.
+    Default,
+    /// The preset of this name.
+    Preset(&'static str),
+    /// The file.
+    File {
+        /// Its path as given.
+        file: String,
+        /// The line of the key, counted from 1.
+        line: usize,
+    },
+    /// An environment variable.
+    Environment(String),
+    /// A flag.
+    Flag,
+}
+
+impl Source {
+    /// The precedence of this source: a higher number overrides a lower one.
+    fn layer(&self) -> u8 {
+        match self {
+            Source::Default => 0,
+            Source::Preset(_) => 1,
+            Source::File { .. } => 2,
+            Source::Environment(_) => 3,
+            Source::Flag => 4,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Default => f.write_str("default"),
+            Source::Preset(name) => write!(f, "preset {name}"),
+            Source::File { file, line } => write!(f, "{file}:{line}"),
+            Source::Environment(name) => write!(f, "variable {name}"),
+            Source::Flag => f.write_str("flag"),
+        }
+    }
+}
+
+/// The effective value of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Value {
+    /// Section and key.
+    pub key: &'static str,
+    /// The value, as TOML.
+    pub text: String,
+    /// Where it came from.
+    pub source: Source,
+}
+
+/// Why a node does not start: the operator's input is refused. Exit code 2.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigError {
+    /// The offending key or keys, or the name of whatever else was checked.
+    pub key: String,
+    /// The value found.
+    pub value: String,
+    /// The rule that it breaks.
+    pub rule: String,
+    /// How to fix it.
+    pub fix: String,
+}
+
+impl ConfigError {
+    /// A refusal.
+    pub fn new(
+        key: impl Into<String>,
+        value: impl fmt::Display,
+        rule: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> ConfigError {
+        let key = key.into();
+        // Make an empty key name visible in the message.
+        let nameless = key.trim().is_empty();
+        ConfigError {
+            key: if nameless { format!("{key:?}") } else { key },
+            value: value.to_string(),
+            rule: rule.into(),
+            fix: fix.into(),
+        }
+    }
+}
+
+/// Binds a non-blocking HTTP listener. `key` names the address's setting in an error.
+pub fn open_port(key: &str, address: &str) -> Result<TcpListener, ConfigError> {
+    // The resolver knows zones, as in `[fe80::1%eth0]:7900`, but only without the brackets.
+    let parts = address.strip_prefix('[').and_then(|it| it.split_once("]:"));
+    let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let listener = parts.map_or_else(|| TcpListener::bind(address), TcpListener::bind);
+    let listener = listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+    listener.map_err(|error| {
+        let value = format!("{address} ({error})");
+        let rule = "the address must be this machine's and the port free";
+        ConfigError::new(key, value, rule, "name another one, or \"off\"")
+    })
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ConfigError {
+            key,
+            value,
+            rule,
+            fix,
+        } = self;
+        let line = format!("{key} = {value}: {rule}; fix: {fix}");
+        // Collapse multi-line parser or system errors into one line.
+        f.write_str(&line.split_whitespace().collect::<Vec<_>>().join(" "))
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+impl Cluster {
+    /// The copies with which this node founds a resized cluster, unless it has a list already.
+    pub fn first_copies(&self) -> Option<u8> {
+        self.copies.filter(|_| !self.join && self.nodes.len() > 1)
+    }
+
+    /// Whether the node takes no part in any log until it has the list of a resized cluster.
+    pub fn needs_list(&self) -> bool {
+        self.join || self.first_copies().is_some()
+    }
+
+    /// The configured leader of a log; with elections, only the preferred leader. A set assigns
+    /// shards round robin by ascending node id. In a mesh the log's origin leads.
+    pub fn leader(&self, log: LogId) -> NodeId {
+        match self.kind {
+            Kind::Set => self.nodes[usize::from(log.shard.0) % self.nodes.len()].id,
+            Kind::Mesh => NodeId(log.origin.0),
+        }
+    }
+
+    /// The origins of the logs of every shard, ascending.
+    pub fn origins(&self) -> Vec<OriginId> {
+        match self.kind {
+            Kind::Set => vec![self.origin],
+            Kind::Mesh => self.nodes.iter().map(|node| OriginId(node.id.0)).collect(),
+        }
+    }
+
+    /// The origin of the logs to which clients of `node` append.
+    pub fn origin_of(&self, node: NodeId) -> OriginId {
+        match self.kind {
+            Kind::Set => self.origin,
+            Kind::Mesh => OriginId(node.0),
+        }
+    }
+
+    /// Every log of the cluster: one for each shard and origin.
+    pub fn logs(&self) -> impl Iterator<Item = LogId> {
+        let origins = self.origins();
+        (0..self.shards).map(ShardId).flat_map(move |shard| {
+            let logs = origins.clone().into_iter();
+            logs.map(move |origin| LogId { origin, shard })
+        })
+    }
+
+    /// Whether the cluster has this log.
+    pub fn has(&self, log: LogId) -> bool {
+        log.shard.0 < self.shards && self.origins().contains(&log.origin)
+    }
+
+    /// The address of a node of the cluster.
+    pub fn address(&self, node: NodeId) -> Option<&str> {
+        let found = self.nodes.iter().find(|entry| entry.id == node);
+        found.map(|entry| entry.address.as_str())
+    }
+
+    /// The ids of all nodes, ascending.
+    pub fn members(&self) -> Vec<NodeId> {
+        self.nodes.iter().map(|entry| entry.id).collect()
+    }
+}
+
+impl Config {
+    /// CRC over the settings that all nodes must share: origin, kind, shards, limits, election
+    /// mode, node ids, racks and copies. It omits addresses, because two nodes may reach a third by
+    /// different routes.
+    pub fn fingerprint(&self) -> u32 {
+        let mut hasher = self.hash_of_logs();
+        hasher.update(&[u8::from(self.cluster.election)]);
+        for entry in &self.cluster.nodes {
+            hasher.update(&entry.id.0.to_le_bytes());
+            hasher.update(entry.rack.as_bytes());
+        }
+        hasher.update(self.cluster.copies.as_slice());
+        hasher.finalize()
+    }
+
+    /// CRC over the settings that all clusters of a star must share.
+    pub fn star_fingerprint(&self) -> u32 {
+        self.hash_of_logs().finalize()
+    }
+
+    fn hash_of_logs(&self) -> crc32fast::Hasher {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&self.cluster.origin.0.to_le_bytes());
+        hasher.update(self.cluster.kind.name().as_bytes());
+        hasher.update(&self.cluster.shards.to_le_bytes());
+        hasher.update(&(self.log.max_block_bytes as u64).to_le_bytes());
+        hasher.update(&(self.log.max_batch_bytes as u64).to_le_bytes());
+        hasher.update(&self.log.max_block_records.to_le_bytes());
+        hasher
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,17 @@
+//! The data directory of a node: its identity, the files of its logs, and its spare segments.
+//!
+//! It creates, opens, renames and frees files, and handles hard links, bad sectors and differences
+//! between file systems. The contents of a segment belong to `wal`. Its file operations block, so
+//! a running node calls them before its cores start, or on other threads.
+//!
+//! Start with `datadir/identity.rs` for the directory as a whole, and `files.rs` for one log.
+
+pub mod disk_check;
+pub mod files;
+pub(crate) mod filesystem;
+pub mod hard_links;
+pub mod identity;
+pub(crate) mod members;
+pub(crate) mod spares;
+pub(crate) mod summaries;
+pub(crate) mod unreadable;

@@ -1,0 +1,192 @@
+//! `members.toml`: the number of this disk, and the disks of all members (`wire/disks.rs`).
+//!
+//! It is not part of `node.toml`, so that older versions can still read that file. A file without
+//! a checksum gets one only after a peer has confirmed its list. A damaged file stays as it is
+//! until the peers have supplied the list again. `identity.rs` keeps a copy of the disk's number
+//! for that.
+
+use super::files::create_directory;
+use crate::atomic_file;
+use crate::config::Config;
+use millrace_wire::disks::{Member, Membership, Proof, Standing};
+use millrace_wire::node_list::{Place, Shape};
+use millrace_wire::sealed::{self, Contents};
+use millrace_wire::types::NodeId;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::{fs, io};
+
+/// Version of the file.
+const FORMAT: u32 = 1;
+/// The version once the cluster is resized. Releases that cannot resize refuse it.
+const RESIZED_FORMAT: u32 = 2;
+
+/// How releases without checksums began this file and `node.toml`.
+pub(super) const OLD_START: &str = "format = ";
+
+/// Numbers are hexadecimal, as `millrace status` shows them.
+#[derive(Debug, Deserialize, Serialize)]
+struct Members {
+    format: u32,
+    disk: String,
+    /// The disk is blank.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    new: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    cluster: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    members: Vec<Row>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resized: Option<Resized>,
+}
+
+/// See `wire/node_list.rs`.
+#[derive(Debug, Deserialize, Serialize)]
+struct Resized {
+    version: (u32, u32),
+    copies: u8,
+    removed: Vec<u32>,
+    /// Node, address and rack.
+    places: Vec<(u32, String, String)>,
+}
+
+impl From<Resized> for Shape {
+    fn from(found: Resized) -> Shape {
+        let place = |(node, address, rack)| (NodeId(node), Place { address, rack });
+        Shape {
+            version: (found.version.0, NodeId(found.version.1)),
+            copies: found.copies,
+            places: found.places.into_iter().map(place).collect(),
+            removed: found.removed.into_iter().map(NodeId).collect(),
+        }
+    }
+}
+
+impl From<Shape> for Resized {
+    fn from(shape: Shape) -> Resized {
+        let place = |(node, it): (NodeId, Place)| (node.0, it.address, it.rack);
+        Resized {
+            version: (shape.version.0, shape.version.1.0),
+            copies: shape.copies,
+            removed: shape.removed.iter().map(|node| node.0).collect(),
+            places: shape.places.into_iter().map(place).collect(),
+        }
+    }
+}
+
+fn format_of(is_resized: bool) -> u32 {
+    if is_resized { RESIZED_FORMAT } else { FORMAT }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct Row {
+    node: u32,
+    disk: String,
+    generation: u32,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    address: String,
+}
+
+/// What a data directory has in place of the file.
+#[derive(Debug)]
+pub(super) enum Found {
+    Sound(Standing),
+    /// With the disk's number, if its line is still legible. The peers will check that number.
+    Damaged(Option<u64>),
+    Missing,
+}
+
+pub(super) fn path(config: &Config) -> PathBuf {
+    config.node.data_dir.join("members.toml")
+}
+
+pub(super) fn read(config: &Config) -> io::Result<Found> {
+    let bytes = match fs::read(path(config)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Missing),
+        read => read?,
+    };
+    let node = config.node.id;
+    let sound = match sealed::read(&bytes, OLD_START) {
+        Contents::Checked(text) => {
+            let newer = || io::Error::new(io::ErrorKind::Unsupported, "a newer version wrote it");
+            Some(parse(node, text, Proof::Checked).ok_or_else(newer)?)
+        }
+        // A damaged key would read as a missing one, so compare with what was written.
+        Contents::Unchecked(text) => {
+            parse(node, text, Proof::Unchecked).filter(|found| text_of(found) == text)
+        }
+        Contents::Damaged => None,
+    };
+    Ok(sound.map_or_else(|| Found::Damaged(legible_disk(&bytes)), Found::Sound))
+}
+
+fn legible_disk(bytes: &[u8]) -> Option<u64> {
+    let text = String::from_utf8_lossy(bytes);
+    let (_, rest) = text.split("members").next()?.split_once("disk = \"")?;
+    number(rest.get(..16)?)
+}
+
+fn number(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
+
+fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
+    let found: Members = toml::from_str(text).ok()?;
+    let member = |row: Row| {
+        Some(Member {
+            node: NodeId(row.node),
+            generation: row.generation,
+            disk: number(&row.disk)?,
+            address: row.address,
+        })
+    };
+    let members: Option<Vec<Member>> = found.members.into_iter().map(member).collect();
+    let cluster = match found.cluster.as_str() {
+        "" => 0,
+        text => number(text)?,
+    };
+    (found.format == format_of(found.resized.is_some())).then_some(Standing {
+        node,
+        disk: number(&found.disk)?,
+        is_new: found.new,
+        membership: Membership {
+            cluster,
+            members: members?,
+            shape: found.resized.map(Shape::from),
+        },
+        proof,
+    })
+}
+
+fn text_of(standing: &Standing) -> String {
+    let membership = &standing.membership;
+    let row = |member: &Member| Row {
+        node: member.node.0,
+        disk: format!("{:016x}", member.disk),
+        generation: member.generation,
+        address: member.address.clone(),
+    };
+    let members = Members {
+        format: format_of(membership.is_resized()),
+        disk: format!("{:016x}", standing.disk),
+        new: standing.is_new,
+        cluster: match membership.cluster {
+            0 => String::new(),
+            cluster => format!("{cluster:016x}"),
+        },
+        members: membership.members.iter().map(row).collect(),
+        resized: membership.shape.clone().map(Resized::from),
+    };
+    toml::to_string(&members).expect("numbers and strings are valid TOML")
+}
+
+/// Writes the file, durably. Does nothing while the list is lost.
+pub(crate) fn write(config: &Config, standing: &Standing) -> io::Result<()> {
+    let file = match standing.proof {
+        Proof::Checked => sealed::write(&text_of(standing)),
+        Proof::Unchecked => text_of(standing),
+        Proof::Lost(_) => return Ok(()),
+    };
+    create_directory(&config.node.data_dir)?;
+    atomic_file::write(&path(config), file.as_bytes())
+}

@@ -1,0 +1,451 @@
+//! Keeps zeroed segment files ready in `data/spare/`.
+//!
+//! Overwriting written space changes no metadata, so a small write is up to four times faster than
+//! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
+//! Under load it zeroes slices between the logs' writes, in proportion to the bytes of small
+//! writes. Large writes earn no zeroing, so a busy log writes each byte once. If no spare is ready,
+//! a log gets a *cold* file, which is only allocated; a counter shows this. Best of all is a *used*
+//! file: a trimmed segment that needs no zeroing (`wal/segments.rs`). It is named like a dirty
+//! one, and becomes one at the next start.
+//!
+//! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
+//! Everything here blocks. Read `files.rs` next.
+
+use super::files::{self, sync_directory};
+use super::filesystem::check_same_mount;
+use super::hard_links::is_linked;
+use millrace_wire::limits;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// Digits of a spare's number in its name.
+const NUMBER_DIGITS: usize = 20;
+const SLICE: usize = 1 << 20;
+const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
+/// The disk counts as idle after this long without a log write.
+const QUIET: Duration = Duration::from_millis(100);
+/// Interval between checks for a gap between the logs' writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Interval between checks while there is no credit to use a gap.
+const CREDIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The spares of one node.
+#[derive(Debug)]
+pub(crate) struct Spares {
+    directory: PathBuf,
+    segment_bytes: u64,
+    /// Number of spares to prepare during startup.
+    first: usize,
+    /// Number of spares to keep ready after startup.
+    target: usize,
+    state: Mutex<State>,
+    wanted: Condvar,
+    /// Writes that logs have begun.
+    begun_writes: AtomicU64,
+    /// Bytes of the small writes among them.
+    small_bytes: AtomicU64,
+    /// Writes of logs that are under way.
+    log_writes: AtomicUsize,
+    /// Segments provided from files that were zeroed ahead.
+    pub(crate) provided_ready: AtomicU64,
+    /// Segments provided from used files.
+    pub(crate) provided_reused: AtomicU64,
+    /// Segments provided in merely allocated space.
+    pub(crate) provided_cold: AtomicU64,
+    /// Whether the last attempt to prepare a spare failed: the disk is nearly full.
+    pub(crate) short: AtomicBool,
+    /// Whether the last file could not be opened for lack of descriptors.
+    pub(super) out_of_descriptors: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    ready: Vec<PathBuf>,
+    dirty: Vec<PathBuf>,
+    used: Vec<PathBuf>,
+    next_number: u64,
+}
+
+impl Spares {
+    /// Opens the pool of spares in `directory`, sized for `logs` logs. Creates a missing directory.
+    pub(crate) fn open(directory: &Path, segment_bytes: u64, logs: usize) -> io::Result<Spares> {
+        let is_blank = !directory.exists();
+        files::create_directory(directory)?;
+        check_same_mount(directory)?;
+        files::prefer_in_place(directory);
+        let mut state = State::default();
+        for entry in fs::read_dir(directory)? {
+            let path = entry?.path();
+            let stem = path.file_stem().and_then(|stem| stem.to_str());
+            let stem = stem.filter(|stem| stem.len() == NUMBER_DIGITS);
+            let number = stem.and_then(|stem| stem.parse::<u64>().ok());
+            let end = path.extension().and_then(|end| end.to_str());
+            let end = end.filter(|end| ["cold", "dirty", "ready"].contains(end));
+            let (Some(number), Some(end)) = (number, end) else {
+                tracing::warn!(path = %path.display(), "not a spare segment: left alone");
+                continue;
+            };
+            state.next_number = state.next_number.max(number + 1);
+            // Remove temporary (`.cold`) files of an earlier run, and spares of the wrong size.
+            let len = fs::metadata(&path)?.len();
+            if end == "cold" || len != segment_bytes {
+                let path_text = path.display();
+                tracing::info!(path = %path_text, len, segment_bytes, "removed an unusable spare");
+                fs::remove_file(&path)?;
+            } else if end == "ready" {
+                state.ready.push(path);
+            } else if end == "dirty" {
+                state.dirty.push(path);
+            }
+        }
+        let first_per_log = match is_blank {
+            true => limits::FIRST_SPARES_PER_LOG,
+            false => limits::SPARES_PER_LOG,
+        };
+        let affordable = (limits::SPARE_BYTES / segment_bytes).max(1) as usize;
+        Ok(Spares {
+            directory: directory.to_owned(),
+            segment_bytes,
+            // Spares for a small part of the logs are not worth a later start.
+            first: affordable.min(logs * first_per_log) * usize::from(logs <= affordable),
+            target: affordable.min(logs * limits::SPARES_PER_LOG),
+            state: Mutex::new(state),
+            wanted: Condvar::new(),
+            begun_writes: AtomicU64::new(0),
+            small_bytes: AtomicU64::new(0),
+            log_writes: AtomicUsize::new(0),
+            provided_ready: AtomicU64::new(0),
+            provided_reused: AtomicU64::new(0),
+            provided_cold: AtomicU64::new(0),
+            short: AtomicBool::new(false),
+            out_of_descriptors: AtomicBool::new(false),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // A panic anywhere aborts the process, so the lock is never poisoned.
+        self.state.lock().expect("the lock is not poisoned")
+    }
+
+    /// A log begins a write of `len` bytes. Call `write_ends` when it completes.
+    pub(crate) fn write_begins(&self, len: usize) {
+        self.log_writes.fetch_add(1, Ordering::Relaxed);
+        self.begun_writes.fetch_add(1, Ordering::Relaxed);
+        if len < limits::ZERO_FOR_WRITES_BELOW {
+            self.small_bytes.fetch_add(len as u64, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn write_ends(&self) {
+        self.log_writes.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    fn activity(&self) -> Activity {
+        Activity {
+            writes: self.begun_writes.load(Ordering::Relaxed),
+            small_bytes: self.small_bytes.load(Ordering::Relaxed),
+            is_writing: self.log_writes.load(Ordering::Relaxed) > 0,
+        }
+    }
+
+    /// Files ready for use.
+    pub(crate) fn ready(&self) -> usize {
+        self.state().ready.len()
+    }
+
+    /// Zeroes files at full rate until there are enough for a start or the time is over.
+    pub(crate) fn prepare(&self, longest: Duration) -> io::Result<()> {
+        let end = Instant::now() + longest;
+        while self.ready() < self.first && Instant::now() < end {
+            self.zero_one(&mut || SLICE)?;
+        }
+        Ok(())
+    }
+
+    /// The zeroing thread: never returns.
+    pub(crate) fn keep_full(&self) -> ! {
+        let mut pacer = Pacer::new();
+        lower_io_priority();
+        loop {
+            {
+                let mut state = self.state();
+                while state.ready.len() >= self.target {
+                    state = self.wanted.wait(state).expect("the lock is not poisoned");
+                }
+            }
+            match self.zero_one(&mut || pacer.wait(self)) {
+                Ok(()) => {
+                    if self.short.swap(false, Ordering::Relaxed) {
+                        tracing::info!("spare segments can be prepared again");
+                    }
+                }
+                Err(error) => {
+                    if !self.short.swap(true, Ordering::Relaxed) {
+                        let text = "no spare segment can be prepared; appends go on until the \
+                            logs need the next file";
+                        tracing::warn!(%error, "{text}");
+                    }
+                    std::thread::sleep(PAUSE_AFTER_ERROR);
+                }
+            }
+        }
+    }
+
+    /// Zeroes a dirty file, or a new file if none is dirty. `turn` blocks until the next write is
+    /// allowed and returns its size in bytes.
+    fn zero_one(&self, turn: &mut dyn FnMut() -> usize) -> io::Result<()> {
+        let path = self.dirty_or_new("dirty")?;
+        let zeroed = self.zero(&path, turn);
+        if !matches!(zeroed, Ok(true)) {
+            let _ = fs::remove_file(&path);
+            return zeroed.map(|_| ());
+        }
+        let ready = path.with_extension("ready");
+        files::rename_new(&path, &ready)?;
+        sync_directory(&self.directory)?;
+        self.state().ready.push(ready);
+        Ok(())
+    }
+
+    /// A dirty file, or else the path of a new one. A used file is given up only for lack of space.
+    fn dirty_or_new(&self, end: &str) -> io::Result<PathBuf> {
+        if let Some(dirty) = self.take(|state| &mut state.dirty)? {
+            return Ok(dirty);
+        }
+        match self.check_space() {
+            Ok(()) => Ok(self.new_path(end)),
+            Err(error) => self.take(|state| &mut state.used)?.ok_or(error),
+        }
+    }
+
+    /// Zeroes a file. Stops and returns false as soon as the file has a hard link.
+    fn zero(&self, path: &Path, turn: &mut dyn FnMut() -> usize) -> io::Result<bool> {
+        let file = files::open_direct(path, true, false)?;
+        files::allocate(&file, self.segment_bytes)?;
+        let zeros = files::AlignedBytes::zeroed(SLICE);
+        let mut position = 0;
+        while position < self.segment_bytes {
+            if is_linked(&file) {
+                return Ok(false);
+            }
+            let len = (self.segment_bytes - position).min(turn() as u64);
+            file.write_all_at(&zeros.bytes()[..len as usize], position)?;
+            position += len;
+        }
+        file.sync_all().map(|()| true)
+    }
+
+    /// A temporary path for a copy that will replace a hard-linked file. Fails if space is short,
+    /// unless `takes_reserve` lets a small file use `SPACE_RESERVE`. Startup removes leftover
+    /// copies.
+    pub(super) fn scratch(&self, takes_reserve: bool) -> io::Result<PathBuf> {
+        if !takes_reserve {
+            self.check_space()?;
+        }
+        Ok(self.new_path("cold"))
+    }
+
+    /// Whether a new file may be made.
+    fn check_space(&self) -> io::Result<()> {
+        let needed = self.segment_bytes + limits::SPACE_RESERVE;
+        if files::available(&self.directory)? < needed {
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        Ok(())
+    }
+
+    fn new_path(&self, end: &str) -> PathBuf {
+        let mut state = self.state();
+        let number = state.next_number;
+        state.next_number += 1;
+        self.directory.join(format!("{number:020}.{end}"))
+    }
+
+    /// Takes a file from a list. A hard-linked file is deleted and skipped, because reusing it
+    /// would overwrite the data of the other link.
+    fn take(&self, list: fn(&mut State) -> &mut Vec<PathBuf>) -> io::Result<Option<PathBuf>> {
+        loop {
+            let Some(path) = list(&mut self.state()).pop() else {
+                return Ok(None);
+            };
+            match fs::metadata(&path) {
+                Ok(found) if found.nlink() == 1 => return Ok(Some(path)),
+                // The file was deleted externally to free space.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                _ => fs::remove_file(&path)?,
+            }
+        }
+    }
+
+    /// Puts a file at `target`, which must not exist, and syncs the directory. Returns whether it
+    /// is a used file. Any other is zeroed.
+    pub(crate) fn provide(&self, target: &Path, may_reuse: bool) -> io::Result<bool> {
+        // Open the directories first. Otherwise the rename could succeed and its sync then fail for
+        // lack of a file descriptor.
+        let directory = target.parent().expect("a segment lies in a directory");
+        let directories = [File::open(directory)?, File::open(&self.directory)?];
+        let is_reused = may_reuse && !self.state().used.is_empty();
+        let (list, counter): (fn(&mut State) -> &mut Vec<PathBuf>, _) = match is_reused {
+            true => (|state| &mut state.used, &self.provided_reused),
+            false => (|state| &mut state.ready, &self.provided_ready),
+        };
+        let found = self.take(list)?;
+        let is_reused = is_reused && found.is_some();
+        self.wanted.notify_one();
+        match found {
+            Some(path) => {
+                if let Err(error) = files::rename_new(&path, target) {
+                    list(&mut self.state()).push(path);
+                    return Err(error);
+                }
+                counter.fetch_add(1, Ordering::Relaxed);
+            }
+            None => {
+                self.provide_cold(target)?;
+                self.provided_cold.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        let synced = directories.iter().try_for_each(File::sync_all);
+        if synced.is_err() {
+            // Provisioning failed. Free the name for the next attempt.
+            let _ = fs::remove_file(target);
+        }
+        synced.map(|()| is_reused)
+    }
+
+    /// The fallback when no spare is ready. Marks a dirty file's extents as unwritten, or else
+    /// creates a file.
+    fn provide_cold(&self, target: &Path) -> io::Result<()> {
+        let path = self.dirty_or_new("cold")?;
+        let made = (|| {
+            let file = files::open_direct(&path, true, false)?;
+            files::allocate_zero_range(&file, self.segment_bytes)?;
+            file.sync_all()?;
+            files::rename_new(&path, target)
+        })();
+        if made.is_err() {
+            let _ = fs::remove_file(&path);
+        }
+        made
+    }
+
+    /// Durably removes a file from a log's directory. It becomes a spare or is deleted.
+    pub(super) fn reclaim(&self, path: &Path, needs_no_zeros: bool) -> io::Result<()> {
+        let enough = {
+            let state = self.state();
+            let others = state.dirty.len() + state.ready.len();
+            match needs_no_zeros {
+                true => state.used.len() >= self.target,
+                false => others >= 2 * self.target,
+            }
+        };
+        let found = fs::metadata(path)?;
+        let is_reusable = found.len() == self.segment_bytes && found.nlink() == 1;
+        if enough || !is_reusable {
+            fs::remove_file(path)?;
+        } else {
+            let target = self.new_path("dirty");
+            match files::rename_new(path, &target) {
+                // The disk has no room even for a directory entry, so free the file's space.
+                Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => {
+                    fs::remove_file(path)?;
+                }
+                renamed => {
+                    renamed?;
+                    sync_directory(&self.directory)?;
+                    match needs_no_zeros {
+                        true => self.state().used.push(target),
+                        false => self.state().dirty.push(target),
+                    }
+                }
+            }
+        }
+        sync_directory(path.parent().expect("a segment lies in a directory"))
+    }
+}
+
+/// What the logs have written so far.
+#[derive(Clone, Copy, Debug, Default)]
+struct Activity {
+    writes: u64,
+    small_bytes: u64,
+    /// Whether a write is in flight.
+    is_writing: bool,
+}
+
+/// When the zeroing thread may write.
+struct Pacer {
+    /// The activity at the last check.
+    seen: Activity,
+    /// When a write was last seen.
+    changed: Instant,
+    /// Zeroing credit in bytes, earned by small log writes.
+    earned: u64,
+}
+
+impl Pacer {
+    fn new() -> Pacer {
+        Pacer {
+            seen: Activity::default(),
+            changed: Instant::now(),
+            earned: 0,
+        }
+    }
+
+    /// Waits until zeroing disturbs the logs least. Returns how many bytes may be zeroed.
+    fn wait(&mut self, spares: &Spares) -> usize {
+        loop {
+            if let Some(bytes) = self.allowance(spares.activity(), Instant::now()) {
+                return bytes;
+            }
+            let has_credit = self.earned >= limits::ZERO_SLICE as u64;
+            std::thread::sleep(if has_credit {
+                POLL_INTERVAL
+            } else {
+                CREDIT_POLL_INTERVAL
+            });
+        }
+    }
+
+    /// Bytes that may be zeroed now, if any.
+    fn allowance(&mut self, logs: Activity, now: Instant) -> Option<usize> {
+        if logs.writes != self.seen.writes {
+            self.changed = now;
+        }
+        // Cap the credit, or old credit would cause a burst.
+        let earned = self.earned + limits::ZERO_SHARE * (logs.small_bytes - self.seen.small_bytes);
+        (self.earned, self.seen) = (earned.min(SLICE as u64), logs);
+        let slice = limits::ZERO_SLICE as u64;
+        if logs.is_writing {
+            None
+        } else if now.duration_since(self.changed) >= QUIET {
+            Some(SLICE)
+        } else if self.earned >= slice {
+            self.earned -= slice;
+            Some(slice as usize)
+        } else {
+            None
+        }
+    }
+}
+
+/// Gives this thread idle I/O priority, if the disk's scheduler supports it (mq-deadline, bfq).
+fn lower_io_priority() {
+    const WHO_PROCESS: libc::c_int = 1;
+    const CLASS_IDLE: libc::c_int = 3 << 13;
+    // SAFETY: takes integers; 0 is the calling thread.
+    let result = unsafe { libc::syscall(libc::SYS_ioprio_set, WHO_PROCESS, 0, CLASS_IDLE) };
+    if result != 0 {
+        let error = io::Error::last_os_error();
+        tracing::debug!(%error, "spares are zeroed with the priority of logs");
+    }
+}
+
+#[cfg(test)]
+#[path = "spares_tests.rs"]
+mod tests;

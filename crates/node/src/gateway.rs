@@ -1,0 +1,251 @@
+//! The gateway: append, read and follow over HTTP.
+//!
+//! It is an ordinary client with one identity and no state, and runs on one thread. It connects
+//! when the first request needs it, so it starts and answers 503 while the cluster is down.
+//!
+//! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs` and `listing.rs`
+//! carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and `refusal.rs`
+//! turns errors into answers. `upload.rs`, `shards.rs` and `readers.rs` share out the memory.
+
+mod append;
+pub mod body;
+mod listing;
+pub mod media;
+mod metrics;
+mod printer;
+pub mod query;
+mod read;
+mod readers;
+mod refusal;
+mod routes;
+mod shards;
+mod upload;
+
+use crate::admin::listen::{self, Limits};
+use crate::admin::room::Room;
+use axum::Router;
+use metrics::Metrics;
+use millrace_client::Codec;
+use millrace_client::driver::tokio::Producer;
+use millrace_client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig};
+use millrace_wire::limits;
+use millrace_wire::types::Level;
+use readers::Readers;
+pub use refusal::Refusal;
+use shards::Shards;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::TcpListener;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
+use tokio::time::{Instant, timeout};
+
+/// A connection is closed after this much silence, unless its client waits for the gateway.
+const IDLE: Duration = Duration::from_secs(60);
+/// How long `/healthz` waits for a node, and how long its answer is reused.
+const HEALTH: Duration = Duration::from_secs(1);
+/// Shortest time between two log lines about refusals of one kind.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+/// Listings of the shards that run at once. Each asks all shards.
+const LISTINGS: usize = 8;
+
+/// How a gateway reaches its cluster, and whom it serves.
+#[derive(Debug)]
+pub struct Settings {
+    /// Client addresses of nodes.
+    pub nodes: Vec<String>,
+    /// Who the gateway is to the nodes.
+    pub credentials: Credentials,
+    /// The ack level; none for the cluster's default.
+    pub level: Option<Level>,
+    /// How batches are compressed.
+    pub codec: Codec,
+    /// How long one batch or one read may take.
+    pub timeout: Duration,
+    /// What HTTP clients must send as their token, if anything.
+    pub token: Option<String>,
+    /// Without a token: the host names that requests may carry, beside local ones.
+    pub hosts: Vec<String>,
+}
+
+/// What all requests share.
+struct Gateway {
+    settings: Settings,
+    clients: OnceCell<Clients>,
+    /// The last look at the nodes.
+    health: Mutex<Option<(Instant, Result<(), Refusal>)>>,
+    bodies: Room,
+    answers: Room,
+    readers: Arc<Readers>,
+    listings: Semaphore,
+    /// When a refusal was last logged, by operation and status.
+    logged: std::sync::Mutex<BTreeMap<(&'static str, u16), Instant>>,
+    stopping: watch::Receiver<bool>,
+    metrics: Metrics,
+}
+
+struct Clients {
+    producer: Producer,
+    cursors: Cursors,
+    shards: Arc<Shards>,
+    /// In a mesh, the gateway appends to and reads the logs of one node.
+    origin: u32,
+    max_batch_bytes: usize,
+    max_batch_records: usize,
+}
+
+/// Serves a port until `stopping` turns true. Then ends the reads that follow, and returns once the
+/// other requests are answered.
+pub fn serve(
+    port: TcpListener,
+    settings: Settings,
+    stopping: watch::Receiver<bool>,
+) -> io::Result<()> {
+    port.set_nonblocking(true)?;
+    let patience = settings.timeout;
+    let gateway = Arc::new(Gateway {
+        readers: Arc::new(Readers::new(settings.nodes.clone())),
+        settings,
+        clients: OnceCell::new(),
+        health: Mutex::default(),
+        bodies: Room::new(limits::GATEWAY_ROOM_BYTES),
+        answers: Room::new(limits::GATEWAY_ANSWERS_BYTES),
+        listings: Semaphore::new(LISTINGS),
+        logged: Default::default(),
+        stopping,
+        metrics: Metrics::new(),
+    });
+    let limits = Limits {
+        connections: limits::GATEWAY_CONNECTIONS,
+        timeout: IDLE,
+        traffic_renews: true,
+    };
+    let router = Router::new().fallback(routes::handle);
+    let router = router.with_state(gateway.clone());
+    let serving = listen::serve_plain(port, limits, router, gateway.stopped());
+    let overdue = async {
+        gateway.stopped().await;
+        tokio::time::sleep(patience).await;
+        tracing::warn!("stopping although some clients have not finished their requests");
+        Ok(())
+    };
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().build()?;
+    runtime.spawn(gateway.readers.clone().retire());
+    runtime.block_on(futures_lite::future::or(serving, overdue))
+}
+
+impl Gateway {
+    /// Ends when the gateway begins to stop.
+    fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        let mut stopping = self.stopping.clone();
+        async move { _ = stopping.wait_for(|stops| *stops).await }
+    }
+
+    /// Logs a refusal, because a log shipper may repeat its request for ever and tell nobody.
+    fn log_refusal(&self, operation: &'static str, refusal: &Refusal) {
+        let (status, error) = (refusal.status, refusal.error);
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = logged.get(&(operation, status));
+        if last.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            logged.insert((operation, status), Instant::now());
+            tracing::warn!(operation, status, error, "refused: {}", refusal.message);
+        }
+    }
+
+    async fn clients(&self) -> Result<&Clients, Refusal> {
+        if let Some(clients) = self.clients.get() {
+            return Ok(clients);
+        }
+        // Requests take turns to connect. One that only waited says no more than this.
+        let connecting = self.clients.get_or_try_init(|| self.connect());
+        let connected = timeout(self.settings.timeout + HEALTH, connecting).await;
+        connected.unwrap_or_else(|_| {
+            let nodes = self.settings.nodes.join(", ");
+            Err(Refusal::unavailable(format!(
+                "no node of {nodes} answers; fix: check that the nodes run"
+            )))
+        })
+    }
+
+    async fn connect(&self) -> Result<Clients, Refusal> {
+        let settings = &self.settings;
+        let mut config = ProducerConfig::new()
+            .credentials(settings.credentials.clone())
+            .codec(settings.codec)
+            // A request answers with its failures, and a client that has left wants no answer.
+            .on_failure(|_, _| {})
+            // `shards.rs` bounds it, with a share for each shard.
+            .max_held_bytes(usize::MAX)
+            .max_in_flight(limits::CLIENT_IN_FLIGHT)
+            .timeout(settings.timeout)
+            .connect_timeout(settings.timeout);
+        if let Some(level) = settings.level {
+            config = config.level(level);
+        }
+        let producer = Producer::connect(&settings.nodes, &config).await?;
+        let cluster = producer.cluster();
+        let config = self.cursors_config().origin(cluster.origin.0);
+        let cursors = Cursors::connect(&settings.nodes, &config).await?;
+        let shards = Shards::new(cursors.clone(), cluster.leaders.len(), settings.timeout);
+        Ok(Clients {
+            cursors,
+            producer,
+            shards: Arc::new(shards),
+            origin: cluster.origin.0,
+            max_batch_bytes: cluster.max_batch_bytes as usize,
+            max_batch_records: cluster.max_batch_records as usize,
+        })
+    }
+
+    fn cursors_config(&self) -> CursorsConfig {
+        CursorsConfig::new()
+            .credentials(self.settings.credentials.clone())
+            .timeout(self.settings.timeout)
+            .connect_timeout(self.settings.timeout)
+    }
+
+    fn reader_config(&self, clients: &Clients, shard: u16) -> ReaderConfig {
+        ReaderConfig::new(shard)
+            .origin(clients.origin)
+            .credentials(self.settings.credentials.clone())
+            .max_bytes(limits::GATEWAY_FETCH_BYTES)
+            .timeout(self.settings.timeout)
+            .connect_timeout(self.settings.timeout)
+    }
+
+    /// Whether a node answers now.
+    async fn health(&self) -> Result<(), Refusal> {
+        let mut last = self.health.lock().await;
+        if let Some((_, found)) = last.as_ref().filter(|(at, _)| at.elapsed() < HEALTH) {
+            return found.clone();
+        }
+        let config = self.cursors_config().connect_timeout(HEALTH);
+        let found = Cursors::connect(&self.settings.nodes, &config).await;
+        let found = found.map_err(|error| Refusal::unavailable(error.to_string()));
+        last.insert((Instant::now(), found.map(drop))).1.clone()
+    }
+}
+
+impl Clients {
+    /// The shard that a path names.
+    fn shard(&self, text: &str) -> Result<u16, Refusal> {
+        self.known_shard(query::whole(text))
+    }
+
+    fn known_shard(&self, number: Option<u64>) -> Result<u16, Refusal> {
+        let shard = number.filter(|shard| *shard < self.shards.count() as u64);
+        shard.map(|shard| shard as u16).ok_or_else(|| {
+            let last = self.shards.count() - 1;
+            Refusal::not_found(format!(
+                "the cluster has no such shard; fix: name one from 0 to {last}"
+            ))
+        })
+    }
+
+    /// Whether so many records with so many bytes fit one batch.
+    fn fits_batch(&self, records: usize, bytes: usize) -> bool {
+        records <= self.max_batch_records && limits::BATCH_HEADER + bytes <= self.max_batch_bytes
+    }
+}

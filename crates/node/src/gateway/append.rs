@@ -1,0 +1,366 @@
+//! Checks all of a body, and appends its records.
+//!
+//! The body is sent in rounds. Each takes as many records as fit one batch, and sends each shard
+//! its part of them as a transaction. A shard gets no more after its first failure, so its
+//! acknowledged records are a prefix of its records in the body.
+
+use super::body::{Format, Records};
+use super::query::Query;
+use super::refusal::json_answer;
+use super::shards::silent;
+use super::upload::Upload;
+use super::{Clients, Gateway, Refusal, media};
+use axum::response::Response;
+use futures_lite::future::or;
+use millrace_client::driver::Expect;
+use millrace_client::driver::tokio::Pending;
+use millrace_client::{NewRecord, shard_of_key};
+use millrace_wire::limits::{BATCH_HEADER, EPOCH_MAX};
+use millrace_wire::types::Epoch;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tokio::task::{JoinHandle, yield_now};
+
+/// Bytes of records that are checked before other requests get a turn.
+const TURN_BYTES: usize = 256 << 10;
+
+/// What the parameters ask for.
+struct Order {
+    format: Option<Format>,
+    template: NewRecord,
+    condition: Option<(u64, Epoch)>,
+}
+
+impl Order {
+    fn new(query: &Query) -> Result<Order, Refusal> {
+        let format = query.word("format", "must be lines, json or value", Format::from_name)?;
+        let mut template = NewRecord::default().key(query.bytes("key").unwrap_or_default());
+        for label in query.all("label") {
+            let at = label
+                .iter()
+                .position(|byte| *byte == b'=')
+                .filter(|at| *at > 0);
+            let text = "`label` must be NAME=VALUE; fix: write for example label=unit=C";
+            let at = at.ok_or_else(|| Refusal::bad(text))?;
+            template = template.label(&label[..at], &label[at + 1..]);
+        }
+        let offset = query.number("if_offset", u64::MAX)?;
+        let epoch = query.number("if_epoch", EPOCH_MAX.into())?;
+        if offset.is_none() && epoch.is_some() {
+            return Err(Refusal::bad("`if_epoch` needs `if_offset`; fix: add it"));
+        }
+        let epoch = Epoch(epoch.unwrap_or(0) as u32);
+        Ok(Order {
+            format,
+            template,
+            condition: offset.map(|offset| (offset, epoch)),
+        })
+    }
+}
+
+/// Answers a `POST`. `shard` is the path's, if it has one.
+pub(super) async fn run(
+    gateway: &Gateway,
+    shard: Option<&str>,
+    query: &Query,
+    upload: &mut Upload,
+) -> Result<Response, Refusal> {
+    let order = Order::new(query)?;
+    upload.check()?;
+    let hold = upload.activity.hold();
+    let clients = gateway.clients().await?;
+    let of_path = shard.map(|text| clients.shard(text)).transpose()?;
+    drop(hold);
+    let body = upload.receive(gateway, clients, of_path).await?;
+    let _hold = upload.activity.hold();
+    let format = match order.format {
+        Some(format) => format,
+        None => media::format_of(&upload.content_type, &body.bytes)?,
+    };
+    let records = Records::new(
+        &body.bytes,
+        format,
+        &order.template,
+        clients.max_batch_bytes,
+    )?;
+    let mut append = Append::check(gateway, clients, of_path, records.clone()).await?;
+    if let (Some(shard), Some((offset, epoch))) = (of_path, order.condition) {
+        if !clients.fits_batch(append.unsent, append.bytes) {
+            return Err(Refusal::too_large(format!(
+                "a body with a condition must fit one batch of {} bytes; fix: send fewer records",
+                clients.max_batch_bytes
+            )));
+        }
+        // Beyond the log's end, the condition fails by its offset.
+        let checked = clients.shards.check_epoch(shard, offset, epoch).await;
+        checked.or_else(|it| it.log_end().map(drop).ok_or(it.with("records", 0)))?;
+        append.expect = Some(Expect::offset(offset).epoch(epoch));
+    }
+    append.send(records).await;
+    drop(body);
+    append.finish().await
+}
+
+/// The records of a body that go to one shard.
+#[derive(Default)]
+struct Part {
+    records: usize,
+    acked: usize,
+    /// The offsets from the first acknowledged record to the last.
+    offsets: Option<(u64, u64)>,
+    failure: Option<Refusal>,
+}
+
+/// A batch that waits for its outcome.
+struct Sent {
+    shard: u16,
+    records: usize,
+    outcome: JoinHandle<Result<u64, Refusal>>,
+}
+
+/// A body whose records are all valid, on its way to the cluster.
+struct Append<'a> {
+    gateway: &'a Gateway,
+    clients: &'a Clients,
+    of_path: Option<u16>,
+    /// The shard of the records that choose none.
+    of_others: u16,
+    expect: Option<Expect>,
+    /// The size of all records.
+    bytes: usize,
+    unsent: usize,
+    parts: BTreeMap<u16, Part>,
+    sent: Vec<Sent>,
+}
+
+/// The shard that a record names, or else that of its key, unless the path has one.
+fn own_shard(clients: &Clients, of_path: Option<u16>, record: &NewRecord) -> Option<u16> {
+    let has_key = of_path.is_none() && !record.key.is_empty();
+    let of_key = has_key.then(|| shard_of_key(&record.key, clients.shards.count()));
+    record.shard.or(of_key).map(|shard| shard.0)
+}
+
+impl<'a> Append<'a> {
+    async fn check(
+        gateway: &'a Gateway,
+        clients: &'a Clients,
+        of_path: Option<u16>,
+        mut records: Records<'_>,
+    ) -> Result<Append<'a>, Refusal> {
+        let (mut parts, mut of_others) = (BTreeMap::<u16, Part>::new(), of_path);
+        let (mut count, mut others, mut bytes) = (0, 0, 0);
+        while let Some(record) = records.next().transpose()? {
+            match (own_shard(clients, of_path, &record), of_path) {
+                (None, _) => others += 1,
+                (Some(own), Some(all)) if own != all => {
+                    return Err(Refusal::bad(format!(
+                        "line {} belongs to shard {own}, but the request goes to shard {all}; \
+                         fix: send it to /v1/records",
+                        records.line()
+                    )));
+                }
+                (Some(own), _) => {
+                    of_others.get_or_insert(clients.known_shard(Some(own.into()))?);
+                    parts.entry(own).or_default().records += 1;
+                }
+            }
+            let turn = bytes / TURN_BYTES;
+            (count, bytes) = (count + 1, bytes + record.encoded_len());
+            drop(record);
+            if bytes / TURN_BYTES > turn {
+                yield_now().await;
+            }
+        }
+        if count == 0 {
+            return Err(Refusal::bad(
+                "the body has no records; fix: send some, for example with `curl --data-binary \
+                 @FILE`; format=value appends an empty one",
+            ));
+        }
+        let of_others = match of_others {
+            Some(shard) => shard,
+            None => clients.shards.choose().await?,
+        };
+        parts.entry(of_others).or_default().records += others;
+        Ok(Append {
+            gateway,
+            clients,
+            of_path,
+            of_others,
+            expect: None,
+            bytes,
+            unsent: count,
+            parts,
+            sent: Vec::new(),
+        })
+    }
+
+    /// Sends the rounds. Returns as soon as the body is not needed any more.
+    async fn send(&mut self, mut records: Records<'_>) {
+        let shards = &self.clients.shards;
+        loop {
+            for shard in shards.admit(self.open_shards(), self.bytes).await {
+                self.part(shard).failure = Some(silent(shard));
+            }
+            if self.open_shards().is_empty() {
+                return;
+            }
+            self.send_round(&mut records).await;
+            if self.unsent == 0 {
+                return;
+            }
+            while let Some(sent) = self.sent.last_mut() {
+                let (shard, outcome) = (sent.shard, &mut sent.outcome);
+                let gives_way = async {
+                    shards.until_in_the_way(shard).await;
+                    None
+                };
+                match or(async { Some(outcome.await) }, gives_way).await {
+                    Some(outcome) => self.settle_last(outcome.expect("the task only waits")),
+                    None => return,
+                }
+            }
+        }
+    }
+
+    /// The shards that have not failed, and have more records to get.
+    fn open_shards(&self) -> Vec<u16> {
+        let parts = self.parts.iter();
+        let open = parts.filter(|(_, part)| part.failure.is_none() && part.acked < part.records);
+        open.map(|(shard, _)| *shard).collect()
+    }
+
+    fn part(&mut self, shard: u16) -> &mut Part {
+        self.parts.get_mut(&shard).expect("the check has seen it")
+    }
+
+    /// Never waits, so only one request at a time holds records that are not encoded.
+    async fn send_round(&mut self, records: &mut Records<'_>) {
+        let mut round = BTreeMap::<u16, Vec<NewRecord>>::new();
+        let (mut count, mut bytes) = (0, 0);
+        let mut ahead = records.clone();
+        while let Some(record) = ahead.next() {
+            let record = record.expect("the check has passed it");
+            (count, bytes) = (count + 1, bytes + record.encoded_len());
+            if count > 1 && !self.clients.fits_batch(count, bytes) {
+                break;
+            }
+            (*records, self.unsent) = (ahead.clone(), self.unsent - 1);
+            let shard = own_shard(self.clients, self.of_path, &record).unwrap_or(self.of_others);
+            round.entry(shard).or_default().push(record);
+        }
+        round.retain(|shard, _| self.parts[shard].failure.is_none());
+        for (shard, batch) in round {
+            let records = batch.len();
+            let bytes = BATCH_HEADER + batch.iter().map(NewRecord::encoded_len).sum::<usize>();
+            match self.queue(shard, batch).await {
+                Ok(pending) => self.sent.push(Sent {
+                    shard,
+                    records,
+                    outcome: self.clients.shards.watch(shard, bytes, pending),
+                }),
+                Err(refusal) => self.part(shard).failure = Some(refusal),
+            }
+        }
+    }
+
+    /// Queues records as one batch. A single one without a condition may share its batch.
+    async fn queue(&self, shard: u16, mut records: Vec<NewRecord>) -> Result<Pending, Refusal> {
+        let producer = &self.clients.producer;
+        if records.len() == 1 && self.expect.is_none() {
+            return Ok(producer.send(records.remove(0).shard(shard)).await?);
+        }
+        let mut transaction = producer.transaction(shard);
+        records.into_iter().for_each(|it| transaction.push(it));
+        Ok(transaction.queue(self.expect).await?)
+    }
+
+    fn settle_last(&mut self, outcome: Result<u64, Refusal>) {
+        let Sent { shard, records, .. } = self.sent.pop().expect("it has an outcome");
+        match outcome {
+            Ok(offset) => {
+                self.gateway.metrics.appended.inc_by(records as u64);
+                let part = self.part(shard);
+                let first = part.offsets.map_or(offset, |(first, _)| first);
+                part.offsets = Some((first, offset + records as u64));
+                part.acked += records;
+            }
+            Err(refusal) => self.part(shard).failure = Some(refusal),
+        }
+    }
+
+    /// Waits for the last outcomes, and answers.
+    async fn finish(mut self) -> Result<Response, Refusal> {
+        while let Some(sent) = self.sent.last_mut() {
+            let outcome = (&mut sent.outcome).await;
+            self.settle_last(outcome.expect("the task only waits"));
+        }
+        for shard in self.open_shards() {
+            self.part(shard).failure = Some(Refusal::unavailable(
+                "the body waited for a shard that did not answer, while other bodies needed its \
+                 memory; fix: send the remaining records again",
+            ));
+        }
+        match self.parts.first_key_value() {
+            Some((shard, part)) if self.parts.len() == 1 => part.answer(*shard),
+            _ => answer_for_all(&self.parts),
+        }
+    }
+}
+
+impl Part {
+    fn outcome(&self) -> &'static str {
+        match &self.failure {
+            None => "appended",
+            Some(refusal) if refusal.is_unknown() => "unknown",
+            Some(_) if self.acked > 0 => "partial",
+            Some(_) => "failed",
+        }
+    }
+
+    /// The answer for a body whose records all go to this shard.
+    fn answer(&self, shard: u16) -> Result<Response, Refusal> {
+        let (records, (first, end)) = (self.acked, self.offsets.unwrap_or_default());
+        let Some(refusal) = self.failure.clone() else {
+            return Ok(json_answer(format_args!(
+                r#"{{"shard":{shard},"first":{first},"end":{end},"records":{records}}}"#
+            )));
+        };
+        let refusal = refusal
+            .with("outcome", self.outcome())
+            .with("records", records);
+        if records == 0 {
+            return Err(refusal);
+        }
+        Err(refusal
+            .with("shard", shard)
+            .with("first", first)
+            .with("end", end))
+    }
+
+    fn row(&self, shard: u16) -> Value {
+        let mut row = json!({ "shard": shard, "outcome": self.outcome(), "records": self.acked });
+        if let Some((first, end)) = self.offsets {
+            (row["first"], row["end"]) = (first.into(), end.into());
+        }
+        if let Some(refusal) = &self.failure {
+            (row["error"], row["message"]) = (refusal.error.into(), refusal.message[..].into());
+        }
+        row
+    }
+}
+
+/// The answer for a body of several shards. An error is that of the gravest failure.
+fn answer_for_all(parts: &BTreeMap<u16, Part>) -> Result<Response, Refusal> {
+    let rows: Vec<Value> = parts.iter().map(|(shard, it)| it.row(*shard)).collect();
+    let records: usize = parts.values().map(|part| part.acked).sum();
+    let failures = parts.values().filter_map(|part| part.failure.clone());
+    match failures.max_by_key(|it| (it.is_unknown(), it.status)) {
+        None => Ok(json_answer(json!({ "records": records, "shards": rows }))),
+        Some(refusal) => {
+            let outcome = if records > 0 { "partial" } else { "failed" };
+            let refusal = refusal.with("outcome", outcome).with("records", records);
+            Err(refusal.with("shards", rows))
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The bodies of requests: gzip, the three formats of records, and a cursor's position. No I/O.
+//!
+//! Lines are taken as editors and shippers send them: CRLF and a byte order mark are dropped, and
+//! the last line needs no line end. What cannot be split into lines is refused by name. Other bytes
+//! are kept. `media.rs` chooses the format if the request names none.
+
+use super::Refusal;
+use super::query::whole;
+use crate::lines::{json, text};
+use flate2::write::MultiGzDecoder;
+use millrace_client::NewRecord;
+use millrace_wire::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
+use millrace_wire::types::Epoch;
+use serde_json::Value;
+use std::io::{self, Write};
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const GZIP: &[u8] = b"\x1f\x8b\x08";
+
+/// What a body holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// One value a line.
+    Lines,
+    /// One object a line.
+    Json,
+    /// One value.
+    Value,
+}
+
+impl Format {
+    /// The format of this name.
+    pub fn from_name(name: &str) -> Option<Format> {
+        match name {
+            "lines" => Some(Format::Lines),
+            "json" => Some(Format::Json),
+            "value" => Some(Format::Value),
+            _ => None,
+        }
+    }
+}
+
+/// Collects a body from its pieces, and unpacks it.
+pub struct Collector {
+    sink: Sink,
+    received: usize,
+}
+
+enum Sink {
+    Plain(Limited),
+    Gzip(Box<MultiGzDecoder<Limited>>),
+}
+
+struct Limited(Vec<u8>);
+
+impl Write for Limited {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > GATEWAY_BODY_BYTES {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The refusal of a body above the limit.
+pub(super) fn too_large() -> Refusal {
+    Refusal::too_large(format!(
+        "the body has more than {GATEWAY_BODY_BYTES} bytes, packed or unpacked; fix: send it in \
+         several requests"
+    ))
+}
+
+fn not_unpacked(error: io::Error) -> Refusal {
+    match error.kind() {
+        io::ErrorKind::FileTooLarge => too_large(),
+        _ => Refusal::bad(format!(
+            "the body is not complete gzip ({error}); fix: pack it with gzip and send it with \
+             `curl --data-binary`, or leave out Content-Encoding"
+        )),
+    }
+}
+
+impl Collector {
+    /// An empty body.
+    pub fn new(is_gzip: bool) -> Collector {
+        let bytes = Limited(Vec::new());
+        let sink = match is_gzip {
+            true => Sink::Gzip(MultiGzDecoder::new(bytes).into()),
+            false => Sink::Plain(bytes),
+        };
+        Collector { sink, received: 0 }
+    }
+
+    /// Adds the next piece.
+    pub fn push(&mut self, piece: &[u8]) -> Result<(), Refusal> {
+        self.received += piece.len();
+        match &mut self.sink {
+            _ if self.received > GATEWAY_BODY_BYTES => Err(too_large()),
+            Sink::Plain(sink) => sink.write_all(piece).map_err(not_unpacked),
+            Sink::Gzip(sink) => sink.write_all(piece).map_err(not_unpacked),
+        }
+    }
+
+    /// The whole body.
+    pub fn finish(self) -> Result<Vec<u8>, Refusal> {
+        match self.sink {
+            Sink::Plain(sink) => Ok(sink.0),
+            Sink::Gzip(sink) => Ok(sink.finish().map_err(not_unpacked)?.0),
+        }
+    }
+}
+
+/// The records of a body, each checked to fit a batch.
+#[derive(Clone, Debug)]
+pub struct Records<'a> {
+    /// None after the last line.
+    rest: Option<&'a [u8]>,
+    format: Format,
+    line_end: u8,
+    line: usize,
+    /// The key and the labels that the parameters give to all records.
+    template: &'a NewRecord,
+    max_batch_bytes: usize,
+}
+
+impl<'a> Records<'a> {
+    /// Fails if the body cannot be in this format at all.
+    pub fn new(
+        body: &'a [u8],
+        format: Format,
+        template: &'a NewRecord,
+        max_batch_bytes: usize,
+    ) -> Result<Records<'a>, Refusal> {
+        let has_lines = format != Format::Value;
+        if has_lines && body.starts_with(GZIP) {
+            return Err(Refusal::bad(
+                "the body is packed with gzip; fix: send the header `Content-Encoding: gzip`, or \
+                 store it whole with format=value",
+            ));
+        }
+        if has_lines && text::is_utf16(body) {
+            return Err(Refusal::bad(
+                "the body looks like UTF-16; fix: convert it with `iconv -f UTF-16 -t UTF-8`, or \
+                 store it whole with format=value",
+            ));
+        }
+        Ok(Records {
+            rest: Some(body).filter(|_| !has_lines || !without_mark(body).is_empty()),
+            format,
+            // Only in a body without any line feed does a carriage return end a line.
+            line_end: if body.contains(&b'\n') { b'\n' } else { b'\r' },
+            line: 0,
+            template,
+            max_batch_bytes,
+        })
+    }
+
+    /// The number of the line that gave the last record.
+    pub fn line(&self) -> usize {
+        self.line
+    }
+
+    fn next_line(&mut self) -> Option<&'a [u8]> {
+        let rest = self.rest.take()?;
+        self.line += 1;
+        if self.format == Format::Value {
+            return Some(rest);
+        }
+        let end = rest.iter().position(|byte| *byte == self.line_end);
+        self.rest = end.map(|end| &rest[end + 1..]).filter(|it| !it.is_empty());
+        let line = without_mark(&rest[..end.unwrap_or(rest.len())]);
+        Some(line.strip_suffix(b"\r").unwrap_or(line))
+    }
+
+    /// A blank line of JSON has no record.
+    fn record(&self, line: &[u8]) -> Result<Option<NewRecord>, Refusal> {
+        let place = || match self.format {
+            Format::Value => "the value".to_owned(),
+            _ => format!("line {}", self.line),
+        };
+        let mut record = match self.format {
+            Format::Lines | Format::Value => NewRecord::new(line),
+            // Parsed labels take many times their text.
+            Format::Json if line.len() > json::max_line_bytes(self.max_batch_bytes) => {
+                let text = format!("{} is too long for a batch; fix: make it smaller", place());
+                return Err(Refusal::too_large(text));
+            }
+            Format::Json => match json::parse(line) {
+                Ok(Some(record)) => record,
+                Ok(None) => return Ok(None),
+                Err(error) => return Err(Refusal::bad(format!("{}: {error}", place()))),
+            },
+        };
+        if record.key.is_empty() {
+            record.key.clone_from(&self.template.key);
+        }
+        record.labels.extend_from_slice(&self.template.labels);
+        match record.check_for(self.max_batch_bytes) {
+            Ok(()) => Ok(Some(record)),
+            Err(failure) => Err(Refusal::too_large(format!("{}: {failure}", place()))),
+        }
+    }
+}
+
+impl Iterator for Records<'_> {
+    type Item = Result<NewRecord, Refusal>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let line = self.next_line()?;
+            if let Some(record) = self.record(line).transpose() {
+                return Some(record);
+            }
+        }
+    }
+}
+
+/// Files that were joined with `cat` have a byte order mark on later lines too.
+pub(super) fn without_mark(line: &[u8]) -> &[u8] {
+    line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
+}
+
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Position {
+    offset: Option<Value>,
+    epoch: Option<Value>,
+}
+
+/// The offset and the epoch in the body of `PUT` on a cursor. A missing epoch is 0.
+pub fn position(body: &[u8]) -> Result<(u64, Epoch), Refusal> {
+    let bad = |cause: &str| {
+        Refusal::bad(format!(
+            "{cause}; fix: send JSON in UTF-8, such as {{\"offset\":3,\"epoch\":1}}"
+        ))
+    };
+    // Parsed JSON takes many times its text.
+    if body.len() > GATEWAY_SMALL_BYTES {
+        return Err(bad("the body is far too long for a position"));
+    }
+    // Serde would also take an array for the struct.
+    let body = without_mark(body).trim_ascii_start();
+    if !body.starts_with(b"{") {
+        return Err(bad("the body is not a JSON object"));
+    }
+    let Position { offset, epoch } = serde_json::from_slice(body)
+        .map_err(|error| bad(&format!("the body is not a position: {error}")))?;
+    // A header's value arrives as a string.
+    let number = |it: Value| it.as_u64().or_else(|| whole(it.as_str()?.trim()));
+    let offset = offset.and_then(number);
+    let offset = offset.ok_or_else(|| bad("`offset` must be a whole number, 0 or more"))?;
+    let epoch = epoch.map_or(Some(0), number);
+    let epoch = epoch.filter(|epoch| *epoch <= u64::from(EPOCH_MAX));
+    let epoch = epoch.ok_or_else(|| bad("`epoch` must be that of the record before the offset"))?;
+    Ok((offset, Epoch(epoch as u32)))
+}
+
+#[cfg(test)]
+#[path = "body_tests.rs"]
+mod tests;

@@ -1,0 +1,207 @@
+//! Turns batches into the bytes of an answer, and knows how far it has come. No I/O.
+//!
+//! A record can take eight times its size as JSON, and a client may stop reading anywhere. So a
+//! long record is handed out in parts, and the printer can drop all that it holds at any time. It
+//! goes on at the same byte when it gets the batch again.
+
+use super::Refusal;
+use crate::lines::json::Shown;
+use axum::body::Bytes;
+use millrace_client::RecordBatch;
+use millrace_wire::record::Record;
+use millrace_wire::types::{Epoch, Offset, Tick};
+use std::io::Write;
+
+/// Size of the pieces of a streamed body, and how far a record may exceed a size.
+pub(super) const PIECE_BYTES: usize = 16 << 10;
+/// How much of a long record's text is kept. The rest is printed again.
+const KEPT_BYTES: usize = 1 << 20;
+
+/// How records are printed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Style {
+    /// An object for each record, instead of its value.
+    pub(super) is_json: bool,
+    /// Server-sent events, instead of lines.
+    pub(super) is_events: bool,
+}
+
+/// The offset after a record, and that record's epoch.
+pub(super) type Position = (Offset, Epoch);
+
+pub(super) struct Printer {
+    pub(super) style: Style,
+    /// Records that may still be printed.
+    pub(super) left: u64,
+    /// After the last whole record. At first it is where the read begins, if that is known.
+    pub(super) next: Option<Position>,
+    /// The records from `next` on.
+    batch: Option<RecordBatch>,
+    long: Option<Long>,
+}
+
+/// The record at `next`, if it goes out in parts.
+struct Long {
+    /// Its batch. A log may replace records that are not committed.
+    batch: (Epoch, Tick),
+    sent: usize,
+    total: usize,
+    /// Its text from `sent` on, or some of that.
+    kept: Bytes,
+}
+
+/// The `id` of an event, which is where its reader goes on.
+pub(super) fn event_id((offset, epoch): Position) -> String {
+    format!("id: {offset}:{epoch}\n")
+}
+
+impl Style {
+    pub(super) fn content_type(self) -> &'static str {
+        match (self.is_events, self.is_json) {
+            (true, _) => "text/event-stream",
+            (false, true) => "application/x-ndjson",
+            (false, false) => "text/plain",
+        }
+    }
+
+    fn print(self, out: &mut Vec<u8>, batch: &RecordBatch, offset: Offset, record: &Record<'_>) {
+        if self.is_events {
+            out.extend_from_slice(event_id((Offset(offset.0 + 1), batch.epoch)).as_bytes());
+            out.extend_from_slice(b"data: ");
+        }
+        if self.is_json {
+            let mut object = Shown::new(record, offset.0, batch.is_update()).json();
+            object["epoch"] = batch.epoch.0.into();
+            write!(out, "{object}").expect("a vector takes any bytes");
+        } else if self.is_events {
+            // An event's data has one kind of line end, and each line has its own field.
+            let mut before = 0;
+            for &byte in record.value {
+                match (before, byte) {
+                    (b'\r', b'\n') => {}
+                    (_, b'\r' | b'\n') => out.extend_from_slice(b"\ndata: "),
+                    _ => out.push(byte),
+                }
+                before = byte;
+            }
+        } else {
+            out.extend_from_slice(record.value);
+        }
+        out.extend_from_slice(if self.is_events { b"\n\n" } else { b"\n" });
+    }
+}
+
+impl Printer {
+    pub(super) fn new(style: Style, left: u64, next: Option<Position>) -> Printer {
+        Printer {
+            style,
+            left,
+            next,
+            batch: None,
+            long: None,
+        }
+    }
+
+    pub(super) fn wants_batch(&self) -> bool {
+        self.left > 0 && self.batch.is_none()
+    }
+
+    /// Whether a long record is begun.
+    pub(super) fn is_within_record(&self) -> bool {
+        self.long.is_some()
+    }
+
+    /// Where the reader goes on after the long record that is begun.
+    pub(super) fn after_long(&self) -> Option<Position> {
+        Some((Offset(self.next?.0.0 + 1), self.long.as_ref()?.batch.0))
+    }
+
+    /// Takes the next batch.
+    pub(super) fn give(&mut self, batch: RecordBatch) -> Result<(), Refusal> {
+        let is_other = |long: &Long| long.batch != (batch.epoch, batch.tick);
+        if self.long.as_ref().is_some_and(is_other) {
+            return Err(Refusal::truncated(batch.first().0));
+        }
+        // A read from a time, or from the log's start, skips records.
+        if self.next.is_none_or(|(offset, _)| offset != batch.first()) {
+            self.next = Some((batch.first(), Epoch(0)));
+        }
+        self.batch = Some(batch);
+        Ok(())
+    }
+
+    /// Frees its memory. The next batch must begin at `next`.
+    pub(super) fn forget(&mut self) {
+        self.batch = None;
+        if let Some(long) = &mut self.long {
+            long.kept = Bytes::new();
+        }
+    }
+
+    /// Prints whole records of the batch until `out` has `most` bytes. Stops at a record that is
+    /// far too long for that, and begins it if `out` is empty: [`Printer::part`] has its text.
+    pub(super) fn print(&mut self, out: &mut Vec<u8>, most: usize) {
+        let Some(batch) = self.batch.take() else {
+            return;
+        };
+        let mut end = batch.first();
+        for (offset, record) in batch.records() {
+            if self.left == 0 || out.len() >= most {
+                break;
+            }
+            // A label update has no value.
+            if self.style.is_json || !batch.is_update() {
+                let mut text = Vec::new();
+                self.style.print(&mut text, &batch, offset, &record);
+                if self.long.is_some() || out.len() + text.len() > most + PIECE_BYTES {
+                    if out.is_empty() {
+                        self.keep(&batch, &text);
+                    }
+                    break;
+                }
+                out.extend_from_slice(&text);
+                self.left -= 1;
+            }
+            end = Offset(offset.0 + 1);
+        }
+        self.advance(batch, end);
+    }
+
+    fn keep(&mut self, batch: &RecordBatch, text: &[u8]) {
+        let sent = self.long.as_ref().map_or(0, |long| long.sent);
+        self.long = Some(Long {
+            batch: (batch.epoch, batch.tick),
+            sent,
+            total: text.len(),
+            kept: Bytes::copy_from_slice(&text[sent..text.len().min(sent + KEPT_BYTES)]),
+        });
+    }
+
+    /// The next part of a long record, if [`Printer::print`] has one ready.
+    pub(super) fn part(&mut self) -> Option<Vec<u8>> {
+        let long = self.long.as_mut().filter(|long| !long.kept.is_empty())?;
+        // A copy, so that a client that stalls holds no more than this.
+        let part = long
+            .kept
+            .split_to(PIECE_BYTES.min(long.kept.len()))
+            .to_vec();
+        long.sent += part.len();
+        if long.sent == long.total {
+            let batch = self.batch.take().expect("the text is kept with its batch");
+            let end = Offset(batch.first().0 + 1);
+            (self.long, self.left) = (None, self.left - 1);
+            self.advance(batch, end);
+        }
+        Some(part)
+    }
+
+    fn advance(&mut self, mut batch: RecordBatch, end: Offset) {
+        if end > batch.first() {
+            self.next = Some((end, batch.epoch));
+        }
+        if end < batch.end() {
+            batch.skip_to(end);
+            self.batch = Some(batch);
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! The table of the gateway's requests, and who may make them.
+//!
+//! `docs/openapi.json` describes the same table; a test holds the two together.
+
+use super::query::Query;
+use super::refusal::json_answer;
+use super::upload::Upload;
+use super::{Gateway, Refusal, append, body, listing, metrics, read};
+use crate::admin::caller::{Names, other_page};
+use crate::admin::gate;
+use crate::admin::listen::Activity;
+use crate::security::rules::hash;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use millrace_client::driver::{Cursor, CursorSetting};
+use std::sync::Arc;
+
+const OPENAPI: &str = include_str!("../../../../docs/openapi.json");
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Append,
+    Read,
+    Shards,
+    Cursors,
+    GetCursor,
+    SetCursor,
+    DeleteCursor,
+    Health,
+    Metrics,
+    Describe,
+}
+
+struct Route {
+    /// Its name in the metrics and in the OpenAPI file.
+    name: &'static str,
+    method: &'static str,
+    path: &'static str,
+    parameters: &'static [&'static str],
+    action: Action,
+}
+
+const SHARD: &str = "/v1/shards/{shard}";
+const CURSOR: &str = "/v1/shards/{shard}/cursors/{name}";
+const OF_READ: &[&str] = &[
+    "format",
+    "from",
+    "from_time",
+    "epoch",
+    "cursor",
+    "count",
+    "wait_s",
+    "follow",
+    "level",
+];
+const OF_APPEND: &[&str] = &["format", "key", "label", "if_offset", "if_epoch"];
+
+#[rustfmt::skip]
+const ROUTES: &[Route] = &[
+    route("append", "POST", SHARD, OF_APPEND, Action::Append),
+    route("append_by_key", "POST", "/v1/records", &["format", "key", "label"], Action::Append),
+    route("read", "GET", SHARD, OF_READ, Action::Read),
+    route("list_shards", "GET", "/v1/shards", &["level"], Action::Shards),
+    route("list_cursors", "GET", "/v1/shards/{shard}/cursors", &[], Action::Cursors),
+    route("get_cursor", "GET", CURSOR, &[], Action::GetCursor),
+    route("set_cursor", "PUT", CURSOR, &[], Action::SetCursor),
+    route("delete_cursor", "DELETE", CURSOR, &[], Action::DeleteCursor),
+    route("health", "GET", "/healthz", &[], Action::Health),
+    route("metrics", "GET", "/metrics", &[], Action::Metrics),
+    route("openapi", "GET", "/openapi.json", &[], Action::Describe),
+];
+
+const fn route(
+    name: &'static str,
+    method: &'static str,
+    path: &'static str,
+    parameters: &'static [&'static str],
+    action: Action,
+) -> Route {
+    Route {
+        name,
+        method,
+        path,
+        parameters,
+        action,
+    }
+}
+
+impl Route {
+    /// The server leaves out the body of an answer to `HEAD`.
+    fn methods(&self) -> impl Iterator<Item = &'static str> {
+        let head = (self.method == "GET").then_some("HEAD");
+        [self.method].into_iter().chain(head)
+    }
+
+    /// The parts of `path` that stand where this route has braces; none if it is another path.
+    fn variables<'a>(&self, path: &'a str) -> Option<Vec<&'a str>> {
+        let path = path.strip_suffix('/').unwrap_or(path);
+        let (mut given, mut variables) = (path.split('/'), Vec::new());
+        for own in self.path.split('/') {
+            match given.next()? {
+                part if own.starts_with('{') => variables.push(part),
+                part if part == own => {}
+                _ => return None,
+            }
+        }
+        given.next().is_none().then_some(variables)
+    }
+}
+
+/// Answers any request.
+pub(super) async fn handle(
+    State(gateway): State<Arc<Gateway>>,
+    ConnectInfo(activity): ConnectInfo<Activity>,
+    request: Request,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let mut upload = Upload::new(&head.headers, body, activity);
+    let of_path = || {
+        ROUTES
+            .iter()
+            .filter(|it| it.variables(head.uri.path()).is_some())
+    };
+    let route = of_path().find(|route| route.methods().any(|it| it == head.method));
+    let name = route.map_or("unknown", |route| route.name);
+    let methods = || {
+        of_path()
+            .flat_map(Route::methods)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let outcome = match route {
+        Some(route) => carry_out(&gateway, route, &head, &mut upload).await,
+        None => Err(no_route(&methods())),
+    };
+    let mut response = outcome.unwrap_or_else(|refusal| {
+        gateway.log_refusal(name, &refusal);
+        match route.map(|route| route.action) {
+            Some(Action::Append) => refusal.with("outcome", "failed").into_response(),
+            None if refusal.status == 405 => ([(ALLOW, methods())], refusal).into_response(),
+            _ => refusal.into_response(),
+        }
+    });
+    upload.discard();
+    // A record may look like a page, and must not become one in a browser.
+    let no_guess = HeaderValue::from_static("nosniff");
+    response
+        .headers_mut()
+        .insert(X_CONTENT_TYPE_OPTIONS, no_guess);
+    gateway.metrics.count(name, response.status().as_u16());
+    response
+}
+
+/// `methods` are those that the request's path has.
+fn no_route(methods: &str) -> Refusal {
+    if methods.is_empty() {
+        let text = "no such path; fix: use for example /v1/shards/0; /openapi.json lists all";
+        return Refusal::not_found(text);
+    }
+    let text = format!("this path does not take this method; fix: use one of {methods}");
+    Refusal::new(405, "bad_method", text)
+}
+
+async fn carry_out(
+    gateway: &Arc<Gateway>,
+    route: &Route,
+    head: &Parts,
+    upload: &mut Upload,
+) -> Result<Response, Refusal> {
+    if route.action != Action::Health {
+        admit(gateway, &head.headers)?;
+    }
+    let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
+    let variables = route.variables(head.uri.path()).unwrap_or_default();
+    let shard = variables.first().copied();
+    if route.action == Action::Append {
+        return append::run(gateway, shard, &query, upload).await;
+    }
+    if let (Action::SetCursor, [shard, name]) = (route.action, &variables[..]) {
+        return set_cursor(gateway, shard, name, upload).await;
+    }
+    let _hold = upload.activity.hold();
+    match (route.action, &variables[..]) {
+        (Action::Read, [shard]) => read::run(gateway, shard, &query, head, &upload.activity).await,
+        (Action::GetCursor, [shard, name]) => {
+            let clients = gateway.clients().await?;
+            Ok(position(
+                clients.cursors.get(clients.shard(shard)?, name).await?,
+            ))
+        }
+        (Action::DeleteCursor, [shard, name]) => {
+            let clients = gateway.clients().await?;
+            clients.cursors.delete(clients.shard(shard)?, name).await?;
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+        (Action::Cursors, [shard]) => listing::cursors(gateway, shard).await,
+        (Action::Shards, _) => listing::shards(gateway, read::is_confirmed(&query)?).await,
+        (Action::Health, _) => gateway.health().await.map(|()| "ok\n".into_response()),
+        (Action::Metrics, _) => {
+            Ok(([(CONTENT_TYPE, OPEN_METRICS)], metrics::page(gateway)).into_response())
+        }
+        _ => Ok(json_answer(OPENAPI.trim_end())),
+    }
+}
+
+async fn set_cursor(
+    gateway: &Gateway,
+    shard: &str,
+    name: &str,
+    upload: &mut Upload,
+) -> Result<Response, Refusal> {
+    let hold = upload.activity.hold();
+    let clients = gateway.clients().await?;
+    let shard = clients.shard(shard)?;
+    drop(hold);
+    let body = upload.receive(gateway, clients, Some(shard)).await?;
+    let (offset, epoch) = body::position(&body.bytes)?;
+    drop(body);
+    let _hold = upload.activity.hold();
+    clients.shards.check_epoch(shard, offset, epoch).await?;
+    let setting = CursorSetting::offset(offset).epoch(epoch);
+    Ok(position(clients.cursors.set(shard, name, setting).await?))
+}
+
+fn position(Cursor { offset, epoch, .. }: Cursor) -> Response {
+    json_answer(format_args!(r#"{{"offset":{offset},"epoch":{epoch}}}"#))
+}
+
+/// Refuses web pages, and callers without the token.
+fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), Refusal> {
+    let forbidden = |text| Err(Refusal::new(403, "forbidden", text));
+    if let Some(page) = other_page(headers) {
+        return forbidden(format!(
+            "a web page of {page} sent this request; fix: let the page's own server call the \
+             gateway"
+        ));
+    }
+    let Some(token) = &gateway.settings.token else {
+        return Names::new(&gateway.settings.hosts)
+            .strange_host(headers)
+            .map_or(Ok(()), |name| {
+                forbidden(format!(
+                    "the request is for the host {name}, so a web page may have sent it; fix: use \
+                     localhost or an IP address; behind a proxy, start the gateway with \
+                     --allow-host {name}, or with --listen-token-file"
+                ))
+            });
+    };
+    let shown = headers
+        .get(AUTHORIZATION)
+        .and_then(|it| gate::token(it.as_bytes()));
+    // Comparing hashes takes no time that depends on the token.
+    if shown.is_some_and(|shown| hash(&shown) == hash(token.as_bytes())) {
+        return Ok(());
+    }
+    let text = "the token is missing or wrong; fix: send the header `Authorization: Bearer` with \
+                the token of the gateway's --listen-token-file";
+    Err(Refusal::new(401, "unauthorized", text))
+}
+
+#[cfg(test)]
+#[path = "routes_tests.rs"]
+mod tests;

@@ -1,0 +1,288 @@
+//! Creates the data directory of a new cluster from a backup.
+//!
+//! All restored blocks count as committed, and the node may lead. `node.toml` is deliberately
+//! invalid until everything is copied. So no node starts on an interrupted restore, and the next
+//! restore starts over. An error removes the files that were created.
+//!
+//! A backup from a star (a primary cluster and its secondaries) contains the star's topology, and
+//! that star may still be running with newer records. So the restored cluster never becomes its
+//! primary: it either follows as a secondary or leaves the star.
+//!
+//! With `cluster.copies`, every node is restored, and copies only the logs that it holds.
+
+use super::backup::{Backup, Held, LastRun, Scan, two_copies};
+use super::scan::Damage;
+use crate::atomic_file;
+use crate::config::{Config, ConfigError};
+use crate::datadir::files::{create_directory, sync_directory};
+use crate::datadir::identity;
+use millrace_engine::shard::restored::{self, Restored};
+use millrace_engine::star::change::Planned;
+use millrace_wire::checkpoint::LogStart;
+use millrace_wire::roster::Listed;
+use millrace_wire::topology::{Node, Topology, Version};
+use millrace_wire::types::{LogId, Time};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// What `node.toml` says while a restore is under way.
+const UNFINISHED: &str = "the_restore_was_interrupted_run_it_again = true\n";
+
+/// Names that an empty data directory may hold.
+const IGNORED_NAMES: [&str; 3] = ["lock", "lost+found", "node.toml.new"];
+
+/// Why nothing was restored.
+#[derive(Debug)]
+pub enum RestoreError {
+    /// The configuration does not match the backup, or the data directory cannot be used.
+    Config(ConfigError),
+    /// The backup is corrupt.
+    Damaged(Damage),
+    /// A file could not be read or written.
+    Files(io::Error),
+}
+
+impl From<io::Error> for RestoreError {
+    fn from(error: io::Error) -> RestoreError {
+        RestoreError::Files(error)
+    }
+}
+
+impl From<ConfigError> for RestoreError {
+    fn from(error: ConfigError) -> RestoreError {
+        RestoreError::Config(error)
+    }
+}
+
+/// Why a backup is incomplete, one line a cause. Reads only the newest file of each log.
+pub fn shortfalls(backup: &Backup) -> Result<Vec<String>, RestoreError> {
+    let mut found = Vec::new();
+    if backup.last_run() == LastRun::NoneComplete {
+        found.push("no run of `millrace backup` was complete".to_owned());
+    }
+    for log in backup.logs()? {
+        let scan = backup.scan(log, false)?.map_err(RestoreError::Damaged)?;
+        let why = backup.shortfall(&scan.held);
+        found.extend(why.map(|why| format!("log {log}: {why}")));
+    }
+    Ok(found)
+}
+
+/// Restores a backup into the configured data directory. Returns what each copied log holds.
+pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
+    let logs = backup.logs()?;
+    check_same_logs(&logs, config)?;
+    if config.cluster.join {
+        let rule = "a restore founds a new cluster";
+        let fix = "remove it; cluster.copies spreads the shards over the nodes";
+        return Err(ConfigError::new("cluster.join", true, rule, fix).into());
+    }
+    let directory = &config.node.data_dir;
+    let was_there = directory.exists();
+    check_empty(directory)?;
+    create_directory(directory)?;
+    let lock = identity::lock(directory)?;
+    // Check again under the lock: another restore may have filled the directory meanwhile.
+    check_empty(directory)?;
+    let done = fill(backup, &logs, config);
+    if done.is_err() {
+        // Remove `node.toml` last, so that no node starts on leftovers. Keep the original error.
+        let cleared = clear(directory).and_then(|()| fs::remove_file(directory.join("node.toml")));
+        if cleared.is_ok() && !was_there {
+            let _ = fs::remove_dir_all(directory);
+        }
+    }
+    drop(lock);
+    done
+}
+
+fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, RestoreError> {
+    let directory = &config.node.data_dir;
+    let identity = directory.join("node.toml");
+    atomic_file::write(&identity, UNFINISHED.as_bytes())?;
+    clear(directory)?;
+    let (cluster, mut all) = (&config.cluster, Vec::new());
+    let nodes = cluster.nodes.iter().map(|it| (it.id, it.rack.as_str()));
+    let copies = cluster.first_copies().map_or(nodes.len(), usize::from);
+    let listed = Listed::new(nodes, copies);
+    for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
+        let mut restored = Restored {
+            log: *log,
+            roster: listed.first_roster(log.shard).expect("a cluster has nodes"),
+            start: LogStart::default(),
+            end: LogStart::default(),
+            topology,
+            is_mirror: makes_secondary(config),
+        };
+        let folder = directory.join(log.to_string());
+        create_directory(&folder)?;
+        let checkpoint = if restored.roster.voters.has(config.node.id) {
+            let scan = backup.scan(*log, true)?.map_err(RestoreError::Damaged)?;
+            copy(&scan, &folder)?;
+            (restored.start, restored.end) = (scan.held.start, scan.held.end);
+            all.push(scan.held);
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            restored.checkpoint(Time(now.as_micros() as u64))
+        } else {
+            restored.idle_checkpoint()
+        };
+        atomic_file::write(&folder.join("checkpoint"), &two_copies(&checkpoint))?;
+    }
+    sync_directory(directory)?;
+    fs::remove_file(&identity)?;
+    identity::check(config, true)?;
+    Ok(all)
+}
+
+/// Whether the restored cluster follows a primary: `star.join` names a node of another cluster.
+pub fn makes_secondary(config: &Config) -> bool {
+    let is_own = |address: &String| config.cluster.nodes.iter().any(|it| it.address == *address);
+    !config.star.join.iter().all(is_own)
+}
+
+/// The topology for the checkpoint of each log.
+fn topologies(
+    backup: &Backup,
+    logs: &[LogId],
+    config: &Config,
+) -> Result<Vec<Option<Topology>>, RestoreError> {
+    let mut found = Vec::new();
+    for log in logs {
+        found.push(backup.topology(*log)?.map_err(RestoreError::Damaged)?);
+    }
+    let (cluster, join) = (&config.cluster, &config.star.join);
+    let refuse = |rule: &str, fix: &str| {
+        let fix = format!(
+            "{fix}; or, for a writable cluster outside the star, list this cluster's own \
+             addresses in star.join"
+        );
+        Err(ConfigError::new("star.join", format!("{join:?}"), rule, fix).into())
+    };
+    let version = found.iter().flatten().map(|it| it.version).max();
+    let primary = |it: &Option<Topology>| it.as_ref().map_or(cluster.origin, |it| it.primary);
+    if join.is_empty() {
+        if version.is_some() {
+            let fix = "set star.origin, and list the primary's addresses to restore a secondary";
+            return refuse("must be set to restore the backup of a star", fix);
+        }
+    } else if !makes_secondary(config) {
+        found.fill(Some(standalone_topology(
+            config,
+            version.unwrap_or_default(),
+        )?));
+    } else if found.iter().any(|it| primary(it) == cluster.id) {
+        let rule = "this cluster is the primary in the backup, and its secondaries may be ahead";
+        return refuse(rule, "promote a secondary and start this cluster empty");
+    }
+    for topology in &mut found {
+        topology.take_if(|it| it.cluster(cluster.id).is_none());
+    }
+    Ok(found)
+}
+
+/// The topology of a cluster that leaves the star after the version `after`.
+fn standalone_topology(config: &Config, after: Version) -> Result<Topology, ConfigError> {
+    let cluster = &config.cluster;
+    let nodes = cluster.nodes.iter().map(|node| Node {
+        id: node.id,
+        address: node.address.clone(),
+    });
+    let planned = Planned {
+        id: cluster.id,
+        shards: cluster.shards,
+        from_now: false,
+        nodes: nodes.collect(),
+    };
+    restored::alone(planned, after).ok_or_else(|| {
+        let (rule, fix) = ("must fit a topology", "use short, plain host names");
+        ConfigError::new("cluster.nodes", "(the addresses)", rule, fix)
+    })
+}
+
+/// Copies a log's blocks.
+fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
+    let whole = scan.segments.iter().enumerate();
+    for (at, one) in whole.take(scan.stop.at + 1) {
+        let len = match at == scan.stop.at {
+            true => scan.stop.position,
+            false => one.len,
+        };
+        // A kill may have left a file without a block.
+        if len == 0 {
+            continue;
+        }
+        let target = directory.join(one.path.file_name().unwrap_or_default());
+        let mut copied = File::create(&target)?;
+        io::copy(&mut File::open(&one.path)?.take(len), &mut copied)?;
+        copied.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Checks that the backup has exactly the configured logs. A log cannot be renamed, because each
+/// block contains the log's id.
+fn check_same_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError> {
+    let mut ours: Vec<LogId> = config.cluster.logs().collect();
+    ours.sort_unstable();
+    if ours == logs {
+        return Ok(());
+    }
+    let names = |logs: &[LogId]| match logs {
+        [first, .., last] => format!("{first} to {last}, {} logs", logs.len()),
+        logs => logs.iter().map(LogId::to_string).collect(),
+    };
+    let value = format!("{} ({})", config.cluster.id, names(&ours));
+    let rule = format!(
+        "the new cluster must have the logs of the backup, which are {}",
+        names(logs)
+    );
+    let fix = "take cluster.id, cluster.kind and cluster.shards, and in a mesh the ids of the \
+                nodes, from the configuration of the old cluster; in a star, take star.origin too";
+    Err(ConfigError::new("cluster.id", value, &rule, fix))
+}
+
+/// Refuses a directory that holds anything but what an interrupted restore left.
+fn check_empty(directory: &Path) -> Result<(), RestoreError> {
+    let entries = entries(directory)?;
+    let identity = fs::read(directory.join("node.toml"));
+    let is_ours = identity.is_ok_and(|text| text == UNFINISHED.as_bytes());
+    match entries.first() {
+        Some(first) if !is_ours => {
+            let value = format!("{} (it holds {})", directory.display(), first.display());
+            let rule = "a backup is restored into an empty directory only";
+            let fix = "name another directory, or move away its contents";
+            Err(ConfigError::new("node.data_dir", value, rule, fix).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes the files that a restore created, except `node.toml`.
+fn clear(directory: &Path) -> io::Result<()> {
+    for path in entries(directory)? {
+        match path.is_dir() {
+            true => fs::remove_dir_all(&path)?,
+            false if path.ends_with("node.toml") => {}
+            false => fs::remove_file(&path)?,
+        }
+    }
+    Ok(())
+}
+
+/// The entries of a directory, except the names in `IGNORED_NAMES`.
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    let listed = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
+        listed => listed?,
+    };
+    for entry in listed {
+        let path = entry?.path();
+        if !IGNORED_NAMES.iter().any(|name| path.ends_with(name)) {
+            found.push(path);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,436 @@
+//! The running node: starts and stops the cores, and connects sockets and files to the logs.
+//!
+//! Each configured core runs one pinned executor with its own logs, buffers, io_uring, port and
+//! connections. Other threads open files, zero spare segments and handle signals. The runtime
+//! passes events to the logs and carries out their actions; it decides nothing about records. It
+//! gets its event loop from `reactor` and its files from `datadir`.
+//!
+//! Start with `runtime/executor.rs`. An append passes through `reader.rs`, `client.rs`, `driver.rs`
+//! and `disk.rs`.
+
+mod access;
+mod client;
+mod connection;
+mod dial;
+mod disk;
+mod driver;
+mod executor;
+mod handoff;
+mod handshake;
+mod kernel;
+mod meeting;
+mod members;
+mod memory;
+mod node;
+mod notify;
+mod peer;
+pub mod preflight;
+mod reader;
+mod refusals;
+pub mod replace;
+mod resize;
+mod resources;
+mod seats;
+pub mod secret;
+mod server;
+mod signals;
+mod star;
+mod status;
+mod summaries;
+mod traffic;
+mod trust;
+mod usage;
+
+// Released paths of modules that now live elsewhere. They are for other crates only.
+pub use crate::datadir::{disk_check, identity};
+pub use crate::offline::{backup, restore, salvage};
+pub use crate::reactor::names;
+
+use crate::config::{Config, ConfigError};
+use crate::datadir::files::{self, LogDirectory};
+use crate::datadir::filesystem;
+use crate::datadir::spares::Spares;
+use crate::reactor::bell::Bell;
+use crate::reactor::blocking::{Blocking, threads_for};
+use crate::security::Security;
+use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
+use executor::Prepared;
+use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use members::Members;
+use millrace_wire::capability::Capabilities;
+use millrace_wire::code::Code;
+use millrace_wire::types::LogId;
+use node::{Counters, Node};
+use notify::Manager;
+use preflight::Connections;
+pub use signals::Signals;
+use socket2::Socket;
+use std::fs::File;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Memory that glommio registers with each of its three io_uring rings. It is small so that several
+/// executors fit an ordinary user's locked-memory limit. The buffer pool uses the heap instead.
+const IO_MEMORY: usize = 64 << 10;
+/// glommio's preemption timer must never fire. If it fires before the executor's only task has
+/// started, the executor sleeps without running that task.
+const PREEMPT_TIMER: Duration = Duration::from_secs(365 * 86_400);
+/// How long a clean stop may take.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a start may zero spare segments before the port opens.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval between checks for readiness or a failed start.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same once the node is ready, when a failure is unlikely.
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Options that only the command line sets.
+#[derive(Clone, Debug, Default)]
+pub struct ServeOptions {
+    /// This node's disk is blank because it is new, not because it was lost.
+    pub new_member: bool,
+    /// In a resized cluster, that holds only for these shards.
+    pub new_shards: Vec<u16>,
+}
+
+/// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
+/// bucket's threads are exempt: they are restarted.
+pub fn abort_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        let name = std::thread::current().name().map(str::to_owned);
+        if !name.is_some_and(|name| name.starts_with(BUCKET_THREADS)) {
+            std::process::abort();
+        }
+    }));
+}
+
+/// Runs a node until a signal stops it. Calls `start_admin` once, with the data directory locked
+/// and before the cores take any append. Calls `before_stop` after the signal, while the cores
+/// still work.
+pub fn serve(
+    config: Config,
+    options: ServeOptions,
+    signals: Signals,
+    start_admin: impl FnOnce(Arc<dyn Board>) -> Result<(), ConfigError>,
+    before_stop: impl FnOnce(),
+) -> Result<ExitCode, ConfigError> {
+    preflight::io_uring()?;
+    preflight::memlock(config.cores.count)?;
+    kernel::warn_if_writes_may_stall();
+    let (pinned, cpus) = preflight::cpus(&config)?;
+    let addresses = preflight::addresses(&config)?;
+    let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
+    preflight::data_directory(&config.node.data_dir)?;
+    let lock = identity::lock(&config.node.data_dir)?;
+    identity::check(&config, false)?;
+    if identity::standing(&config).is_ok_and(|it| it.membership.has_removed(it.node)) {
+        return Ok(removed());
+    }
+    preflight::stored_members(&config)?;
+    options.check(&config)?;
+    filesystem::warn_if_in_memory(&config.node.data_dir);
+    secret::warn_if_missing(&config, &addresses);
+    let sockets: Result<Vec<Socket>, ConfigError> =
+        addresses.iter().copied().map(preflight::bind).collect();
+    let sockets = sockets?;
+    let connections = preflight::descriptors(&config)?;
+    // This binds a blank directory to the settings, so a refusal must come before it.
+    let finalized = identity::check(&config, true)?;
+    preflight::warn(&config, &addresses);
+    let checked = Preflight {
+        cpus,
+        security,
+        finalized,
+        connections,
+    };
+    let node = prepare_node(config, options, checked, lock)?;
+    let logs = prepare_logs(&node)?;
+    let spares = node.spares.clone();
+    std::thread::Builder::new()
+        .name("spares".to_owned())
+        .spawn(move || spares.keep_full())
+        .map_err(thread_refused)?;
+    tracing::info!(node = %node.config.node.id, cluster = %node.config.cluster.id,
+        version = env!("CARGO_PKG_VERSION"), cpus = ?pinned,
+        memory_bytes = node.core_bytes * pinned.len(), "starting");
+    node.security.follow_files().map_err(thread_refused)?;
+    start_admin(node.clone())?;
+    let ended = start_executors(&node, &pinned, logs, sockets)?;
+    wait(&node, signals, &ended, before_stop)
+}
+
+impl ServeOptions {
+    fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        let shards = &self.new_shards;
+        let (rule, fix) = match (
+            self.new_member,
+            identity::is_resized(config),
+            shards.is_empty(),
+        ) {
+            (true, true, true) => (
+                "in a resized cluster, it could make an empty copy of a shard that is intact",
+                "name the shards that lost their majority, as in --new-member=0,3",
+            ),
+            (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
+            _ if shards.iter().any(|it| *it >= config.cluster.shards) => {
+                ("the cluster has no such shard", "see `millrace status`")
+            }
+            _ => return Ok(()),
+        };
+        Err(ConfigError::new(
+            "--new-member",
+            format!("{shards:?}"),
+            rule,
+            fix,
+        ))
+    }
+}
+
+/// The end of a node that its cluster has removed.
+fn removed() -> ExitCode {
+    tracing::info!("{}", Code::Removed.explain([0, 0]));
+    ExitCode::SUCCESS
+}
+
+fn thread_refused(error: std::io::Error) -> ConfigError {
+    let rule = "a node needs a few threads";
+    ConfigError::new(
+        "threads",
+        error,
+        rule,
+        "raise the limit of processes (ulimit -u)",
+    )
+}
+
+/// The node-wide results of the startup checks.
+struct Preflight {
+    cpus: Vec<usize>,
+    security: Arc<Security>,
+    finalized: Capabilities,
+    connections: Connections,
+}
+
+fn prepare_node(
+    config: Config,
+    options: ServeOptions,
+    checked: Preflight,
+    lock: File,
+) -> Result<Arc<Node>, ConfigError> {
+    let Preflight {
+        cpus,
+        security,
+        finalized,
+        connections,
+    } = checked;
+    let directory = config.node.data_dir.join("spare");
+    let logs = config.cluster.logs().count();
+    let spares = Spares::open(&directory, config.log.segment_bytes, logs);
+    let spares = spares.map_err(|error| {
+        let rule = "its spare segments must be readable and writable";
+        files::refused_file(&directory, &error, rule)
+    })?;
+    if let Err(error) = spares.prepare(PREPARE_TIMEOUT) {
+        // Start anyway: a node with a full disk can still serve reads.
+        tracing::warn!(%error, "no spare segment could be prepared");
+    }
+    let cores = config.cores.count;
+    let bells: Result<Vec<_>, _> = (0..cores).map(|_| Bell::new().map(Arc::new)).collect();
+    let bells = bells.map_err(|error| {
+        let fix = preflight::ring_fix(&error);
+        ConfigError::new("eventfd", error, "each core needs one", fix)
+    })?;
+    let threads = |start: &dyn Fn(usize, &Arc<Bell>) -> std::io::Result<Blocking>| {
+        let all = bells
+            .iter()
+            .enumerate()
+            .map(|(core, bell)| start(core, bell));
+        all.collect::<Result<Vec<_>, _>>().map_err(thread_refused)
+    };
+    let per_core = threads_for(logs.div_ceil(cores));
+    let handshakes = config
+        .tls
+        .is_on()
+        .then(|| threads(&Blocking::for_handshakes));
+    Ok(Arc::new(Node {
+        members: Members::new(&config, finalized, security.clone()),
+        security,
+        lock,
+        spares: Arc::new(spares),
+        blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
+        handshakes: handshakes.transpose()?.unwrap_or_default(),
+        bells,
+        must_stop: AtomicBool::new(false),
+        published: (0..cores).map(|_| Slot::default()).collect(),
+        reports: (0..cores).map(|_| Slot::default()).collect(),
+        mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
+        bucket: BucketDesk::default(),
+        star_orders: Mailbox::default(),
+        started: Instant::now(),
+        counters: Counters::default(),
+        handoffs: (0..cores).map(|_| AtomicU64::new(0)).collect(),
+        new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
+        core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
+        cores_stopped: AtomicUsize::new(0),
+        boot_id: kernel::boot_id(config.log.dsync),
+        options,
+        catch_up_bytes_per_s: AtomicU64::new(config.link.catch_up_bytes_per_s),
+        cpus,
+        connections,
+        config,
+    }))
+}
+
+/// Creates the directories and checkpoints of all logs. Returns the logs of each core.
+fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
+    let config = &node.config;
+    let cores = config.cores.count;
+    let mut all: Vec<Vec<Prepared>> = (0..cores).map(|_| Vec::new()).collect();
+    let prepare = |log: &LogId| {
+        let log_dir = LogDirectory {
+            directory: config.node.data_dir.join(log.to_string()),
+            dsync: config.log.dsync,
+        };
+        let files = log_dir.prepare().map_err(|error| {
+            let rule = "the log's directory must be readable and writable";
+            files::refused_file(&log_dir.directory, &error, rule)
+        })?;
+        Ok(Prepared {
+            log: *log,
+            log_dir,
+            files,
+        })
+    };
+    // Each log needs several syncs, and a file system commits those that wait together in one go.
+    let logs: Vec<LogId> = config.cluster.logs().collect();
+    let parts = logs.chunks(logs.len().div_ceil(threads_for(logs.len())).max(1));
+    let prepared: Vec<Result<Prepared, ConfigError>> = std::thread::scope(|scope| {
+        let start = |part| {
+            let work = move || <[LogId]>::iter(part).map(prepare).collect::<Vec<_>>();
+            let thread = std::thread::Builder::new().spawn_scoped(scope, work);
+            (thread, work)
+        };
+        let started: Vec<_> = parts.map(start).collect();
+        let finished = started.into_iter().flat_map(|(thread, work)| match thread {
+            Ok(thread) => thread.join().expect("a panic ends the process"),
+            Err(_) => work(),
+        });
+        finished.collect()
+    });
+    for one in prepared {
+        let one = one?;
+        all[usize::from(one.log.shard.0) % cores].push(one);
+    }
+    Ok(all)
+}
+
+/// How an executor ended.
+type Ended = Result<(), ConfigError>;
+
+fn start_executors(
+    node: &Arc<Node>,
+    pinned: &[usize],
+    logs: Vec<Vec<Prepared>>,
+    sockets: Vec<Socket>,
+) -> Result<Receiver<Ended>, ConfigError> {
+    let (sender, ended) = channel();
+    for (index, (logs, socket)) in logs.into_iter().zip(sockets).enumerate() {
+        let (node, sender, cpu) = (node.clone(), sender.clone(), pinned[index]);
+        let run = move || {
+            let result = make_executor(cpu).and_then(|executor| {
+                let result = executor.run(async { executor::run(index, node, logs, socket) });
+                // The process is about to exit, so the executor needs no clean-up.
+                std::mem::forget(executor);
+                result
+            });
+            // The receiver is gone only if the process is exiting anyway.
+            let _ = sender.send(result);
+        };
+        std::thread::Builder::new()
+            .name(format!("core-{index}-cpu{cpu}"))
+            .spawn(run)
+            .map_err(thread_refused)?;
+    }
+    Ok(ended)
+}
+
+/// Pins this thread to a CPU and makes its executor.
+fn make_executor(cpu: usize) -> Result<LocalExecutor, ConfigError> {
+    let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu))
+        .preempt_timer(PREEMPT_TIMER)
+        .io_memory(IO_MEMORY);
+    builder.make().map_err(|error| {
+        let rule = "an executor must start on its CPU";
+        let value = format!("{cpu} ({error})");
+        let fix = preflight::ring_fix(&error.into());
+        ConfigError::new("cores.cpus", value, rule, fix)
+    })
+}
+
+/// Waits for a signal or for an executor that cannot go on; then for a clean stop.
+fn wait(
+    node: &Arc<Node>,
+    signals: Signals,
+    ended: &Receiver<Ended>,
+    before_stop: impl FnOnce(),
+) -> Result<ExitCode, ConfigError> {
+    let manager = Manager::from_environment();
+    let stops = signals.listen().map_err(thread_refused)?;
+    let mut is_ready = false;
+    let signal = loop {
+        if let Ok(signal) = stops.recv_timeout(if is_ready {
+            READY_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        }) {
+            break signal;
+        }
+        if node.members.has_removed(node.config.node.id) {
+            removed();
+            break "none";
+        }
+        // An executor ends before a signal only if it could not start.
+        if let Ok(Err(error)) = ended.try_recv() {
+            return Err(error);
+        }
+        if !is_ready && logs_are_recovered(node) {
+            is_ready = true;
+            manager.notify(notify::READY);
+        }
+    };
+    tracing::info!(signal, "stopping");
+    manager.notify(notify::STOPPING);
+    before_stop();
+    node.must_stop.store(true, Ordering::Release);
+    node.bells.iter().for_each(|bell| bell.ring());
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    for _ in 0..node.config.cores.count {
+        let left = deadline.saturating_duration_since(Instant::now());
+        match ended.recv_timeout(left) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return Err(error),
+            Err(_) => {
+                tracing::error!("no clean stop within {STOP_TIMEOUT:?}; the logs recover at start");
+                return Ok(ExitCode::from(1));
+            }
+        }
+    }
+    tracing::info!("stopped");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Whether every log has finished recovery. A log closed by an error counts as finished: it stays
+/// closed while the other logs are served. A log need not have a leader, because its election may
+/// need nodes that have not started yet.
+fn logs_are_recovered(node: &Node) -> bool {
+    let shards: Vec<_> = node.published.iter().map(Slot::read).collect();
+    let mut shards = shards.iter().flat_map(|shards| shards.iter());
+    let recovered = |role: &Role| !matches!(role, Role::Recovering);
+    shards.clone().count() == node.config.cluster.logs().count()
+        && shards.all(|shard| recovered(&shard.role))
+}

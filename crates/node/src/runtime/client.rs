@@ -1,0 +1,532 @@
+//! Handles a client's frames: answers them, or passes them to their log.
+//!
+//! The node stops reading from a client that has too many unanswered bytes or requests, or that
+//! does not read its answers. This module checks a frame before it takes a buffer for the payload;
+//! the log checks the batch later. `handoff.rs` carries requests for logs of other cores. An append
+//! goes on to `driver.rs`.
+
+use super::access;
+use super::connection::{Connection, Kind};
+use super::driver::Core;
+use super::handoff;
+use super::reader::{Incoming, ReadError, Reader};
+use super::{seats, server, status};
+use crate::config::{self, Config};
+use crate::reactor::tasks::yield_if_needed;
+use crate::security::Need;
+use crate::status::Slot;
+use millrace_engine::shard::CursorOrder;
+use millrace_engine::shard::event::BlocksWanted;
+use millrace_engine::shard::{Event, LogStatus, Request, Role};
+use millrace_engine::star::NodeView;
+use millrace_wire::body::{
+    Append, Blocks, Body, CONFIRMED, Cursor, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk,
+    StatusOk,
+};
+use millrace_wire::capability::Capability;
+use millrace_wire::code::Code;
+use millrace_wire::cursors::{Operation, Stamp};
+use millrace_wire::frame::FrameHeader;
+use millrace_wire::limits;
+use millrace_wire::types::{Epoch, Level, LogId, NodeId, Offset, ReadLevel, ShardId};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+/// The frames of one client, from the first one on.
+pub(super) async fn serve(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    first: Incoming,
+) -> Result<(), ReadError> {
+    core.identify(connection, Kind::Client);
+    let mut incoming = first;
+    loop {
+        connection.heard_at.set(core.clock.now());
+        if !handle(core, connection, reader, incoming).await? {
+            return Ok(());
+        }
+        if !reader.wait_while(is_at_limit).await {
+            return Ok(());
+        }
+        yield_if_needed().await;
+        incoming = reader.frame().await?;
+    }
+}
+
+/// Whether the client must read responses before it may send more requests.
+fn is_at_limit(connection: &Connection) -> bool {
+    connection.unanswered_bytes.get() >= limits::CONNECTION_APPEND_BYTES
+        || connection.unanswered.borrow().len() >= limits::CONNECTION_REQUESTS
+        || connection.is_send_queue_full()
+}
+
+/// Handles one frame; false if it ends the connection.
+async fn handle(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    incoming: Incoming,
+) -> Result<bool, ReadError> {
+    let header = incoming.header;
+    let (correlation, log) = (header.correlation, header.log);
+    if let Some(Ok(body)) = &incoming.body
+        && let Some(need) = access::need_of(body, log)
+        && !access::allows(core, connection, need, &header)
+    {
+        return reader.skip(header.payload_len).await.map(|()| true);
+    }
+    if needs_seat(&incoming) && !seats::take(core, connection) {
+        return turn_away(core, connection, reader, &header).await;
+    }
+    if let Some(frame) = append_frame(&incoming) {
+        return append(core, connection, reader, frame).await;
+    }
+    reader.skip(header.payload_len).await?;
+    let refuse = |code| connection.refuse(code, [0, 0], correlation, log);
+    let (query, counters) = (Query { correlation, log }, &core.node.counters);
+    match incoming.body {
+        None => {
+            counters.unknown_frames.fetch_add(1, Ordering::Relaxed);
+            refuse(Code::Unsupported);
+        }
+        Some(Err(_)) => {
+            counters.bad_frames.fetch_add(1, Ordering::Relaxed);
+            refuse(Code::BadFrame);
+            connection.close_after_queue(core.close_deadline());
+            return Ok(false);
+        }
+        Some(Ok(Body::Metadata(body))) if body.protocol != PROTOCOL => {
+            let versions = [u64::from(PROTOCOL), u64::from(body.protocol)];
+            connection.refuse(Code::WrongVersion, versions, correlation, log);
+        }
+        Some(Ok(Body::Metadata(_))) => connection.send(metadata_frame(core, query)),
+        Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
+        Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
+        Some(Ok(Body::Read(body))) => return Ok(read(core, connection, &body, query).await),
+        Some(Ok(Body::Find(Find { timestamp }))) => {
+            let event = |request| Event::Find { request, timestamp };
+            return Ok(submit_query(core, connection, query, event).await);
+        }
+        Some(Ok(Body::Blocks(Blocks { first, max_bytes }))) => {
+            let wanted = |request| BlocksWanted {
+                request,
+                first,
+                max_bytes: max_bytes.min(limits::MAX_BUFFER_BYTES as u32),
+            };
+            let event = |request| Event::Blocks(wanted(request));
+            return Ok(submit_query(core, connection, query, event).await);
+        }
+        Some(Ok(Body::Cursor(body))) => {
+            return Ok(cursor(core, connection, body, None, &header).await);
+        }
+        Some(Ok(Body::CursorIf(it))) => {
+            return Ok(cursor(core, connection, it.request, Some(it.stamp), &header).await);
+        }
+        Some(Ok(Body::Token(body))) => {
+            return Ok(access::take_token(core, connection, &body.token));
+        }
+        Some(Ok(Body::Progress(_))) => connection.note_progress(),
+        Some(Ok(Body::Error(_))) => {}
+        Some(Ok(other)) => {
+            tracing::debug!(frame = other.name(), peer = %connection.address, "wrong direction");
+            refuse(Code::WrongDirection);
+            connection.close_after_queue(core.close_deadline());
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Refuses a request for which no seat is free, and ends the connection.
+async fn turn_away(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    header: &FrameHeader,
+) -> Result<bool, ReadError> {
+    server::note_full(core);
+    reader.skip(header.payload_len).await?;
+    let most = [core.node.connections.clients as u64, 0];
+    connection.refuse(
+        Code::TooManyConnections,
+        most,
+        header.correlation,
+        header.log,
+    );
+    connection.close_after_queue(core.close_deadline());
+    Ok(false)
+}
+
+/// Whether a frame is a request for a log.
+fn needs_seat(incoming: &Incoming) -> bool {
+    use Body::{Append, AppendIf, Blocks, Cursor, CursorIf, Find, Read};
+    matches!(
+        incoming.body,
+        Some(Ok(Append(_)
+            | AppendIf(_)
+            | Cursor(_)
+            | CursorIf(_)
+            | Read(_)
+            | Find(_)
+            | Blocks(_)))
+    )
+}
+
+/// The answer to `Metadata`.
+fn metadata_frame(core: &Core, query: Query) -> Vec<u8> {
+    let payload = core.node.members.finalized().to_payload();
+    let head = Body::from(metadata(core)).encode(query.correlation, query.log, payload.len());
+    [head, payload].concat()
+}
+
+/// The answer to `Status`.
+fn status_frame(core: &Core, query: Query) -> Vec<u8> {
+    core.publish();
+    let json = status::snapshot(&core.node).status.to_string();
+    let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
+    [head, json.into_bytes()].concat()
+}
+
+/// An `Append` or `AppendIf` whose payload is still to be read.
+struct AppendFrame {
+    correlation: u64,
+    log: LogId,
+    payload: usize,
+    body: Append,
+    condition: Option<(Offset, Epoch)>,
+}
+
+fn append_frame(incoming: &Incoming) -> Option<AppendFrame> {
+    let (level, timeout_ms, condition) = match incoming.body.as_ref()? {
+        Ok(Body::Append(it)) => (it.level, it.timeout_ms, None),
+        Ok(Body::AppendIf(it)) => (it.level, it.timeout_ms, Some((it.offset, it.epoch))),
+        _ => return None,
+    };
+    Some(AppendFrame {
+        correlation: incoming.header.correlation,
+        log: incoming.header.log,
+        payload: incoming.header.payload_len,
+        body: Append { level, timeout_ms },
+        condition,
+    })
+}
+
+/// Where a log is.
+#[derive(Clone, Copy)]
+enum Home {
+    /// On this core, at this index among the core's logs.
+    Here(usize),
+    /// On the core with this index.
+    Core(usize),
+}
+
+/// Finds the core that owns a log. Sends the client an error if this node has no such log.
+fn find_log(core: &Core, connection: &Connection, correlation: u64, log: LogId) -> Option<Home> {
+    if let Some(local) = core.local(log) {
+        return Some(Home::Here(local));
+    }
+    let owner = core.owner(log);
+    if owner.is_none() {
+        connection.refuse(Code::UnknownLog, [0, 0], correlation, log);
+    }
+    owner.map(Home::Core)
+}
+
+/// The port on which a core of this node listens.
+pub(super) fn port_of(config: &Config, core: usize) -> u16 {
+    let port = config
+        .node
+        .address
+        .rsplit_once(':')
+        .map(|(_, port)| port.parse::<u16>());
+    let port = port
+        .and_then(Result::ok)
+        .expect("the configuration was checked");
+    port + core as u16
+}
+
+/// Records a request as unanswered. Ends the connection and returns false if the correlation id is
+/// in use.
+fn track_request(
+    core: &Core,
+    connection: &Connection,
+    log: LogId,
+    correlation: u64,
+    bytes: usize,
+) -> bool {
+    // Keep the first request's entry unchanged: its response removes it.
+    let fresh = match connection.unanswered.borrow_mut().entry(correlation) {
+        Entry::Vacant(free) => {
+            free.insert(bytes);
+            true
+        }
+        Entry::Occupied(_) => false,
+    };
+    if !fresh {
+        connection.refuse(Code::BadFrame, [correlation, 0], correlation, log);
+        connection.close_after_queue(core.close_deadline());
+        return false;
+    }
+    connection
+        .unanswered_bytes
+        .set(connection.unanswered_bytes.get() + bytes);
+    true
+}
+
+/// Delivers a request to a local log or to the owning core. Returns false if the connection ended
+/// first.
+async fn submit(
+    core: &Rc<Core>,
+    connection: &Connection,
+    (home, log): (Home, LogId),
+    event: Event,
+) -> bool {
+    match home {
+        Home::Here(local) => {
+            connection.attached_logs.borrow_mut().insert(local);
+            core.deliver(local, event);
+            true
+        }
+        Home::Core(owner) => handoff::hand_over(core, connection, (owner, log), event).await,
+    }
+}
+
+async fn append(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    frame: AppendFrame,
+) -> Result<bool, ReadError> {
+    let (correlation, log, payload) = (frame.correlation, frame.log, frame.payload);
+    let body = frame.body;
+    let refuse = |code, details| connection.refuse(code, details, correlation, log);
+    let most = core.node.config.log.max_batch_bytes;
+    let level = Level::from_number(body.level);
+    let home = match level {
+        None => {
+            refuse(Code::UnknownLevel, [u64::from(body.level), 0]);
+            None
+        }
+        Some(_) if payload > most => {
+            refuse(Code::TooLarge, [payload as u64, most as u64]);
+            None
+        }
+        Some(_) if payload == 0 => {
+            refuse(Code::BadBatch, [0, 0]);
+            None
+        }
+        Some(_) => find_log(core, connection, correlation, log),
+    };
+    let (Some(home), Some(level)) = (home, level) else {
+        reader.skip(payload).await?;
+        return Ok(true);
+    };
+    // A batch that fills most of a block is received where that block will have it.
+    let is_large = 2 * payload > core.node.config.log.max_block_bytes;
+    let start = limits::BLOCK_HEADER * usize::from(is_large && matches!(home, Home::Here(_)));
+    let Some(buffer) = reader.append_buffer(start + payload).await else {
+        return Ok(false);
+    };
+    // Set a deadline: a client that stalls mid-batch holds a buffer that other clients may need.
+    connection.traffic.begin_payload(core.clock.now());
+    if let Err(error) = reader.read_to(buffer, start..start + payload).await {
+        core.pool.borrow_mut().release(buffer);
+        return Err(error);
+    }
+    connection.traffic.end_payload();
+    if !track_request(core, connection, log, correlation, payload) {
+        core.pool.borrow_mut().release(buffer);
+        return Ok(false);
+    }
+    let request = Request {
+        connection: connection.id,
+        correlation,
+    };
+    let event = Event::Append {
+        request,
+        level,
+        timeout_ms: body.timeout_ms,
+        buffer,
+        start,
+        len: payload,
+        condition: frame.condition,
+    };
+    Ok(submit(core, connection, (home, log), event).await)
+}
+
+/// Handles a request about cursors, from a client that may read; false if the connection ends.
+async fn cursor(
+    core: &Rc<Core>,
+    connection: &Connection,
+    body: Cursor,
+    stamp: Option<Stamp>,
+    of: &FrameHeader,
+) -> bool {
+    let (correlation, log, node) = (of.correlation, of.log, &core.node);
+    let changes = body.operation != Operation::List;
+    if changes && !access::allows(core, connection, Need::Cursor(body.name), of) {
+        return true;
+    }
+    let Some(home) = find_log(core, connection, correlation, log) else {
+        return true;
+    };
+    if !track_request(core, connection, log, correlation, of.body_len) {
+        return false;
+    }
+    let has_control = connection
+        .pass
+        .borrow_mut()
+        .has(&node.security, Need::Control);
+    let order = CursorOrder {
+        request: Request {
+            connection: connection.id,
+            correlation,
+        },
+        body,
+        stamp,
+        is_finalized: node.members.finalized().has(Capability::Cursors),
+        may_mark: node.config.node.admin_control && has_control,
+    };
+    submit(core, connection, (home, log), Event::Cursor(order.into())).await
+}
+
+/// Handles a read; false if the connection ends.
+async fn read(core: &Rc<Core>, connection: &Connection, body: &Read, query: Query) -> bool {
+    let max_bytes = body.max_bytes.min(limits::MAX_BUFFER_BYTES as u32);
+    if body.level == CONFIRMED {
+        let event = |request| Event::ConfirmedRead {
+            request,
+            offset: body.offset,
+            max_bytes,
+            wait_ms: body.wait_ms,
+            last_epoch: body.last_epoch,
+        };
+        return submit_query(core, connection, query, event).await;
+    }
+    let Some(level) = ReadLevel::from_number(body.level) else {
+        let level = u64::from(body.level);
+        connection.refuse(Code::UnknownLevel, [level, 0], query.correlation, query.log);
+        return true;
+    };
+    let event = |request| Event::Read {
+        request,
+        offset: body.offset,
+        max_bytes,
+        wait_ms: body.wait_ms,
+        level,
+        last_epoch: body.last_epoch,
+    };
+    submit_query(core, connection, query, event).await
+}
+
+/// The correlation id of a request without payload, and the log that it is for.
+#[derive(Clone, Copy)]
+struct Query {
+    correlation: u64,
+    log: LogId,
+}
+
+/// Hands a request without payload to its log; false if the connection ends.
+async fn submit_query(
+    core: &Rc<Core>,
+    connection: &Connection,
+    Query { correlation, log }: Query,
+    event: impl FnOnce(Request) -> Event,
+) -> bool {
+    let Some(home) = find_log(core, connection, correlation, log) else {
+        return true;
+    };
+    if !track_request(core, connection, log, correlation, 0) {
+        return false;
+    }
+    let request = Request {
+        connection: connection.id,
+        correlation,
+    };
+    submit(core, connection, (home, log), event(request)).await
+}
+
+/// The newest topology that the logs of this node have published.
+fn star(core: &Core) -> StarOk {
+    let published: Vec<_> = core.node.published.iter().map(Slot::read).collect();
+    let logs = published.iter().flat_map(|logs| logs.iter());
+    let topology = NodeView::of(logs.map(|log| &log.star)).newest;
+    StarOk { topology }
+}
+
+/// The logs that mirror another cluster, each with a node that holds it. Omits a log that is still
+/// a mirror although this cluster has become the primary, because it is about to get a leader.
+fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
+    let Config { cluster, node, .. } = &core.node.config;
+    let holder = |status: &LogStatus| {
+        let topology = status.star.topology.as_ref();
+        let is_secondary = topology.is_none_or(|it| it.primary != cluster.id);
+        let own = (status.role == Role::Mirror).then_some(node.id);
+        let holder = own.or(status.star.holder).filter(|_| is_secondary)?;
+        Some((status.log, holder))
+    };
+    let mut logs = BTreeMap::new();
+    for published in core.node.published.iter().map(Slot::read) {
+        logs.extend(published.iter().filter_map(holder));
+    }
+    logs
+}
+
+/// This node's view of the nodes, the leaders, and which leaders accept appends.
+fn metadata(core: &Core) -> MetadataOk {
+    let Config {
+        node,
+        cluster,
+        cores,
+        log,
+        ..
+    } = &core.node.config;
+    let address = |id: NodeId| NodeAddress {
+        node: id,
+        address: core.node.address(id).unwrap_or_default(),
+        // Clients must ask each node for its own core count.
+        cores: if id == node.id { cores.count as u16 } else { 0 },
+    };
+    let origin = cluster.origin_of(node.id);
+    let shards = (0..cluster.shards).map(ShardId);
+    let logs: Vec<LogId> = shards.map(|shard| LogId { origin, shard }).collect();
+    let open = core.open_epochs();
+    let epoch = |log: &LogId| open.get(log).copied().unwrap_or_default();
+    let mut known = core.leaders();
+    // A secondary cluster has no leaders, but clients wait until a leader is named. So this node
+    // names a holder, if possible itself. Readers then read there, and a producer without star
+    // support gets `NotPrimary` at once.
+    for (log, holder) in secondary_logs(core) {
+        if !open.contains_key(&log) {
+            known.insert(log, holder);
+        }
+    }
+    let (config, members) = (&core.node.config, &core.node.members);
+    let has_rosters = members.listed(config).is_some();
+    let placed = |log: &LogId| match cluster.election || has_rosters {
+        true => NodeId(0),
+        false => cluster.leader(*log),
+    };
+    let leader = |log: &LogId| known.get(log).copied().unwrap_or(placed(log));
+    let (default_level, default_read_level) = match cluster.kind {
+        config::Kind::Set => (Level::Quorum, ReadLevel::Committed),
+        config::Kind::Mesh => (Level::Leader, ReadLevel::Local),
+    };
+    MetadataOk {
+        protocol: PROTOCOL,
+        node: node.id,
+        cluster: cluster.id,
+        default_level: default_level.number(),
+        max_batch_bytes: log.max_batch_bytes as u32,
+        max_batch_records: log.max_block_records,
+        nodes: members.nodes(config).into_iter().map(address).collect(),
+        leaders: logs.iter().map(leader).collect(),
+        epochs: logs.iter().map(epoch).collect(),
+        origin,
+        origins: cluster.origins(),
+        default_read_level: default_read_level.number(),
+    }
+}

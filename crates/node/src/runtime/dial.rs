@@ -1,0 +1,423 @@
+//! Connects to other nodes: control connections always, data connections when a log asks.
+//!
+//! The core at a peer's base port reports how many cores the peer has. A core that does not own the
+//! requested log redirects to the owner's port. Neither the count nor the port is cached for the
+//! next connection. The backoff starts short, so nodes that start together connect quickly. If a
+//! host name has several addresses, they share one timeout. Read `reactor/names.rs` and `peer.rs`
+//! next.
+
+use super::connection::{Connection, write_all};
+use super::driver::Core;
+use super::peer::{self, hello, no_log};
+use super::reader::{ReadError, Reader};
+use super::refusals::Stage;
+use super::server::tune;
+use super::trust::{self, HandshakeError};
+use super::{access, handshake};
+use crate::config::TlsMode;
+use crate::reactor::names;
+use crate::reactor::socket::Socket;
+use crate::reactor::tasks::spawn;
+use crate::reactor::timer::sleep;
+use millrace_engine::shard::Event;
+use millrace_engine::shard::status::Refused;
+use millrace_engine::star::Peer;
+use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::limits;
+use millrace_wire::types::{LogId, NodeId};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+const FIRST_BACKOFF: Duration = Duration::from_millis(limits::FIRST_RETRY_MS);
+/// Grace period after this node's start. A peer that was never reached is not reported until then.
+const FIRST_START: Duration = Duration::from_secs(10);
+/// Redirections from core to core that are followed.
+const REDIRECTIONS: usize = 2;
+
+/// An open connection whose Hello was accepted.
+struct Dialed {
+    connection: Rc<Connection>,
+    reader: Reader,
+    /// Cores that the peer listens with.
+    cores: usize,
+}
+
+/// The other end of a connection for one log.
+#[derive(Debug)]
+pub(super) enum Target {
+    Member(NodeId),
+    /// A node of the star, with its address unless it belongs to this cluster.
+    Star(Peer, Option<String>),
+}
+
+/// Why a dial failed.
+enum Refusal {
+    Io(io::Error),
+    /// The log lives on another port.
+    Port(u16),
+    /// The peer refuses this node.
+    There(Refused),
+    /// This node refuses the peer.
+    Here(Refused),
+}
+
+impl From<io::Error> for Refusal {
+    fn from(error: io::Error) -> Refusal {
+        Refusal::Io(error)
+    }
+}
+
+impl From<HandshakeError> for Refusal {
+    fn from(why: HandshakeError) -> Refusal {
+        match why {
+            HandshakeError::Ended(ReadError::Io(error)) => Refusal::Io(error),
+            HandshakeError::Ended(other) => Refusal::Io(io::Error::other(other.to_string())),
+            HandshakeError::There((Code::WrongCore, [port @ 1..=65_535, _])) => {
+                Refusal::Port(port as u16)
+            }
+            HandshakeError::There(why) => Refusal::There(why),
+            HandshakeError::Here(why) => Refusal::Here(why),
+        }
+    }
+}
+
+/// The task that opens the data connections that shards ask for: never ends.
+pub(super) async fn dial_for_shards(core: Rc<Core>) {
+    loop {
+        let asked = std::mem::take(&mut *core.dials.queue.borrow_mut());
+        for (local, target) in asked {
+            spawn(data(core.clone(), local, target));
+        }
+        core.dials.signal.wait().await;
+    }
+}
+
+async fn data(core: Rc<Core>, local: usize, target: Target) {
+    let (node, channel, name) = match &target {
+        Target::Member(node) => (*node, Channel::Data, None),
+        Target::Star(peer, name) if peer.cluster.0 == 0 => (NodeId(0), Channel::Star, name.clone()),
+        Target::Star(peer, name) => (peer.node, Channel::Star, name.clone()),
+    };
+    let log = core.logs()[local];
+    let (mut port, mut why) = (None, None);
+    for _ in 0..=REDIRECTIONS {
+        match dial(&core, hello(&core, node, channel), name.clone(), log, port).await {
+            Ok(mut dialed) => {
+                let Target::Star(peer, _) = target else {
+                    return run(&core, dialed, node, channel, vec![local]).await;
+                };
+                let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+                // A dialed node's topology is believed, so it needs the right too. The cluster at
+                // an address of `star.join` is not known, but the operator has named it.
+                if peer.cluster.0 != 0
+                    && let Err(refused) = access::check_mirror(&core, connection, peer.cluster)
+                {
+                    super::server::end(&core, connection, reader, Ok(())).await;
+                    why = Some(refused);
+                    break;
+                }
+                let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
+                return super::server::end(&core, connection, reader, ended).await;
+            }
+            Err(Refusal::Port(other)) => port = Some(other),
+            Err(Refusal::Io(error)) => {
+                tracing::debug!(%node, %log, %error, "no connection");
+                break;
+            }
+            // The shard shows the refusal in the status of its link.
+            Err(Refusal::There(refused) | Refusal::Here(refused)) => {
+                why = Some(refused);
+                break;
+            }
+        }
+    }
+    let event = match target {
+        Target::Member(peer) => Event::DialFailed { peer, why },
+        Target::Star(peer, _) => Event::StarDialFailed { peer, why },
+    };
+    core.deliver(local, event);
+}
+
+/// What one core knows of the cores of a peer.
+#[derive(Default)]
+pub(super) struct PeerCores {
+    /// Their number, as last reported.
+    count: Cell<usize>,
+    /// Those after the first that have a task.
+    dialed: RefCell<BTreeSet<usize>>,
+}
+
+/// The task that keeps one control connection to a core of a peer open. The peer's first core tells
+/// how many it has. Any other is dialed only while it shares a log with this core.
+pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer: Rc<PeerCores>) {
+    let longest = Duration::from_millis(core.node.config.link.retry_backoff_ms);
+    let mut backoff = FIRST_BACKOFF.min(longest);
+    let log = no_log(&core);
+    let shares = || !peer::shared_logs(&core, peer.count.get(), peer_core).is_empty();
+    while !core.node.members.has_removed(node) && (peer_core == 0 || shares()) {
+        let port = base_port(&core, node).and_then(|port| port.checked_add(peer_core as u16));
+        match dial(&core, hello(&core, node, Channel::Control), None, log, port).await {
+            Ok(dialed) => {
+                backoff = FIRST_BACKOFF.min(longest);
+                core.refusals.clear(Stage::Dialing, node, None);
+                let cores = dialed.cores.max(1);
+                peer.count.set(cores);
+                for more in core
+                    .logs()
+                    .iter()
+                    .map(|log| usize::from(log.shard.0) % cores)
+                {
+                    if more > 0 && peer.dialed.borrow_mut().insert(more) {
+                        let next = control(core.clone(), node, more, peer.clone());
+                        let boxed: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(next);
+                        spawn(boxed);
+                    }
+                }
+                let logs = peer::shared_logs(&core, cores, peer_core);
+                run(&core, dialed, node, Channel::Control, logs).await;
+            }
+            Err(refusal) => {
+                control_refused(&core, node, &refusal);
+                if matches!(refusal, Refusal::There(_) | Refusal::Here(_)) {
+                    // A refusal lasts until an operator acts, so retry slowly.
+                    backoff = longest;
+                }
+            }
+        }
+        sleep(backoff).await;
+        backoff = (2 * backoff).min(longest);
+    }
+    peer.dialed.borrow_mut().remove(&peer_core);
+}
+
+/// The task that dials a lower id while that node does not dial this one, only to compare lists. A
+/// node that was removed while it slept would never learn of it otherwise.
+pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
+    let (config, members) = (&core.node.config, &core.node.members);
+    while !members.has_removed(node) && !config.cluster.is_fixed {
+        sleep(2 * Duration::from_millis(config.link.retry_backoff_ms)).await;
+        let may_resize = config.cluster.join || members.finalized().has(Capability::Resize);
+        if !may_resize || members.is_connected(node) {
+            continue;
+        }
+        // No core has this index, so the connection carries no log.
+        let own = Hello {
+            core: u16::MAX,
+            ..hello(&core, node, Channel::Control)
+        };
+        if let Ok(mut dialed) = dial(&core, own, None, no_log(&core), None).await {
+            let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+            let peer = (node, members.announced(node));
+            let _ = super::meeting::agree(&core, connection, reader, peer, true).await;
+            super::server::end(&core, connection, reader, Ok(())).await;
+        }
+    }
+}
+
+/// Hands the frames of an open connection to its shards until it ends.
+async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, logs: Vec<usize>) {
+    let Dialed {
+        connection,
+        mut reader,
+        ..
+    } = dialed;
+    let ended = peer::serve(core, &connection, &mut reader, (node, channel, true), logs).await;
+    super::server::end(core, &connection, &mut reader, ended).await;
+}
+
+/// Connects to one of a node's addresses. If all fail, returns an explicit refusal rather than a
+/// connection error, because the refusal is more informative.
+async fn dial(
+    core: &Rc<Core>,
+    hello: Hello,
+    name: Option<String>,
+    log: LogId,
+    port: Option<u16>,
+) -> Result<Dialed, Refusal> {
+    let (node, channel) = (hello.target, hello.channel);
+    let name = name.or_else(|| core.node.address(node));
+    let name = name.ok_or(Refusal::Here((Code::NotJoined, [0, 0])))?;
+    let addresses = names::addresses(&name).await.map_err(|error| {
+        tracing::debug!(%node, %name, %error, "no address");
+        Refusal::Here((Code::NameUnknown, [0, 0]))
+    })?;
+    let share = Duration::from_millis(limits::HANDSHAKE_MS) / addresses.len() as u32;
+    let mut refusal = Refusal::Io(io::ErrorKind::NotFound.into());
+    for mut address in addresses {
+        if let Some(port) = port {
+            address.set_port(port);
+        }
+        match dial_address(core, hello.clone(), log, &name, (address, share)).await {
+            Err(Refusal::Io(error)) => {
+                tracing::debug!(%node, %address, %error, "no connection");
+                if matches!(refusal, Refusal::Io(_)) && channel != Channel::Star {
+                    let unreachable = unreachable(core, node, address.port()).map(Refusal::Here);
+                    refusal = unreachable.unwrap_or(Refusal::Io(error));
+                }
+            }
+            Err(said @ (Refusal::There(_) | Refusal::Here(_))) => refusal = said,
+            reached => {
+                names::note_reached(&name, address.ip());
+                return reached;
+            }
+        }
+    }
+    Err(refusal)
+}
+
+/// The problem to report to operators for an unreachable port. None if the node may just be down.
+fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
+    let name = core.node.address(node)?;
+    let may_be_down = match base_port(core, node) == Some(port) {
+        true => names::was_reached(&name) || core.node.started.elapsed() < FIRST_START,
+        false => !core.is_connected_to(node),
+    };
+    (!may_be_down).then_some((Code::PortUnreachable, [u64::from(port), 0]))
+}
+
+async fn dial_address(
+    core: &Rc<Core>,
+    hello: Hello,
+    log: LogId,
+    name: &str,
+    (address, longest): (SocketAddr, Duration),
+) -> Result<Dialed, Refusal> {
+    let (connection, mut reader) = connect(core, name, address, longest).await?;
+    match greet(core, &connection, &mut reader, name, (hello, log)).await {
+        Ok(cores) => Ok(Dialed {
+            connection,
+            reader,
+            cores,
+        }),
+        Err(why) => {
+            if let HandshakeError::Here((code, details)) = why {
+                connection.refuse(code, details, 0, log);
+                connection.close_after_queue(core.close_deadline());
+            }
+            super::server::end(core, &connection, &mut reader, Ok(())).await;
+            Err(why.into())
+        }
+    }
+}
+
+/// Opens a connection, with TLS if `tls.mode` asks for it. With `accept`, a node that does not
+/// speak TLS is dialed a second time, without it.
+async fn connect(
+    core: &Rc<Core>,
+    name: &str,
+    address: SocketAddr,
+    longest: Duration,
+) -> Result<(Rc<Connection>, Reader), Refusal> {
+    let mode = core.node.config.tls.mode;
+    let mut keys = core.node.security.keys().filter(|_| mode != TlsMode::Off);
+    loop {
+        let socket = Socket::connect(&core.ring, address, longest).await?;
+        let (connection, mut reader) = open(core, socket, address);
+        let Some(keys) = keys.take() else {
+            return Ok((connection, reader));
+        };
+        let Err(error) = handshake::dial(core, &connection, keys, name).await else {
+            return Ok((connection, reader));
+        };
+        super::server::end(core, &connection, &mut reader, Ok(())).await;
+        // A lost connection or a timeout does not show that the node lacks TLS.
+        if error.kind() != io::ErrorKind::InvalidData {
+            return Err(error.into());
+        }
+        if mode == TlsMode::Require {
+            return Err(Refusal::Here((Code::TlsRequired, [0, 0])));
+        }
+    }
+}
+
+/// Registers a connection and starts its writing task. Every connection, dialed or accepted, passes
+/// here before its first byte.
+pub(super) fn open(
+    core: &Rc<Core>,
+    socket: Socket,
+    address: SocketAddr,
+) -> (Rc<Connection>, Reader) {
+    tune(core, &socket);
+    let by = core.clock.now().plus_us(limits::HANDSHAKE_MS * 1000);
+    let id = core.new_connection_id();
+    let connection = Connection::new(id, address, socket, (by, core.queued_bytes.clone()));
+    let connection = Rc::new(connection);
+    core.connections.borrow_mut().insert(id, connection.clone());
+    spawn(write_all(core.clone(), connection.clone()));
+    let reader = Reader::new(core.clone(), connection.clone());
+    (connection, reader)
+}
+
+/// Sends Hello and authenticates if challenged. Returns the peer's core count.
+async fn greet(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    name: &str,
+    (hello, log): (Hello, LogId),
+) -> Result<usize, HandshakeError> {
+    let security = &core.node.security;
+    security.check_node(connection.session(), Some(name))?;
+    connection.send_body(hello.clone(), 0, log);
+    let (node, channel) = (hello.target, hello.channel);
+    let first = trust::next(reader).await?;
+    let Body::HelloOk(ok) = trust::prove(core, connection, reader, (hello, log), first).await?
+    else {
+        return Err(Code::WrongDirection.into());
+    };
+    if ok.protocol != PROTOCOL {
+        let versions = [u64::from(PROTOCOL), u64::from(ok.protocol)];
+        return Err(HandshakeError::Here((Code::WrongVersion, versions)));
+    }
+    if ok.node != node && node.0 != 0 {
+        let nodes = [u64::from(ok.node.0), u64::from(node.0)];
+        return Err(HandshakeError::Here((Code::WrongNode, nodes)));
+    }
+    let said = Capabilities::from_bits(ok.capabilities);
+    let members = &core.node.members;
+    if channel != Channel::Star {
+        members.check(node, said).map_err(HandshakeError::Here)?;
+    }
+    if security.secrets().is_some() {
+        connection.send_body(Trusted {}, 0, log);
+    }
+    Ok(usize::from(ok.cores))
+}
+
+/// A control connection could not be opened.
+fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
+    match refusal {
+        Refusal::Io(error) => {
+            core.refusals.clear(Stage::Dialing, node, None);
+            tracing::debug!(%node, %error, "no control connection");
+        }
+        Refusal::Port(port) if core.may_log_remote_error() => {
+            tracing::warn!(%node, port, "too many redirects between cores");
+        }
+        Refusal::Port(_) => {}
+        Refusal::There(why) | Refusal::Here(why) => {
+            core.notify_refused(node, *why);
+            let (code, details) = *why;
+            let said = match (refusal, code) {
+                (_, Code::NameUnknown | Code::PortUnreachable) => "the peer cannot be reached",
+                (Refusal::Here(_), _) => "peer refused",
+                _ => "the peer refuses this node",
+            };
+            if core.should_log_refusal(Stage::Dialing, node, None, code) {
+                let address = core.node.address(node);
+                tracing::warn!(%node, address, "{said}: {}", code.explain(details));
+            }
+        }
+    }
+}
+
+fn base_port(core: &Core, node: NodeId) -> Option<u16> {
+    let address = core.node.address(node)?;
+    address.rsplit_once(':')?.1.parse().ok()
+}

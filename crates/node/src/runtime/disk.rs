@@ -1,0 +1,538 @@
+//! Carries out the disk operations of one core's logs and reports their results.
+//!
+//! Writes, reads and syncs go to io_uring (`reactor/ring.rs`). Opening, renaming and freeing go to
+//! blocking threads (`datadir/files.rs`). An operation holds its file and buffer until it
+//! completes. A file with a hard link is copied before it is written (`datadir/hard_links.rs`).
+//! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`).
+
+use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
+use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
+use crate::datadir::spares::Spares;
+use crate::datadir::unreadable::{ReadRetry, is_unreadable};
+use crate::reactor::buffers::Pool;
+use crate::reactor::event_loop::SharedRing;
+use crate::reactor::local::Signal;
+use crate::reactor::ring::Transfer;
+use millrace_engine::buffers::Buffers;
+use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
+use millrace_wire::types::{Buckets, BufferId, FileId, Ticket};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::future::poll_fn;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Instant;
+
+/// An operation that has ended, and the log that it belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Done {
+    pub(super) log: usize,
+    pub(super) ticket: Ticket,
+    pub(super) result: DiskResult,
+}
+
+/// A job for a blocking thread.
+#[derive(Debug)]
+pub(super) struct Request {
+    log: usize,
+    ticket: Ticket,
+    file: FileId,
+    log_dir: LogDirectory,
+    job: Job,
+    /// What to write to the file that the job opens.
+    write: Option<OwnedWrite>,
+    spares: Arc<Spares>,
+}
+
+/// The result of a request.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    log: usize,
+    ticket: Ticket,
+    file: FileId,
+    job: Job,
+    opened: Result<Option<File>, DiskError>,
+    settled: u64,
+    written: DiskResult,
+    write_began: Option<Instant>,
+}
+
+impl Request {
+    /// Runs the job, blocking the calling thread.
+    pub(super) fn carry_out(self) -> Outcome {
+        let done = self.log_dir.carry_out(self.job, &self.spares);
+        let is_reused = done.as_ref().is_ok_and(|(_, is_reused)| *is_reused);
+        let opened = done.map(|(file, _)| file);
+        let written = match (&opened, &self.write) {
+            (Ok(Some(file)), Some(write)) => {
+                let written = file.write_at(write.bytes.bytes(), write.position);
+                written.map_err(|error| disk_error(&error))
+            }
+            _ => Ok(usize::from(is_reused)),
+        };
+        let settled = match &opened {
+            Ok(Some(file)) => self.log_dir.settled(file),
+            _ => 0,
+        };
+        Outcome {
+            opened,
+            settled,
+            written,
+            write_began: self.write.map(|write| write.began),
+            log: self.log,
+            ticket: self.ticket,
+            file: self.file,
+            job: self.job,
+        }
+    }
+}
+
+/// Where the blocking threads of a core take their work from.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    queue: RefCell<VecDeque<Request>>,
+    signal: Signal,
+}
+
+impl Requests {
+    /// The next request, in order.
+    pub(super) async fn next(&self) -> Request {
+        poll_fn(|context| {
+            let request = self.queue.borrow_mut().pop_front();
+            request.map_or_else(
+                || {
+                    self.signal.register(context.waker());
+                    Poll::Pending
+                },
+                Poll::Ready,
+            )
+        })
+        .await
+    }
+}
+
+pub(super) struct Disk {
+    ring: SharedRing,
+    operations: Vec<Option<Operation>>,
+    unused: Vec<usize>,
+    logs: Vec<Log>,
+    requests: Rc<Requests>,
+    spares: Arc<Spares>,
+}
+
+struct Log {
+    log_dir: LogDirectory,
+    writes: Buckets,
+    files: BTreeMap<FileId, OpenFile>,
+    /// Queued changes for each file that has a hard link. The queue stays until it is empty, even
+    /// after the file was replaced with a copy.
+    change_queues: BTreeMap<FileId, ChangeQueue>,
+    /// The file being renamed.
+    naming: Option<FileId>,
+}
+
+#[derive(Clone)]
+struct OpenFile {
+    file: Rc<File>,
+    name: FileName,
+    /// Length of the file prefix in which writes need no sync flag.
+    settled: u64,
+}
+
+struct Operation {
+    log: usize,
+    ticket: Ticket,
+    file: FileId,
+    buffer: Option<BufferId>,
+    /// When a write was handed over.
+    write_began: Option<Instant>,
+    transfer: Transfer,
+    /// Retry state of a read that hit unreadable pages.
+    retry: Option<Box<ReadRetry>>,
+    /// Keeps the file open until the operation completes.
+    open: OpenFile,
+}
+
+impl Operation {
+    /// Handles a completion. Returns the next read if this read hit unreadable pages.
+    fn retry_read(&mut self, count: i32) -> Option<Transfer> {
+        let Transfer::Read {
+            fd,
+            to,
+            len,
+            position,
+        } = self.transfer
+        else {
+            return None;
+        };
+        match &mut self.retry {
+            Some(retry) => retry.ended(count),
+            None => {
+                let is_whole = count == 0 || count as u32 == len;
+                if is_whole || (count < 0 && !is_unreadable(-count)) {
+                    return None;
+                }
+                let file_len = self.open.file.metadata().map_or(0, |found| found.len());
+                let retry = if count < 0 {
+                    ReadRetry::new(position, len as usize, file_len, -count)
+                } else if position + (count as u64) < file_len {
+                    ReadRetry::after_short(position, len as usize, count as usize)
+                } else {
+                    return None;
+                };
+                self.retry = Some(Box::new(retry));
+            }
+        }
+        let span = self.retry.as_ref()?.next()?;
+        Some(Transfer::Read {
+            fd,
+            to: to.wrapping_add(span.start),
+            len: span.len as u32,
+            position: span.position,
+        })
+    }
+
+    /// Fills in the unreadable pages. Returns the result of the whole read.
+    fn fill(&self, retry: &ReadRetry) -> i32 {
+        let Transfer::Read { to, len, .. } = self.transfer else {
+            unreachable!("only reads are retried");
+        };
+        // SAFETY: the buffer is held until after this, and the kernel is done with it.
+        let bytes = unsafe { std::slice::from_raw_parts_mut(to, len as usize) };
+        retry.finish(bytes)
+    }
+}
+
+impl Disk {
+    pub(super) fn new(ring: SharedRing, spares: Arc<Spares>) -> Disk {
+        Disk {
+            ring,
+            operations: Vec::new(),
+            unused: Vec::new(),
+            logs: Vec::new(),
+            requests: Rc::default(),
+            spares,
+        }
+    }
+
+    /// Adds a log whose checkpoint is open.
+    pub(super) fn add_log(&mut self, log_dir: LogDirectory, checkpoint: File) {
+        let open = OpenFile {
+            settled: log_dir.settled(&checkpoint),
+            file: Rc::new(checkpoint),
+            name: FileName::Checkpoint,
+        };
+        self.logs.push(Log {
+            log_dir,
+            writes: Buckets::default(),
+            files: BTreeMap::from([(CHECKPOINT_FILE, open)]),
+            change_queues: BTreeMap::new(),
+            naming: None,
+        });
+    }
+
+    /// How long the writes of a log took.
+    pub(super) fn writes(&self, log: usize) -> Buckets {
+        self.logs[log].writes
+    }
+
+    pub(super) fn requests(&self) -> Rc<Requests> {
+        self.requests.clone()
+    }
+
+    /// Starts an operation of a log. Its buffer is held from now on.
+    pub(super) fn start(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
+        let ticket = operation.ticket();
+        match operation {
+            DiskOp::Open { file, name, .. } => self.queue_job(log, ticket, file, Job::Open(name)),
+            DiskOp::Provide {
+                file, may_reuse, ..
+            } => self.queue_job(log, ticket, file, Job::Provide { may_reuse }),
+            DiskOp::Name { file, base, .. } => self.change(log, ticket, file, Change::Name(base)),
+            DiskOp::Free {
+                file, is_reusable, ..
+            } => self.change(log, ticket, file, Change::Free { is_reusable }),
+            DiskOp::SyncDirectory { .. } => {
+                self.queue_job(log, ticket, CHECKPOINT_FILE, Job::SyncDirectory);
+            }
+            DiskOp::Write {
+                file,
+                position,
+                buffer,
+                start,
+                len,
+                ..
+            } => {
+                let open = self.open_file(log, file);
+                if self.logs[log].change_queues.contains_key(&file) || is_linked(&open.file) {
+                    let bytes = &pool.bytes(buffer)[start..start + len];
+                    let write = OwnedWrite::new(bytes, position);
+                    self.logs[log].change_queues.entry(file).or_default();
+                    return self.change(log, ticket, file, Change::Write(write));
+                }
+                pool.hold(buffer);
+                let from = pool.address(buffer, start..start + len);
+                let transfer = Transfer::Write {
+                    fd: open.file.as_raw_fd(),
+                    from,
+                    len: len as u32,
+                    position,
+                    durable: position + len as u64 > open.settled,
+                };
+                self.transfer(log, ticket, file, Some(buffer), open, transfer);
+            }
+            DiskOp::Read {
+                file,
+                position,
+                buffer,
+                len,
+                ..
+            } => {
+                let to = pool.bytes_mut(buffer)[..len].as_mut_ptr();
+                pool.hold(buffer);
+                let open = self.open_file(log, file);
+                let transfer = Transfer::Read {
+                    fd: open.file.as_raw_fd(),
+                    to,
+                    len: len as u32,
+                    position,
+                };
+                self.transfer(log, ticket, file, Some(buffer), open, transfer);
+            }
+            DiskOp::Sync { file, .. } => {
+                let open = self.open_file(log, file);
+                let fd = open.file.as_raw_fd();
+                self.transfer(log, ticket, file, None, open, Transfer::Sync { fd });
+            }
+        }
+    }
+
+    fn open_file(&self, log: usize, file: FileId) -> OpenFile {
+        let open = self.logs[log].files.get(&file);
+        open.expect("the file is open").clone()
+    }
+
+    /// Starts a change to a file, or queues it if the file has a queue.
+    fn change(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
+        if let Some(queue) = self.logs[log].change_queues.get_mut(&file) {
+            queue.waiting.push_back((ticket, change));
+            self.start_next_change(log, file);
+        } else {
+            self.begin(log, ticket, file, change);
+        }
+    }
+
+    /// Starts a file's next queued change once no other change is in flight.
+    fn start_next_change(&mut self, log: usize, file: FileId) {
+        let writes = |operation: &Operation| {
+            (operation.log, operation.file) == (log, file) && operation.write_began.is_some()
+        };
+        let is_written = self.operations.iter().flatten().any(writes);
+        let state = &mut self.logs[log];
+        let Some(queue) = state.change_queues.get_mut(&file) else {
+            return;
+        };
+        if queue.is_busy || is_written || state.naming == Some(file) {
+            return;
+        }
+        if let Some((ticket, change)) = queue.waiting.pop_front() {
+            queue.is_busy = true;
+            self.begin(log, ticket, file, change);
+        } else if !queue.may_be_stale {
+            state.change_queues.remove(&file);
+        }
+    }
+
+    fn begin(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
+        let state = &mut self.logs[log];
+        match change {
+            Change::Write(write) => {
+                let open = state.files.get(&file).expect("the file is open");
+                let job = Job::Separate(open.name);
+                self.request(log, ticket, file, job, Some(write));
+            }
+            Change::Name(base) => {
+                state.naming = Some(file);
+                self.queue_job(log, ticket, file, Job::Name(base));
+            }
+            Change::Free { is_reusable } => {
+                // Operations that still use it keep it open.
+                let open = state.files.remove(&file).expect("the file is open");
+                self.queue_job(log, ticket, file, Job::Free(open.name, is_reusable));
+            }
+        }
+    }
+
+    fn queue_job(&mut self, log: usize, ticket: Ticket, file: FileId, job: Job) {
+        self.request(log, ticket, file, job, None);
+    }
+
+    fn request(
+        &mut self,
+        log: usize,
+        ticket: Ticket,
+        file: FileId,
+        job: Job,
+        write: Option<OwnedWrite>,
+    ) {
+        let request = Request {
+            log,
+            ticket,
+            file,
+            log_dir: self.logs[log].log_dir.clone(),
+            job,
+            write,
+            spares: self.spares.clone(),
+        };
+        self.requests.queue.borrow_mut().push_back(request);
+        self.requests.signal.notify();
+    }
+
+    fn transfer(
+        &mut self,
+        log: usize,
+        ticket: Ticket,
+        file: FileId,
+        buffer: Option<BufferId>,
+        open: OpenFile,
+        transfer: Transfer,
+    ) {
+        let write = matches!(transfer, Transfer::Write { .. });
+        if let Transfer::Write { len, .. } = transfer {
+            self.spares.write_begins(len as usize);
+        }
+        let operation = Some(Operation {
+            log,
+            ticket,
+            file,
+            buffer,
+            write_began: write.then(Instant::now),
+            transfer,
+            retry: None,
+            open,
+        });
+        let name = self.unused.pop().unwrap_or(self.operations.len());
+        if name == self.operations.len() {
+            self.operations.push(operation);
+        } else {
+            self.operations[name] = operation;
+        }
+        self.ring.borrow_mut().transfer(transfer, name as u64);
+    }
+
+    /// The next transfer that has ended; its buffer is no longer held.
+    pub(super) fn completed(&mut self, pool: &mut Pool) -> Option<Done> {
+        let (name, mut count) = self.ring.borrow_mut().transferred()?;
+        let slot = &mut self.operations[name as usize];
+        let under_way = slot.as_mut().expect("an operation ends once");
+        if let Some(next) = under_way.retry_read(count) {
+            self.ring.borrow_mut().transfer(next, name);
+            return self.completed(pool);
+        }
+        let operation = slot.take().expect("just seen");
+        self.unused.push(name as usize);
+        if let Some(retry) = &operation.retry {
+            count = operation.fill(retry);
+            let path = self.logs[operation.log].log_dir.path(operation.open.name);
+            let (path, pages) = (path.display(), retry.lost());
+            match count {
+                0.. if pages == 0 => {}
+                0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it \
+                    counts as damaged"),
+                errno => {
+                    tracing::error!(%path, errno = -errno, "the whole file is unreadable")
+                }
+            }
+        }
+        if let Some(buffer) = operation.buffer {
+            pool.unhold(buffer);
+        }
+        if let Some(began) = operation.write_began {
+            self.spares.write_ends();
+            let took_us = began.elapsed().as_micros() as u64;
+            let log = &mut self.logs[operation.log];
+            log.writes.record(took_us);
+            if !log.change_queues.is_empty() {
+                self.start_next_change(operation.log, operation.file);
+            }
+        }
+        let result = match count {
+            count if count >= 0 => Ok(count as usize),
+            errno if -errno == libc::ENOSPC || -errno == libc::EDQUOT => Err(DiskError::NoSpace),
+            errno => Err(DiskError::Errno(-errno)),
+        };
+        Some(Done {
+            log: operation.log,
+            ticket: operation.ticket,
+            result,
+        })
+    }
+
+    /// Applies the result of a blocking thread's job.
+    pub(super) fn finished(&mut self, outcome: Outcome) -> Done {
+        let (log, file) = (outcome.log, outcome.file);
+        let is_copied = outcome.opened.is_ok();
+        let result = outcome.opened.and_then(|opened| {
+            self.logs[log].apply(file, outcome.job, opened, outcome.settled);
+            outcome.written
+        });
+        let state = &mut self.logs[log];
+        if let Some(began) = outcome.write_began {
+            state.writes.record(began.elapsed().as_micros() as u64);
+        }
+        if matches!(outcome.job, Job::Name(_)) {
+            state.naming = None;
+        }
+        if let Some(queue) = state.change_queues.get_mut(&file) {
+            queue.is_busy = false;
+            match outcome.job {
+                Job::Separate(_) => queue.may_be_stale = !is_copied,
+                Job::Free(..) => queue.may_be_stale = false,
+                _ => {}
+            }
+            self.start_next_change(log, file);
+        }
+        Done {
+            log,
+            ticket: outcome.ticket,
+            result,
+        }
+    }
+}
+
+impl Log {
+    /// Updates the table of open files after a successful job.
+    fn apply(&mut self, id: FileId, job: Job, opened: Option<File>, settled: u64) {
+        let name = match job {
+            Job::Open(name) | Job::Separate(name) => name,
+            Job::Provide { .. } => FileName::Next,
+            Job::Name(base) => {
+                let open = self.files.get_mut(&id).expect("a named file is open");
+                open.name = FileName::Segment(base);
+                return;
+            }
+            Job::Free(..) | Job::SyncDirectory => return,
+        };
+        let file = Rc::new(opened.expect("these jobs open a file"));
+        let open = OpenFile {
+            file,
+            name,
+            settled,
+        };
+        let before = self.files.insert(id, open);
+        let replaces = matches!(job, Job::Separate(_));
+        assert!(
+            before.is_some() == replaces,
+            "{} opened twice",
+            file_name(name)
+        );
+    }
+}
+
+#[cfg(test)]
+#[path = "disk_tests.rs"]
+mod tests;

@@ -1,0 +1,97 @@
+//! Starts TLS on a connection, before its first frame.
+//!
+//! The first bytes of an accepted connection tell TLS from a frame, so both share a port. The
+//! cryptography of a handshake runs on a thread of low priority, so the core does not compute it.
+//! The connection's deadline limits the time, and rustls limits a handshake message to 64 KiB. Read
+//! `access.rs` next.
+
+use super::connection::Connection;
+use super::driver::Core;
+use super::reader::{ReadError, Reader};
+use crate::security::{Keys, Session};
+use millrace_client::transport::{Encrypted, host_of};
+use millrace_wire::code::Code;
+use millrace_wire::limits::FRAME_HEADER;
+use millrace_wire::types::LogId;
+use rustls::{ClientConnection, ServerConnection};
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+
+/// Answers a TLS handshake, if the connection begins with one. False if the connection ends.
+pub(super) async fn accept(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+) -> Result<bool, ReadError> {
+    if !is_tls(reader.peek().await?) {
+        return Ok(true);
+    }
+    let security = &core.node.security;
+    let Some(keys) = security.keys() else {
+        // Any answer that is not TLS tells the other side.
+        connection.refuse(Code::Unsupported, [0, 0], 0, LogId::default());
+        connection.close_after_queue(core.close_deadline());
+        return Ok(false);
+    };
+    let tls = ServerConnection::new(keys.accepting.clone()).map_err(io::Error::other)?;
+    let tls = Encrypted::new(tls, reader.take_buffered());
+    let done = complete(core, connection, keys, tls).await;
+    done.inspect_err(|_| security.count_failed_handshake())?;
+    Ok(true)
+}
+
+/// Starts TLS on a connection to the node at `address`. The caller judges the session.
+pub(super) async fn dial(
+    core: &Core,
+    connection: &Connection,
+    keys: Arc<Keys>,
+    address: &str,
+) -> io::Result<()> {
+    // The handshake checks no name, so a host that no certificate can name must not prevent it.
+    let host = host_of(address).or_else(|_| host_of("millrace"))?;
+    let tls = ClientConnection::new(keys.dialing.clone(), host);
+    let tls = Encrypted::new(tls.map_err(io::Error::other)?, &[]);
+    complete(core, connection, keys, tls).await
+}
+
+/// A handshake record begins with 22, 3. So can a frame's length, but a frame's header ends with
+/// zeros where a ClientHello has random bytes.
+fn is_tls(first: &[u8; FRAME_HEADER]) -> bool {
+    first.starts_with(&[22, 3]) && !first.ends_with(&[0; 4])
+}
+
+async fn complete(
+    core: &Core,
+    connection: &Connection,
+    keys: Arc<Keys>,
+    mut tls: Encrypted,
+) -> io::Result<()> {
+    let socket = connection.socket();
+    let mut outcome = Ok(None);
+    loop {
+        // After an error this sends the alert.
+        poll_fn(|context| tls.poll_flush(|pieces| socket.poll_write(context, pieces))).await?;
+        if let Some(session) = outcome? {
+            connection.start_tls(tls, session);
+            return Ok(());
+        }
+        let received = poll_fn(|context| tls.poll_receive(|to| socket.poll_read(context, to)));
+        if received.await? == 0 || connection.is_dead() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let keys = keys.clone();
+        let work = move || (step(&mut tls, &keys), tls);
+        (outcome, tls) = core.node.handshakes[core.index].run(work).await;
+    }
+}
+
+/// Processes what was received. Returns the session once the handshake is complete.
+fn step(tls: &mut Encrypted, keys: &Keys) -> io::Result<Option<Session>> {
+    tls.shake()?;
+    Ok(match tls.tls() {
+        going_on if going_on.is_handshaking() => None,
+        rustls::Connection::Client(tls) => Some(keys.judge(tls)),
+        rustls::Connection::Server(tls) => Some(keys.judge(tls)),
+    })
+}

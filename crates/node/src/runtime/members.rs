@@ -1,0 +1,476 @@
+//! Tracks the member list and the capabilities (features that older versions lack) of each node.
+//!
+//! *Finalizing* makes this node's capabilities mandatory: a peer whose Hello lacks one is refused.
+//! An operator finalizes each node separately, and may repeat the request. The node checks that all
+//! peers are connected and have all its capabilities, then updates `node.toml`. A partly finalized
+//! cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks on the
+//! disk, so it runs on the admin thread.
+
+use crate::config::Config;
+use crate::datadir::{identity, members};
+use crate::security::Security;
+use crate::status_json;
+use millrace_engine::shard::status::Refused;
+use millrace_wire::body::Disks;
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::disks::{Member as Entry, Membership, Proof, Standing};
+use millrace_wire::message::Message;
+use millrace_wire::roster::Listed;
+use millrace_wire::types::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Marks that a node has announced its capabilities. No capability uses this bit.
+const ANNOUNCED: u64 = 1;
+
+/// The other nodes.
+#[derive(Debug)]
+pub(super) struct Members {
+    /// Each gets its entry when it is first asked about.
+    others: Mutex<BTreeMap<NodeId, Arc<Member>>>,
+    security: Arc<Security>,
+    /// The finalized capabilities, as recorded in `node.toml`.
+    finalized: AtomicU64,
+    /// Capabilities required of peers. Equals `finalized`, but is raised before the file is
+    /// written.
+    required: AtomicU64,
+    /// The contents of `members.toml`. This lock is held only briefly.
+    standing: Mutex<Arc<Standing>>,
+    /// Held while that file is written.
+    writing: Mutex<()>,
+    /// Counts the changes of the list of members.
+    changes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    announced: AtomicU64,
+    /// The disk number that the node reported, or 0 if it has reported none.
+    disk: AtomicU64,
+    connections: AtomicUsize,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Logs how the member list has changed.
+fn log_changes(standing: &Standing, after: &Membership) {
+    let (here, before) = (standing.node, &standing.membership);
+    let is_unchecked = standing.proof == Proof::Unchecked;
+    if before.is_none() {
+        let cluster = format!("{:016x}", after.cluster);
+        tracing::info!(cluster, "all nodes know one another's disks from now on");
+        if after.of(here).is_some_and(|own| own.generation > 0) {
+            let id = Message::NewDisk;
+            tracing::warn!(id = id.name(), "{}; fix: {}", id.meaning(), id.fix());
+        }
+    }
+    if after.is_resized() && after.shape != before.shape {
+        let ids = Vec::from_iter(after.members.iter().map(|it| it.node.0));
+        tracing::info!(?ids, "the cluster has a new list of nodes");
+    }
+    for member in &after.members {
+        let Some(entry) = before.of(member.node).filter(|former| *former != member) else {
+            continue;
+        };
+        let (node, disk, former) = (member.node, member.disk, entry.disk);
+        if is_unchecked && member.contradicts(entry) {
+            tracing::warn!(%node, "a wrong entry in members.toml is corrected from a peer");
+        } else if disk == former {
+            let address = &member.address;
+            tracing::info!(%node, address, "this node's address has changed");
+        } else if node == here {
+            tracing::error!(
+                "disk {disk:016x} has replaced this node's disk {former:016x}: the others refuse \
+                 this node; fix: stop this process; the node now runs on the new disk"
+            );
+        } else {
+            let address = &member.address;
+            tracing::warn!(
+                %node,
+                address,
+                "disk {disk:016x} has replaced disk {former:016x}, which is refused"
+            );
+        }
+    }
+}
+
+/// Counts one connection with a node until it is dropped.
+pub(super) struct Connected(Arc<Member>);
+
+impl Drop for Connected {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Member {
+    fn capabilities(&self) -> Option<Capabilities> {
+        let said = self.announced.load(Ordering::SeqCst);
+        (said & ANNOUNCED != 0).then(|| Capabilities::from_bits(said))
+    }
+}
+
+impl Members {
+    pub(super) fn new(
+        config: &Config,
+        finalized: Capabilities,
+        security: Arc<Security>,
+    ) -> Members {
+        let standing = identity::standing(config).expect("it was read at the start");
+        if standing.is_lost() {
+            tracing::warn!("{}", identity::lost_list(config));
+        }
+        let members = Members {
+            others: Mutex::default(),
+            security,
+            finalized: AtomicU64::new(finalized.bits()),
+            required: AtomicU64::new(finalized.bits()),
+            standing: Mutex::new(Arc::new(standing)),
+            writing: Mutex::new(()),
+            changes: AtomicU64::new(0),
+        };
+        members.tell_security(config);
+        members
+    }
+
+    fn other(&self, node: NodeId) -> Arc<Member> {
+        lock(&self.others).entry(node).or_default().clone()
+    }
+
+    /// The cluster's nodes, ascending.
+    pub(super) fn nodes(&self, config: &Config) -> Vec<NodeId> {
+        match &self.standing().membership.shape {
+            Some(shape) => shape.places.keys().copied().collect(),
+            None => config.cluster.members(),
+        }
+    }
+
+    /// The nodes of a resized cluster. Empty while this node waits to join or found one.
+    pub(super) fn listed(&self, config: &Config) -> Option<Listed> {
+        let Some(shape) = &self.standing().membership.shape else {
+            return config.cluster.needs_list().then(Listed::default);
+        };
+        let nodes = shape.places.iter().map(|(id, it)| (*id, it.rack.as_str()));
+        Some(Listed::new(nodes, shape.copies.into()))
+    }
+
+    /// The nodes whose lists this one believes: those that its list or its configuration names.
+    pub(super) fn known(&self, config: &Config) -> BTreeSet<NodeId> {
+        let all = self
+            .nodes(config)
+            .into_iter()
+            .chain(config.cluster.members());
+        all.filter(|node| !self.has_removed(*node)).collect()
+    }
+
+    pub(super) fn has_removed(&self, node: NodeId) -> bool {
+        self.standing().membership.has_removed(node)
+    }
+
+    pub(super) fn is_connected(&self, node: NodeId) -> bool {
+        self.other(node).connections.load(Ordering::SeqCst) > 0
+    }
+
+    /// The fingerprint for a Hello. One that has a list leaves the node ids to that list.
+    pub(super) fn fingerprint(&self, config: &Config) -> u32 {
+        let standing = self.standing();
+        let has_list = !standing.membership.is_none() || standing.is_lost();
+        let may_resize = self.finalized().has(Capability::Resize) && !config.cluster.is_fixed;
+        match config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
+            true => config.star_fingerprint(),
+            false => config.fingerprint(),
+        }
+    }
+
+    fn tell_security(&self, config: &Config) {
+        if self.standing().membership.is_resized() {
+            let known = self.known(config).into_iter();
+            let addresses = known.filter_map(|node| self.address(config, node));
+            self.security.set_members(addresses.collect());
+        }
+    }
+
+    /// This node's disk id and the member list, as saved in `members.toml`.
+    pub(super) fn standing(&self) -> Arc<Standing> {
+        lock(&self.standing).clone()
+    }
+
+    /// A node's address: from the latest `millrace replace`, else from the configuration, else from
+    /// `millrace resize`. None for a node that is removed or unknown.
+    pub(super) fn address(&self, config: &Config, node: NodeId) -> Option<String> {
+        let list = &self.standing().membership;
+        let replaced = list.of(node).map(|entry| entry.address.as_str());
+        let place = list.shape.as_ref().and_then(|it| it.places.get(&node));
+        let configured = config
+            .cluster
+            .address(node)
+            .filter(|_| !list.has_removed(node));
+        let all = [replaced, configured, place.map(|it| it.address.as_str())];
+        all.into_iter()
+            .flatten()
+            .find(|it| !it.is_empty())
+            .map(str::to_owned)
+    }
+
+    /// How often the list of members has changed since the start.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// A node said which disk it has.
+    pub(super) fn note_disk(&self, node: NodeId, disk: u64) {
+        self.other(node).disk.store(disk, Ordering::SeqCst);
+    }
+
+    /// Updates `members.toml` on disk. Does nothing if `change` returns `None`.
+    fn change(
+        &self,
+        config: &Config,
+        change: impl FnOnce(&Standing) -> Option<Standing>,
+    ) -> io::Result<()> {
+        let _writing = lock(&self.writing);
+        let before = self.standing();
+        let Some(after) = change(&before) else {
+            return Ok(());
+        };
+        members::write(config, &after)?;
+        let is_other = after.membership != before.membership;
+        *lock(&self.standing) = Arc::new(after);
+        if is_other {
+            self.tell_security(config);
+            self.changes.fetch_add(1, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Replaces the member list `known` with `list`. Does nothing if the list has changed
+    /// meanwhile: the caller compares again. Writes to the disk.
+    pub(super) fn learn(
+        &self,
+        config: &Config,
+        known: &Membership,
+        list: Membership,
+    ) -> io::Result<()> {
+        self.change(config, |standing| {
+            (standing.membership == *known).then(|| {
+                log_changes(standing, &list);
+                Standing {
+                    membership: list,
+                    ..standing.clone()
+                }
+            })
+        })
+    }
+
+    /// Gives an unchecked list its checksum, because a peer holds `list` too. Writes to the disk.
+    pub(super) fn confirm(&self, config: &Config, list: &Membership) -> io::Result<()> {
+        self.change(config, |standing| {
+            (standing.proof == Proof::Unchecked && standing.membership == *list).then(|| Standing {
+                proof: Proof::Checked,
+                ..standing.clone()
+            })
+        })
+    }
+
+    /// Rebuilds a lost list from what `peer` said. Writes to the disk once the list is complete.
+    pub(super) fn recall(&self, config: &Config, peer: NodeId, said: &Disks) -> io::Result<()> {
+        self.change(config, |standing| {
+            let after = standing.recall(peer, said, &config.cluster.members());
+            if standing.is_lost() && !after.is_lost() {
+                tracing::info!("members.toml is repaired from the other nodes");
+            }
+            (after != *standing).then_some(after)
+        })
+    }
+
+    /// Clears the disk's `is_new` mark, because the node is about to replicate. Writes to the disk.
+    pub(super) fn clear_new_mark(&self, config: &Config) -> io::Result<()> {
+        self.change(config, |standing| {
+            standing.is_new.then(|| Standing {
+                is_new: false,
+                ..standing.clone()
+            })
+        })
+    }
+
+    /// The first member list. `None` unless this node has the lowest id, has no list yet, and is
+    /// connected to all other nodes. A replaced node need not be connected.
+    pub(super) fn first_member_list(
+        &self,
+        config: &Config,
+        replaced: Option<Entry>,
+    ) -> Option<Vec<Entry>> {
+        let standing = self.standing();
+        let nodes = config.cluster.members();
+        let (first, others) = nodes.split_first()?;
+        let may_found = *first == config.node.id && !config.cluster.join;
+        if !may_found || !standing.membership.is_none() || others.is_empty() {
+            return None;
+        }
+        let entry = |node, disk| Entry {
+            node,
+            generation: 0,
+            disk,
+            address: String::new(),
+        };
+        let mut entries = vec![entry(standing.node, standing.disk)];
+        for node in others {
+            if let Some(entry) = replaced.as_ref().filter(|entry| entry.node == *node) {
+                entries.push(entry.clone());
+                continue;
+            }
+            let disk = self.other(*node).disk.load(Ordering::SeqCst);
+            if disk == 0 || !self.is_connected(*node) {
+                return None;
+            }
+            entries.push(entry(*node, disk));
+        }
+        Some(entries)
+    }
+
+    /// Records a configured node's capabilities. Refuses the node if it lacks a finalized one.
+    pub(super) fn check(&self, node: NodeId, said: Capabilities) -> Result<(), Refused> {
+        // Store before checking. `finalize` does the same, so if both run at once, at least one
+        // sees the other's update.
+        let announced = &self.other(node).announced;
+        announced.store(said.bits() | ANNOUNCED, Ordering::SeqCst);
+        let required = Capabilities::from_bits(self.required.load(Ordering::SeqCst));
+        match required.without(said).is_empty() {
+            true => Ok(()),
+            false => Err((Code::LacksCapability, [required.bits(), said.bits()])),
+        }
+    }
+
+    /// The capabilities that a node last announced. Empty if it has announced none.
+    pub(super) fn announced(&self, node: NodeId) -> Capabilities {
+        self.other(node).capabilities().unwrap_or_default()
+    }
+
+    /// Counts a connection with a node as open until the returned guard is dropped.
+    pub(super) fn connected(&self, node: NodeId) -> Connected {
+        let member = self.other(node);
+        member.connections.fetch_add(1, Ordering::SeqCst);
+        Connected(member)
+    }
+
+    /// The capabilities that are finalized on this node.
+    pub(super) fn finalized(&self) -> Capabilities {
+        Capabilities::from_bits(self.finalized.load(Ordering::SeqCst))
+    }
+
+    /// Why the version of node `to` prevents a leadership handover; `None` if it does not.
+    pub(super) fn why_no_hand_over(&self, to: NodeId) -> Option<String> {
+        let said = lock(&self.others).get(&to)?.capabilities()?;
+        let needed = Capability::TakeOver;
+        (!said.has(needed)).then(|| {
+            let (name, since) = (needed.name(), needed.since());
+            format!(
+                "node {to} does not know the capability {name}, which millrace {since} has; fix: \
+                 upgrade it, or stop this node: then the others elect a leader"
+            )
+        })
+    }
+
+    /// Finalizes what a peer of a resized cluster has finalized. Otherwise a new node would switch
+    /// features off when it leads. Writes to the disk.
+    pub(super) fn adopt(&self, config: &Config, theirs: Capabilities) -> io::Result<()> {
+        let _writing = lock(&self.writing);
+        let all = self.finalized().with(theirs);
+        identity::finalize(config, all)?;
+        self.required.fetch_or(all.bits(), Ordering::SeqCst);
+        self.finalized.store(all.bits(), Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Finalizes this node's capabilities, on this node; of the opt-in ones only those `named`.
+    /// Returns the outcome or the reason for refusing.
+    pub(super) fn finalize(&self, config: &Config, named: Capabilities) -> Result<String, String> {
+        let _writing = lock(&self.writing);
+        let (node, before) = (config.node.id, self.finalized());
+        let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
+        let all = before.with(usual).with(named);
+        let names = all.names().join(" ");
+        if before == all {
+            return Ok(format!("node {node} was finalized with {names} before"));
+        }
+        self.required.store(all.bits(), Ordering::SeqCst);
+        let written = self.all_have(config, all).and_then(|()| {
+            let written = identity::finalize(config, all);
+            written.map_err(|error| {
+                let file = config.node.data_dir.join("node.toml");
+                format!(
+                    "{}: {error}; fix: correct its owner or its disk",
+                    file.display()
+                )
+            })
+        });
+        match written {
+            Ok(()) => {
+                self.finalized.store(all.bits(), Ordering::SeqCst);
+                tracing::info!(
+                    capabilities = names,
+                    "finalized: nodes without it are refused"
+                );
+                Ok(format!("node {node} is finalized with {names}"))
+            }
+            Err(why) => {
+                self.required.store(before.bits(), Ordering::SeqCst);
+                Err(format!("node {node} is not finalized: {why}"))
+            }
+        }
+    }
+
+    /// Checks that all other nodes are connected and have these capabilities.
+    fn all_have(&self, config: &Config, all: Capabilities) -> Result<(), String> {
+        for node in self
+            .nodes(config)
+            .into_iter()
+            .filter(|it| *it != config.node.id)
+        {
+            let lacks = all.without(self.announced(node));
+            if !self.is_connected(node) {
+                return Err(format!(
+                    "it is not connected to node {node}; fix: start that node, or repair the \
+                     network between the two nodes, and try again"
+                ));
+            }
+            if !lacks.is_empty() {
+                return Err(format!(
+                    "node {node} lacks {}; fix: upgrade that node and try again",
+                    lacks.names().join(" ")
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The address, connection state and announced capabilities of each node.
+    pub(super) fn status(&self, config: &Config) -> Vec<status_json::Member> {
+        let standing = self.standing();
+        let row = |node: NodeId| {
+            let entry = standing.membership.of(node);
+            let is_own = node == config.node.id;
+            let said = match is_own {
+                true => Some(Capabilities::HERE),
+                false => self.other(node).capabilities(),
+            };
+            let shape = standing.membership.shape.as_ref();
+            let rack = shape.and_then(|it| Some(it.places.get(&node)?.rack.clone()));
+            status_json::Member {
+                node: node.0,
+                address: self.address(config, node).unwrap_or_default(),
+                rack: rack.filter(|it| !it.is_empty()),
+                connected: is_own || self.is_connected(node),
+                capabilities: said.map(Capabilities::names),
+                disk: entry.map(|entry| format!("{:016x}", entry.disk)),
+                replaced: entry.map(|entry| entry.generation),
+            }
+        };
+        self.nodes(config).into_iter().map(row).collect()
+    }
+}

@@ -1,0 +1,136 @@
+//! The state that all threads of a node share: configuration, spare segments and status.
+//!
+//! After the start, each core updates counters and publishes its own snapshot here. No core waits
+//! for another core.
+
+use super::handoff::NewLanes;
+use super::members::Members;
+use super::preflight::Connections;
+use crate::config::Config;
+use crate::datadir::spares::Spares;
+use crate::reactor::bell::Bell;
+use crate::reactor::blocking::Blocking;
+use crate::security::Security;
+use crate::status::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
+use millrace_engine::shard::LogStatus;
+use millrace_wire::capability::Capabilities;
+use millrace_wire::node_list::Change;
+use millrace_wire::types::NodeId;
+use std::fs::File;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+/// One node.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) config: Config,
+    /// TLS, the secret and the access rules.
+    pub(super) security: Arc<Security>,
+    /// The peers' capabilities and the cluster's finalized capabilities.
+    pub(super) members: Members,
+    /// The lock of the data directory, held until the process ends.
+    pub(super) lock: File,
+    pub(super) spares: Arc<Spares>,
+    /// The bell that wakes each core.
+    pub(super) bells: Vec<Arc<Bell>>,
+    /// The blocking threads of each core.
+    pub(super) blocking: Vec<Blocking>,
+    /// The thread of each core for TLS handshakes; empty without TLS.
+    pub(super) handshakes: Vec<Blocking>,
+    /// A signal has asked the node to stop.
+    pub(super) must_stop: AtomicBool,
+    /// The shard statuses that each core last published.
+    pub(super) published: Vec<Slot<Vec<LogStatus>>>,
+    /// The report that each core last published.
+    pub(super) reports: Vec<Slot<CoreReport>>,
+    /// Orders for each core.
+    pub(super) mailboxes: Vec<Mailbox>,
+    pub(super) bucket: BucketDesk,
+    pub(super) star_orders: Mailbox<StarOrder>,
+    pub(super) started: Instant,
+    pub(super) counters: Counters,
+    /// For each core, the requests that it has passed on because another core owns their log.
+    pub(super) handoffs: Vec<AtomicU64>,
+    /// For each core, the lanes that others have opened to it and that it has not taken yet.
+    pub(super) new_lanes: Vec<Mutex<Vec<NewLanes>>>,
+    /// Each core's part of the node's memory.
+    pub(super) core_bytes: usize,
+    /// Cores whose shards have all stopped.
+    pub(super) cores_stopped: AtomicUsize,
+    /// Boot id of the running kernel.
+    pub(super) boot_id: [u8; 16],
+    pub(super) options: super::ServeOptions,
+    /// The catch-up rate of all logs together; 0 for no limit.
+    pub(super) catch_up_bytes_per_s: AtomicU64,
+    /// Every CPU that the process may use.
+    pub(super) cpus: Vec<usize>,
+    /// The connection limits of each core.
+    pub(super) connections: Connections,
+}
+
+/// Counts of the process since its start.
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    /// Frames refused for their CRC or lengths.
+    pub(super) bad_frames: AtomicU64,
+    /// Frames of an unknown type.
+    pub(super) unknown_frames: AtomicU64,
+    /// Hellos refused.
+    pub(super) refused_peers: AtomicU64,
+    /// Connections accepted.
+    pub(super) accepted: AtomicU64,
+    /// Connections refused at a core's connection limit or for lack of a descriptor.
+    pub(super) refused: AtomicU64,
+    /// Zero-copy sends that the kernel made without a copy, made with one, and refused.
+    pub(super) sends_uncopied: AtomicU64,
+    pub(super) sends_copied: AtomicU64,
+    pub(super) sends_refused: AtomicU64,
+}
+
+impl Node {
+    /// See [`Members::address`].
+    pub(super) fn address(&self, node: NodeId) -> Option<String> {
+        self.members.address(&self.config, node)
+    }
+
+    /// One log's share of a node-wide rate limit. 0 means unlimited.
+    pub(super) fn rate_limit_per_log(&self, bytes_per_s: u64) -> u64 {
+        let logs = self.config.cluster.logs().count() as u64;
+        bytes_per_s.div_ceil(logs.max(1))
+    }
+}
+
+impl Board for Node {
+    fn snapshot(&self) -> Snapshot {
+        super::status::snapshot(self)
+    }
+
+    fn security(&self) -> &Arc<Security> {
+        &self.security
+    }
+
+    fn mailboxes(&self) -> &[Mailbox] {
+        &self.mailboxes
+    }
+
+    fn star_orders(&self) -> &Mailbox<StarOrder> {
+        &self.star_orders
+    }
+
+    fn bucket(&self) -> &BucketDesk {
+        &self.bucket
+    }
+
+    fn finalize(&self, named: Capabilities) -> Result<String, String> {
+        self.members.finalize(&self.config, named)
+    }
+
+    fn change_list(&self, change: &Change) -> Result<String, String> {
+        super::resize::change_list(self, change)
+    }
+
+    fn why_no_hand_over(&self, to: NodeId) -> Option<String> {
+        self.members.why_no_hand_over(to)
+    }
+}

@@ -1,0 +1,574 @@
+//! Connections between nodes: the handshake, then frames for the logs.
+//!
+//! A data connection carries one log. A control connection joins two cores and carries all logs
+//! that both own; the node with the lower id dials it (`dial.rs`).
+//!
+//! The handshake checks, in order: protocol, cluster, node and cluster settings; TLS and the
+//! certificate (`access.rs`); the secret, if there is one (`trust.rs`); the finalized capabilities
+//! (`members.rs`); and the disk id (`meeting.rs`).
+
+use super::access;
+use super::client::port_of;
+use super::connection::{Connection, Kind};
+use super::driver::Core;
+use super::meeting::{self, Agreed};
+use super::reader::{Incoming, ReadError, Reader};
+use super::refusals::Stage;
+use super::trust::{self, HandshakeError};
+use crate::reactor::tasks::yield_if_needed;
+use crate::reactor::timer::sleep;
+use millrace_engine::shard::Event;
+use millrace_wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL, Pulse};
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::disks::starts_history;
+use millrace_wire::frame::FrameHeader;
+use millrace_wire::limits;
+use millrace_wire::trust::HAS_SECRET;
+use millrace_wire::types::{BufferId, LogId, NodeId, ShardId};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// The frames of an accepted connection whose first one was a Hello.
+pub(super) async fn serve_accepted(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    hello: &Hello,
+    log: LogId,
+) -> Result<(), ReadError> {
+    let about = Some(log).filter(|_| hello.channel == Channel::Data);
+    let (node, channel) = (hello.node, hello.channel);
+    let met = match greet(core, connection, reader, hello, log).await {
+        Ok(()) => {
+            let can = Capabilities::from_bits(hello.capabilities);
+            meeting::agree(core, connection, reader, (node, can), false).await
+        }
+        Err(why) => Err(why),
+    };
+    let agreed = match met {
+        Ok(agreed) => agreed,
+        Err(why) => return refuse_accepted(core, connection, node, (log, about), why),
+    };
+    core.seats.leave(connection);
+    core.refusals.clear(Stage::Accepting, hello.node, about);
+    if let Some(log) = about {
+        core.check_duplicate_id(hello.node, log, connection.address);
+    }
+    let logs = match hello.channel {
+        Channel::Data | Channel::Star => vec![core.local(log).expect("checked above")],
+        Channel::Control => shared_logs(core, hello.cores.into(), hello.core.into()),
+    };
+    take_frames(
+        core,
+        connection,
+        reader,
+        (node, channel, false),
+        (logs, agreed),
+    )
+    .await
+}
+
+/// Answers a Hello and authenticates the peer, before any of its frames reach a log.
+pub(super) async fn greet(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    hello: &Hello,
+    log: LogId,
+) -> Result<(), HandshakeError> {
+    check(core, hello, log).map_err(HandshakeError::Here)?;
+    access::check_node(core, connection, hello)?;
+    trust::demand(core, connection, reader, (hello, log)).await?;
+    access::check_mirror(core, connection, hello.cluster).map_err(HandshakeError::Here)?;
+    let said = Capabilities::from_bits(hello.capabilities);
+    let members = &core.node.members;
+    if hello.channel != Channel::Star {
+        members
+            .check(hello.node, said)
+            .map_err(HandshakeError::Here)?;
+    }
+    let config = &core.node.config;
+    let answer = HelloOk {
+        protocol: PROTOCOL,
+        node: config.node.id,
+        cores: config.cores.count as u16,
+        capabilities: Capabilities::HERE.bits(),
+    };
+    connection.send_body(answer, 0, log);
+    trust::trusted(core, reader).await
+}
+
+/// Refuses a dialing node. Reports the reason to that node, the shards and the operator.
+fn refuse_accepted(
+    core: &Core,
+    connection: &Connection,
+    node: NodeId,
+    (log, about): (LogId, Option<LogId>),
+    why: HandshakeError,
+) -> Result<(), ReadError> {
+    let ((code, details), said) = match why {
+        HandshakeError::Ended(error) => return Err(error),
+        HandshakeError::Here(why) => {
+            let refused = &core.node.counters.refused_peers;
+            refused.fetch_add(1, Ordering::Relaxed);
+            connection.refuse(why.0, why.1, 0, log);
+            connection.close_after_queue(core.close_deadline());
+            (why, "peer refused")
+        }
+        HandshakeError::There(why) => (why, "the peer refuses this node"),
+    };
+    if code != Code::WrongCore {
+        core.notify_refused(node, (code, details));
+        if core.should_log_refusal(Stage::Accepting, node, about, code) {
+            let address = connection.address;
+            tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
+        }
+    }
+    Ok(())
+}
+
+/// Why a Hello is refused, with this side's value and the other's.
+fn check(core: &Core, hello: &Hello, log: LogId) -> Result<(), (Code, [u64; 2])> {
+    let config = &core.node.config;
+    if hello.protocol != PROTOCOL {
+        let versions = [u64::from(PROTOCOL), u64::from(hello.protocol)];
+        return Err((Code::WrongVersion, versions));
+    }
+    match hello.channel {
+        Channel::Star => super::star::check(core, hello)?,
+        Channel::Data | Channel::Control => check_member(core, hello)?,
+    }
+    trust::agree(core, hello)?;
+    if hello.channel != Channel::Control && core.local(log).is_none() {
+        return Err(match core.owner(log) {
+            Some(owner) => (Code::WrongCore, [u64::from(port_of(config, owner)), 0]),
+            None => (Code::UnknownLog, [0, 0]),
+        });
+    }
+    Ok(())
+}
+
+fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
+    let config = &core.node.config;
+    let (here, there) = (config.cluster.id.0, hello.cluster.0);
+    if here != there {
+        return Err((Code::WrongCluster, [u64::from(here), u64::from(there)]));
+    }
+    // A removed node must get the list that tells it so.
+    let known =
+        core.node.address(hello.node).is_some() || core.node.members.has_removed(hello.node);
+    let leaves_ids = !config.cluster.is_fixed && hello.fingerprint == config.star_fingerprint();
+    if !known && leaves_ids && hello.target == config.node.id {
+        return Err((Code::NotJoined, [0; 2]));
+    }
+    if hello.target != config.node.id || hello.node == config.node.id || !known {
+        let nodes = [u64::from(config.node.id.0), u64::from(hello.target.0)];
+        return Err((Code::WrongNode, nodes));
+    }
+    if hello.fingerprint != config.fingerprint() && !leaves_ids {
+        let prints = [config.fingerprint(), hello.fingerprint].map(u64::from);
+        return Err((Code::WrongFingerprint, prints));
+    }
+    Ok(())
+}
+
+/// The logs that both this core and the peer's core `peer_core` own. The peer has `cores` cores.
+pub(super) fn shared_logs(core: &Core, cores: usize, peer_core: usize) -> Vec<usize> {
+    let owned = |log: &LogId| usize::from(log.shard.0) % cores.max(1) == peer_core;
+    let logs = core.logs().iter().enumerate();
+    logs.filter(|(_, log)| owned(log))
+        .map(|(index, _)| index)
+        .collect()
+}
+
+/// Serves a dialed connection after the peer has accepted the Hello, until the connection ends.
+pub(super) async fn serve(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    (node, channel, dialed): (NodeId, Channel, bool),
+    logs: Vec<usize>,
+) -> Result<(), ReadError> {
+    let can = core.node.members.announced(node);
+    match meeting::agree(core, connection, reader, (node, can), dialed).await {
+        Ok(agreed) => {
+            core.refusals.clear(Stage::Open, node, None);
+            let link = (node, channel, dialed);
+            take_frames(core, connection, reader, link, (logs, agreed)).await
+        }
+        Err(why) => refuse_dialed(core, connection, (node, channel), &logs, why).await,
+    }
+}
+
+/// Handles a disk id mismatch with a dialed node. Reports the reason to that node, the shards and
+/// the operator.
+async fn refuse_dialed(
+    core: &Core,
+    connection: &Connection,
+    (node, channel): (NodeId, Channel),
+    logs: &[usize],
+    why: HandshakeError,
+) -> Result<(), ReadError> {
+    let (ended, refused, said) = match why {
+        HandshakeError::Ended(error) => (Err(error), None, ""),
+        HandshakeError::Here(why) => (Ok(()), Some(why), "peer refused"),
+        HandshakeError::There(why) => (Ok(()), Some(why), "the peer refuses this node"),
+    };
+    if let Some((code, details)) = refused {
+        connection.refuse(code, details, 0, no_log(core));
+        connection.close_after_queue(core.close_deadline());
+        core.notify_refused(node, (code, details));
+        if core.should_log_refusal(Stage::Open, node, None, code) {
+            let address = connection.address;
+            tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
+        }
+    }
+    if channel == Channel::Data {
+        for local in logs {
+            let (peer, why) = (node, refused);
+            core.deliver(*local, Event::DialFailed { peer, why });
+        }
+    } else if refused.is_some() {
+        // Only an operator can fix this, so delay the retry.
+        let ms = core.node.config.link.retry_backoff_ms;
+        sleep(Duration::from_millis(ms)).await;
+    }
+    ended
+}
+
+/// Announces an open connection to the shards and delivers its frames until it ends. The accepting
+/// side stops reading if the peer does not read its responses. The dialing side always reads, so
+/// the two cannot deadlock.
+async fn take_frames(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    (node, channel, dialed): (NodeId, Channel, bool),
+    (logs, agreed): (Vec<usize>, Agreed),
+) -> Result<(), ReadError> {
+    connection.deadline.set(None);
+    core.identify(
+        connection,
+        Kind::Peer {
+            node,
+            channel,
+            dialed,
+        },
+    );
+    connection.agreed.set(agreed);
+    let _connected = core.node.members.connected(node);
+    meeting::create_first_list(core, None).await?;
+    super::resize::follow_list(core);
+    let knows_pulses = core.node.members.announced(node).has(Capability::Pulses);
+    if channel == Channel::Control && knows_pulses && !logs.is_empty() {
+        core.controls.borrow_mut().push(connection.clone());
+    }
+    for local in logs {
+        introduce(core, connection, local);
+    }
+    read_frames(core, connection, reader, dialed).await
+}
+
+/// Delivers frames until the connection ends.
+pub(super) async fn read_frames(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    dialed: bool,
+) -> Result<(), ReadError> {
+    let mut is_blank = connection.member().is_some() && core.node.members.standing().is_new;
+    loop {
+        yield_if_needed().await;
+        if !dialed && !reader.wait_while(Connection::is_send_queue_full).await {
+            return Ok(());
+        }
+        let incoming = reader.frame().await?;
+        if is_blank && matches!(&incoming.body, Some(Ok(body)) if starts_history(body)) {
+            meeting::clear_new_mark(core).await?;
+            is_blank = false;
+        }
+        if meeting::is_outdated(core, connection) {
+            connection.kill();
+        }
+        if connection.is_ending() || !handle(core, connection, reader, incoming).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Sends the pulses that are needed, and wakes the logs whose pulses have ceased.
+pub(super) fn pulse(core: &Core) {
+    let is_crowded = core.logs().len() > limits::CROWDED_LOGS;
+    core.controls.borrow_mut().retain(|connection| {
+        let needs_one = is_crowded || core.pulses.borrow().comes_on(connection.id);
+        if needs_one && !connection.is_ending() {
+            connection.send_body(Pulse {}, 0, no_log(core));
+        }
+        !connection.is_ending()
+    });
+    let silent = core.pulses.borrow_mut().take_silent(core.clock.now());
+    for connection in silent.into_iter().filter_map(|id| core.connection(id)) {
+        for log in connection.attached_logs.borrow().iter() {
+            core.deliver(*log, Event::Timer);
+        }
+    }
+}
+
+/// Tells a shard of the connection, once.
+fn introduce(core: &Core, connection: &Connection, local: usize) {
+    let Kind::Peer {
+        node,
+        channel,
+        dialed,
+    } = connection.kind.get()
+    else {
+        return;
+    };
+    if connection.attached_logs.borrow_mut().insert(local) {
+        let event = Event::PeerUp {
+            peer: node,
+            connection: connection.id,
+            channel,
+            dialed,
+            capabilities: core.node.members.announced(node),
+        };
+        core.deliver(local, event);
+    }
+}
+
+/// Handles one frame; false if it ends the connection.
+async fn handle(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    incoming: Incoming,
+) -> Result<bool, ReadError> {
+    let (header, log) = (incoming.header, incoming.header.log);
+    let body = match incoming.body {
+        Some(Ok(body)) => body,
+        Some(Err(_)) => {
+            core.node
+                .counters
+                .bad_frames
+                .fetch_add(1, Ordering::Relaxed);
+            connection.refuse(Code::BadFrame, [0, 0], header.correlation, log);
+            connection.close_after_queue(core.close_deadline());
+            return Ok(false);
+        }
+        None => {
+            let unknown = &core.node.counters.unknown_frames;
+            unknown.fetch_add(1, Ordering::Relaxed);
+            reader.skip(header.payload_len).await?;
+            connection.refuse(Code::Unsupported, [0, 0], header.correlation, log);
+            return Ok(true);
+        }
+    };
+    if let Body::Error(error) = &body {
+        note_error(core, connection, error, log);
+        reader.skip(header.payload_len).await?;
+        return Ok(true);
+    }
+    if !may_send(connection, &body) {
+        if core.may_log_remote_error() {
+            let frame = body.name();
+            tracing::warn!(frame, peer = %connection.address, "wrong direction");
+        }
+        connection.refuse(Code::WrongDirection, [0, 0], header.correlation, log);
+        connection.close_after_queue(core.close_deadline());
+        return Ok(false);
+    }
+    if let Body::Pulse(_) = body {
+        let now = core.clock.now();
+        core.pulses.borrow_mut().hear(now, connection.id);
+        return reader.skip(header.payload_len).await.map(|()| true);
+    }
+    note_progress(core, connection, &body, log);
+    let Some(local) = core.local(log) else {
+        reader.skip(header.payload_len).await?;
+        connection.refuse(Code::UnknownLog, [0, 0], header.correlation, log);
+        return Ok(true);
+    };
+    let payload = match run_of(&body) {
+        Some((count, room)) => {
+            match read_run(core, connection, reader, (count, room), header.payload_len).await? {
+                Some(payload) => Some(payload),
+                None => return Ok(false),
+            }
+        }
+        None => {
+            reader.skip(header.payload_len).await?;
+            None
+        }
+    };
+    if connection.is_ending() {
+        drop_payload(core, payload);
+        return Ok(false);
+    }
+    if !connection.attached_logs.borrow().contains(&local) {
+        // Not one of the logs that this connection carries.
+        drop_payload(core, payload);
+        connection.refuse(Code::UnknownLog, [0, 0], header.correlation, log);
+        return Ok(true);
+    }
+    deliver(core, connection, local, &header, (body, payload));
+    Ok(true)
+}
+
+/// Hands a frame to its shard.
+fn deliver(
+    core: &Core,
+    connection: &Connection,
+    local: usize,
+    header: &FrameHeader,
+    (body, payload): (Body, Option<(BufferId, usize)>),
+) {
+    let began = Instant::now();
+    let event = Event::Frame {
+        connection: connection.id,
+        body,
+        payload,
+    };
+    core.deliver(local, event);
+    if let Some(node) = connection.member() {
+        core.usage.note_received(local, node, header, began);
+    }
+}
+
+/// Logs an error that a peer reports for a log, unless it is a repeat.
+fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
+    let Some(node) = connection.member() else {
+        return;
+    };
+    let code = Code::from_number(error.code).unwrap_or(Code::Unsupported);
+    if core.should_log_refusal(Stage::Open, node, Some(log), code) {
+        let why = code.explain([error.detail, error.detail_two]);
+        tracing::warn!(%log, %node, "the peer refuses: {why}");
+    }
+}
+
+/// Clears a link's recorded error once blocks or acks arrive, so that the next error is logged.
+fn note_progress(core: &Core, connection: &Connection, body: &Body, log: LogId) {
+    if let (Body::Replicate(_) | Body::ReplicateOk(_), Some(node)) = (body, connection.member()) {
+        core.refusals.clear(Stage::Open, node, Some(log));
+    }
+}
+
+fn drop_payload(core: &Core, payload: Option<(BufferId, usize)>) {
+    if let Some((buffer, _)) = payload {
+        core.pool.borrow_mut().release(buffer);
+    }
+}
+
+/// Count and padded bytes of the run of blocks that a frame carries.
+fn run_of(body: &Body) -> Option<(u32, usize)> {
+    match body {
+        Body::Replicate(body) if body.count > 0 => Some((body.count, body.padded_len as usize)),
+        Body::FetchOk(body) if body.count > 0 => Some((body.count, body.padded_len as usize)),
+        _ => None,
+    }
+}
+
+async fn read_run(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    (count, room): (u32, usize),
+    payload: usize,
+) -> Result<Option<(BufferId, usize)>, ReadError> {
+    let whole = room > 0 && room.is_multiple_of(limits::DISK_ALIGNMENT);
+    if !whole || room > limits::MAX_BUFFER_BYTES || count == 0 {
+        core.node
+            .counters
+            .bad_frames
+            .fetch_add(1, Ordering::Relaxed);
+        connection.refuse(Code::BadFrame, [room as u64, 0], 0, LogId::default());
+        connection.close_after_queue(core.close_deadline());
+        return Ok(None);
+    }
+    let Some(buffer) = reader.run_buffer(room).await else {
+        return Ok(None);
+    };
+    connection.traffic.begin_payload(core.clock.now());
+    match reader.read_run(buffer, count, payload, room).await {
+        Ok(()) => {
+            connection.traffic.end_payload();
+            Ok(Some((buffer, room)))
+        }
+        Err(error) => {
+            core.pool.borrow_mut().release(buffer);
+            Err(error)
+        }
+    }
+}
+
+/// Whether the other side may send such a frame on this connection: see the table in `body.rs`.
+fn may_send(connection: &Connection, body: &Body) -> bool {
+    let Kind::Peer {
+        channel, dialed, ..
+    } = connection.kind.get()
+    else {
+        return false;
+    };
+    match (channel, body) {
+        (Channel::Star, Body::Report(_) | Body::Replicate(_) | Body::FetchOk(_)) => dialed,
+        (
+            Channel::Star,
+            Body::Watch(_) | Body::Position(_) | Body::ReplicateOk(_) | Body::Fetch(_),
+        ) => !dialed,
+        (Channel::Star, body) => matches!(body, Body::Nack(_)),
+        // Both sides of a control connection may lead logs. If there is no control connection,
+        // heartbeats use the data connection.
+        (_, Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_)) => true,
+        (_, Body::Roster(_)) => true,
+        (Channel::Control, Body::Pulse(_) | Body::Rest(_)) => true,
+        // Either side may ask the other one for blocks that are damaged in its own log.
+        (Channel::Data, Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_)) => true,
+        (
+            Channel::Data,
+            Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) | Body::Reign(_),
+        ) => !dialed,
+        (
+            Channel::Data,
+            Body::Position(_)
+            | Body::Doubt(_)
+            | Body::ReplicateOk(_)
+            | Body::Limits(_)
+            | Body::Pause(_)
+            | Body::Resume(_),
+        ) => dialed,
+        _ => false,
+    }
+}
+
+/// The Hello of this core.
+pub(super) fn hello(core: &Core, target: NodeId, channel: Channel) -> Hello {
+    let config = &core.node.config;
+    Hello {
+        protocol: PROTOCOL,
+        cluster: config.cluster.id,
+        node: config.node.id,
+        target,
+        channel,
+        cores: config.cores.count as u16,
+        core: core.index as u16,
+        fingerprint: match channel {
+            Channel::Star => config.star_fingerprint(),
+            Channel::Data | Channel::Control => core.node.members.fingerprint(config),
+        },
+        capabilities: Capabilities::HERE.bits()
+            | match core.node.security.secrets() {
+                Some(_) => HAS_SECRET,
+                None => 0,
+            },
+    }
+}
+
+/// A placeholder log id for the Hello of a control connection, which serves many logs.
+pub(super) fn no_log(core: &Core) -> LogId {
+    LogId {
+        origin: core.node.config.cluster.id,
+        shard: ShardId(0),
+    }
+}

@@ -1,0 +1,81 @@
+//! Compares the free space with the segment files that the logs need, for `millrace check`.
+//!
+//! A log refuses appends until it has two files: the one in use and the next one. Spare files
+//! count as free space, because logs take them (`datadir/spares.rs`). Nothing is changed.
+
+use super::nearest_directory;
+use crate::config::{Config, ConfigError};
+use crate::datadir::files::{available, refused_file};
+use crate::datadir::identity;
+use millrace_wire::limits::{SPACE_RESERVE, bookkeeping_allowance};
+use std::fs;
+use std::path::Path;
+
+/// Files that a log needs to take appends.
+const FILES_OF_LOG: u64 = 2;
+
+/// Fails if a log would refuse appends for lack of space. Warns if no further segment file fits, or
+/// if the disk is full before the logs reach `log.retention_bytes`.
+pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
+    let (data, segment_bytes) = (&config.node.data_dir, config.log.segment_bytes);
+    let directory = nearest_directory(data);
+    let free = available(directory)
+        .map_err(|error| refused_file(directory, &error, "its free space must be known"))?;
+    let spare_bytes: u64 = segment_sizes(&data.join("spare")).iter().sum();
+    let room = free.saturating_sub(SPACE_RESERVE) + spare_bytes;
+    let is_resized = identity::is_resized(config);
+    let logs = config.cluster.logs();
+    // `millrace resize` checks the space for the logs that it moves here.
+    let logs: Vec<Vec<u64>> = logs
+        .map(|log| segment_sizes(&data.join(log.to_string())))
+        .filter(|files| !is_resized || !files.is_empty())
+        .collect();
+    let lacks = |files: &Vec<u64>| FILES_OF_LOG.saturating_sub(files.len() as u64);
+    let needed = logs.iter().map(lacks).sum::<u64>() * segment_bytes;
+    let (count, mib) = (logs.len(), |bytes: u64| bytes >> 20);
+    if needed > room {
+        let value = format!("{} with room for {} MiB", data.display(), mib(room));
+        let rule = format!(
+            "each of the {count} logs needs {FILES_OF_LOG} segment files to take appends, which \
+             is {} MiB more",
+            mib(needed)
+        );
+        let fix = "free space, use a larger disk, or lower log.segment_bytes";
+        return Err(ConfigError::new("node.data_dir", value, rule, fix));
+    }
+    if room - needed < segment_bytes {
+        return Ok(Some(
+            "the disk has no room for another segment file, so appends fail once a log needs one; \
+             fix: free space, or use a larger disk"
+                .to_owned(),
+        ));
+    }
+    let Some(limit) = config.log.retention.limit_bytes() else {
+        return Ok(None);
+    };
+    let most = limit + 2 * bookkeeping_allowance(limit) + FILES_OF_LOG * segment_bytes;
+    let (most, has) = (
+        most * count as u64,
+        room + logs.concat().iter().sum::<u64>(),
+    );
+    Ok((most > has).then(|| {
+        format!(
+            "at log.retention_bytes the {count} logs may take {} MiB, and the disk has room for {} \
+             MiB: appends fail when it is full; fix: use a larger disk, or lower the limit",
+            mib(most),
+            mib(has)
+        )
+    }))
+}
+
+/// The sizes of the segment files and spares in a directory, which need not exist.
+fn segment_sizes(directory: &Path) -> Vec<u64> {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
+    let is_segment = |file: &fs::DirEntry| {
+        let path = file.path();
+        let has_end = |end: &&str| path.extension().is_some_and(|it| it == *end);
+        ["seg", "ready", "dirty"].iter().any(has_end)
+    };
+    let sizes = files.filter(is_segment).map(|file| file.metadata());
+    sizes.flatten().map(|it| it.len()).collect()
+}

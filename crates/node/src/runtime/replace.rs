@@ -1,0 +1,177 @@
+//! `millrace replace`: tells the other nodes that a node has a new disk.
+//!
+//! The command connects to each peer with the replaced node's configuration and secret, and sends a
+//! `Disks` frame (`wire/disks.rs`). The node itself may be running. The sockets are blocking.
+
+use crate::config::{Config, ConfigError};
+use crate::datadir::identity;
+use crate::security::{Security, Session, member};
+use millrace_client::transport::Stream;
+use millrace_wire::body::{Body, Channel, Disks, Hello, PROTOCOL, Trusted};
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::disks::Standing;
+use millrace_wire::frame;
+use millrace_wire::limits::{FRAME_HEADER, HANDSHAKE_MS};
+use millrace_wire::trust::{HAS_SECRET, Meeting};
+use millrace_wire::types::{LogId, NodeId, ShardId};
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+/// Limit on the member lists read from one peer while waiting for the list that names the new disk.
+const ANSWERS: usize = 8;
+
+/// Reads this node's disk id and member list. Creates the identity files if they are missing.
+pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
+    let directory = &config.node.data_dir;
+    if identity::standing(config).is_err() {
+        super::preflight::data_directory(directory)?;
+        match identity::lock(directory) {
+            Ok(_lock) => identity::check(config, true).map(|_| ())?,
+            // A node that just started holds the lock and has written the file meanwhile.
+            Err(error) => identity::standing(config).map(|_| ()).map_err(|_| error)?,
+        }
+    }
+    identity::standing(config).map_err(|error| {
+        let rule = "members.toml must be readable";
+        let fix = "correct its owner or its disk";
+        ConfigError::new(
+            "node.data_dir",
+            format!("{} ({error})", directory.display()),
+            rule,
+            fix,
+        )
+    })
+}
+
+/// Tells the peer `to` to replace the disk id that it has on record for this node. Returns once the
+/// peer has persisted the change, or with the reason for failure.
+pub fn order(
+    config: &Config,
+    security: &Security,
+    standing: &Standing,
+    to: (NodeId, &str),
+) -> Result<(), String> {
+    let dialed = member::dial(security, to.1, Duration::from_millis(HANDSHAKE_MS));
+    let (stream, session) = dialed.map_err(|error| error.to_string())?;
+    let checked = security.check_node(session.as_ref(), Some(to.1));
+    checked.map_err(|code| code.explain([0, 0]))?;
+    let log = LogId::default();
+    let mut wire = Wire {
+        stream,
+        session,
+        log,
+    };
+    wire.greet(config, security, to.0)?;
+    let own = config.cluster.address(standing.node).unwrap_or_default();
+    for _ in 0..ANSWERS {
+        let Body::Disks(said) = wire.next()? else {
+            return Err(Code::WrongDirection.explain([0, 0]));
+        };
+        let entry = said
+            .members
+            .iter()
+            .find(|entry| entry.node == standing.node);
+        if entry.is_some_and(|entry| entry.disk == standing.disk && entry.address == own) {
+            return Ok(());
+        }
+        wire.send(Disks {
+            replaces: 1,
+            address: own.to_owned(),
+            ..standing.says()
+        })?;
+    }
+    Err("it refused the order; fix: try again".to_owned())
+}
+
+/// A connection to a peer, on which this command acts as the replaced node.
+struct Wire {
+    stream: Stream,
+    session: Option<Session>,
+    log: LogId,
+}
+
+impl Wire {
+    fn send(&mut self, body: impl Into<Body>) -> Result<(), String> {
+        let bytes = body.into().encode(0, self.log, 0);
+        let sent = self.stream.write_all(&bytes);
+        sent.map_err(|error| error.to_string())
+    }
+
+    /// The next frame; a refusal is an error.
+    fn next(&mut self) -> Result<Body, String> {
+        let mut head = [0; FRAME_HEADER];
+        let lost = |error: io::Error| format!("the connection ended: {error}");
+        self.stream.read_exact(&mut head).map_err(lost)?;
+        let bad = || Code::BadFrame.explain([0, 0]);
+        let header = frame::read_header(&head).map_err(|_| bad())?;
+        let mut body = vec![0; header.body_len];
+        self.stream.read_exact(&mut body).map_err(lost)?;
+        frame::check(&header, &head, &body).map_err(|_| bad())?;
+        match Body::decode(header.kind, &body) {
+            Some(Ok(Body::Error(error))) => {
+                let code = Code::from_number(error.code).unwrap_or(Code::Unsupported);
+                Err(code.explain([error.detail, error.detail_two]))
+            }
+            Some(Ok(body)) if header.payload_len == 0 => Ok(body),
+            _ => Err(bad()),
+        }
+    }
+
+    /// Hello and proofs, as `dial.rs` does it.
+    fn greet(
+        &mut self,
+        config: &Config,
+        security: &Security,
+        target: NodeId,
+    ) -> Result<(), String> {
+        self.log = LogId {
+            origin: config.cluster.id,
+            shard: ShardId(0),
+        };
+        let secrets = security.secrets();
+        let has_secret = if secrets.is_some() { HAS_SECRET } else { 0 };
+        let hello = Hello {
+            protocol: PROTOCOL,
+            cluster: config.cluster.id,
+            node: config.node.id,
+            target,
+            channel: Channel::Control,
+            cores: config.cores.count as u16,
+            core: 0,
+            fingerprint: match identity::is_resized(config) {
+                true => config.star_fingerprint(),
+                false => config.fingerprint(),
+            },
+            capabilities: Capabilities::HERE.bits() | has_secret,
+        };
+        self.send(hello.clone())?;
+        let mut answer = self.next()?;
+        if let (Some(secrets), Body::Challenge(challenge)) = (secrets, &answer) {
+            let meeting = Meeting {
+                hello,
+                log: self.log,
+                accepting_nonce: challenge.nonce,
+                binding: self.session.as_ref().map(|session| session.binding),
+            };
+            let mut nonce = [0; 32];
+            getrandom::fill(&mut nonce).map_err(|error| error.to_string())?;
+            let proof = secrets.answer(&meeting, nonce);
+            self.send(proof.clone())?;
+            let Body::ProofOk(ok) = self.next()? else {
+                return Err(Code::WrongDirection.explain([0, 0]));
+            };
+            let checked = secrets.check_ok(&meeting, &proof, &ok);
+            checked.map_err(|code| code.explain([0, 0]))?;
+            answer = self.next()?;
+            self.send(Trusted {})?;
+        }
+        let Body::HelloOk(ok) = answer else {
+            return Err(Code::SecretMissing.explain([0, 1]));
+        };
+        match Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
+            true => Ok(()),
+            false => Err("it lacks the capability disk_numbers; fix: upgrade it".into()),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What moves on one connection, so that a slow line is not taken for a dead one.
+//!
+//! Only the receiver of a frame sees it move: the sender's bytes may lie in socket buffers and
+//! proxies for minutes. So the receiver reports progress, and the sender believes the report.
+//! `connection.rs` counts bytes below TLS, and `server.rs` calls [`Traffic::look`] at intervals and
+//! acts on the result. Nothing here reads a clock for a frame that arrives at once.
+
+use millrace_wire::limits::{PAYLOAD_MS, SLOWEST_BYTES_PER_S};
+use millrace_wire::types::Time;
+use std::cell::Cell;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    /// Bytes taken from the socket since the last look.
+    received: Cell<u64>,
+    /// The last bytes received belong to a frame that is not complete yet.
+    is_within_frame: Cell<bool>,
+    /// When the payload that holds a buffer is overdue. Every byte postpones this.
+    payload_deadline: Cell<Option<Time>>,
+    /// The remote end has reported progress since the last look.
+    has_reported: Cell<bool>,
+    /// The remote end's last report, until it is stale.
+    reported_at: Cell<Option<Time>>,
+}
+
+/// The result of one look.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Seen {
+    /// A part of a frame has arrived, and the rest has not.
+    pub is_receiving: bool,
+    /// A payload has stalled, or trickles so slowly that it only holds its buffer.
+    pub is_overdue: bool,
+    /// The remote end has begun (true) or ceased (false) to report progress.
+    pub reports: Option<bool>,
+}
+
+impl Traffic {
+    /// The socket delivered bytes.
+    pub fn note_received(&self, bytes: usize) {
+        self.received.set(self.received.get() + bytes as u64);
+        self.is_within_frame.set(true);
+    }
+
+    /// Every frame received so far is complete.
+    pub fn note_between_frames(&self) {
+        self.is_within_frame.set(false);
+    }
+
+    /// The remote end says that it receives what this node sends.
+    pub fn note_report(&self) {
+        self.has_reported.set(true);
+    }
+
+    /// A payload has got its buffer.
+    pub fn begin_payload(&self, now: Time) {
+        self.payload_deadline
+            .set(Some(now.plus_us(PAYLOAD_MS * 1000)));
+    }
+
+    /// The payload is complete.
+    pub fn end_payload(&self) {
+        self.payload_deadline.set(None);
+    }
+
+    /// Whether a payload is on its way in.
+    pub fn has_payload(&self) -> bool {
+        self.payload_deadline.get().is_some()
+    }
+
+    /// Judges the bytes since the last look. A report is stale after `stale_us`. With
+    /// `bytes_are_reports`, anything that the remote end sends counts as a report.
+    pub fn look(&self, now: Time, stale_us: u64, bytes_are_reports: bool) -> Seen {
+        let received = self.received.take();
+        let earned_us = received * 1_000_000 / SLOWEST_BYTES_PER_S;
+        let postpone = |by: Time| by.plus_us(earned_us).min(now.plus_us(PAYLOAD_MS * 1000));
+        let deadline = self.payload_deadline.get().map(postpone);
+        self.payload_deadline.set(deadline);
+
+        let before = self.reported_at.get();
+        let has_reported = self.has_reported.take() || bytes_are_reports && received > 0;
+        let fresh = before.filter(|at| now.since_us(*at) < stale_us);
+        let after = has_reported.then_some(now).or(fresh);
+        self.reported_at.set(after);
+        Seen {
+            is_receiving: received > 0 && self.is_within_frame.get(),
+            is_overdue: deadline.is_some_and(|by| by < now),
+            reports: (before.is_some() != after.is_some()).then_some(after.is_some()),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "traffic_tests.rs"]
+mod tests;

@@ -1,0 +1,326 @@
+//! Whom a node trusts: its TLS keys, its secret and its access rules.
+//!
+//! One [`Security`] serves the cores and both HTTP ports. A thread follows the changes of its files
+//! (`security/reload.rs`). `security/keys.rs` judges certificates, `security/rules.rs` parses the
+//! access file, and `security/pass.rs` applies it to a caller. `docs/security.md` says what is
+//! protected against whom.
+
+mod doubts;
+mod keys;
+mod lifetime;
+pub mod member;
+mod pass;
+mod reload;
+pub mod rules;
+pub mod x509;
+
+pub use keys::{Keys, Session};
+pub use pass::{Denial, Pass};
+pub use rules::Need;
+
+use crate::config::{Config, ConfigError, Tls, TlsMode};
+use crate::status_json::{self, Certificate, Denials, PlainConnections};
+use millrace_wire::code::Code;
+use millrace_wire::message::Message;
+use millrace_wire::trust::{Secret, Secrets};
+use reload::{Contents, Followed, lock};
+use rules::Rules;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+const ACCESS: &str = "access.file";
+/// Time between two looks at the files. A change takes effect at the second look.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// See the module.
+pub struct Security {
+    config: Config,
+    secrets: Option<Secrets>,
+    /// Stands in for the secret on a single node, where only this process needs to know it.
+    own_secret: Option<Secrets>,
+    keys: Option<Followed<Keys>>,
+    rules: Option<Followed<Rules>>,
+    /// Grows with each change of the rules.
+    version: AtomicU64,
+    /// The warnings of the last look at the files.
+    /// The addresses of the cluster's nodes.
+    members: Mutex<Vec<String>>,
+    warnings: Mutex<Vec<String>>,
+    /// By name and right. Names come from the access file, so a caller cannot add any.
+    denials: Mutex<BTreeMap<(String, &'static str), u64>>,
+    failed_handshakes: AtomicU64,
+    plain_requests: AtomicU64,
+    /// Requests that the rule for `anonymous` allowed.
+    anonymous_requests: AtomicU64,
+}
+
+impl Security {
+    /// Reads the files that the configuration names.
+    pub fn load(config: &Config, secrets: Option<Secrets>) -> Result<Security, ConfigError> {
+        let tls = &config.tls;
+        let files = tls_files(tls);
+        let keys = || Followed::new(Contents::read(files), |files| Keys::new(config, files));
+        let rules = |path| Followed::new(Contents::read([(ACCESS, path)].into_iter()), rules_of);
+        let is_alone = secrets.is_none() && config.cluster.nodes.len() == 1;
+        Ok(Security {
+            config: config.clone(),
+            own_secret: is_alone.then(random_secret).transpose()?,
+            secrets,
+            keys: tls.is_on().then(keys).transpose()?,
+            rules: config.access_file.as_deref().map(rules).transpose()?,
+            version: AtomicU64::new(0),
+            members: Mutex::new(
+                config
+                    .cluster
+                    .nodes
+                    .iter()
+                    .map(|it| it.address.clone())
+                    .collect(),
+            ),
+            warnings: Mutex::default(),
+            denials: Mutex::default(),
+            failed_handshakes: AtomicU64::new(0),
+            plain_requests: AtomicU64::new(0),
+            anonymous_requests: AtomicU64::new(0),
+        })
+    }
+
+    /// Starts the thread that follows the files, if there are any. It runs until the process ends.
+    pub fn follow_files(self: &Arc<Security>) -> io::Result<()> {
+        let mut problems = Vec::new();
+        self.report(&mut problems);
+        if self.rules.is_none() {
+            let message = Message::NoAccessRules;
+            let (id, fix) = (message.name(), message.fix());
+            tracing::info!(id, "{}; fix: {fix}", message.meaning());
+            if self.keys.is_none() {
+                return Ok(());
+            }
+        }
+        let security = self.clone();
+        let follow = move || {
+            loop {
+                thread::sleep(LOOK);
+                security.look();
+                security.report(&mut problems);
+            }
+        };
+        let thread = thread::Builder::new().name("security".to_owned());
+        thread.spawn(follow).map(drop)
+    }
+
+    fn look(&self) {
+        if let Some(keys) = &self.keys {
+            // A certificate that is not valid yet becomes usable without a change.
+            keys.look("certificates", true, |files| {
+                keys.get().renewed(&self.config, files)
+            });
+        }
+        if let Some(rules) = &self.rules
+            && rules.look("access rules", false, rules_of)
+        {
+            self.version.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Certificates that expire soon, and settings and rules that work but are probably not what
+    /// the operator meant. Each line has its fix.
+    pub fn warnings(&self) -> Vec<String> {
+        let (keys, rules) = (self.keys(), self.rules());
+        let mut all = doubts::doubts(&self.config, keys.as_deref(), rules.as_deref());
+        all.extend(keys.iter().flat_map(|it| it.warnings(lifetime::now_s())));
+        all
+    }
+
+    /// Certificates in force that are of no use now. The node runs on, because its other
+    /// connections may still work, and because the clock may be at fault.
+    pub fn problems(&self) -> impl Iterator<Item = ConfigError> {
+        let files = tls_files(self.tls());
+        files.filter_map(|(key, _)| self.problem_of(key))
+    }
+
+    fn problem_of(&self, key: &str) -> Option<ConfigError> {
+        let problem = self.keys()?.problem(key, lifetime::now_s())?;
+        let (_, path) = tls_files(self.tls()).find(|(known, _)| *known == key)?;
+        let path = path.display();
+        Some(ConfigError::new(key, path, problem.why, problem.fix))
+    }
+
+    /// Publishes the warnings, and logs the new warnings and problems. `known` holds the problems
+    /// of the last call.
+    fn report(&self, known: &mut Vec<String>) {
+        let warnings = self.warnings();
+        let before = std::mem::replace(&mut *lock(&self.warnings), warnings.clone());
+        for warning in warnings.iter().filter(|it| !before.contains(it)) {
+            tracing::warn!(id = Message::DoubtfulSecurity.name(), "{warning}");
+        }
+        let problems: Vec<String> = self.problems().map(|it| it.to_string()).collect();
+        for problem in problems.iter().filter(|it| !known.contains(it)) {
+            tracing::error!(id = Message::CertificateUnusable.name(), "{problem}");
+        }
+        *known = problems;
+    }
+
+    /// The settings of TLS.
+    pub fn tls(&self) -> &Tls {
+        &self.config.tls
+    }
+
+    /// The secrets with which nodes authenticate each other, if there are any.
+    pub fn secrets(&self) -> Option<&Secrets> {
+        self.secrets.as_ref()
+    }
+
+    fn voucher_secrets(&self) -> Option<&Secrets> {
+        self.secrets().or(self.own_secret.as_ref())
+    }
+
+    /// The current keys; `None` without TLS.
+    pub fn keys(&self) -> Option<Arc<Keys>> {
+        self.keys.as_ref().map(Followed::get)
+    }
+
+    fn rules(&self) -> Option<Arc<Rules>> {
+        self.rules.as_ref().map(Followed::get)
+    }
+
+    /// A number that grows with each change of the rules; `None` without rules.
+    pub fn rules_version(&self) -> Option<u64> {
+        let version = || self.version.load(Ordering::Acquire);
+        self.rules.is_some().then(version)
+    }
+
+    fn has_node_ca(&self) -> bool {
+        self.tls().node_ca_file.is_some()
+    }
+
+    /// Whether the other side has the certificate of one of the cluster's nodes.
+    pub fn is_member(&self, session: &Session) -> bool {
+        lock(&self.members).iter().any(|it| session.is_node_at(it))
+    }
+
+    /// The nodes of a resized cluster have these addresses from now on.
+    pub fn set_members(&self, addresses: Vec<String>) {
+        *lock(&self.members) = addresses;
+    }
+
+    /// Whether another node could prove who it is, where that is needed.
+    pub fn admits_nodes(&self) -> bool {
+        let needs_proof = self.rules.is_some() || self.tls().mode == TlsMode::Require;
+        !needs_proof || self.secrets.is_some() || self.tls().proves_nodes()
+    }
+
+    /// Whether the other side may go on as a node, and prove the secret if there is one. `address`
+    /// is where that node listens; it is unknown if a node of another cluster has dialed.
+    pub fn check_node(&self, session: Option<&Session>, address: Option<&str>) -> Result<(), Code> {
+        let requires = self.tls().mode == TlsMode::Require;
+        if requires && session.is_none() {
+            return Err(Code::TlsRequired);
+        }
+        let is_certified = session.is_some_and(|session| match address {
+            Some(address) => session.is_node_at(address),
+            // Only a rule can make a client's certificate that of a mirror.
+            None => session.is_signed(self.rules.is_some()),
+        });
+        let needs_certificate = session.is_some() && self.has_node_ca()
+            || self.secrets.is_none() && (requires || self.rules.is_some());
+        if needs_certificate && !is_certified {
+            return Err(Code::NotANode);
+        }
+        Ok(())
+    }
+
+    fn count_denial(&self, name: &str, need: Need) {
+        let key = (name.to_owned(), need.name());
+        *lock(&self.denials).entry(key).or_default() += 1;
+    }
+
+    fn count_anonymous(&self) {
+        self.anonymous_requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a TLS handshake that an accepted connection did not complete.
+    pub fn count_failed_handshake(&self) {
+        self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts an HTTP request without TLS.
+    pub fn count_plain_request(&self) {
+        self.plain_requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The part `security` of the node's status.
+    pub fn status(&self, plain_connections: PlainConnections) -> status_json::Security {
+        let keys = self.keys();
+        let certificates = keys.iter().flat_map(|keys| keys.facts());
+        let certificates = certificates.map(|(key, all)| Certificate {
+            file: (*key).to_owned(),
+            serial: all[0].serial.clone(),
+            expires_at_s: all.iter().map(|it| it.expires_at_s).min().unwrap_or(0),
+            problem: self.problem_of(key).map(|problem| problem.to_string()),
+        });
+        let denials = lock(&self.denials).clone().into_iter();
+        let denials = denials.map(|((name, right), count)| Denials {
+            name,
+            right: right.to_owned(),
+            count,
+        });
+        let problems = [
+            self.keys.as_ref().and_then(Followed::problem),
+            self.rules.as_ref().and_then(Followed::problem),
+        ];
+        status_json::Security {
+            tls_mode: self.tls().mode.name().to_owned(),
+            tls_clients: self.tls().clients.name().to_owned(),
+            certificates: certificates.collect(),
+            failed_handshakes: self.failed_handshakes.load(Ordering::Relaxed),
+            plain_connections,
+            plain_http_requests: self.plain_requests.load(Ordering::Relaxed),
+            anonymous_requests: self.anonymous_requests.load(Ordering::Relaxed),
+            rules_version: self.rules_version(),
+            rules_digest: self.rules().map(|rules| rules.digest().to_owned()),
+            warnings: lock(&self.warnings).clone(),
+            denials: denials.collect(),
+            problems: problems.into_iter().flatten().collect(),
+        }
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Security")
+    }
+}
+
+/// The TLS files that are set, each with its key.
+fn tls_files(tls: &Tls) -> impl Iterator<Item = (&'static str, &Path)> {
+    let files = [
+        (keys::CERT, &tls.cert_file),
+        (keys::KEY, &tls.key_file),
+        (keys::NODE_CA, &tls.node_ca_file),
+        (keys::CLIENT_CA, &tls.client_ca_file),
+    ];
+    let files = files.into_iter();
+    files.filter_map(|(key, path)| Some((key, path.as_deref()?)))
+}
+
+fn rules_of(files: &Contents) -> Result<Rules, ConfigError> {
+    let rules = files.parse(ACCESS, Rules::parse_for_node)?;
+    Ok(rules.unwrap_or_default())
+}
+
+fn random_secret() -> Result<Secrets, ConfigError> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        let rule = "a node needs random numbers";
+        ConfigError::new("getrandom", error, rule, "allow this system call")
+    })?;
+    Ok(Secrets {
+        first: Secret::new(&bytes).expect("the length fits"),
+        second: None,
+    })
+}

@@ -1,0 +1,250 @@
+//! The status that cores publish and the orders (operators' control requests) that they receive.
+//!
+//! This is the only state shared between the cores and the admin thread. A core publishes and polls
+//! for orders a few times a second. It never waits for a lock: if one is held, it tries again next
+//! time. So a slow or dead reader cannot stall a core. `admin.rs` reads the status, and
+//! `runtime/status.rs` writes it.
+
+mod behind;
+mod bucket;
+pub mod health;
+
+pub use behind::Behind;
+pub use bucket::{
+    BUCKET_THREADS, BackfillProgress, BucketAnswer, BucketDesk, BucketOrder, BucketReport,
+    BucketWish, EntryPage, TaskReport,
+};
+pub use millrace_engine::shard::status::{
+    Counters, Following, LinkStatus, LinkView, LogStatus, Role,
+};
+use millrace_wire::capability::Capabilities;
+
+use crate::security::Security;
+use crate::status_json::{self, Status};
+use millrace_engine::star::change;
+use millrace_wire::node_list::Change;
+use millrace_wire::roster::Group;
+use millrace_wire::topology::Version;
+use millrace_wire::types::{Buckets, LogId, NodeId, ShardId};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use tokio::sync::oneshot;
+
+/// Orders that wait for one core; more are refused.
+const ORDERS: usize = 16;
+
+/// The admin thread's interface for reading status and submitting orders.
+pub trait Board: Send + Sync {
+    /// The node's state as last published by its cores.
+    fn snapshot(&self) -> Snapshot;
+
+    /// TLS and the access rules.
+    fn security(&self) -> &Arc<Security>;
+
+    /// The mailbox of each core.
+    fn mailboxes(&self) -> &[Mailbox];
+
+    /// The mailbox for changes of the star.
+    fn star_orders(&self) -> &Mailbox<StarOrder>;
+
+    /// Makes this node's capabilities mandatory for its peers; of the opt-in ones only those
+    /// `named`. Returns the result, or the error and its fix. Writes to the disk.
+    fn finalize(&self, named: Capabilities) -> Result<String, String>;
+
+    /// Changes the node list. Returns the result, or the error and its fix. Writes to the disk.
+    fn change_list(&self, change: &Change) -> Result<String, String>;
+
+    /// The bucket's published status, and its queue of orders.
+    fn bucket(&self) -> &BucketDesk;
+
+    /// Why the version of node `to` prevents a handover, with the fix; `None` if it does not.
+    fn why_no_hand_over(&self, to: NodeId) -> Option<String>;
+}
+
+/// A node's state as last published by its cores.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// The status document: what `millrace status --json` prints.
+    pub status: Status,
+    /// The status of every log, including its links to followers, sorted by log id.
+    pub shards: Vec<LogStatus>,
+    /// Every core, by index.
+    pub cores: Vec<Arc<CoreReport>>,
+    /// Disk space and open files; `None` without a recent measurement.
+    pub resources: Option<Resources>,
+    /// The bucket, if the node has one.
+    pub bucket: Arc<Option<BucketReport>>,
+}
+
+impl From<LinkStatus> for status_json::LinkState {
+    fn from(status: LinkStatus) -> Self {
+        match status {
+            LinkStatus::Replicating => Self::Replicating,
+            LinkStatus::WaitingForCredit => Self::WaitingForCredit,
+            LinkStatus::Paused => Self::Paused,
+            LinkStatus::Disconnected => Self::Disconnected,
+        }
+    }
+}
+
+/// What a node can run out of, or lose while it runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Resources {
+    /// Bytes that the node may still take on the disk of its data directory.
+    pub disk_free_bytes: u64,
+    /// Size of that file system.
+    pub disk_bytes: u64,
+    /// Files that the process has open, connections among them.
+    pub open_files: u64,
+    /// How many it may have.
+    pub open_files_limit: u64,
+    /// The files of the data directory were deleted, or moved away.
+    pub data_gone: bool,
+}
+
+/// What a core says of itself.
+#[derive(Clone, Debug, Default)]
+pub struct CoreReport {
+    /// Time of the report; `None` before the first report.
+    pub at: Option<Instant>,
+    /// Whether it is stopping.
+    pub stopping: bool,
+    /// CPU time of its thread, nanoseconds.
+    pub cpu_ns: u64,
+    /// Connections that are open.
+    pub connections_open: usize,
+    /// Those of other nodes that have no TLS.
+    pub plain_nodes: usize,
+    /// Those of clients that have no TLS.
+    pub plain_clients: usize,
+    /// Bytes of its buffers.
+    pub buffer_bytes: usize,
+    /// Resource usage of its shards and their links.
+    pub usage: BTreeMap<LogId, ShardUsage>,
+}
+
+/// A shard's resource usage since the start.
+#[derive(Clone, Debug, Default)]
+pub struct ShardUsage {
+    /// Time in the shard's own code, nanoseconds: everything but the sockets.
+    pub cpu_ns: u64,
+    /// How far this node is behind the log's leader.
+    pub behind: Behind,
+    /// From handing a write to the disk to its completion.
+    pub disk_writes: Buckets,
+    /// Usage by peer, for the links to followers and the link to the leader.
+    pub links: BTreeMap<NodeId, LinkUsage>,
+}
+
+/// A link's resource usage since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LinkUsage {
+    /// Time spent receiving, encoding and sending its frames, nanoseconds. Excludes the kernel's
+    /// receive processing.
+    pub cpu_ns: u64,
+    /// Bytes of frames about the log that were queued for that node, headers included.
+    pub sent_bytes: u64,
+    /// Bytes of frames about the log that came from that node, headers included.
+    pub received_bytes: u64,
+}
+
+/// What an operator wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wish {
+    /// Moves those of these shards that the node leads.
+    Move(Arc<BTreeMap<ShardId, Group>>),
+    /// Pauses (`true`) or resumes the links with a node.
+    Pause {
+        /// The other node.
+        peer: NodeId,
+        /// Whether to pause.
+        pause: bool,
+    },
+    /// Scrubs every log, or retries repairs immediately.
+    Scrub {
+        /// True to scrub; false to only retry the repairs.
+        read: bool,
+    },
+    /// Hands the leadership of a shard to another node.
+    Promote {
+        /// The shard.
+        shard: ShardId,
+        /// The next leader.
+        to: NodeId,
+    },
+    /// Sets this node's catch-up rate limit.
+    CatchUp {
+        /// Bytes a second, shared evenly by its logs; 0 for no bound.
+        bytes_per_s: u64,
+    },
+}
+
+/// An operator's order for the logs of one core.
+#[derive(Debug)]
+pub struct Order {
+    /// What is wanted.
+    pub wish: Wish,
+    /// Receives the core's result: each log that the order applies to, and whether the order
+    /// changed anything there.
+    pub answer: oneshot::Sender<Vec<(LogId, bool)>>,
+}
+
+/// A request to change the star's topology, and the channel for the reply: the new topology's
+/// version, or the reason for refusing.
+pub type StarOrder = (change::Order, oneshot::Sender<Result<Version, String>>);
+
+/// Orders that wait for one core.
+#[derive(Debug)]
+pub struct Mailbox<T = Order>(Mutex<VecDeque<T>>);
+
+impl<T> Default for Mailbox<T> {
+    fn default() -> Mailbox<T> {
+        Mailbox(Mutex::default())
+    }
+}
+
+impl<T> Mailbox<T> {
+    /// Queues an order. Returns false if the mailbox is full.
+    pub fn leave(&self, order: T) -> bool {
+        let mut orders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let room = orders.len() < ORDERS;
+        if room {
+            orders.push_back(order);
+        }
+        room
+    }
+
+    /// The next order; `None` if the mailbox is empty or locked.
+    pub fn take(&self) -> Option<T> {
+        try_lock(&self.0)?.pop_front()
+    }
+}
+
+/// A slot of which one side writes whole values and others read them.
+#[derive(Debug, Default)]
+pub struct Slot<T>(Mutex<Arc<T>>);
+
+impl<T> Slot<T> {
+    /// Stores `value`, or drops it if a reader holds the lock.
+    pub fn put(&self, value: T) {
+        if let Some(mut slot) = try_lock(&self.0) {
+            *slot = Arc::new(value);
+        }
+    }
+
+    /// What was written last.
+    pub fn read(&self) -> Arc<T> {
+        let slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.clone()
+    }
+}
+
+fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    use std::sync::TryLockError;
+    match mutex.try_lock() {
+        Ok(guard) => Some(guard),
+        Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
+        Err(TryLockError::WouldBlock) => None,
+    }
+}

@@ -1,0 +1,91 @@
+//! Tests with the status documents of released nodes, in `tests/data/status`.
+
+use super::*;
+use serde_json::json;
+
+/// A node with TLS and a bucket, in the primary of a star.
+const PRIMARY: &str = include_str!("../../../tests/data/status/7a0d4cd-primary.json");
+const SECONDARY: &str = include_str!("../../../tests/data/status/7a0d4cd-secondary.json");
+/// The same primary, cut down to the keys that f92b274 sends.
+const OLDEST: &str = include_str!("../../../tests/data/status/f92b274.json");
+
+pub(crate) fn primary() -> Status {
+    serde_json::from_str(PRIMARY).expect("a status")
+}
+
+fn value(text: &str) -> Value {
+    serde_json::from_str(text).expect("JSON")
+}
+
+#[test]
+fn a_released_status_is_written_back_unchanged() {
+    for text in [PRIMARY, SECONDARY] {
+        let status: Status = serde_json::from_str(text).expect("a status");
+        assert_eq!(status.to_string(), value(text).to_string());
+    }
+}
+
+#[test]
+fn a_released_status_has_no_unknown_names() {
+    let primary = primary();
+    assert!(primary.counters.other.is_empty());
+    assert_eq!(primary.shards[0].role, Role::Leader);
+    assert_eq!(primary.feeds[0].status, LinkState::Replicating);
+    let secondary: Status = serde_json::from_str(SECONDARY).expect("a status");
+    assert_eq!(secondary.shards[0].role, Role::Mirror);
+    assert!(secondary.shards[0].mirror_is(MirrorState::Replicating));
+    assert_eq!(
+        LinkState::WaitingForCredit.to_string(),
+        "waiting_for_credit"
+    );
+    assert_eq!(MirrorState::NoSource.to_string(), "no_source");
+}
+
+#[test]
+fn keys_that_an_older_node_lacks_are_unknown() {
+    let status: Status = serde_json::from_str(OLDEST).expect("a status");
+    assert_eq!((status.settings, status.resources), (None, None));
+    assert_eq!((&status.security, &status.star), (&None, &None));
+    assert_eq!(status.shards[1].behind, None);
+    assert_eq!(status.links, primary().links);
+}
+
+#[test]
+fn a_later_node_may_add_keys_and_states() {
+    let mut later = value(PRIMARY);
+    later["weather"] = json!({ "rain": true });
+    later["counters"]["drops"] = json!(3);
+    later["shards"][0]["colour"] = json!("blue");
+    later["shards"][0]["role"] = json!("witness");
+    later["links"][0]["status"] = json!("draining");
+    let status: Status = serde_json::from_value(later).expect("a status");
+    assert_eq!(status.shards[0].role, Role::Other("witness".to_owned()));
+    assert_eq!(status.links[0].status.to_string(), "draining");
+    assert_eq!(json!(status.counters)["drops"], 3);
+}
+
+#[test]
+fn a_missing_number_is_an_error() {
+    let mut broken = value(PRIMARY);
+    broken["links"][0]["lag"] = json!({});
+    let error = serde_json::from_value::<Status>(broken).expect_err("the lag is unknown");
+    assert!(error.to_string().contains("`records`"), "{error}");
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..Default::default()
+    })]
+
+    #[test]
+    fn a_damaged_status_is_refused_or_can_be_read_again(at in 0..PRIMARY.len(), byte: u8) {
+        let mut bytes = PRIMARY.as_bytes().to_vec();
+        bytes[at] = byte;
+        if let Ok(status) = serde_json::from_slice::<Status>(&bytes) {
+            let again: Status = serde_json::from_value(json!(status)).expect("a status");
+            assert_eq!(again, status);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Formats: everything that is ever written to a file or a socket, down to the byte.
+//!
+//! Little-endian, fixed layouts, no I/O, no clock. Unchecked input is a byte slice; a value of one
+//! of these types has passed its checks. Every header carries a CRC over the whole header with the
+//! CRC field as zero. Start with `block.rs`, the unit of durability and of replication.
+//! [`types`] and [`limits`] have the numbers and bounds that all crates share.
+
+#![deny(
+    clippy::disallowed_macros,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    unsafe_code
+)]
+
+pub mod limits;
+pub mod types;
+
+pub mod batch;
+pub mod block;
+pub mod body;
+pub mod capability;
+pub mod checkpoint;
+pub mod code;
+pub mod cursors;
+pub mod disks;
+pub mod doubt;
+pub mod frame;
+pub mod message;
+pub mod node_list;
+pub mod producers;
+pub mod record;
+pub mod roster;
+pub mod sealed;
+pub mod segment;
+pub mod summary;
+pub mod topology;
+#[cfg(feature = "trust")]
+pub mod trust;
+
+mod bytes;
+mod compact;
+mod field;
+#[cfg(test)]
+mod golden;
+
+pub use bytes::{all_zero, crc_with_zeroed};
