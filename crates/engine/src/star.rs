@@ -648,8 +648,12 @@ impl Star {
             // that case the election decides whose log wins.
             return enough && (differs || !self.choice(replica, log).is_behind());
         }
+        // A member that lost its checkpoint may already hold the block that ends this reign. The
+        // commit of that block may need its acknowledgement.
+        let closing = self.standing.closing(log);
+        let holds_end = closing.is_some_and(|it| it.version == self.standing.version().next());
         let holds = self.standing.held(replica.high_watermark(), log) >= reign
-            && log.topology().is_some_and(|it| it.reign == reign);
+            && (holds_end || log.topology().is_some_and(|it| it.reign == reign));
         // In a planned switch, no shard of the new primary may accept appends until every shard of
         // the old primary has stopped accepting them.
         let all_closed = self.node.held >= reign || informed.any(|it| it.report.member);

@@ -149,6 +149,28 @@ fn a_stuck_shard_stops_no_other_mirror_but_holds_up_a_switch() {
 }
 
 /// The first change stays unfinished, because shard 1 cannot commit it.
+/// The follower holds the block that ends the reign, and the leader has no ack for it.
+#[test]
+fn a_pair_ends_its_switch_after_a_lost_checkpoint() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[3, 2], seed, trace))?;
+        it.switch(B)?;
+        it.wait("the old primary", |it| it.is_ready(A))?;
+        let (leader, set) = (it.world.leader_in(B, 1), it.world.set(B, 1));
+        let follower = set[usize::from(set[0] == leader)];
+        let now_us = it.world.now_us;
+        it.world.net.set_blocked(now_us, follower, leader, true);
+        it.begin_switch(A)?;
+        it.pass(50_000)?;
+        it.world.lose_checkpoint(follower);
+        let now_us = it.world.now_us;
+        it.world.net.set_blocked(now_us, follower, leader, false);
+        it.await_acks(A)?;
+        it.finish()
+    };
+    runs(script, "pair_switch", 2);
+}
+
 #[test]
 fn a_second_change_is_refused_until_every_shard_has_the_first() {
     let script = |seed, trace| {
