@@ -213,7 +213,8 @@ impl World {
             Step::PowerLoss { .. } => {}
             Step::DamageBehind { node, behind } => self.damage_behind(node, behind),
             Step::RestartFailed { node, run } if self.runs(node, run) => {
-                let is_refused = !self.process(node).has_recovered;
+                let has_gap = !self.nodes[node].rot.gaps().is_empty();
+                let is_refused = has_gap || !self.process(node).has_recovered;
                 self.crash_node(node, false);
                 if excuses::REBUILD.covers(is_refused && self.nodes[node].harm.may_close) {
                     self.report.count("log_rebuilt", 1);

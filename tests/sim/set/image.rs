@@ -57,11 +57,11 @@ impl Image {
         }
         image.read_start(disk);
         image.is_scanning = true;
-        let bases: Vec<BlockNo> = disk.segments().map(|(base, _)| base).collect();
-        for base in bases {
-            if let Some(pages) = rot.sound(disk, FileName::Segment(base)) {
-                image.take_in(base.0, &pages, 0, pages.len());
-            }
+        let mut files = rot.gaps().clone();
+        let sound = |base| Some((base, rot.sound(disk, FileName::Segment(base))?));
+        files.extend(disk.segments().filter_map(|(base, _)| sound(base)));
+        for (base, pages) in files {
+            image.take_in(base.0, &pages, 0, pages.len());
         }
         image.is_scanning = false;
         image

@@ -15,6 +15,7 @@ use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
 use millrace::wal::op::FileName;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -63,21 +64,29 @@ impl Damage {
 /// The original contents of a page, and its damaged contents if known.
 type Versions = (Vec<u8>, Option<Vec<u8>>);
 
-/// One node's damaged pages.
+/// The damage on one node's disk.
 #[derive(Clone, Debug, Default)]
-pub struct Rot(BTreeMap<(FileName, u64), Versions>);
+pub struct Rot {
+    pages: BTreeMap<(FileName, u64), Versions>,
+    /// Removed segments between two others. A node may notice such a gap only when it reads there.
+    gaps: BTreeMap<BlockNo, Pages>,
+}
 
 impl Rot {
-    /// Whether no page is corrupt.
+    /// Whether nothing is damaged.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.pages.is_empty() && self.gaps.is_empty()
+    }
+
+    pub fn gaps(&self) -> &BTreeMap<BlockNo, Pages> {
+        &self.gaps
     }
 
     /// Keeps the contents of a page that is about to be corrupted.
     pub fn note(&mut self, disk: &Disk, name: FileName, page: u64) {
         let pages = disk.durable_content(name).expect("the file is there");
         let bytes = pages.read(page * PAGE, DISK_ALIGNMENT);
-        self.0.entry((name, page)).or_insert((bytes, None));
+        self.pages.entry((name, page)).or_insert((bytes, None));
     }
 
     /// Replaces a page. Returns false if that changes nothing.
@@ -91,7 +100,7 @@ impl Rot {
             self.note(disk, name, page);
         }
         disk.overwrite(name, page * PAGE, &bytes);
-        if let Some((_, damaged)) = self.0.get_mut(&(name, page)) {
+        if let Some((_, damaged)) = self.pages.get_mut(&(name, page)) {
             *damaged = Some(bytes);
         }
         true
@@ -101,24 +110,28 @@ impl Rot {
     fn has_header_and_more(&self) -> bool {
         let is_header =
             |(name, page): &(FileName, u64)| *page == 0 && *name != FileName::Checkpoint;
-        self.0.len() > 1 && self.0.keys().any(is_header)
+        self.pages.len() > 1 && self.pages.keys().any(is_header)
     }
 
     /// Forgets the damage in a range that was rewritten.
     pub fn written(&mut self, name: FileName, position: u64, len: usize) {
         let pages = position / PAGE..(position + len as u64).div_ceil(PAGE);
-        self.0
+        self.pages
             .retain(|(file, page), _| *file != name || !pages.contains(page));
     }
 
     /// Forgets the damage in a freed file.
     pub fn freed(&mut self, name: FileName) {
-        self.0.retain(|(file, _), _| *file != name);
+        self.pages.retain(|(file, _), _| *file != name);
     }
 
     /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
     pub fn keep_within(&mut self, disk: &Disk) {
-        self.0.retain(|(file, page), (sound, damaged)| {
+        self.gaps.retain(|base, _| {
+            let has = |order| disk.segments().any(|(it, _)| it.cmp(base) == order);
+            has(Ordering::Less) && has(Ordering::Greater) && !has(Ordering::Equal)
+        });
+        self.pages.retain(|(file, page), (sound, damaged)| {
             let pages = disk.content(*file).and(disk.durable_content(*file));
             let Some(pages) = pages.filter(|it| *page * PAGE < it.len()) else {
                 return false;
@@ -134,7 +147,7 @@ impl Rot {
     /// What the node durably wrote into a file.
     pub fn sound(&self, disk: &Disk, name: FileName) -> Option<Pages> {
         let mut pages = disk.durable_content(name)?.clone();
-        for ((_, page), (bytes, _)) in self.0.iter().filter(|((file, _), _)| *file == name) {
+        for ((_, page), (bytes, _)) in self.pages.iter().filter(|((file, _), _)| *file == name) {
             for (index, sector) in bytes.chunks(SECTOR).enumerate() {
                 pages.set_sector(page * (PAGE / SECTOR as u64) + index as u64, sector);
             }
@@ -253,6 +266,9 @@ impl World {
         at.harm.note_held(&at.image);
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
+            if let (FileName::Segment(base), Some(sound)) = (name, at.rot.sound(&at.disk, name)) {
+                at.rot.gaps.insert(base, sound);
+            }
             let mut rest = Content::zeros(0);
             rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
             at.disk
