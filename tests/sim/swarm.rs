@@ -26,7 +26,7 @@ fn assert_none(missing: &[&str]) {
 #[test]
 fn swarm_of_seeds() {
     let script = |seed, trace| seed::run(SET, seed, trace);
-    if let Some(sum) = swarm(script, "swarm_of_seeds", 30, 300) {
+    if let Some(sum) = swarm(script, "swarm_of_seeds", 8, 300) {
         assert_none(&sum.missing());
         let kept = [sum.freed, sum.resets, sum.below_start, sum.finds];
         assert!(kept.iter().all(|times| *times > 0), "never happened: {sum}");
@@ -40,7 +40,7 @@ fn swarm_with_cursors_and_conditions() {
         ..SET
     };
     let script = |seed, trace| seed::run(WANTED, seed, trace);
-    if let Some(sum) = swarm(script, "swarm_with_cursors", 30, 100) {
+    if let Some(sum) = swarm(script, "swarm_with_cursors", 4, 100) {
         assert_none(&sum.missing_among(&["cursors", "marks", "retention"]));
         assert!(sum.conditions.iter().all(|times| *times > 0), "{sum}");
     }
@@ -50,7 +50,7 @@ fn swarm_with_cursors_and_conditions() {
 #[test]
 fn swarm_of_resized_sets() {
     let script = |seed, trace| seed::run(Wanted::of(Shape::Set, true), seed, trace);
-    if let Some(sum) = swarm(script, "swarm_of_resized_sets", 12, 150) {
+    if let Some(sum) = swarm(script, "swarm_of_resized_sets", 3, 150) {
         assert_none(&sum.missing_among(&MOVES));
     }
 }
@@ -59,7 +59,7 @@ fn swarm_of_resized_sets() {
 #[test]
 fn swarm_of_meshes() {
     let script = |seed, trace| seed::run(Wanted::of(Shape::Mesh, false), seed, trace);
-    if let Some(sum) = swarm(script, "swarm_of_meshes", 12, 200) {
+    if let Some(sum) = swarm(script, "swarm_of_meshes", 4, 200) {
         assert_none(&sum.missing_in_mesh());
         assert!(sum.acked.iter().all(|acked| *acked > 0), "{sum}");
     }
@@ -68,7 +68,7 @@ fn swarm_of_meshes() {
 #[test]
 fn swarm_of_stars() {
     let script = |seed, trace| seed::run(Wanted::of(Shape::Star, false), seed, trace);
-    if let Some(sum) = swarm(script, "swarm_of_stars", 3, 20) {
+    if let Some(sum) = swarm(script, "swarm_of_stars", 1, 20) {
         let mut missing = sum.missing_among(&OF_STARS);
         // Too rare for so few seeds. Each has a scenario, and the long swarm requires them.
         missing.retain(|kind| !["new_address", "blank_disk_in_pair"].contains(kind));

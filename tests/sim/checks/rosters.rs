@@ -134,9 +134,10 @@ impl Rosters {
             let written = self.written.get_mut(&roster.stamp).expect("just seen");
             written.witnesses.insert(node);
         }
-        match checkpoint.deleting {
-            true => self.check_deletion(disk, &roster),
-            false => Ok(()),
+        if checkpoint.deleting {
+            self.check_deletion(disk, &roster)
+        } else {
+            Ok(())
         }
     }
 

@@ -160,7 +160,7 @@ impl Examiner {
                 Outcome::Sectors(which) => which.contains(&true) && which.contains(&false),
                 Outcome::Not | Outcome::Whole => false,
             };
-            if let Some(kind) = kind.filter(|_| torn) {
+            if torn && let Some(kind) = kind {
                 self.tally.kinds.torn(kind);
             }
         }

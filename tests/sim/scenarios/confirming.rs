@@ -77,7 +77,10 @@ impl Lockstep {
     fn ask_cursor(&mut self, id: u32, operation: Operation, position: Position) -> Request {
         let body = Cursor {
             operation,
-            name: Name::new("a").filter(|_| operation != Operation::List),
+            name: match operation {
+                Operation::List => None,
+                _ => Name::new("a"),
+            },
             position,
             offset: Offset(0),
             epoch: Epoch(0),

@@ -22,7 +22,10 @@ const SEGMENT: u64 = 64 << 10;
 fn request(operation: Operation, offset: u64, holder: u64) -> Cursor {
     Cursor {
         operation,
-        name: cursors::Name::new("a").filter(|_| operation != Operation::List),
+        name: match operation {
+            Operation::List => None,
+            _ => cursors::Name::new("a"),
+        },
         position: Position::Offset,
         offset: Offset(offset),
         epoch: Epoch(0),

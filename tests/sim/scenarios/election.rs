@@ -32,9 +32,10 @@ pub fn electing(seed: u64, members: usize) -> Options {
 
 impl World {
     fn role(&mut self, node: usize) -> Result<Option<Role>, Verdict> {
-        match self.nodes[node].awake() {
-            true => Ok(Some(self.observe(node)?.role)),
-            false => Ok(None),
+        if self.nodes[node].awake() {
+            Ok(Some(self.observe(node)?.role))
+        } else {
+            Ok(None)
         }
     }
 

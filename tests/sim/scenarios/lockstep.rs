@@ -210,7 +210,10 @@ impl Lockstep {
     fn complete_disk_operation(&mut self, id: u32) -> bool {
         let node = self.node(id);
         let next = node.disk.in_flight().next().map(|op| op.ticket());
-        let Some(ticket) = next.filter(|_| !node.is_disk_stalled) else {
+        if node.is_disk_stalled {
+            return false;
+        }
+        let Some(ticket) = next else {
             return false;
         };
         let (ticket, result) = node.disk.complete(ticket, &mut node.buffers);

@@ -437,9 +437,10 @@ impl World {
                 }
                 if !self.belong_together(node, peer, channel)? {
                     self.net.close(self.now_us, connection, None);
-                    return match dialed && channel != Channel::Control {
-                        true => self.dial_failed(node, peer, channel),
-                        false => Ok(()),
+                    return if dialed && channel != Channel::Control {
+                        self.dial_failed(node, peer, channel)
+                    } else {
+                        Ok(())
                     };
                 }
                 self.process(node).connections.insert(connection);

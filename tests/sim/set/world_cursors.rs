@@ -107,7 +107,10 @@ impl World {
         ];
         let new = Cursor {
             operation,
-            name: cursors::Name::new(name).filter(|_| operation != Operation::List),
+            name: match operation {
+                Operation::List => None,
+                _ => cursors::Name::new(name),
+            },
             position: if is_set {
                 *rng.pick(&position)
             } else {
@@ -227,7 +230,10 @@ impl World {
         let leader = &self.nodes[self.leader_for(client)];
         let at = &mut self.clients[client];
         let is_alone = at.producer.as_ref().is_some_and(|it| it.unacked.len() == 1);
-        let Some(process) = leader.process.as_ref().filter(|_| is_alone) else {
+        if !is_alone {
+            return;
+        }
+        let Some(process) = &leader.process else {
             return;
         };
         if self.options.cursors && self.clients_active && at.rng.flip() {

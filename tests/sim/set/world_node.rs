@@ -71,7 +71,11 @@ impl World {
                 return Ok(());
             };
             let Some(action) = process.shard.poll_action(time, &mut process.buffers) else {
-                process.timeout = process.shard.poll_timeout().filter(|_| !process.stopped);
+                process.timeout = if process.stopped {
+                    None
+                } else {
+                    process.shard.poll_timeout()
+                };
                 let status = self.observe(node)?;
                 return self.remember(node, status);
             };
@@ -231,9 +235,10 @@ impl World {
 
     /// Checks that the block a follower acknowledges matches the log of that epoch's leader.
     fn check_acked(&self, node: usize, ok: &ReplicateOk) -> Checked {
-        let leader = match self.leaders_change() {
-            true => self.checker_of(node).leader_of(ok.epoch.0),
-            false => Some(self.options.leader),
+        let leader = if self.leaders_change() {
+            self.checker_of(node).leader_of(ok.epoch.0)
+        } else {
+            Some(self.options.leader)
         };
         let current = leader.filter(|leader| self.epoch_of(*leader) == ok.epoch.0);
         let Some(leader) = current else {
@@ -387,9 +392,10 @@ impl World {
             .iter()
             .filter(|it| self.nodes[**it].holds(facts))
             .count();
-        match self.is_star() {
-            true => self.nodes.len() * usize::from(2 * holding > set.len()),
-            false => holding,
+        if self.is_star() {
+            self.nodes.len() * usize::from(2 * holding > set.len())
+        } else {
+            holding
         }
     }
 

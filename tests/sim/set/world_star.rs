@@ -32,7 +32,7 @@ impl Node {
     pub fn live(&self) -> Option<&LogStatus> {
         let role = self.process.as_ref()?.shard.role();
         let is_open = !matches!(role, Role::Recovering | Role::Failed) && !self.is_stranger;
-        self.status.as_ref().filter(|_| is_open)
+        if is_open { self.status.as_ref() } else { None }
     }
 
     pub fn state(&self) -> Option<MirrorState> {
@@ -163,7 +163,11 @@ impl World {
             node: self.nodes[other].id,
         };
         let dials = self.process(node).dials.get_mut(&other);
-        let named = dials.filter(|_| dialed).and_then(|it| it.pop_front());
+        let named = if dialed {
+            dials.and_then(|it| it.pop_front())
+        } else {
+            None
+        };
         named.unwrap_or(own_name)
     }
 

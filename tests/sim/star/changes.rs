@@ -20,7 +20,11 @@ pub fn change_the_star(it: &mut Operator) -> Checked {
         }
         let members = it.members();
         let site = *it.world.rng.pick(&members);
-        let backup = Backup::take(&it.world, site).filter(|_| it.is_complete(site));
+        let backup = if it.is_complete(site) {
+            Backup::take(&it.world, site)
+        } else {
+            None
+        };
         it.begin_moves()?;
         change_primary(it)?;
         linger(it)?;

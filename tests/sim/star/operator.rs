@@ -272,7 +272,10 @@ impl Operator {
             return Ok(());
         };
         let (version, shard) = (self.world.version(), at.shard);
-        let Some(leader) = self.leader(shard).filter(|_| at.version() == version) else {
+        if at.version() != version {
+            return Ok(());
+        }
+        let Some(leader) = self.leader(shard) else {
             return Ok(());
         };
         let last = self.world.last_block(log);
@@ -335,9 +338,10 @@ impl Operator {
         }
         if at.is_idle() {
             // It must be able to send its clients on.
-            let knows = match is_primary {
-                true => own.open_epoch == Some(leader.epoch) && own.log_end.0 == 0,
-                false => own.star.holder.is_some(),
+            let knows = if is_primary {
+                own.open_epoch == Some(leader.epoch) && own.log_end.0 == 0
+            } else {
+                own.star.holder.is_some()
             };
             return knows && own.star.held == self.world.version();
         }

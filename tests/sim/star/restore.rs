@@ -124,14 +124,17 @@ impl Backup {
             let mut restored = copied.restored.clone();
             change(&mut restored);
             let holds = restored.roster.voters.has(at.id);
-            for (base, bytes) in copied.files.iter().filter(|_| holds) {
-                let name = FileName::Segment(BlockNo(*base));
-                at.disk.put_file(name, file(bytes));
+            if holds {
+                for (base, bytes) in &copied.files {
+                    let name = FileName::Segment(BlockNo(*base));
+                    at.disk.put_file(name, file(bytes));
+                }
             }
             let mut bytes = vec![0; CHECKPOINT_COPY];
-            let saved = match holds {
-                true => restored.checkpoint(at.time(world.now_us)),
-                false => restored.idle_checkpoint(),
+            let saved = if holds {
+                restored.checkpoint(at.time(world.now_us))
+            } else {
+                restored.idle_checkpoint()
             };
             checkpoint::write(&mut bytes, &saved);
             at.disk.overwrite(FileName::Checkpoint, 0, &bytes.repeat(2));
