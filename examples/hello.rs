@@ -1,4 +1,4 @@
-//! The first program of `docs/guide.md`: appends a record, then prints its shard.
+//! The first program of `docs/start/guide.md`: appends a record, then prints its shard.
 
 use millrace::blocking::{Producer, Reader};
 use millrace::{NewRecord, ProducerConfig, ReaderConfig};

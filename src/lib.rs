@@ -64,9 +64,10 @@
 //! | connect with TLS or a token | [`Credentials`] |
 //! | combine the logs of a mesh, where every node takes writes | [`merge`] |
 //!
-//! In the repository, `docs/guide.md` starts a cluster, and `docs/clients.md` describes the client
-//! in full. The server's modules are internal and hidden here. `docs/architecture.md` explains
-//! them, and `docs/contributing.md` says where a change belongs.
+//! In the repository, `docs/start/guide.md` starts a cluster, and `docs/clients/rust.md` describes
+//! the client in full. The server's modules are internal and hidden here.
+//! `docs/internals/architecture.md` explains them, and `docs/internals/contributing.md` says where
+//! a change belongs.
 
 #[cfg(feature = "client")]
 #[doc(inline)]

@@ -2,9 +2,9 @@
 //!
 //! A set must heal this damage without an operator, whichever nodes return first. So two kinds are
 //! left out: damage that may close the log ("Rebuild one node's copy of a log" in
-//! `docs/operations.md`), and damage to the header of the last block, which may leave no trace of
-//! that write ("What no node can decide" in `docs/guarantees.md`). `tests/slow/crash_damage.rs`
-//! tries those too.
+//! `docs/operating/operations.md`), and damage to the header of the last block, which may leave no
+//! trace of that write ("What no node can decide" in `docs/concepts/guarantees.md`).
+//! `tests/slow/crash_damage.rs` tries those too.
 
 use std::fs::{self, File};
 use std::io;

@@ -182,7 +182,7 @@ fn losses(task: &status_json::Task) -> Result<(), Failure> {
     if let Some(changed) = changed.filter(|changed| **changed > 0) {
         say(format_args!(
             "{name}: {changed} labels arrived changed, because the target cannot hold them; see \
-             docs/forward.md"
+             docs/operating/forward.md"
         ))?;
     }
     if let Some(older) = task.counts.get("older").filter(|older| **older > 0) {

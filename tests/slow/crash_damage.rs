@@ -2,7 +2,7 @@
 //!
 //! One node of three is behind. The two others crash or stop, and one of them gets a damaged file.
 //! The nodes start in any order, and the last one may be late. `trial.rs` runs one such plan, and
-//! decides by its own clock and its own damage whether `docs/guarantees.md` allows a loss.
+//! decides by its own clock and its own damage whether `docs/concepts/guarantees.md` allows a loss.
 //!
 //! `TRIALS=n` sets the number of random trials, and `SEED=n` the first of them.
 

@@ -1,7 +1,8 @@
 //! Real monitoring tools against real nodes.
 //!
 //! See `monitoring/prometheus.rs` and `monitoring/browser.rs` for the tools, `examples/monitoring`
-//! for the alerts and the board that are tested here, and `docs/monitoring.md` for the manual.
+//! for the alerts and the board that are tested here, and `docs/operating/monitoring.md` for the
+//! manual.
 
 pub mod browser;
 pub mod prometheus;
@@ -15,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-const MANUAL: &str = include_str!("../../docs/monitoring.md");
+const MANUAL: &str = include_str!("../../docs/operating/monitoring.md");
 /// Only a node with TLS and access rules serves these; `security.rs` checks them.
 const OF_SECURITY: [&str; 2] = ["tls_certificate_expiry_seconds", "access_denials"];
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");

@@ -94,7 +94,7 @@ fn broken_links_are_found() {
 /// The format tests compare the layouts in `crates/wire/src` with the golden bytes.
 #[test]
 fn the_protocol_page_has_every_layout_frame_and_code() {
-    let manual = plain(&read("docs/protocol.md"));
+    let manual = plain(&read("docs/reference/protocol.md"));
     for format in "frame record batch block segment checkpoint producers".split(' ') {
         let source = read(&format!("crates/wire/src/{format}.rs")).replace("//!", "");
         let layout = source.split("```").nth(1).expect("a layout");

@@ -316,7 +316,7 @@ def test_credentials(api: Any, secured: tuple[str, Path]) -> None:
 
 
 def test_examples_of_the_manual_run(nodes: str) -> None:
-    page = (Path(__file__).parents[3] / "docs" / "python.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "clients" / "python.md").read_text()
     examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     assert len(examples) >= 4
     printed = python("\n".join(examples).replace("127.0.0.1:7200", nodes))

@@ -104,7 +104,7 @@ fn filters(config: &Config) -> Result<Vec<Filter>, ConfigError> {
         Filter::parse(&task.entries, &task.when).map_err(|error| {
             let key = format!("forward {:?}: entries and when", task.name);
             let value = format!("{:?} and {:?}", task.entries, task.when);
-            let fix = "correct the filter; docs/forward.md has examples";
+            let fix = "correct the filter; docs/operating/forward.md has examples";
             ConfigError::new(key, value, error.to_string(), fix)
         })
     };

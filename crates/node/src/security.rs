@@ -2,8 +2,8 @@
 //!
 //! One [`Security`] serves the cores and both HTTP ports. A thread follows the changes of its files
 //! (`security/reload.rs`). `security/keys.rs` judges certificates, `security/rules.rs` parses the
-//! access file, and `security/pass.rs` applies it to a caller. `docs/security.md` says what is
-//! protected against whom.
+//! access file, and `security/pass.rs` applies it to a caller. `docs/operating/security.md` says
+//! what is protected against whom.
 
 mod doubts;
 mod keys;

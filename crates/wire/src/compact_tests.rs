@@ -91,7 +91,7 @@ fn malformed_heads_are_refused() {
     }
 }
 
-/// The table in `docs/protocol.md`, at both sides of each bound.
+/// The table in `docs/reference/protocol.md`, at both sides of each bound.
 #[test]
 fn heads_have_the_documented_sizes() {
     let head = |value_len: usize, step_us: i64| {

@@ -5,8 +5,9 @@
 //! logs only if their lists are equal and name both their disks. Otherwise a replaced disk could
 //! come back, and one node id could count in two different majorities.
 //!
-//! A list without [`Proof`] never overrules another one. `docs/protocol.md` has the full rule and
-//! the argument. `datadir/members.rs` stores the list. `node_list.rs` has what resizing adds.
+//! A list without [`Proof`] never overrules another one. `docs/reference/protocol.md` has the full
+//! rule and the argument. `datadir/members.rs` stores the list. `node_list.rs` has what resizing
+//! adds.
 
 use super::body::{Body, Disks};
 use super::code::Code;

@@ -177,7 +177,7 @@ fn restart_all(
     Ok(())
 }
 
-/// The steps of `docs/security.md`.
+/// The steps of `docs/operating/security.md`.
 fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Result<(), Failure> {
     for [from, to] in [["off", "accept"], ["accept", "require"]] {
         restart_all(args, cluster, to, |node| {

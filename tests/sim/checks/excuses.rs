@@ -39,33 +39,33 @@ rules! {
     // Acknowledged records that may be missing.
 
     /// An ack at `local` obliges nobody.
-    LOCAL_ACK = "guarantees.md": "nothing: a crash of the leader may lose it";
+    LOCAL_ACK = "concepts/guarantees.md": "nothing: a crash of the leader may lose it";
     /// Acks at `leader` before a change of the leader. A planned switch is no such change.
-    OTHER_LEADER = "guarantees.md":
+    OTHER_LEADER = "concepts/guarantees.md":
         "if another node is elected before the leader is back, records that only the old leader \
          held are dropped";
     /// Acks at `leader` before the world harmed that leader's disk. In a mesh, their epoch too.
-    LEADERS_DISK = "guarantees.md":
+    LEADERS_DISK = "concepts/guarantees.md":
         "a crash or power loss of every node, if the leader's disk survives";
     /// Acks of an abandoned branch. Those at `quorum` must still be on some disk.
-    FORCED_PROMOTION = "star.md":
+    FORCED_PROMOTION = "operating/star.md":
         "the records not yet mirrored, even if acknowledged at `quorum`; they stay on the old \
          primary's disks";
     /// Acks before a restore. The backup's own blocks must be there.
-    RESTORE = "backup.md":
+    RESTORE = "operating/backup.md":
         "Records appended after the last backup are lost, and new records reuse their offsets.";
     /// A forward change of a cursor may be in no block, in a run whose disks can fill up.
-    HELD_COMMIT = "cursors.md":
+    HELD_COMMIT = "clients/cursors.md":
         "Without room, the leader *holds* a commit in memory and answers it.";
     /// Such a change may also allow a trim.
-    HELD_MARK = "cursors.md":
+    HELD_MARK = "clients/cursors.md":
         "On a full disk, a held commit of a marked cursor is enough to free segments.";
     /// A commit of a cursor in a mesh needs only the origin's disk.
-    CURSOR_IN_MESH = "cursors.md":
+    CURSOR_IN_MESH = "clients/cursors.md":
         "It is as durable as a record at the cluster's default level";
 
     /// The run ends, and is counted. `harm.rs` judges both conditions by the world's own clock.
-    VANISHED_WRITES = "guarantees.md":
+    VANISHED_WRITES = "concepts/guarantees.md":
         "**The last writes vanish from a disk without a trace, and the other holder is late.** The \
          records are then lost.";
 
@@ -73,65 +73,70 @@ rules! {
 
     /// A disk that the world has harmed counts as holding what it acknowledged, and its node's
     /// positions may fall. And the world harms no more disks of a set than that.
-    MINORITY_OF_DISKS = "guarantees.md": "the loss of any minority of disks";
+    MINORITY_OF_DISKS = "concepts/guarantees.md": "the loss of any minority of disks";
     /// A log may start after its marked cursors.
-    RETENTION_PASSES_MARKS = "cursors.md": "`fifo` retention still trims above its limits.";
+    RETENTION_PASSES_MARKS = "clients/cursors.md": "`fifo` retention still trims above its limits.";
     /// So may a log in a star that a cluster joined late.
-    FROM_NOW = "star.md": "skip the records written so far";
+    FROM_NOW = "operating/star.md": "skip the records written so far";
     /// A segment may go before its age.
-    MARKS_PASS_RETENTION = "operations.md":
-        "With any of the three settings, a [marked cursor](cursors.md#trim-on-request) frees the \
-         segments that it has passed.";
+    MARKS_PASS_RETENTION = "operating/operations.md":
+        "With any of the three settings, a [marked cursor](../clients/cursors.md#trim-on-request) \
+         frees the segments that it has passed.";
     /// A reader without an epoch may be refused beyond the log's end, and starts again.
-    READER_REWINDS = "backup.md": "A consumer that stores only its offset must rewind by itself.";
+    READER_REWINDS = "operating/backup.md":
+        "A consumer that stores only its offset must rewind by itself.";
     /// A node with such a disk is not checked. The others must refuse it.
-    FOREIGN_DISK = "replace.md":
+    FOREIGN_DISK = "operating/replace.md":
         "The directory belongs to another cluster, though `cluster.id` is the same.";
     /// Readers of a cluster that was promoted outside the star are not compared with the star.
-    LEFT_THE_STAR = "star.md": "`millrace star promote --force` makes it writable on its own.";
+    LEFT_THE_STAR = "operating/star.md":
+        "`millrace star promote --force` makes it writable on its own.";
 
     // Where the world needs its operator to come to rest.
 
     /// A closed log is restarted.
-    REOPEN = "operations.md": "Apply the fix in the log line and restart the node.";
+    REOPEN = "operating/operations.md": "Apply the fix in the log line and restart the node.";
     /// A log that refuses to open after such damage is emptied.
-    REBUILD = "operations.md":
+    REBUILD = "operating/operations.md":
         "a segment file is missing (not the last one), too short or swapped with another";
     /// A blank node that has joined the other cluster is emptied again.
-    JOINED_FOREIGN = "replace.md":
+    JOINED_FOREIGN = "operating/replace.md":
         "An empty node also joins that other cluster if its first contact is the node with this \
          directory.";
     /// Such a mirror is emptied, unless the primary still has what it needs.
-    GAP = "star.md": "A mirror that was away too long stops and names the missing offsets.";
+    GAP = "operating/star.md":
+        "A mirror that was away too long stops and names the missing offsets.";
     /// Such a mirror is emptied, if it really holds a block that the primary lacks.
-    DIVERGED = "star.md": "its logs show `diverged` if they hold unmirrored blocks";
+    DIVERGED = "operating/star.md": "its logs show `diverged` if they hold unmirrored blocks";
     /// A switch to a cluster with a gap is undone by force.
-    SWITCH_STOPS = "star.md": "To go on sooner, promote the surviving cluster by force.";
+    SWITCH_STOPS = "operating/star.md": "To go on sooner, promote the surviving cluster by force.";
 
     // Combinations that are not drawn.
 
     /// No damage and no blank disk in a site of one node.
-    SOLE_COPY = "replace.md": "A cluster of one node has nothing to copy from";
+    SOLE_COPY = "operating/replace.md": "A cluster of one node has nothing to copy from";
     /// None in a resized site whose shards may have fewer than three copies. Elsewhere in a resized
     /// site, one disk at a time, because any move may lead to three.
-    FEWER_COPIES = "resize.md":
+    FEWER_COPIES = "operating/resize.md":
         "Before it lowers `copies`, the command scrubs the copies that stay, because one that \
          leaves might be the last good one";
     /// No damage to the newest blocks of a mesh's origin.
-    ORIGINS_TAIL = "guarantees.md":
+    ORIGINS_TAIL = "concepts/guarantees.md":
         "If damage took blocks that its checkpoint had not recorded, and their holders are away, \
          it uses their offsets again";
     /// No new address until every node knows the present ones.
-    UNKNOWN_ADDRESSES = "star.md":
+    UNKNOWN_ADDRESSES = "operating/star.md":
         "The cluster has one node, or all its nodes moved while the primary could not reach them.";
     /// No forced promotion of a cluster whose emptied nodes cannot vote yet.
-    EMPTIED_SECONDARY = "star.md": "`switch` and `promote` refuse until a majority can vote.";
+    EMPTIED_SECONDARY = "operating/star.md":
+        "`switch` and `promote` refuse until a majority can vote.";
     /// No blocks of 4 KiB in a star with cursors, where the table would hold one producer.
-    TABLE_FITS_A_BLOCK = "guarantees.md": "That table must fit into one block";
+    TABLE_FITS_A_BLOCK = "concepts/guarantees.md": "That table must fit into one block";
     /// No moves in a mesh.
-    MESH_IS_NOT_RESIZED = "resize.md": "the cluster is a mesh, or has `cluster.election = false`";
+    MESH_IS_NOT_RESIZED = "operating/resize.md":
+        "the cluster is a mesh, or has `cluster.election = false`";
     /// No mesh among the sites of a star.
-    MESH_IS_NO_SITE = "star.md": "A mesh cannot be part of a star.";
+    MESH_IS_NO_SITE = "operating/star.md": "A mesh cannot be part of a star.";
 }
 
 #[cfg(test)]
@@ -166,7 +171,7 @@ mod tests {
         let missing = Vec::from_iter(ALL.iter().filter(|(_, rule)| !is_in_manual(*rule)));
         assert!(missing.is_empty(), "the manual does not say: {missing:#?}");
         let invented = Rule {
-            page: "guarantees.md",
+            page: "concepts/guarantees.md",
             sentence: "the loss of any majority of disks",
         };
         assert!(!is_in_manual(invented));

@@ -90,7 +90,7 @@ impl World {
         };
         *own.0.options_mut() = self.options.disk.clone();
         // A blank node may have joined the other set. Its operator empties it again, as
-        // `docs/replace.md` says.
+        // `docs/operating/replace.md` says.
         let foreign = self.nodes[node].standing.membership.cluster;
         for at in self
             .nodes

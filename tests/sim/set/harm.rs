@@ -3,8 +3,9 @@
 //! Nothing here asks a node what it knows. A disk counts as harmed from a damage until it holds a
 //! block that was committed later. `rot.rs` does the damage.
 //!
-//! docs/guarantees.md excuses a loss if "writes vanish without a trace" before the checkpoint has
-//! recorded them, "and the other holder is late". The world judges both by its own clock.
+//! docs/concepts/guarantees.md excuses a loss if "writes vanish without a trace" before the
+//! checkpoint has recorded them, "and the other holder is late". The world judges both by its own
+//! clock.
 
 use super::image::Image;
 use super::node::Node;

@@ -297,7 +297,8 @@ impl Options {
         options
     }
 
-    /// Whether a leader may lack room for a cursor's change, and hold it (`cursors.md`).
+    /// Whether a leader may lack room for a cursor's change, and hold it
+    /// (`docs/clients/cursors.md`).
     pub fn may_hold_commits(&self) -> bool {
         let lacks_space = [Fault::FullDisk, Fault::NoSpace, Fault::ShortWrite];
         self.bookkeeping_allowance.is_some()

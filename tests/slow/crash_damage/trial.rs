@@ -93,8 +93,8 @@ pub fn run(plan: &Plan) -> Outcome {
     let was_late = trial.start_again();
     trial.append(1);
 
-    // Case 2 of "What no node can decide" in docs/guarantees.md: "The last writes vanish from a
-    // disk without a trace, and the other holder is late."
+    // Case 2 of "What no node can decide" in docs/concepts/guarantees.md: "The last writes vanish
+    // from a disk without a trace, and the other holder is late."
     let has_crashed = plan.ends[plan.damaged - 1] == End::Crash;
     let is_excused = |record: &Acked| {
         let is_traceless = traceless_from.is_some_and(|from| record.offset >= from);
@@ -231,7 +231,7 @@ impl Trial<'_> {
         wait_until("the damaged node has recovered", || {
             self.set.roles(damaged).iter().any(|it| it != "recovering")
         });
-        // docs/guarantees.md: it heals "unless files are missing or too short".
+        // docs/concepts/guarantees.md: it heals "unless files are missing or too short".
         let may_close = matches!(damage.harm, Harm::Shortened(_) | Harm::Missing);
         let is_closed = self.set.roles(damaged) == ["failed"];
         if is_closed {

@@ -1,5 +1,5 @@
-//! The runs behind the figures of `docs/resize.md`. They print what they measure, and judge no
-//! time.
+//! The runs behind the figures of `docs/operating/resize.md`. They print what they measure, and
+//! judge no time.
 //!
 //!     cargo test --release --workspace --test slow resize::figures -- --ignored --nocapture \
 //!         --test-threads 1

@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 use std::time::Duration;
 
-const MANUAL: &str = include_str!("../../../docs/security.md");
+const MANUAL: &str = include_str!("../../../docs/operating/security.md");
 
 /// The indented lines of the manual from the one that begins with `first`, up to a line of text.
 fn example(first: &str) -> String {

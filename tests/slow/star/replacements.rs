@@ -5,7 +5,8 @@ use crate::support::{Cluster, fails, succeeds, wait_until};
 use std::fs;
 use std::time::Duration;
 
-/// Follows `docs/replace.md` for a new machine at a new address. Returns the command's output.
+/// Follows `docs/operating/replace.md` for a new machine at a new address. Returns the command's
+/// output.
 fn replace(cluster: &mut Cluster, node: usize) -> String {
     cluster.kill(node);
     cluster.erase(node);

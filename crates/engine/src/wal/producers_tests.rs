@@ -191,7 +191,7 @@ fn one_producer_more_makes_the_oldest_leave() {
     rig.check_table("with as many producers as there may be");
 }
 
-/// `guarantees.md` has these figures.
+/// `docs/concepts/guarantees.md` has these figures.
 #[test]
 fn small_blocks_remember_fewer_producers() {
     for (block_kib, expected) in [(64, 284), (128, 618), (204, 1016), (208, PRODUCERS)] {

@@ -247,7 +247,7 @@ impl Server {
         match address {
             None => Err(Refusal::new(
                 404,
-                "Not found; the API is described in docs/forward.md",
+                "Not found; the API is described in docs/operating/forward.md",
             )),
             Some(Address::Info) if reads => self.info.info(&self.source).await,
             Some(Address::List) if reads => self.info.list(&self.source).await,

@@ -493,8 +493,8 @@ impl Sending<'_> {
             let task = &self.task.config.name;
             tracing::warn!(id = "ForwardEncoded", %task, %entry,
                 "the target cannot hold some labels of this entry, so they arrive percent-encoded; \
-                 fix: use the characters that docs/forward.md lists, or upgrade the target if it \
-                 is a millrace");
+                 fix: use the characters that docs/operating/forward.md lists, or upgrade the \
+                 target if it is a millrace");
         }
     }
 

@@ -492,10 +492,10 @@ fn bad_star_settings_are_refused_by_name() {
     }
 }
 
-/// Reads the tables under `heading` in `docs/configuration.md`. Maps each name in a row's first
-/// cell to that row's second cell.
+/// Reads the tables under `heading` in `docs/reference/configuration.md`. Maps each name in a row's
+/// first cell to that row's second cell.
 fn reference(heading: &str) -> BTreeMap<&'static str, &'static str> {
-    let mut sections = include_str!("../../../../docs/configuration.md").split("\n## ");
+    let mut sections = include_str!("../../../../docs/reference/configuration.md").split("\n## ");
     let section = sections.find(|section| section.starts_with(heading));
     let lines = section.expect("the heading exists").lines();
     let mut rows = BTreeMap::new();
@@ -520,7 +520,7 @@ fn the_reference_lists_exactly_the_keys_and_presets() {
     for (heading, mut names) in sections {
         names.sort_unstable();
         let listed: Vec<&str> = reference(heading).into_keys().collect();
-        assert_eq!(listed, names, "docs/configuration.md, {heading}");
+        assert_eq!(listed, names, "docs/reference/configuration.md, {heading}");
     }
 }
 

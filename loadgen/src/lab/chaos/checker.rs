@@ -313,8 +313,8 @@ fn one(
     }
 }
 
-/// "Levels" in `docs/guarantees.md`: an ack at `leader` holds "if the leader's disk survives", and
-/// "records that only the old leader held are dropped, and a log line names them".
+/// "Levels" in `docs/concepts/guarantees.md`: an ack at `leader` holds "if the leader's disk
+/// survives", and "records that only the old leader held are dropped, and a log line names them".
 fn may_be_cut(append: &Append, offset: u64, history: &History) -> bool {
     let names_it = |cut: &Cut| cut.shard == append.shard && cut.offsets.contains(&offset);
     let mut damages = history.damages_us.iter();

@@ -398,17 +398,17 @@ impl<'a> Faults<'a> {
         let is_well = self.well().contains(&node);
         let is_under_way = |kind| self.active.iter().any(|one| one.kind == kind);
         let is_allowed = match kind {
-            // `docs/guarantees.md`: `quorum` survives "a crash of any nodes together with any
-            // damage to one disk", and "the loss of any minority of disks".
+            // `docs/concepts/guarantees.md`: `quorum` survives "a crash of any nodes together with
+            // any damage to one disk", and "the loss of any minority of disks".
             Kind::Damage | Kind::Blackout => {
                 let cluster = self.fleet.cluster_of(node);
                 let is_other_disk = |other: &u16| *other != node && cluster.contains(other);
                 self.damaged == Some(node) && !self.blank.iter().any(is_other_disk)
             }
-            // The same minority, and `docs/replace.md`: "The other nodes run."
+            // The same minority, and `docs/operating/replace.md`: "The other nodes run."
             Kind::BlankDisk | Kind::Replace => is_well && self.has_room(node),
-            // The time without an ack is judged. `docs/guarantees.md`: "A leader steps down if it
-            // gets no answer from a majority."
+            // The time without an ack is judged. `docs/concepts/guarantees.md`: "A leader steps
+            // down if it gets no answer from a majority."
             Kind::LeaderKill => is_well && self.has_room(node) && self.behind.is_empty(),
             // These are an operator's commands, which need the nodes that they name.
             Kind::Promotion => is_well,

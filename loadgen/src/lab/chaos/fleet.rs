@@ -32,7 +32,7 @@ const DISK_BYTES: u64 = 8 << 30;
 const SEGMENT_BYTES: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 256 << 10;
 /// The segments that retention keeps. In a star they must outlast a cut line and a restore: "A
-/// mirror that was away too long stops" (`docs/star.md`).
+/// mirror that was away too long stops" (`docs/operating/star.md`).
 const KEPT_SEGMENTS: u64 = 4;
 const KEPT_SEGMENTS_OF_STAR: u64 = 128;
 /// How long a node may take to end when it is asked to.
@@ -129,7 +129,8 @@ impl Fleet {
         fs::remove_dir_all(self.disk(node).join("data")).map_err(Failure::failed)
     }
 
-    /// Replaces a node at a new port, as `docs/replace.md` says. Returns the running command.
+    /// Replaces a node at a new port, as `docs/operating/replace.md` says. Returns the running
+    /// command.
     pub fn replace(&mut self, node: u16) -> Result<child::Child, Failure> {
         self.erase(node)?;
         let port = &mut self.ports[usize::from(node) - 1];
@@ -177,7 +178,7 @@ impl Fleet {
     }
 
     /// The logs of stopped nodes that have lost more than `fifo` may trim: "the oldest segments
-    /// above `log.retention_bytes`" (`docs/operations.md`).
+    /// above `log.retention_bytes`" (`docs/operating/operations.md`).
     pub fn trimmed_too_far(&self) -> io::Result<Vec<String>> {
         let mut found = Vec::new();
         for data in self.data() {

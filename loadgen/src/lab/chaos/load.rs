@@ -319,7 +319,7 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
 
 /// A committed record that is truncated or past the log end contradicts an earlier read. The
 /// exception is the end of a node that `may_lose_disk`: "a follower may be behind" while it copies
-/// the log again ("Reads" in `docs/guarantees.md`).
+/// the log again ("Reads" in `docs/concepts/guarantees.md`).
 fn refused(reads: &mut Reads, error: &ClientError, may_lose_disk: bool) {
     let cut = match error {
         ClientError::Failed(Refusal::Truncated { .. }) => true,
