@@ -16,11 +16,6 @@ fn pages() -> Vec<String> {
     pages
 }
 
-/// README and manual in one text.
-fn all_pages() -> String {
-    pages().iter().map(|name| read(name) + "\n\n").collect()
-}
-
 /// The lines of a page that are outside its code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
     page.split("```").step_by(2).flat_map(str::lines)
@@ -32,10 +27,17 @@ fn plain(text: &str) -> String {
     words.join(" ").replace("**", "")
 }
 
-/// The spans between backquotes.
-fn quoted(text: &str) -> Vec<String> {
-    let parts = text.split('`').skip(1).step_by(2);
-    parts.map(str::to_owned).collect()
+/// The spans between backquotes, in the README and the manual.
+fn quoted() -> Vec<String> {
+    let mut spans = Vec::new();
+    for name in pages() {
+        let page = read(&name);
+        // One unpaired backquote would hide all later spans.
+        let is_paired = page.matches('`').count().is_multiple_of(2);
+        assert!(is_paired, "{name} has an unpaired backquote");
+        spans.extend(page.split('`').skip(1).step_by(2).map(str::to_owned));
+    }
+    spans
 }
 
 /// The anchor of a Markdown heading.
@@ -121,7 +123,7 @@ fn every_file_that_the_pages_name_is_there() {
         "loadgen/",
     ];
     let mut seen = 0;
-    for name in quoted(&all_pages()) {
+    for name in quoted() {
         let path = name.split_whitespace().next().unwrap_or_default();
         if places.iter().any(|place| path.starts_with(place)) {
             assert!(
@@ -146,9 +148,10 @@ fn every_key_that_the_pages_name_is_one() {
         "node.", "cluster.", "cores.", "log.", "link.", "tls.", "bucket.",
     ];
     let mut seen = 0;
-    for name in quoted(&all_pages()) {
+    for name in quoted() {
         let key = name.split([' ', '=']).next().unwrap_or_default();
-        if sections.iter().any(|section| key.starts_with(section)) {
+        let is_file = key == "node.toml";
+        if !is_file && sections.iter().any(|section| key.starts_with(section)) {
             assert!(
                 printed
                     .lines()
