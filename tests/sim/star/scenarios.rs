@@ -387,6 +387,34 @@ fn one_of_two_promoted_secondaries_ends_as_diverged() {
     runs(script, "two_promotions", 2);
 }
 
+/// A loses to C, and forgets its epoch when it rejoins. Its next range of epochs is the same.
+#[test]
+fn the_loser_of_two_promotions_does_not_reuse_its_epoch() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[3, 1, 1], seed, trace))?;
+        it.switch(B)?;
+        it.wait("the mirrors", |it| it.is_complete(A) && it.is_complete(C))?;
+        it.world.isolate_site(B, true);
+        it.world.isolate_site(A, true);
+        it.force(A)?;
+        it.await_acks(A)?;
+        it.wait("leaders", Operator::is_writable)?;
+        let epoch = |it: &Operator| it.leader(0).expect("it has acknowledged").epoch;
+        let abandoned = epoch(&it);
+        it.force(C)?;
+        it.await_acks(C)?;
+        it.world.net.heal(it.world.now_us);
+        it.repairs = true;
+        it.switch(A)?;
+        it.wait("leaders", Operator::is_writable)?;
+        ensure(epoch(&it) != abandoned, Name::BytesDiffer, || {
+            format!("two branches share the epoch {abandoned}")
+        })?;
+        it.finish()
+    };
+    runs(script, "loser_leads_again", 2);
+}
+
 /// A and C learn of B's promotion while B cannot feed them. A is ahead of C, with a stale tail.
 #[test]
 fn an_old_primary_keeps_its_tail_and_feeds_it_to_nobody() {

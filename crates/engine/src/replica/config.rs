@@ -190,16 +190,25 @@ impl Membership {
         self.reign.is_forced() && self.slot.is_some_and(is_foreign)
     }
 
-    /// The lowest epoch from `least` on that this set may open; none if there is none.
+    /// Where this reign begins in its range of epochs. A cluster that a forced promotion left
+    /// behind may have used the same range, and has forgotten that after `star rejoin`. Readers
+    /// tell the two branches apart by their epochs, so nearby branches begin 256 epochs apart. All
+    /// begin below the epochs of `fresh_epoch.rs`.
+    fn first_epoch_in_range(&self) -> u32 {
+        self.reign.branch() % 61 * 256
+    }
+
+    /// The epoch from `least` on that this set opens next; none if there is none.
     pub(super) fn epoch_from(&self, least: u32) -> Option<Epoch> {
         let epoch = match self.slot.map(u32::from) {
             Some(slot) if least >> 16 & 15 != slot && !active(Fault::EpochWithoutSlot) => {
                 let first = least >> 20 << 20 | slot << 16;
-                if first > least {
+                let first = if first > least {
                     first
                 } else {
                     first + (1 << 20)
-                }
+                };
+                first + self.first_epoch_in_range()
             }
             _ => least,
         };
