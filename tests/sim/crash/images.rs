@@ -160,7 +160,7 @@ impl Examiner {
                 Outcome::Sectors(which) => which.contains(&true) && which.contains(&false),
                 Outcome::Not | Outcome::Whole => false,
             };
-            if torn && let Some(kind) = kind {
+            if torn && let Some(kind) = *kind {
                 self.tally.kinds.torn(kind);
             }
         }

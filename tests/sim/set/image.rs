@@ -57,9 +57,9 @@ impl Image {
         }
         image.read_start(disk);
         image.is_scanning = true;
-        let mut files = rot.gaps().clone();
         let sound = |base| Some((base, rot.sound(disk, FileName::Segment(base))?));
-        files.extend(disk.segments().filter_map(|(base, _)| sound(base)));
+        let mut files = BTreeMap::from_iter(disk.segments().filter_map(|(base, _)| sound(base)));
+        files.extend(rot.gaps().clone());
         for (base, pages) in files {
             image.take_in(base.0, &pages, 0, pages.len());
         }

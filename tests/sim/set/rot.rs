@@ -68,7 +68,8 @@ type Versions = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Debug, Default)]
 pub struct Rot {
     pages: BTreeMap<(FileName, u64), Versions>,
-    /// Removed segments between two others. A node may notice such a gap only when it reads there.
+    /// The contents of removed or shortened segments that are not the last. A node may notice such
+    /// a gap only when it reads there.
     gaps: BTreeMap<BlockNo, Pages>,
 }
 
@@ -127,9 +128,10 @@ impl Rot {
 
     /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
     pub fn keep_within(&mut self, disk: &Disk) {
-        self.gaps.retain(|base, _| {
+        self.gaps.retain(|base, whole| {
             let has = |order| disk.segments().any(|(it, _)| it.cmp(base) == order);
-            has(Ordering::Less) && has(Ordering::Greater) && !has(Ordering::Equal)
+            let file = disk.content(FileName::Segment(*base));
+            has(Ordering::Greater) && file.map_or(has(Ordering::Less), |it| it.len() < whole.len())
         });
         self.pages.retain(|(file, page), (sound, damaged)| {
             let pages = disk.content(*file).and(disk.durable_content(*file));
@@ -267,7 +269,18 @@ impl World {
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
             if let (FileName::Segment(base), Some(sound)) = (name, at.rot.sound(&at.disk, name)) {
-                at.rot.gaps.insert(base, sound);
+                let mut places = (at.image.start()..at.image.end()).filter_map(|block| {
+                    let len = at.image.chained(block)?.padded_len as u64;
+                    at.image.place_of(block).map(|(file, at)| (file, at + len))
+                });
+                let cut = if damage == Damage::Missing {
+                    0
+                } else {
+                    page * PAGE
+                };
+                if places.any(|(file, end)| file == base.0 && end > cut) {
+                    at.rot.gaps.entry(base).or_insert(sound);
+                }
             }
             let mut rest = Content::zeros(0);
             rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
