@@ -137,15 +137,13 @@ pub(super) fn enforce_changes(core: &Core, seen: &mut Option<u64>) {
     if std::mem::replace(seen, version) == version {
         return;
     }
-    for connection in core.connections.borrow().values() {
+    for connection in core.connections.all().values() {
         let Err(denial) = connection.pass.borrow_mut().check_lasting(security) else {
             continue;
         };
         let (code, details) = denial.on_wire();
-        // Appends and cursor requests have bytes. They may be in the log, so they must not be
-        // refused.
-        let unanswered = connection.unanswered.borrow().clone().into_iter();
-        for (correlation, _) in unanswered.filter(|(_, bytes)| *bytes == 0) {
+        // Appends and cursor requests may be in the log already, so they must not be refused.
+        for correlation in connection.unanswered_reads() {
             connection.refuse(code, details, correlation, LogId::default());
         }
         connection.refuse(code, details, 0, LogId::default());

@@ -10,7 +10,7 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
-use super::{seats, server, status};
+use super::{connections, seats, server, snapshots, status};
 use crate::config::{self, Config};
 use crate::reactor::tasks::yield_if_needed;
 use crate::security::Need;
@@ -30,7 +30,6 @@ use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
 use millrace_wire::types::{Epoch, Level, LogId, NodeId, Offset, ReadLevel, ShardId};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -41,26 +40,19 @@ pub(super) async fn serve(
     reader: &mut Reader,
     first: Incoming,
 ) -> Result<(), ReadError> {
-    core.identify(connection, Kind::Client);
+    connections::identify(core, connection, Kind::Client);
     let mut incoming = first;
     loop {
         connection.heard_at.set(core.clock.now());
         if !handle(core, connection, reader, incoming).await? {
             return Ok(());
         }
-        if !reader.wait_while(is_at_limit).await {
+        if !reader.wait_while(Connection::is_at_limit).await {
             return Ok(());
         }
         yield_if_needed().await;
         incoming = reader.frame().await?;
     }
-}
-
-/// Whether the client must read responses before it may send more requests.
-fn is_at_limit(connection: &Connection) -> bool {
-    connection.unanswered_bytes.get() >= limits::CONNECTION_APPEND_BYTES
-        || connection.unanswered.borrow().len() >= limits::CONNECTION_REQUESTS
-        || connection.is_send_queue_full()
 }
 
 /// Handles one frame; false if it ends the connection.
@@ -184,7 +176,7 @@ fn metadata_frame(core: &Core, query: Query) -> Vec<u8> {
 
 /// The answer to `Status`.
 fn status_frame(core: &Core, query: Query) -> Vec<u8> {
-    core.publish();
+    snapshots::publish(core);
     let json = status::snapshot(&core.node).status.to_string();
     let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
     [head, json.into_bytes()].concat()
@@ -225,7 +217,7 @@ enum Home {
 
 /// Finds the core that owns a log. Sends the client an error if this node has no such log.
 fn find_log(core: &Core, connection: &Connection, correlation: u64, log: LogId) -> Option<Home> {
-    if let Some(local) = core.local(log) {
+    if let Some(local) = core.logs.index_of(log) {
         return Some(Home::Here(local));
     }
     let owner = core.owner(log);
@@ -257,22 +249,12 @@ fn track_request(
     correlation: u64,
     bytes: usize,
 ) -> bool {
-    // Keep the first request's entry unchanged: its response removes it.
-    let fresh = match connection.unanswered.borrow_mut().entry(correlation) {
-        Entry::Vacant(free) => {
-            free.insert(bytes);
-            true
-        }
-        Entry::Occupied(_) => false,
-    };
-    if !fresh {
+    if !connection.note_request(correlation, bytes) {
         connection.refuse(Code::BadFrame, [correlation, 0], correlation, log);
         connection.close_after_queue(core.close_deadline());
         return false;
     }
-    connection
-        .unanswered_bytes
-        .set(connection.unanswered_bytes.get() + bytes);
+
     true
 }
 
@@ -281,7 +263,8 @@ fn track_request(
 async fn submit(
     core: &Rc<Core>,
     connection: &Connection,
-    (home, log): (Home, LogId),
+    home: Home,
+    log: LogId,
     event: Event,
 ) -> bool {
     match home {
@@ -290,7 +273,7 @@ async fn submit(
             core.deliver(local, event);
             true
         }
-        Home::Core(owner) => handoff::hand_over(core, connection, (owner, log), event).await,
+        Home::Core(owner) => handoff::hand_over(core, connection, owner, log, event).await,
     }
 }
 
@@ -354,7 +337,7 @@ async fn append(
         len: payload,
         condition: frame.condition,
     };
-    Ok(submit(core, connection, (home, log), event).await)
+    Ok(submit(core, connection, home, log, event).await)
 }
 
 /// Handles a request about cursors, from a client that may read; false if the connection ends.
@@ -390,7 +373,7 @@ async fn cursor(
         is_finalized: node.members.finalized().has(Capability::Cursors),
         may_mark: node.config.node.admin_control && has_control,
     };
-    submit(core, connection, (home, log), Event::Cursor(order.into())).await
+    submit(core, connection, home, log, Event::Cursor(order.into())).await
 }
 
 /// Handles a read; false if the connection ends.
@@ -446,7 +429,7 @@ async fn submit_query(
         connection: connection.id,
         correlation,
     };
-    submit(core, connection, (home, log), event(request)).await
+    submit(core, connection, home, log, event(request)).await
 }
 
 /// The newest topology that the logs of this node have published.
@@ -493,9 +476,9 @@ fn metadata(core: &Core) -> MetadataOk {
     let origin = cluster.origin_of(node.id);
     let shards = (0..cluster.shards).map(ShardId);
     let logs: Vec<LogId> = shards.map(|shard| LogId { origin, shard }).collect();
-    let open = core.open_epochs();
+    let open = snapshots::open_epochs(core);
     let epoch = |log: &LogId| open.get(log).copied().unwrap_or_default();
-    let mut known = core.leaders();
+    let mut known = snapshots::leaders(core);
     // A secondary cluster has no leaders, but clients wait until a leader is named. So this node
     // names a holder, if possible itself. Readers then read there, and a producer without star
     // support gets `NotPrimary` at once.

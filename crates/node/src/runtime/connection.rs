@@ -6,12 +6,11 @@
 //! a connection shuts the socket down, which wakes and ends both tasks. Read `reader.rs` for the
 //! reading task.
 
-pub(super) mod zero_copy;
-
 use super::driver::Core;
 use super::meeting::Agreed;
 use super::memory::Share;
 use super::traffic::Traffic;
+use super::zero_copy;
 use crate::reactor::buffers::Pool;
 use crate::reactor::local::Signal;
 use crate::reactor::socket::Socket;
@@ -26,6 +25,7 @@ use millrace_wire::limits;
 use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, Time};
 use rustix::net::Shutdown;
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -98,8 +98,8 @@ pub(super) struct Connection {
     closing: Cell<bool>,
     dead: Cell<bool>,
     /// Append size in bytes of each unanswered request.
-    pub(super) unanswered: RefCell<BTreeMap<u64, usize>>,
-    pub(super) unanswered_bytes: Cell<usize>,
+    unanswered: RefCell<BTreeMap<u64, usize>>,
+    unanswered_bytes: Cell<usize>,
     /// Logs that know of this connection.
     pub(super) attached_logs: RefCell<BTreeSet<usize>>,
     /// Other cores that were handed requests of this connection.
@@ -143,7 +143,8 @@ impl Connection {
         id: ConnectionId,
         address: SocketAddr,
         socket: Socket,
-        (deadline, core_queued_bytes): (Time, Rc<Cell<usize>>),
+        deadline: Time,
+        core_queued_bytes: Rc<Cell<usize>>,
     ) -> Connection {
         Connection {
             id,
@@ -191,6 +192,45 @@ impl Connection {
         self.was_slow.get() || self.queue.borrow().front().is_some_and(Frame::is_slow)
     }
 
+    /// Records a request of `bytes` as unanswered. False if its correlation id is in use; the first
+    /// request then keeps its entry, which its answer removes.
+    pub(super) fn note_request(&self, correlation: u64, bytes: usize) -> bool {
+        let mut unanswered = self.unanswered.borrow_mut();
+        let Entry::Vacant(free) = unanswered.entry(correlation) else {
+            return false;
+        };
+        free.insert(bytes);
+        self.unanswered_bytes.update(|all| all + bytes);
+        true
+    }
+
+    /// Marks a request as answered, unless `body` only reports progress. Returns whether to send
+    /// `body`.
+    pub(super) fn note_answer(&self, correlation: u64, body: &Body) -> bool {
+        if let Body::Progress(_) = body {
+            return self.wants_progress();
+        }
+        let bytes = self.unanswered.borrow_mut().remove(&correlation);
+        self.unanswered_bytes.update(|all| all - bytes.unwrap_or(0));
+        self.progress.notify();
+        true
+    }
+
+    /// The correlation ids of the unanswered requests that write nothing. Only appends and cursor
+    /// requests have bytes.
+    pub(super) fn unanswered_reads(&self) -> Vec<u64> {
+        let unanswered = self.unanswered.borrow();
+        let reads = unanswered.iter().filter(|(_, bytes)| **bytes == 0);
+        reads.map(|(correlation, _)| *correlation).collect()
+    }
+
+    /// Whether the client must read responses before it may send more requests.
+    pub(super) fn is_at_limit(&self) -> bool {
+        self.unanswered_bytes.get() >= limits::CONNECTION_APPEND_BYTES
+            || self.unanswered.borrow().len() >= limits::CONNECTION_REQUESTS
+            || self.is_send_queue_full()
+    }
+
     /// Whether no request is arriving or waits for its answer.
     pub(super) fn is_idle(&self) -> bool {
         self.unanswered.borrow().is_empty() && !self.has_queue() && !self.traffic.has_payload()
@@ -219,14 +259,14 @@ impl Connection {
     /// Queues a frame that is entirely in `head`, including any payload.
     pub(super) fn send(&self, head: Vec<u8>) {
         if self.accepts_frames() {
-            self.enqueue(head, Vec::new(), (Vec::new(), 0), None);
+            self.enqueue(head, Vec::new(), Vec::new(), 0, None);
         }
     }
 
     /// Queues a frame whose payload is a copy. `recipient` names the log to notify once it is sent.
     pub(super) fn send_bytes(&self, head: Vec<u8>, payload: Vec<u8>, recipient: Recipient) {
         if self.accepts_frames() {
-            self.enqueue(head, payload, (Vec::new(), 0), Some(recipient));
+            self.enqueue(head, payload, Vec::new(), 0, Some(recipient));
         }
     }
 
@@ -260,7 +300,7 @@ impl Connection {
         parts.iter().for_each(|part| pool.hold(part.buffer));
         let buffers = parts.chunk_by(|one, next| one.buffer == next.buffer);
         let buffer_bytes = buffers.map(|same| pool.bytes(same[0].buffer).len()).sum();
-        self.enqueue(head, Vec::new(), (parts, buffer_bytes), recipient);
+        self.enqueue(head, Vec::new(), parts, buffer_bytes, recipient);
     }
 
     /// Whether another frame may be queued. Reading from a client pauses while too many responses
@@ -279,7 +319,8 @@ impl Connection {
         &self,
         head: Vec<u8>,
         copied: Vec<u8>,
-        (parts, buffer_bytes): (Vec<Part>, usize),
+        parts: Vec<Part>,
+        buffer_bytes: usize,
         recipient: Option<Recipient>,
     ) {
         let payload: usize = parts.iter().map(|part| part.len).sum();

@@ -21,8 +21,8 @@ fn all_standing<const N: usize>(kinds: [Kind; N], test: impl FnOnce([&Connection
     for kind in kinds {
         let stream = std::net::TcpStream::connect(address).unwrap();
         let socket = Socket::new(&ring, stream.into()).unwrap();
-        let (id, due) = (ConnectionId(open.len() as u64), (Time(0), Rc::default()));
-        let connection = Connection::new(id, address, socket, due);
+        let id = ConnectionId(open.len() as u64);
+        let connection = Connection::new(id, address, socket, Time(0), Rc::default());
         connection.kind.set(kind);
         open.push(connection);
     }

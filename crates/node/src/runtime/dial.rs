@@ -6,15 +6,15 @@
 //! host name has several addresses, they share one timeout. Read `reactor/names.rs` and `peer.rs`
 //! next.
 
-use super::connection::{Connection, write_all};
+use super::connection::Connection;
 use super::driver::Core;
 use super::peer::{self, hello, no_log};
 use super::reader::{ReadError, Reader};
-use super::refusals::Stage;
-use super::server::tune;
+use super::throttle::{self, Stage};
 use super::trust::{self, HandshakeError};
-use super::{access, handshake};
+use super::{access, connections, handshake};
 use crate::config::TlsMode;
+use crate::reactor::local::Signal;
 use crate::reactor::names;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
@@ -54,6 +54,21 @@ pub(super) enum Target {
     Member(NodeId),
     /// A node of the star, with its address unless it belongs to this cluster.
     Star(Peer, Option<String>),
+}
+
+/// The data connections that logs have asked for, until a task dials them.
+#[derive(Debug, Default)]
+pub(super) struct Dials {
+    queue: RefCell<Vec<(usize, Target)>>,
+    signal: Signal,
+}
+
+impl Dials {
+    /// The log later gets an event with the connection, or with the failure.
+    pub(super) fn request(&self, log: usize, target: Target) {
+        self.queue.borrow_mut().push((log, target));
+        self.signal.notify();
+    }
 }
 
 /// Why a dial failed.
@@ -104,7 +119,7 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
         Target::Star(peer, name) if peer.cluster.0 == 0 => (NodeId(0), Channel::Star, name.clone()),
         Target::Star(peer, name) => (peer.node, Channel::Star, name.clone()),
     };
-    let log = core.logs()[local];
+    let log = core.logs.ids()[local];
     let (mut port, mut why) = (None, None);
     for _ in 0..=REDIRECTIONS {
         match dial(&core, hello(&core, node, channel), name.clone(), log, port).await {
@@ -118,12 +133,12 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                 if peer.cluster.0 != 0
                     && let Err(refused) = access::check_mirror(&core, connection, peer.cluster)
                 {
-                    super::server::end(&core, connection, reader, Ok(())).await;
+                    connections::end(&core, connection, reader, Ok(())).await;
                     why = Some(refused);
                     break;
                 }
                 let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
-                return super::server::end(&core, connection, reader, ended).await;
+                return connections::end(&core, connection, reader, ended).await;
             }
             Err(Refusal::Port(other)) => port = Some(other),
             Err(Refusal::Io(error)) => {
@@ -165,11 +180,12 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
         match dial(&core, hello(&core, node, Channel::Control), None, log, port).await {
             Ok(dialed) => {
                 backoff = FIRST_BACKOFF.min(longest);
-                core.refusals.clear(Stage::Dialing, node, None);
+                core.throttle.clear_refusal(Stage::Dialing, node, None);
                 let cores = dialed.cores.max(1);
                 peer.count.set(cores);
                 for more in core
-                    .logs()
+                    .logs
+                    .ids()
                     .iter()
                     .map(|log| usize::from(log.shard.0) % cores)
                 {
@@ -213,9 +229,9 @@ pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
         };
         if let Ok(mut dialed) = dial(&core, own, None, no_log(&core), None).await {
             let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-            let peer = (node, members.announced(node));
-            let _ = super::meeting::agree(&core, connection, reader, peer, true).await;
-            super::server::end(&core, connection, reader, Ok(())).await;
+            let can = members.announced(node);
+            let _ = super::meeting::agree(&core, connection, reader, node, can, true).await;
+            connections::end(&core, connection, reader, Ok(())).await;
         }
     }
 }
@@ -227,8 +243,8 @@ async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, lo
         mut reader,
         ..
     } = dialed;
-    let ended = peer::serve(core, &connection, &mut reader, (node, channel, true), logs).await;
-    super::server::end(core, &connection, &mut reader, ended).await;
+    let ended = peer::serve_dialed(core, &connection, &mut reader, node, channel, logs).await;
+    connections::end(core, &connection, &mut reader, ended).await;
 }
 
 /// Connects to one of a node's addresses. If all fail, returns an explicit refusal rather than a
@@ -253,7 +269,7 @@ async fn dial(
         if let Some(port) = port {
             address.set_port(port);
         }
-        match dial_address(core, hello.clone(), log, &name, (address, share)).await {
+        match dial_address(core, hello.clone(), log, &name, address, share).await {
             Err(Refusal::Io(error)) => {
                 tracing::debug!(%node, %address, %error, "no connection");
                 if matches!(refusal, Refusal::Io(_)) && channel != Channel::Star {
@@ -276,7 +292,7 @@ fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
     let name = core.node.address(node)?;
     let may_be_down = match base_port(core, node) == Some(port) {
         true => names::was_reached(&name) || core.node.started.elapsed() < FIRST_START,
-        false => !core.is_connected_to(node),
+        false => !core.connections.has_member(node),
     };
     (!may_be_down).then_some((Code::PortUnreachable, [u64::from(port), 0]))
 }
@@ -286,10 +302,11 @@ async fn dial_address(
     hello: Hello,
     log: LogId,
     name: &str,
-    (address, longest): (SocketAddr, Duration),
+    address: SocketAddr,
+    longest: Duration,
 ) -> Result<Dialed, Refusal> {
     let (connection, mut reader) = connect(core, name, address, longest).await?;
-    match greet(core, &connection, &mut reader, name, (hello, log)).await {
+    match greet(core, &connection, &mut reader, name, hello, log).await {
         Ok(cores) => Ok(Dialed {
             connection,
             reader,
@@ -300,7 +317,7 @@ async fn dial_address(
                 connection.refuse(code, details, 0, log);
                 connection.close_after_queue(core.close_deadline());
             }
-            super::server::end(core, &connection, &mut reader, Ok(())).await;
+            connections::end(core, &connection, &mut reader, Ok(())).await;
             Err(why.into())
         }
     }
@@ -318,14 +335,14 @@ async fn connect(
     let mut keys = core.node.security.keys().filter(|_| mode != TlsMode::Off);
     loop {
         let socket = Socket::connect(&core.ring, address, longest).await?;
-        let (connection, mut reader) = open(core, socket, address);
+        let (connection, mut reader) = connections::open(core, socket, address);
         let Some(keys) = keys.take() else {
             return Ok((connection, reader));
         };
         let Err(error) = handshake::dial(core, &connection, keys, name).await else {
             return Ok((connection, reader));
         };
-        super::server::end(core, &connection, &mut reader, Ok(())).await;
+        connections::end(core, &connection, &mut reader, Ok(())).await;
         // A lost connection or a timeout does not show that the node lacks TLS.
         if error.kind() != io::ErrorKind::InvalidData {
             return Err(error.into());
@@ -336,39 +353,21 @@ async fn connect(
     }
 }
 
-/// Registers a connection and starts its writing task. Every connection, dialed or accepted, passes
-/// here before its first byte.
-pub(super) fn open(
-    core: &Rc<Core>,
-    socket: Socket,
-    address: SocketAddr,
-) -> (Rc<Connection>, Reader) {
-    tune(core, &socket);
-    let by = core.clock.now().plus_us(limits::HANDSHAKE_MS * 1000);
-    let id = core.new_connection_id();
-    let connection = Connection::new(id, address, socket, (by, core.queued_bytes.clone()));
-    let connection = Rc::new(connection);
-    core.connections.borrow_mut().insert(id, connection.clone());
-    spawn(write_all(core.clone(), connection.clone()));
-    let reader = Reader::new(core.clone(), connection.clone());
-    (connection, reader)
-}
-
 /// Sends Hello and authenticates if challenged. Returns the peer's core count.
 async fn greet(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
     name: &str,
-    (hello, log): (Hello, LogId),
+    hello: Hello,
+    log: LogId,
 ) -> Result<usize, HandshakeError> {
     let security = &core.node.security;
     security.check_node(connection.session(), Some(name))?;
     connection.send_body(hello.clone(), 0, log);
     let (node, channel) = (hello.target, hello.channel);
     let first = trust::next(reader).await?;
-    let Body::HelloOk(ok) = trust::prove(core, connection, reader, (hello, log), first).await?
-    else {
+    let Body::HelloOk(ok) = trust::prove(core, connection, reader, hello, log, first).await? else {
         return Err(Code::WrongDirection.into());
     };
     if ok.protocol != PROTOCOL {
@@ -394,10 +393,10 @@ async fn greet(
 fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
     match refusal {
         Refusal::Io(error) => {
-            core.refusals.clear(Stage::Dialing, node, None);
+            core.throttle.clear_refusal(Stage::Dialing, node, None);
             tracing::debug!(%node, %error, "no control connection");
         }
-        Refusal::Port(port) if core.may_log_remote_error() => {
+        Refusal::Port(port) if throttle::may_log_remote_error(core) => {
             tracing::warn!(%node, port, "too many redirects between cores");
         }
         Refusal::Port(_) => {}
@@ -409,7 +408,7 @@ fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
                 (Refusal::Here(_), _) => "peer refused",
                 _ => "the peer refuses this node",
             };
-            if core.should_log_refusal(Stage::Dialing, node, None, code) {
+            if throttle::should_log_refusal(core, Stage::Dialing, node, None, code) {
                 let address = core.node.address(node);
                 tracing::warn!(%node, address, "{said}: {}", code.explain(details));
             }

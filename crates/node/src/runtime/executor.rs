@@ -7,9 +7,10 @@
 use super::dial;
 use super::disk::Disk;
 use super::driver::Core;
+use super::logs::Logs;
 use super::node::Node;
 use super::preflight::{self, refused_address};
-use super::{handoff, memory, resize, server, summaries};
+use super::{deadlines, handoff, housekeeping, memory, resize, server, snapshots, summaries};
 use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::datadir::summaries::read as read_summary;
@@ -68,7 +69,7 @@ pub(super) fn run(
 /// The first task of a core. It starts the others, and ends after a clean stop.
 async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigError> {
     // Publish a status before the port opens.
-    core.publish();
+    snapshots::publish(&core);
     start_tasks(&core);
     let address = listen(&core, socket)?;
     tracing::info!(core = core.index, %address, "listening");
@@ -76,8 +77,7 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
     let stopped = Signal::default();
     let stop = async {
         bell::listen(|| node.must_stop.load(Ordering::Acquire).then_some(())).await;
-        core.stop();
-        core.stopped.wait().await;
+        core.stop().await;
         stopped.notify();
     };
     zip(stop, summaries::keep(&core, &stopped)).await;
@@ -87,7 +87,7 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
         sleep(Duration::from_millis(1)).await;
     }
     let queued = || {
-        let connections = core.connections.borrow();
+        let connections = core.connections.all();
         let mut connections = connections.values();
         core.handoffs.are_busy() || connections.any(|c| c.has_pending_output())
     };
@@ -121,7 +121,7 @@ fn build(
         }
         shards.push((log.log, shard));
     }
-    let core = Core::new(index, node, (ring.clone(), disk), shards, clock);
+    let core = Core::new(index, node, clock, ring.clone(), disk, Logs::new(shards));
     Ok(Rc::new(core))
 }
 
@@ -195,12 +195,12 @@ fn started_at() -> u64 {
 
 fn start_tasks(core: &Rc<Core>) {
     spawn(core.clone().run_actions());
-    spawn(core.clone().run_timers());
-    for _ in 0..blocking::threads_for(core.logs().len()) {
+    spawn(deadlines::run(core.clone()));
+    for _ in 0..blocking::threads_for(core.logs.count()) {
         spawn(carry_out_requests(core.clone()));
     }
     handoff::start(core);
-    spawn(server::watch(core.clone()));
+    spawn(housekeeping::run(core.clone()));
     spawn(dial::dial_for_shards(core.clone()));
     resize::follow_list(core);
 }

@@ -207,7 +207,8 @@ pub(super) fn start(core: &Rc<Core>) {
 pub(super) async fn hand_over(
     core: &Rc<Core>,
     connection: &Connection,
-    (owner, log): (usize, LogId),
+    owner: usize,
+    log: LogId,
     event: Event,
 ) -> bool {
     let bytes = size_of::<Message>() + append_len(&event);
@@ -293,15 +294,16 @@ async fn wait_for_room(
 pub(super) fn report_sent(
     core: &Core,
     connection: ConnectionId,
-    (owner, log): (usize, LogId),
-    n: usize,
+    owner: usize,
+    log: LogId,
+    bytes: usize,
 ) {
     let neighbour = core.handoffs.owner(owner);
     *neighbour
         .unreported
         .borrow_mut()
         .entry((connection, log))
-        .or_default() += n;
+        .or_default() += bytes;
     flush_reports(core, &neighbour);
 }
 
@@ -343,7 +345,10 @@ async fn take_requests(core: Rc<Core>, neighbour: Rc<Home>) {
 async fn handle_request(core: &Core, neighbour: &Home, message: Message) {
     match message {
         Message::Event { log, event, batch } => {
-            let local = core.local(log).expect("the sender looked up the owner");
+            let local = core
+                .logs
+                .index_of(log)
+                .expect("the sender looked up the owner");
             let event = with_buffer(core, event, batch).await;
             let connection = request_of(&event).connection;
             let mut known = neighbour.known.borrow_mut();
@@ -356,7 +361,7 @@ async fn handle_request(core: &Core, neighbour: &Home, message: Message) {
             log,
             bytes,
         } => {
-            let local = core.local(log).expect("the log has answered");
+            let local = core.logs.index_of(log).expect("the log has answered");
             core.deliver(local, Event::Sent { connection, bytes });
         }
         Message::Gone { connection } => {
@@ -405,7 +410,9 @@ pub(super) fn answer(
     core: &Core,
     home: usize,
     log: usize,
-    (request, body, part): (Request, Body, Option<Part>),
+    request: Request,
+    body: Body,
+    part: Option<Part>,
 ) {
     let neighbour = core.handoffs.homes.borrow()[&home].clone();
     if !neighbour.known.borrow().contains_key(&request.connection) {
@@ -414,7 +421,7 @@ pub(super) fn answer(
     if let Some(part) = part {
         core.pool.borrow_mut().hold(part.buffer);
     }
-    let log = core.logs()[log];
+    let log = core.logs.ids()[log];
     neighbour.outbox.borrow_mut().push_back(Waiting {
         request,
         log,
@@ -481,7 +488,9 @@ async fn take_answers(core: Rc<Core>, neighbour: Rc<Owner>) {
             body,
             payload,
         } = answer;
-        if let Some(connection) = core.answered(request, &body) {
+        if let Some(connection) = core.connections.get(request.connection)
+            && connection.note_answer(request.correlation, &body)
+        {
             let head = body.encode(request.correlation, log, payload.len());
             connection.send_bytes(head, payload, Recipient::Owner(from, log));
         }

@@ -32,7 +32,8 @@ pub(super) async fn agree(
     core: &Rc<Core>,
     connection: &Connection,
     reader: &mut Reader,
-    (peer, can): (NodeId, Capabilities),
+    peer: NodeId,
+    can: Capabilities,
     dialed: bool,
 ) -> Result<Agreed, HandshakeError> {
     let members = &core.node.members;

@@ -199,7 +199,7 @@ pub(super) fn empty_idle_caches(core: &Core, now: Time) {
     let is_idle = |(bytes, at): &(usize, Time)| {
         *bytes > 0 && now.since_us(*at) >= limits::CACHE_IDLE_MS * 1000
     };
-    for log in 0..core.logs().len() {
+    for log in 0..core.logs.count() {
         if is_idle(&core.memory.caches.borrow().logs[log]) {
             core.deliver(log, Event::MemoryShort { bytes: usize::MAX });
         }
@@ -247,7 +247,7 @@ impl Buffers for LogBuffers<'_> {
     }
 
     fn may_queue(&mut self, connection: ConnectionId) -> bool {
-        let connections = self.core.connections.borrow();
+        let connections = self.core.connections.all();
         // The answers for another core's client are copied, and bounded by the log.
         let Some((connection, share)) = connections.get(&connection).and_then(|it| {
             let share = it.share()?;

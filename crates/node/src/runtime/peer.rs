@@ -11,14 +11,15 @@ use super::access;
 use super::client::port_of;
 use super::connection::{Connection, Kind};
 use super::driver::Core;
-use super::meeting::{self, Agreed};
+use super::meeting;
 use super::reader::{Incoming, ReadError, Reader};
-use super::refusals::Stage;
+use super::throttle::{self, Stage};
 use super::trust::{self, HandshakeError};
+use super::{connections, duplicate_ids};
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use millrace_engine::shard::Event;
-use millrace_wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL, Pulse};
+use millrace_wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::disks::starts_history;
@@ -43,31 +44,26 @@ pub(super) async fn serve_accepted(
     let met = match greet(core, connection, reader, hello, log).await {
         Ok(()) => {
             let can = Capabilities::from_bits(hello.capabilities);
-            meeting::agree(core, connection, reader, (node, can), false).await
+            meeting::agree(core, connection, reader, node, can, false).await
         }
         Err(why) => Err(why),
     };
     let agreed = match met {
         Ok(agreed) => agreed,
-        Err(why) => return refuse_accepted(core, connection, node, (log, about), why),
+        Err(why) => return refuse_accepted(core, connection, node, log, about, why),
     };
     core.seats.leave(connection);
-    core.refusals.clear(Stage::Accepting, hello.node, about);
+    core.throttle
+        .clear_refusal(Stage::Accepting, hello.node, about);
     if let Some(log) = about {
-        core.check_duplicate_id(hello.node, log, connection.address);
+        duplicate_ids::check(core, hello.node, log, connection.address);
     }
     let logs = match hello.channel {
-        Channel::Data | Channel::Star => vec![core.local(log).expect("checked above")],
+        Channel::Data | Channel::Star => vec![core.logs.index_of(log).expect("checked above")],
         Channel::Control => shared_logs(core, hello.cores.into(), hello.core.into()),
     };
-    take_frames(
-        core,
-        connection,
-        reader,
-        (node, channel, false),
-        (logs, agreed),
-    )
-    .await
+    connection.agreed.set(agreed);
+    take_frames(core, connection, reader, node, channel, false, logs).await
 }
 
 /// Answers a Hello and authenticates the peer, before any of its frames reach a log.
@@ -80,7 +76,7 @@ pub(super) async fn greet(
 ) -> Result<(), HandshakeError> {
     check(core, hello, log).map_err(HandshakeError::Here)?;
     access::check_node(core, connection, hello)?;
-    trust::demand(core, connection, reader, (hello, log)).await?;
+    trust::demand(core, connection, reader, hello, log).await?;
     access::check_mirror(core, connection, hello.cluster).map_err(HandshakeError::Here)?;
     let said = Capabilities::from_bits(hello.capabilities);
     let members = &core.node.members;
@@ -105,7 +101,8 @@ fn refuse_accepted(
     core: &Core,
     connection: &Connection,
     node: NodeId,
-    (log, about): (LogId, Option<LogId>),
+    log: LogId,
+    about: Option<LogId>,
     why: HandshakeError,
 ) -> Result<(), ReadError> {
     let ((code, details), said) = match why {
@@ -121,7 +118,7 @@ fn refuse_accepted(
     };
     if code != Code::WrongCore {
         core.notify_refused(node, (code, details));
-        if core.should_log_refusal(Stage::Accepting, node, about, code) {
+        if throttle::should_log_refusal(core, Stage::Accepting, node, about, code) {
             let address = connection.address;
             tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
         }
@@ -141,7 +138,7 @@ fn check(core: &Core, hello: &Hello, log: LogId) -> Result<(), (Code, [u64; 2])>
         Channel::Data | Channel::Control => check_member(core, hello)?,
     }
     trust::agree(core, hello)?;
-    if hello.channel != Channel::Control && core.local(log).is_none() {
+    if hello.channel != Channel::Control && core.logs.index_of(log).is_none() {
         return Err(match core.owner(log) {
             Some(owner) => (Code::WrongCore, [u64::from(port_of(config, owner)), 0]),
             None => (Code::UnknownLog, [0, 0]),
@@ -177,28 +174,29 @@ fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
 /// The logs that both this core and the peer's core `peer_core` own. The peer has `cores` cores.
 pub(super) fn shared_logs(core: &Core, cores: usize, peer_core: usize) -> Vec<usize> {
     let owned = |log: &LogId| usize::from(log.shard.0) % cores.max(1) == peer_core;
-    let logs = core.logs().iter().enumerate();
+    let logs = core.logs.ids().iter().enumerate();
     logs.filter(|(_, log)| owned(log))
         .map(|(index, _)| index)
         .collect()
 }
 
 /// Serves a dialed connection after the peer has accepted the Hello, until the connection ends.
-pub(super) async fn serve(
+pub(super) async fn serve_dialed(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     reader: &mut Reader,
-    (node, channel, dialed): (NodeId, Channel, bool),
+    node: NodeId,
+    channel: Channel,
     logs: Vec<usize>,
 ) -> Result<(), ReadError> {
     let can = core.node.members.announced(node);
-    match meeting::agree(core, connection, reader, (node, can), dialed).await {
+    match meeting::agree(core, connection, reader, node, can, true).await {
         Ok(agreed) => {
-            core.refusals.clear(Stage::Open, node, None);
-            let link = (node, channel, dialed);
-            take_frames(core, connection, reader, link, (logs, agreed)).await
+            core.throttle.clear_refusal(Stage::Open, node, None);
+            connection.agreed.set(agreed);
+            take_frames(core, connection, reader, node, channel, true, logs).await
         }
-        Err(why) => refuse_dialed(core, connection, (node, channel), &logs, why).await,
+        Err(why) => refuse_dialed(core, connection, node, channel, &logs, why).await,
     }
 }
 
@@ -207,7 +205,8 @@ pub(super) async fn serve(
 async fn refuse_dialed(
     core: &Core,
     connection: &Connection,
-    (node, channel): (NodeId, Channel),
+    node: NodeId,
+    channel: Channel,
     logs: &[usize],
     why: HandshakeError,
 ) -> Result<(), ReadError> {
@@ -220,7 +219,7 @@ async fn refuse_dialed(
         connection.refuse(code, details, 0, no_log(core));
         connection.close_after_queue(core.close_deadline());
         core.notify_refused(node, (code, details));
-        if core.should_log_refusal(Stage::Open, node, None, code) {
+        if throttle::should_log_refusal(core, Stage::Open, node, None, code) {
             let address = connection.address;
             tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
         }
@@ -245,11 +244,14 @@ async fn take_frames(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     reader: &mut Reader,
-    (node, channel, dialed): (NodeId, Channel, bool),
-    (logs, agreed): (Vec<usize>, Agreed),
+    node: NodeId,
+    channel: Channel,
+    dialed: bool,
+    logs: Vec<usize>,
 ) -> Result<(), ReadError> {
     connection.deadline.set(None);
-    core.identify(
+    connections::identify(
+        core,
         connection,
         Kind::Peer {
             node,
@@ -257,13 +259,12 @@ async fn take_frames(
             dialed,
         },
     );
-    connection.agreed.set(agreed);
     let _connected = core.node.members.connected(node);
     meeting::create_first_list(core, None).await?;
     super::resize::follow_list(core);
     let knows_pulses = core.node.members.announced(node).has(Capability::Pulses);
     if channel == Channel::Control && knows_pulses && !logs.is_empty() {
-        core.controls.borrow_mut().push(connection.clone());
+        core.pulses.add_carrier(connection.clone());
     }
     for local in logs {
         introduce(core, connection, local);
@@ -294,24 +295,6 @@ pub(super) async fn read_frames(
         }
         if connection.is_ending() || !handle(core, connection, reader, incoming).await? {
             return Ok(());
-        }
-    }
-}
-
-/// Sends the pulses that are needed, and wakes the logs whose pulses have ceased.
-pub(super) fn pulse(core: &Core) {
-    let is_crowded = core.logs().len() > limits::CROWDED_LOGS;
-    core.controls.borrow_mut().retain(|connection| {
-        let needs_one = is_crowded || core.pulses.borrow().comes_on(connection.id);
-        if needs_one && !connection.is_ending() {
-            connection.send_body(Pulse {}, 0, no_log(core));
-        }
-        !connection.is_ending()
-    });
-    let silent = core.pulses.borrow_mut().take_silent(core.clock.now());
-    for connection in silent.into_iter().filter_map(|id| core.connection(id)) {
-        for log in connection.attached_logs.borrow().iter() {
-            core.deliver(*log, Event::Timer);
         }
     }
 }
@@ -371,7 +354,7 @@ async fn handle(
         return Ok(true);
     }
     if !may_send(connection, &body) {
-        if core.may_log_remote_error() {
+        if throttle::may_log_remote_error(core) {
             let frame = body.name();
             tracing::warn!(frame, peer = %connection.address, "wrong direction");
         }
@@ -381,18 +364,18 @@ async fn handle(
     }
     if let Body::Pulse(_) = body {
         let now = core.clock.now();
-        core.pulses.borrow_mut().hear(now, connection.id);
+        core.pulses.note_received(now, connection.id);
         return reader.skip(header.payload_len).await.map(|()| true);
     }
     note_progress(core, connection, &body, log);
-    let Some(local) = core.local(log) else {
+    let Some(local) = core.logs.index_of(log) else {
         reader.skip(header.payload_len).await?;
         connection.refuse(Code::UnknownLog, [0, 0], header.correlation, log);
         return Ok(true);
     };
     let payload = match run_of(&body) {
         Some((count, room)) => {
-            match read_run(core, connection, reader, (count, room), header.payload_len).await? {
+            match read_run(core, connection, reader, count, room, header.payload_len).await? {
                 Some(payload) => Some(payload),
                 None => return Ok(false),
             }
@@ -412,7 +395,7 @@ async fn handle(
         connection.refuse(Code::UnknownLog, [0, 0], header.correlation, log);
         return Ok(true);
     }
-    deliver(core, connection, local, &header, (body, payload));
+    deliver(core, connection, local, &header, body, payload);
     Ok(true)
 }
 
@@ -422,7 +405,8 @@ fn deliver(
     connection: &Connection,
     local: usize,
     header: &FrameHeader,
-    (body, payload): (Body, Option<(BufferId, usize)>),
+    body: Body,
+    payload: Option<(BufferId, usize)>,
 ) {
     let began = Instant::now();
     let event = Event::Frame {
@@ -442,7 +426,7 @@ fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
         return;
     };
     let code = Code::from_number(error.code).unwrap_or(Code::Unsupported);
-    if core.should_log_refusal(Stage::Open, node, Some(log), code) {
+    if throttle::should_log_refusal(core, Stage::Open, node, Some(log), code) {
         let why = code.explain([error.detail, error.detail_two]);
         tracing::warn!(%log, %node, "the peer refuses: {why}");
     }
@@ -451,7 +435,7 @@ fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
 /// Clears a link's recorded error once blocks or acks arrive, so that the next error is logged.
 fn note_progress(core: &Core, connection: &Connection, body: &Body, log: LogId) {
     if let (Body::Replicate(_) | Body::ReplicateOk(_), Some(node)) = (body, connection.member()) {
-        core.refusals.clear(Stage::Open, node, Some(log));
+        core.throttle.clear_refusal(Stage::Open, node, Some(log));
     }
 }
 
@@ -474,7 +458,8 @@ async fn read_run(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     reader: &mut Reader,
-    (count, room): (u32, usize),
+    count: u32,
+    room: usize,
     payload: usize,
 ) -> Result<Option<(BufferId, usize)>, ReadError> {
     let whole = room > 0 && room.is_multiple_of(limits::DISK_ALIGNMENT);

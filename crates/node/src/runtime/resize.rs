@@ -45,9 +45,7 @@ pub(super) fn follow_list(core: &Rc<Core>) {
         if listed.nodes().is_empty() && config.cluster.join && core.index == 0 {
             tracing::info!("waiting until the cluster lists this node: see `millrace resize`");
         }
-        for log in 0..core.logs().len() {
-            core.deliver(log, Event::Listed(listed.clone()));
-        }
+        core.deliver_to_all(|| Event::Listed(listed.clone()));
     }
     for node in members.known(config) {
         if node == config.node.id || !core.followed.dialed.borrow_mut().insert(node) {
@@ -78,9 +76,7 @@ pub(super) fn share_pace(core: &Core) {
         active => rate.div_ceil(active as u64),
     };
     if core.followed.share.replace(bytes_per_s) != bytes_per_s {
-        for log in 0..core.logs().len() {
-            core.deliver(log, Event::CatchUp { bytes_per_s });
-        }
+        core.deliver_to_all(|| Event::CatchUp { bytes_per_s });
     }
 }
 

@@ -46,7 +46,7 @@ impl Seats {
 /// there are seats.
 pub(super) fn take_free(core: &Core, connection: &Connection) -> bool {
     let (seats, most) = (&core.seats, core.node.connections);
-    let lasting = core.connections.borrow().len() - seats.guests.borrow().len();
+    let lasting = core.connections.count() - seats.guests.borrow().len();
     let is_free = seats.taken.get() < most.clients && lasting + most.guests < most.files;
     if is_free {
         seats.leave(connection);
@@ -63,7 +63,7 @@ pub(super) fn take(core: &Core, connection: &Connection) -> bool {
     }
     let now = core.clock.now();
     let idlest = {
-        let connections = core.connections.borrow();
+        let connections = core.connections.all();
         let idle = connections.values().filter(|one| {
             let has_rested = now.since_us(one.heard_at.get()) >= limits::IDLE_CLIENT_MS * 1000;
             one.is_seated.get() && has_rested && one.is_idle()
@@ -84,7 +84,7 @@ pub(super) async fn make_room(core: &Core) -> bool {
     // How many are over a limit, the new one included.
     let excess = || {
         let accepted = seats.taken.get() + seats.guests.borrow().len() + 1;
-        let all = core.connections.borrow().len() + 1;
+        let all = core.connections.count() + 1;
         let excess = accepted.saturating_sub(most.clients + most.guests);
         excess.max(all.saturating_sub(most.files))
     };
@@ -94,7 +94,7 @@ pub(super) async fn make_room(core: &Core) -> bool {
     if !(1..=limits::CORE_CONNECTIONS_ENDING).contains(&excess()) {
         return excess() == 0;
     }
-    let (guests, connections) = (seats.guests.borrow(), core.connections.borrow());
+    let (guests, connections) = (seats.guests.borrow(), core.connections.all());
     let mut guests = guests.iter().map(|id| &connections[id]);
     let oldest = guests.find(|guest| !guest.is_dead());
     oldest.inspect(|guest| guest.kill()).is_some()

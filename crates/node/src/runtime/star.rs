@@ -7,9 +7,9 @@
 
 use super::connection::{Connection, Kind};
 use super::driver::Core;
-use super::peer;
 use super::reader::{ReadError, Reader};
 use super::trust::HandshakeError;
+use super::{connections, peer};
 use crate::status::Slot;
 use millrace_engine::shard::{Event, LogStatus};
 use millrace_engine::star::change::{Order, Plan};
@@ -37,7 +37,7 @@ pub(super) async fn serve_accepted(
     };
     match peer::greet(core, connection, reader, hello, log).await {
         Ok(()) => {
-            let local = core.local(log).expect("the handshake checked it");
+            let local = core.logs.index_of(log).expect("the handshake checked it");
             core.seats.leave(connection);
             serve(core, connection, reader, peer, local, false).await
         }
@@ -82,7 +82,8 @@ pub(super) async fn serve(
     dialed: bool,
 ) -> Result<(), ReadError> {
     connection.deadline.set(None);
-    core.identify(
+    connections::identify(
+        core,
         connection,
         Kind::Peer {
             node: peer.node,
@@ -115,9 +116,7 @@ pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
     if view == *last_sent || logs.count() < config.cluster.logs().count() {
         return;
     }
-    for log in 0..core.logs().len() {
-        core.deliver(log, Event::NodeView(view.clone()));
-    }
+    core.deliver_to_all(|| Event::NodeView(view.clone()));
     *last_sent = view;
 }
 
@@ -137,7 +136,12 @@ fn neighbours(core: &Core) -> Vec<Neighbour> {
 
 /// Carries out the waiting orders, on the core that owns shard 0.
 pub(super) fn take_orders(core: &Core) {
-    let Some(local) = core.logs().iter().position(|log| log.shard == ShardId(0)) else {
+    let Some(local) = core
+        .logs
+        .ids()
+        .iter()
+        .position(|log| log.shard == ShardId(0))
+    else {
         return;
     };
     while let Some((order, answer)) = core.node.star_orders.take() {
@@ -155,7 +159,10 @@ fn carry_out(core: &Core, local: usize, order: &Order) -> Result<Version, String
     if let Order::Switch(_) = order {
         check_no_move(core)?;
     }
-    let version = core.order(local, order).map_err(|why| why.to_string())?;
+    // The event makes the log ready, so the actions that follow from the order are collected.
+    core.deliver(local, Event::Timer);
+    let started = core.logs.order(local, core.clock.now(), order);
+    let version = started.map_err(|why| why.to_string())?;
     tracing::info!(?order, %version, "an operator's order");
     Ok(version)
 }
@@ -179,7 +186,7 @@ fn check_no_move(core: &Core) -> Result<(), String> {
 
 /// Checks what the log cannot know: the versions of the nodes, and the room for connections.
 fn check_plan(core: &Core, local: usize, plan: &Plan) -> Result<(), String> {
-    let known = core.statuses().swap_remove(local).star.topology;
+    let known = core.logs.get(local).status(core.clock.now()).star.topology;
     let creates_star = core.node.config.star.join.is_empty() && known.is_none();
     if creates_star && !core.node.members.finalized().has(Capability::Star) {
         let text = "stars are not enabled yet: the capability star is not finalized; \

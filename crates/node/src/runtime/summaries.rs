@@ -24,8 +24,8 @@ pub(super) async fn keep(core: &Core, stopped: &Signal) {
             true
         };
         is_last = or(stop, pause).await;
-        for (index, log) in core.logs().iter().copied().enumerate() {
-            let Some(summary) = core.poll_summary(index, is_last) else {
+        for (index, log) in core.logs.ids().iter().copied().enumerate() {
+            let Some(summary) = core.logs.poll_summary(index, core.clock.now(), is_last) else {
                 continue;
             };
             let data_dir = core.node.config.node.data_dir.clone();

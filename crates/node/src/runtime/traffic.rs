@@ -2,8 +2,8 @@
 //!
 //! Only the receiver of a frame sees it move: the sender's bytes may lie in socket buffers and
 //! proxies for minutes. So the receiver reports progress, and the sender believes the report.
-//! `connection.rs` counts bytes below TLS, and `server.rs` calls [`Traffic::look`] at intervals and
-//! acts on the result. Nothing here reads a clock for a frame that arrives at once.
+//! `connection.rs` counts bytes below TLS, and `housekeeping.rs` calls [`Traffic::look`] at
+//! intervals and acts on the result. Nothing here reads a clock for a frame that arrives at once.
 
 use millrace_wire::limits::{PAYLOAD_MS, SLOWEST_BYTES_PER_S};
 use millrace_wire::types::Time;

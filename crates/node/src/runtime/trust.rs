@@ -73,7 +73,8 @@ pub(super) async fn prove(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
-    (hello, log): (Hello, LogId),
+    hello: Hello,
+    log: LogId,
     first: Body,
 ) -> Result<Body, HandshakeError> {
     let missing = |here, there| Err(HandshakeError::Here((Code::SecretMissing, [here, there])));
@@ -103,7 +104,8 @@ pub(super) async fn demand(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
-    (hello, log): (&Hello, LogId),
+    hello: &Hello,
+    log: LogId,
 ) -> Result<(), HandshakeError> {
     let Some(secrets) = core.node.security.secrets() else {
         return Ok(());

@@ -4,9 +4,15 @@
 //! processes replace each other's connections endlessly. Four replacements within 30 s cause a log
 //! line. Only configured nodes and this core's logs are counted.
 
+use super::connection::Kind;
+use super::driver::Core;
+use super::throttle;
+use millrace_wire::body::Channel;
+use millrace_wire::message::Message;
 use millrace_wire::types::{LogId, NodeId, Time};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 /// A restart cannot explain this many replaced connections within the time window.
 const REPLACED: u32 = 4;
@@ -21,13 +27,13 @@ struct Count {
 
 /// Counts the data connections that replaced an open one.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct DuplicateIds {
+pub(super) struct DuplicateIds {
     counts: RefCell<BTreeMap<(NodeId, LogId), Count>>,
 }
 
 impl DuplicateIds {
     /// Counts a replaced connection. True if it is time for a log line.
-    pub(in crate::runtime) fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
+    fn note(&self, node: NodeId, log: LogId, now: Time) -> bool {
         let mut counts = self.counts.borrow_mut();
         let fresh = Count {
             since: now,
@@ -39,6 +45,44 @@ impl DuplicateIds {
         }
         count.replaced += 1;
         count.replaced == REPLACED
+    }
+}
+
+/// Checks a newly accepted data connection for signs of two processes with the same node id.
+pub(super) fn check(core: &Core, node: NodeId, log: LogId, newer: SocketAddr) {
+    let Some(local) = core.logs.index_of(log) else {
+        return;
+    };
+    let is_same = |kind| match kind {
+        Kind::Peer {
+            node: other,
+            channel: Channel::Data,
+            dialed: false,
+        } => other == node,
+        _ => false,
+    };
+    let older = {
+        let connections = core.connections.all();
+        let mut open = connections.values().filter(|one| !one.is_ending());
+        let older =
+            open.find(|one| is_same(one.kind.get()) && one.attached_logs.borrow().contains(&local));
+        older.map(|one| one.address)
+    };
+    let Some(older) = older else {
+        return;
+    };
+    if core.duplicate_ids.note(node, log, core.clock.now()) && throttle::may_log_remote_error(core)
+    {
+        let message = Message::TwoOfOneId;
+        let (id, fix) = (message.name(), message.fix());
+        tracing::error!(
+            id,
+            %log,
+            %older,
+            %newer,
+            "two processes seem to be node {node}: {}; fix: {fix}",
+            message.meaning()
+        );
     }
 }
 

@@ -5,12 +5,12 @@
 //! That also tells whether the kernel copied after all, as it does for loopback and veth. If the
 //! kernel refuses a send, `connection.rs` makes a plain one.
 
-use super::{Connection, Kind, Piece};
+use super::connection::{Connection, Kind, Piece};
+use super::driver::Core;
+use super::memory::Share;
 use crate::config::ZeroCopy;
 use crate::reactor::local::Signal;
 use crate::reactor::ring::SendNews;
-use crate::runtime::driver::Core;
-use crate::runtime::memory::Share;
 use millrace_engine::faults::{self, Fault};
 use millrace_wire::limits::ZERO_COPY_FROM_BYTES;
 use millrace_wire::types::BufferId;
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The sends of one core that the kernel has not finished with.
 #[derive(Default)]
-pub(in crate::runtime) struct Sends {
+pub(super) struct Sends {
     under_way: RefCell<BTreeMap<u64, Send>>,
     is_unsupported: Cell<bool>,
     paused_until: Cell<Option<Instant>>,
@@ -44,7 +44,7 @@ struct Send {
 
 /// The zero-copy sends of one connection.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct State {
+pub(super) struct State {
     result: Cell<i32>,
     has_result: Signal,
     under_way: Cell<usize>,
@@ -154,7 +154,7 @@ pub(super) async fn send(
 }
 
 /// Passes on the results of sends, and frees the buffers that the kernel has finished with.
-pub(in crate::runtime) fn take_news(core: &Core) {
+pub(super) fn take_news(core: &Core) {
     let next = || core.ring.borrow_mut().send_news();
     while let Some((name, news)) = next() {
         let mut sends = core.zero_copy.under_way.borrow_mut();
@@ -197,7 +197,7 @@ pub(in crate::runtime) fn take_news(core: &Core) {
 
 /// Makes the closing socket of a dead connection drop its unsent bytes. Otherwise a node that has
 /// stopped reading would hold their buffers.
-pub(in crate::runtime) fn abandon(connection: &Connection) {
+pub(super) fn abandon(connection: &Connection) {
     if connection.zero_copy.under_way.get() > 0 {
         // If this fails, the socket's own timeout frees them.
         let _ = SockRef::from(connection.socket()).set_linger(Some(Duration::ZERO));
