@@ -65,7 +65,9 @@ fn snapshots(file: &Path) -> Result<BTreeMap<u64, PathBuf>> {
     for entry in fs::read_dir(file.parent().ok_or("no folder")?)? {
         let path = entry?.path();
         let end = path.extension().and_then(|it| it.to_str()?.parse().ok());
-        if let Some(end) = end.filter(|_| path.with_extension("") == file) {
+        if let Some(end) = end
+            && path.with_extension("") == file
+        {
             snapshots.insert(end, path);
         }
     }

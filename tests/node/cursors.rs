@@ -111,7 +111,10 @@ fn commits_never_stall_a_handover() {
     let commit_often = |name: &str| {
         let (producer, config) = (set.producer(), ReaderConfig::new(0).cursor(name).follow());
         let mut reader = Reader::connect(set.addresses(), &config).unwrap();
-        for _ in (0..100_000).take_while(|_| !ends.load(Ordering::Relaxed)) {
+        for _ in 0..100_000 {
+            if ends.load(Ordering::Relaxed) {
+                break;
+            }
             drop(producer.send("a".into()).unwrap());
             reader.next_batch().unwrap();
             reader.commit().unwrap();

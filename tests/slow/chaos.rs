@@ -22,12 +22,11 @@ fn chaos(flags: &[&str]) -> String {
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (said, all, code) = run(flags);
     let slow = code == Some(1) && said.contains("\nTOO SLOW ");
-    let (said, all, code) = match slow {
-        true => {
-            println!("tried once more: {all}");
-            run(flags)
-        }
-        false => (said, all, code),
+    let (said, all, code) = if slow {
+        println!("tried once more: {all}");
+        run(flags)
+    } else {
+        (said, all, code)
     };
     assert_eq!(code, Some(0), "{all}");
     assert!(!said.starts_with("skipped: "), "{said}");

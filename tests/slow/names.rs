@@ -50,9 +50,10 @@ fn inside(set: &Cluster, mut command: Command) -> Command {
                     libc::mount(from.as_ptr(), to.as_ptr(), none, bind, none.cast()) == 0
                 })
         };
-        match done {
-            true => Ok(()),
-            false => Err(std::io::Error::last_os_error()),
+        if done {
+            Ok(())
+        } else {
+            Err(std::io::Error::last_os_error())
         }
     };
     // SAFETY: the closure makes system calls only and touches no memory of the parent.

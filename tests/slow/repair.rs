@@ -263,7 +263,7 @@ fn a_flipped_bit_in_any_part_is_repaired() {
             for byte in bytes {
                 for part in PARTS {
                     turn += 1;
-                    let row = cell(&mut set, (stopped, leads), (part, byte), turn);
+                    let row = cell(&mut set, stopped, leads, part, byte, turn);
                     println!("{row}");
                     table.push(row);
                 }
@@ -293,8 +293,10 @@ fn a_flipped_bit_in_any_part_is_repaired() {
 /// One flip, to its end: the row of the table.
 fn cell(
     set: &mut Cluster,
-    (stopped, leads): (bool, bool),
-    (part, byte): (Part, Byte),
+    stopped: bool,
+    leads: bool,
+    part: Part,
+    byte: Byte,
     turn: usize,
 ) -> String {
     let leader = set.leader(0);

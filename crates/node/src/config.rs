@@ -375,7 +375,10 @@ impl std::error::Error for ConfigError {}
 impl Cluster {
     /// The copies with which this node founds a resized cluster, unless it has a list already.
     pub fn first_copies(&self) -> Option<u8> {
-        self.copies.filter(|_| !self.join && self.nodes.len() > 1)
+        if self.join || self.nodes.len() <= 1 {
+            return None;
+        }
+        self.copies
     }
 
     /// Whether the node takes no part in any log until it has the list of a resized cluster.

@@ -18,7 +18,7 @@ pub fn node_address(text: &str) -> Result<String, String> {
 }
 
 /// `kind` names the file in errors, and `fill` is the fix for an empty one.
-fn from_toml<T: DeserializeOwned>(bytes: &[u8], (kind, fill): (&str, &str)) -> Result<T, String> {
+fn from_toml<T: DeserializeOwned>(bytes: &[u8], kind: &str, fill: &str) -> Result<T, String> {
     if bytes.len() > FILE_BYTES {
         return Err(format!(
             "{kind} has at most {FILE_BYTES} bytes; fix: name the right file"

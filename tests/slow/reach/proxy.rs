@@ -177,9 +177,10 @@ fn a_browser_resumes_its_events_when_the_gateway_is_stopped_or_killed() {
     // At the first restart, the browser has no record yet that it could resume from.
     for is_killed in [false, true, false] {
         let errors = number("return errors");
-        match is_killed {
-            true => process.kill(),
-            false => assert!(process.stop().success()),
+        if is_killed {
+            process.kill();
+        } else {
+            assert!(process.stop().success());
         }
         append();
         wait_until("it has tried in vain", || {
@@ -226,9 +227,10 @@ fn behind_a_plain_proxy_a_follow_that_breaks_off_does_not_look_complete() {
         wait_until("the record passes the proxy", || {
             fs::read(node.file("followed")).unwrap() == b"one\n"
         });
-        match is_killed {
-            true => process.kill(),
-            false => assert!(process.stop().success()),
+        if is_killed {
+            process.kill();
+        } else {
+            assert!(process.stop().success());
         }
         // A partial transfer.
         assert_eq!(exit_code(following), 18);

@@ -89,10 +89,10 @@ impl Older {
         for (from, to, whose) in [(copy(&from), copy(&to), dials), (to, from, answers)] {
             let older = self.clone();
             thread::spawn(move || {
-                let mut ends = (from, to);
-                while older.pass(&mut ends, whose, is_older).is_ok() {}
-                let _ = ends.0.shutdown(Shutdown::Both);
-                let _ = ends.1.shutdown(Shutdown::Both);
+                let (mut from, mut to) = (from, to);
+                while older.pass(&mut from, &mut to, whose, is_older).is_ok() {}
+                let _ = from.shutdown(Shutdown::Both);
+                let _ = to.shutdown(Shutdown::Both);
             });
         }
     }
@@ -100,7 +100,8 @@ impl Older {
     /// Passes one frame on.
     fn pass(
         &self,
-        (from, to): &mut (TcpStream, TcpStream),
+        from: &mut TcpStream,
+        to: &mut TcpStream,
         whose: Whose,
         is_older: bool,
     ) -> io::Result<()> {
@@ -121,8 +122,7 @@ impl Older {
         let (body, payload) = rest.split_at(header.body_len);
         let body = Body::decode(header.kind, body).and_then(Result::ok);
         // An older node also ignores its peers' capabilities.
-        let changed = body.filter(|_| is_older);
-        if let Some((body, payload)) = changed.and_then(|body| as_older(body, payload)) {
+        if is_older && let Some((body, payload)) = body.and_then(|body| as_older(body, payload)) {
             head = body.encode(header.correlation, header.log, payload.len());
             rest = payload;
         }

@@ -311,19 +311,19 @@ fn carry_out(bucket: &Bucket, wish: BucketWish) -> BucketAnswer {
         BucketWish::Backfill {
             task,
             entries,
-            times,
-        } => backfill(bucket, &task, &entries, times),
+            times: (from, to),
+        } => backfill(bucket, &task, &entries, from, to),
         BucketWish::Progress { task } => progress(bucket, &task),
         BucketWish::Rows {
             entry,
-            times,
+            times: (from, to),
             is_first,
         } => {
             let store = open(bucket)?;
             if is_first {
                 catch_up(&store, store.shard_of(&entry))?;
             }
-            rows(&store, &entry, times).map_err(|trouble| trouble.to_string())
+            rows(&store, &entry, from, to).map_err(|trouble| trouble.to_string())
         }
     }
 }
@@ -343,9 +343,10 @@ fn task_index(bucket: &Bucket, task: &str) -> Result<usize, String> {
     place.ok_or_else(|| {
         let known = bucket.base.tasks.iter().map(|task| &task.config.name[..]);
         let known: Vec<&str> = known.collect();
-        match known.is_empty() {
-            true => format!("there is no task {task}: none is configured ([[forward]])"),
-            false => format!("there is no task {task}; there are {}", known.join(", ")),
+        if known.is_empty() {
+            format!("there is no task {task}: none is configured ([[forward]])")
+        } else {
+            format!("there is no task {task}; there are {}", known.join(", "))
         }
     })
 }
@@ -404,19 +405,14 @@ fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
     Ok(json!({ "task": name, "rings": count, "lost": pending, "text": text }))
 }
 
-fn backfill(
-    bucket: &Bucket,
-    name: &str,
-    entries: &[String],
-    (from, to): (u64, u64),
-) -> BucketAnswer {
+fn backfill(bucket: &Bucket, name: &str, entries: &[String], from: u64, to: u64) -> BucketAnswer {
     let task = task_index(bucket, name)?;
     let store = open(bucket)?;
     if from > to {
         return Err("the first time is after the last one; fix: exchange them".to_owned());
     }
     let parsed = Entries::parse(entries).map_err(|error| error.to_string())?;
-    lock(&store.marks).backfill(name, (from, to));
+    lock(&store.marks).backfill(name, from, to);
     let mut copies = lock(&store.copies);
     let before = copies.iter().find(|copying| copying.task == task);
     if before.is_some_and(|copying| !copying.is_queued) {
@@ -493,8 +489,8 @@ fn catch_up(store: &Store, shard: u16) -> Result<(), String> {
     Ok(())
 }
 
-fn rows(store: &Store, entry: &str, (from, to): (u64, u64)) -> Result<Value, Trouble> {
-    let rows = store.index(|index| index.look()?.records(entry, None, (from, to), ROWS))?;
+fn rows(store: &Store, entry: &str, from: u64, to: u64) -> Result<Value, Trouble> {
+    let rows = store.index(|index| index.look()?.records(entry, None, from, to, ROWS))?;
     let row = |row: &Row| {
         let is_update = row.operation == Operation::Update;
         (row.time, row.place.shard, row.place.offset, is_update)

@@ -17,7 +17,10 @@ pub(super) fn has_passed(
     rows: &[Row],
 ) -> Result<bool, Trouble> {
     let task = &store.base.tasks[place];
-    let Some(first) = rows.first().filter(|_| task.filter.entries.matches(entry)) else {
+    if !task.filter.entries.matches(entry) {
+        return Ok(false);
+    }
+    let Some(first) = rows.first() else {
         return Ok(false);
     };
     let is_backfilled = lock(&store.marks).is_backfilled(&task.config.name, first.time);

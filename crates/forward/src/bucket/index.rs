@@ -391,7 +391,7 @@ pub(super) struct Look {
 impl Look {
     /// Up to `most` rows of an entry with times in `from..=to`, sorted by time, then place.
     pub(super) fn rows(&self, entry: &str, from: u64, to: u64, most: usize) -> Result<Vec<Row>> {
-        self.page(entry, None, (from, to), most)
+        self.page(entry, None, from, to, most)
     }
 
     /// As `rows`, but continues after a previously read row.
@@ -399,7 +399,8 @@ impl Look {
         &self,
         entry: &str,
         behind: Option<&Row>,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
         most: usize,
     ) -> Result<Vec<Row>> {
         use std::ops::Bound::{Excluded, Included};
@@ -423,14 +424,15 @@ impl Look {
         &self,
         entry: &str,
         behind: Option<&Row>,
-        times: (u64, u64),
+        from: u64,
+        to: u64,
         most: usize,
     ) -> Result<Vec<Row>> {
-        let mut rows = self.page(entry, behind, times, most)?;
+        let mut rows = self.page(entry, behind, from, to, most)?;
         if rows.len() == most
             && let Some(last) = rows.last().copied()
         {
-            rows.extend(self.page(entry, Some(&last), (last.time, last.time), usize::MAX)?);
+            rows.extend(self.page(entry, Some(&last), last.time, last.time, usize::MAX)?);
         }
         Ok(rows)
     }

@@ -210,7 +210,7 @@ impl Indexer<'_> {
     fn renew(&mut self, task: usize, entry: &Arc<str>) -> Result<(), Trouble> {
         let from = lock(&self.store.rings[task]).renew(entry)?;
         let end = self.next_of(self.store.shard_of(entry));
-        self.store.open_gap(task, entry, (from, end));
+        self.store.open_gap(task, entry, from, end);
         // Commit before newer references overwrite slots that the index still counts as pending.
         self.commit_durably()
     }
@@ -418,9 +418,9 @@ impl Indexer<'_> {
         if fits && !has_room {
             self.commit_durably()?;
         }
-        if let Some(moves) = again.moves.filter(|_| fits) {
+        if fits && let Some((from, to)) = again.moves {
             // Move the gap now: the next overflow may discard these same references.
-            self.store.move_gap(task, entry, moves);
+            self.store.move_gap(task, entry, from, to);
             lock(&self.store.rings[task]).count(entry, |it| it.lose(Loss::Trimmed, again.trimmed));
             self.is_dirty = true;
         }
@@ -506,7 +506,7 @@ impl Indexer<'_> {
             Ok(offsets)
         })?;
         if let (Some(first), Some(last)) = (offsets.iter().min(), offsets.iter().max()) {
-            self.store.open_gap(task, entry, (*first, last + 1));
+            self.store.open_gap(task, entry, *first, last + 1);
         }
         Ok(())
     }

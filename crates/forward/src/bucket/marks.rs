@@ -172,7 +172,7 @@ impl Marks {
     }
 
     /// Notes that a backfill may send the older records with these times.
-    pub(super) fn backfill(&mut self, task: &str, (from, to): (u64, u64)) {
+    pub(super) fn backfill(&mut self, task: &str, from: u64, to: u64) {
         if let Some(marks) = self.tasks.get_mut(task) {
             let (first, last) = marks.backfilled.unwrap_or((from, to));
             marks.backfilled = Some((first.min(from), last.max(to)));

@@ -15,7 +15,7 @@ fn started(folder: &Path) -> Marks {
     let mut marks = Marks::read(folder, None);
     marks.configure("copy", Some(5));
     marks.set_start("copy", at(30), Epoch(2));
-    marks.backfill("copy", (1, 9));
+    marks.backfill("copy", 1, 9);
     marks
 }
 

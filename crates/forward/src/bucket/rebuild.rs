@@ -23,9 +23,13 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
     let store = indexer.store;
     let entries = entries(store)?;
     for place in 0..store.base.tasks.len() {
+        // For a task without ring files, the indexer has queued every record already.
+        if !indexer.had_rings[place] {
+            continue;
+        }
         let name = &store.base.tasks[place].config.name;
         let has_ring = |entry: &&Arc<str>| path_of(&store.base.folder, entry, name).exists();
-        for entry in entries.iter().filter(|_| indexer.had_rings[place]) {
+        for entry in &entries {
             let shard = store.shard_of(entry);
             let oldest = store.start(place, shard).min(indexer.next_of(shard));
             let adopted = if has_ring(&entry) {
@@ -49,7 +53,7 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
             };
             let queued_to = RecordPosition { shard, offset };
             let from = lock(&store.marks).requeue_from(name, entry, queued_to);
-            store.open_gap(place, entry, (from, indexer.next_of(shard)));
+            store.open_gap(place, entry, from, indexer.next_of(shard));
         }
     }
     indexer.commit_durably()?;

@@ -94,10 +94,10 @@ impl Records {
                 other => return Ok(other),
             }
         }
-        Ok(match all.labels.is_empty() {
-            true => At::Trimmed,
-            false => At::There(all),
-        })
+        if all.labels.is_empty() {
+            return Ok(At::Trimmed);
+        }
+        Ok(At::There(all))
     }
 
     /// The batch at a place; none if retention removed it, or it is not known to be committed.

@@ -137,12 +137,14 @@ impl Requeue<'_> {
 
     /// Visits the rows of a gap, in the order of their times.
     fn visit(&self, gap: &Gap, mut visit: impl FnMut(&Row)) -> Result<(), Trouble> {
-        let (range, all) = (gap.first.offset..gap.end, (0, u64::MAX));
+        let range = gap.first.offset..gap.end;
         let mut last = None;
         loop {
-            let rows = self
-                .store
-                .index(|index| index.look()?.page(&gap.entry, last.as_ref(), all, STEP))?;
+            let rows = self.store.index(|index| {
+                index
+                    .look()?
+                    .page(&gap.entry, last.as_ref(), 0, u64::MAX, STEP)
+            })?;
             let inside = rows.iter().filter(|row| range.contains(&row.place.offset));
             inside.for_each(&mut visit);
             if rows.len() < STEP {
@@ -296,10 +298,10 @@ impl Requeue<'_> {
         let Some(room) = self.room(copying.task, &entry) else {
             return Ok(false);
         };
-        let (last, times) = (copying.row, copying.times);
+        let (last, (from, to)) = (copying.row, copying.times);
         let rows = self
             .store
-            .index(|index| index.look()?.page(&entry, last.as_ref(), times, room))?;
+            .index(|index| index.look()?.page(&entry, last.as_ref(), from, to, room))?;
         let start = self.start(self.store.shard_of(&entry));
         let writes = rows.iter().filter(|row| row.operation == Operation::Write);
         let writes = writes.filter(|row| row.place.offset >= start);

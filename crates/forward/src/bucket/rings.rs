@@ -466,7 +466,7 @@ impl Rings {
                 entry,
                 pending,
                 tally: &queue.state.tally,
-                first_us: queue.first_us.filter(|_| pending > 0),
+                first_us: if pending > 0 { queue.first_us } else { None },
                 oldest: queue.state.oldest,
             }
         })

@@ -405,7 +405,7 @@ impl Store {
             if lock(&store.rings[place]).open(&entry, state)? > 0 {
                 let shard = store.shard_of(&entry);
                 let end = next.get(&shard).copied().unwrap_or(0);
-                store.open_gap(place, &entry, (state.oldest, end));
+                store.open_gap(place, &entry, state.oldest, end);
             }
         }
         store.progress.set(&next);
@@ -445,7 +445,7 @@ impl Store {
     /// Marks an entry's records at offsets `first..end` for requeuing. A ring has only one gap, so
     /// an existing gap grows to cover both ranges. It may then include delivered records. The
     /// sender finds them at the target and does not resend them.
-    pub(super) fn open_gap(&self, task: usize, entry: &Arc<str>, (first, end): (u64, u64)) {
+    pub(super) fn open_gap(&self, task: usize, entry: &Arc<str>, first: u64, end: u64) {
         if first >= end {
             return;
         }
@@ -471,7 +471,7 @@ impl Store {
     }
 
     /// Advances a gap's start past the requeued records, unless the start has moved back meanwhile.
-    pub(super) fn move_gap(&self, task: usize, entry: &str, (from, to): (u64, u64)) {
+    pub(super) fn move_gap(&self, task: usize, entry: &str, from: u64, to: u64) {
         let task = &self.base.tasks[task].config.name;
         let mut gaps = lock(&self.gaps);
         let same = |gap: &&mut Gap| *gap.task == **task && *gap.entry == *entry;

@@ -427,9 +427,9 @@ fn condition(json: &Json, depth: usize) -> Result<Condition, FilterError> {
             conditions.push(operator(key, &list(value), depth)?);
             continue;
         }
-        let tests = value.as_object().filter(|tests| !tests.is_empty());
-        let Some(tests) = tests.filter(|_| key.starts_with('&')) else {
-            return Err(refuse(format_args!("{key:?}: {value} is not a condition")));
+        let tests = match value.as_object() {
+            Some(tests) if key.starts_with('&') && !tests.is_empty() => tests,
+            _ => return Err(refuse(format_args!("{key:?}: {value} is not a condition"))),
         };
         let left = Json::String(key.clone());
         for (name, right) in tests {

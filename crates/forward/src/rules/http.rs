@@ -270,9 +270,10 @@ impl Head {
             let quote = if value.contains(',') { "\"" } else { "" };
             // In a quoted value, an inner quote could be read as the end, so encode it.
             let is_open = quote.is_empty() && !value.starts_with('"');
-            let value = match is_open {
-                true => value.clone(),
-                false => value.replace('"', "%22"),
+            let value = if is_open {
+                value.clone()
+            } else {
+                value.replace('"', "%22")
             };
             text += &format!(",{name}={quote}{value}{quote}");
         }
@@ -456,9 +457,13 @@ fn check_time(time: u64) -> Result<u64, Malformed> {
 }
 
 fn number(text: &str) -> Result<u64, Malformed> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    let number = text.parse().ok().filter(|_| digits);
-    number.ok_or_else(|| Malformed("a length or time is not a whole number".to_owned()))
+    match text.parse() {
+        // `parse` alone would accept a leading `+`.
+        Ok(number) if text.bytes().all(|byte| byte.is_ascii_digit()) => Ok(number),
+        _ => Err(Malformed(
+            "a length or time is not a whole number".to_owned(),
+        )),
+    }
 }
 
 /// Parses all record heads of a batch, in the order of their values in the body. A record with

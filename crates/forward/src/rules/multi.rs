@@ -191,7 +191,8 @@ impl Page {
     pub fn push(
         &mut self,
         entry: &str,
-        (time, length): (u64, u64),
+        time: u64,
+        length: u64,
         labels: &BTreeMap<Vec<u8>, Vec<u8>>,
         bytes_most: usize,
     ) -> bool {

@@ -87,7 +87,7 @@ proptest! {
         let (mut page, mut written) = (Page::default(), Vec::new());
         for ((time, entry), labels) in records {
             let bytes = labels.clone().into_iter().map(|(name, it)| (name.into(), it.into()));
-            if !page.push(&entry, (time, 1), &bytes.collect(), 600) {
+            if !page.push(&entry, time, 1, &bytes.collect(), 600) {
                 break;
             }
             written.push((time, entry, labels));

@@ -292,7 +292,9 @@ impl Reader<'_> {
 
     fn ca_file(&self, url: &str) -> Checked<Option<PathBuf>> {
         let file = self.path("ca_file")?;
-        if let Some(file) = file.as_ref().filter(|_| !url.starts_with("https://")) {
+        if let Some(file) = &file
+            && !url.starts_with("https://")
+        {
             let keys = format!("ca_file and {}", full_name(self.index, "url"));
             let value = format!("{} and {url}", file.display());
             let rule = "only https has certificates to check";
@@ -304,10 +306,10 @@ impl Reader<'_> {
 
 /// Whether this is a host by name or address, with or without a port.
 fn is_host(text: &str) -> bool {
-    let has_port = !text.ends_with(']');
-    let (host, port) = match text.rsplit_once(':').filter(|_| has_port) {
-        Some((host, port)) => (host, port),
-        None => (text, "443"),
+    let (host, port) = match text.rsplit_once(':') {
+        // A colon inside brackets belongs to an IPv6 address.
+        Some((host, port)) if !text.ends_with(']') => (host, port),
+        _ => (text, "443"),
     };
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
     let is_port = digits && port.parse::<u16>().is_ok_and(|port| port > 0);

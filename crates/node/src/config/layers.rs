@@ -117,8 +117,7 @@ impl Layers {
         ];
         for (key, is_used) in is_used {
             let in_file = matches!(self.sources.get(key), Some(Source::File { .. }));
-            let value = lookup(&self.table, key).filter(|_| in_file).cloned();
-            if let Some(mut value) = value {
+            if in_file && let Some(mut value) = lookup(&self.table, key).cloned() {
                 place(key, &mut value, folder, is_used, &mut self.warnings)?;
                 insert(&mut self.table, key, value)?;
             }

@@ -103,9 +103,10 @@ impl Spares {
                 state.dirty.push(path);
             }
         }
-        let first_per_log = match is_blank {
-            true => limits::FIRST_SPARES_PER_LOG,
-            false => limits::SPARES_PER_LOG,
+        let first_per_log = if is_blank {
+            limits::FIRST_SPARES_PER_LOG
+        } else {
+            limits::SPARES_PER_LOG
         };
         let affordable = (limits::SPARE_BYTES / segment_bytes).max(1) as usize;
         Ok(Spares {
@@ -290,9 +291,10 @@ impl Spares {
         let directory = target.parent().expect("a segment lies in a directory");
         let directories = [File::open(directory)?, File::open(&self.directory)?];
         let is_reused = may_reuse && !self.state().used.is_empty();
-        let (list, counter): (fn(&mut State) -> &mut Vec<PathBuf>, _) = match is_reused {
-            true => (|state| &mut state.used, &self.provided_reused),
-            false => (|state| &mut state.ready, &self.provided_ready),
+        let (list, counter): (fn(&mut State) -> &mut Vec<PathBuf>, _) = if is_reused {
+            (|state| &mut state.used, &self.provided_reused)
+        } else {
+            (|state| &mut state.ready, &self.provided_ready)
         };
         let found = self.take(list)?;
         let is_reused = is_reused && found.is_some();
@@ -339,9 +341,10 @@ impl Spares {
         let enough = {
             let state = self.state();
             let others = state.dirty.len() + state.ready.len();
-            match needs_no_zeros {
-                true => state.used.len() >= self.target,
-                false => others >= 2 * self.target,
+            if needs_no_zeros {
+                state.used.len() >= self.target
+            } else {
+                others >= 2 * self.target
             }
         };
         let found = fs::metadata(path)?;
@@ -358,9 +361,10 @@ impl Spares {
                 renamed => {
                     renamed?;
                     sync_directory(&self.directory)?;
-                    match needs_no_zeros {
-                        true => self.state().used.push(target),
-                        false => self.state().dirty.push(target),
+                    if needs_no_zeros {
+                        self.state().used.push(target);
+                    } else {
+                        self.state().dirty.push(target);
                     }
                 }
             }

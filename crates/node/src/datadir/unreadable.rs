@@ -113,9 +113,11 @@ impl ReadRetry {
                 len,
             });
         }
+        if self.reads_any {
+            return None;
+        }
         // All requested pages are unreadable and will be filled, so a probe may use their memory.
-        let probe = self.probes.last().filter(|_| !self.reads_any);
-        probe.map(|position| Span {
+        self.probes.last().map(|position| Span {
             position: *position,
             start: 0,
             len: PAGE,

@@ -88,9 +88,10 @@ impl Collector {
     /// An empty body.
     pub fn new(is_gzip: bool) -> Collector {
         let bytes = Limited(Vec::new());
-        let sink = match is_gzip {
-            true => Sink::Gzip(MultiGzDecoder::new(bytes).into()),
-            false => Sink::Plain(bytes),
+        let sink = if is_gzip {
+            Sink::Gzip(MultiGzDecoder::new(bytes).into())
+        } else {
+            Sink::Plain(bytes)
         };
         Collector { sink, received: 0 }
     }
@@ -148,8 +149,10 @@ impl<'a> Records<'a> {
                  store it whole with format=value",
             ));
         }
+        // An empty body has no lines, but it is one empty value.
+        let is_without_records = has_lines && without_mark(body).is_empty();
         Ok(Records {
-            rest: Some(body).filter(|_| !has_lines || !without_mark(body).is_empty()),
+            rest: (!is_without_records).then_some(body),
             format,
             // Only in a body without any line feed does a carriage return end a line.
             line_end: if body.contains(&b'\n') { b'\n' } else { b'\r' },

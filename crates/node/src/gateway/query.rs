@@ -16,8 +16,11 @@ pub struct Query(Vec<(&'static str, Vec<u8>)>);
 
 /// A number of decimal digits alone.
 pub(super) fn whole(text: &str) -> Option<u64> {
-    let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| is_digits)
+    // `parse` alone would accept a leading `+`.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 fn decode(text: &str) -> Vec<u8> {

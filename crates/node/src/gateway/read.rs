@@ -324,9 +324,10 @@ impl Read {
             if !self.printer.wants_batch() || bytes.len() >= most {
                 break;
             }
-            let fetched = match waits {
-                true => poll_once(self.fetch()).await.unwrap_or(Ok(false)),
-                false => self.fetch().await,
+            let fetched = if waits {
+                poll_once(self.fetch()).await.unwrap_or(Ok(false))
+            } else {
+                self.fetch().await
             };
             goes_on = match fetched {
                 Err(refusal) if order.is_confirmed => return Err(refusal),
@@ -362,8 +363,11 @@ impl Read {
             // An id without data gives the client a position before its first record. But a read
             // that waits for a time must keep that time.
             let is_early = matches!(order.from, From::Time(time_us) if time_us > now_us());
-            let id = self.printer.next.filter(|_| !is_early).map(event_id);
-            start = format!("{RETRY}{}\n", id.unwrap_or_default());
+            let id = match self.printer.next {
+                Some(next) if !is_early => event_id(next),
+                _ => String::new(),
+            };
+            start = format!("{RETRY}{id}\n");
         }
         self.stream(start, head)
     }

@@ -66,8 +66,11 @@ impl Refusal {
 
     /// Where the log ends, if an offset was outside it.
     pub(super) fn log_end(&self) -> Option<u64> {
-        let end = self.more.iter().find(|(name, _)| *name == "end");
-        end.filter(|_| self.status == 416)?.1.as_u64()
+        if self.status != 416 {
+            return None;
+        }
+        let (_, end) = self.more.iter().find(|(name, _)| *name == "end")?;
+        end.as_u64()
     }
 
     /// The body of the answer.

@@ -109,7 +109,12 @@ impl Upload {
         let mut memory = None;
         if is_gzip || !has_ended {
             let _hold = self.activity.hold();
-            let bytes = announced.filter(|_| !is_gzip).unwrap_or(most);
+            // The length of a compressed body does not tell how much memory it will take.
+            let bytes = if is_gzip {
+                most
+            } else {
+                announced.unwrap_or(most)
+            };
             memory = Some(reserve(gateway, clients, shard, bytes).await?);
         }
         let (mut collector, mut received) = (Collector::new(is_gzip), start.len());

@@ -231,7 +231,7 @@ impl Backup {
     /// continues the previous block.
     pub fn verify(&self, log: LogId) -> io::Result<Result<Held, Damage>> {
         for (from, to) in self.before(log)? {
-            let part = self.directory.join(part_name(log, (from, to)));
+            let part = self.directory.join(part_name(log, from, to));
             if let Err(damage) = self.scan_in(&part, log, true)? {
                 return Ok(Err(damage));
             }
@@ -310,8 +310,10 @@ impl Backup {
         let newest = segments
             .iter()
             .rfind(|one| one.named < known.high_watermark);
-        let newest = newest.filter(|_| !whole).and_then(|one| one.start);
-        let start = newest.unwrap_or(known.log_start);
+        let start = match newest.and_then(|one| one.start) {
+            Some(start) if !whole => start,
+            _ => known.log_start,
+        };
         let stop = walk(&segments, start, log, Headers::Required, |_| true)?;
         if stop.end.block < known.high_watermark {
             let mut damage = stop.damage(directory, &segments);
@@ -389,10 +391,10 @@ impl Copy {
             let (bytes, rest) = run.split_at(len);
             run = rest;
             if header.block.next() == end.block && !self.is_empty() {
-                match header.header_crc == end.prev_crc {
-                    true => continue,
-                    false => return Err(Refused::Parted(header.block)),
+                if header.header_crc != end.prev_crc {
+                    return Err(Refused::Parted(header.block));
                 }
+                continue;
             }
             if header.block != end.block
                 || header.base_offset != end.offset
@@ -450,10 +452,10 @@ impl Copy {
         self.file = None;
         let log = self.held.log;
         if !self.is_empty() {
-            let range = (self.held.start.offset.0, self.held.end.offset.0);
-            let aside = part_name(log, range);
+            let (from, to) = (self.held.start.offset.0, self.held.end.offset.0);
+            let aside = part_name(log, from, to);
             fs::rename(&self.directory, self.directory.with_file_name(aside))?;
-            self.held.before.push(range);
+            self.held.before.push((from, to));
             create_directory(&self.directory)?;
         }
         self.held.start = start;
@@ -476,7 +478,7 @@ impl Copy {
 }
 
 /// The directory of the offsets that were copied before a gap.
-fn part_name(log: LogId, (from, to): (u64, u64)) -> String {
+fn part_name(log: LogId, from: u64, to: u64) -> String {
     format!("{log}.offsets-{from}-{to}")
 }
 

@@ -205,9 +205,10 @@ fn standalone_topology(config: &Config, after: Version) -> Result<Topology, Conf
 fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
     let whole = scan.segments.iter().enumerate();
     for (at, one) in whole.take(scan.stop.at + 1) {
-        let len = match at == scan.stop.at {
-            true => scan.stop.position,
-            false => one.len,
+        let len = if at == scan.stop.at {
+            scan.stop.position
+        } else {
+            one.len
         };
         // A kill may have left a file without a block.
         if len == 0 {
@@ -262,10 +263,10 @@ fn check_empty(directory: &Path) -> Result<(), RestoreError> {
 /// Removes the files that a restore created, except `node.toml`.
 fn clear(directory: &Path) -> io::Result<()> {
     for path in entries(directory)? {
-        match path.is_dir() {
-            true => fs::remove_dir_all(&path)?,
-            false if path.ends_with("node.toml") => {}
-            false => fs::remove_file(&path)?,
+        if path.is_dir() {
+            fs::remove_dir_all(&path)?;
+        } else if !path.ends_with("node.toml") {
+            fs::remove_file(&path)?;
         }
     }
     Ok(())

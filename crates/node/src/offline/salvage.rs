@@ -204,9 +204,10 @@ fn cut(
 /// For a log without peers it claims a block beyond `from`, so that recovery refuses the log.
 fn checkpoint_during_cut(known: &Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
     let known = known.clone();
-    let high_watermark = match lost {
-        true => known.high_watermark,
-        false => known.high_watermark.max(from.next()),
+    let high_watermark = if lost {
+        known.high_watermark
+    } else {
+        known.high_watermark.max(from.next())
     };
     Checkpoint {
         sequence: known.sequence + 1,

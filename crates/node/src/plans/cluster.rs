@@ -83,7 +83,7 @@ impl Wanted {
 /// The cluster that a file describes. An error names the cause and the fix.
 pub fn parse(bytes: &[u8]) -> Result<Wanted, String> {
     let fix = "list the `nodes`; `millrace resize` without a file prints the present ones";
-    from_toml::<Wanted>(bytes, ("a cluster file", fix))?.checked()
+    from_toml::<Wanted>(bytes, "a cluster file", fix)?.checked()
 }
 
 #[cfg(test)]

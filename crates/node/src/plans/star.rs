@@ -64,8 +64,8 @@ pub fn write(topology: &Topology) -> String {
 
 /// The plan of a star file. The shard counts are left at 0, because the file has none.
 pub fn parse(bytes: &[u8]) -> Result<Plan, String> {
-    let kind = ("a star file", "list `primary` and the [[clusters]]");
-    let file: StarFile = from_toml(bytes, kind)?;
+    let fix = "list `primary` and the [[clusters]]";
+    let file: StarFile = from_toml(bytes, "a star file", fix)?;
     let edge = |source, target| (OriginId(source), OriginId(target));
     let edges = match file.primary {
         Some(primary) if file.edges.is_empty() => {

@@ -81,10 +81,10 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     // name into the scope id.
     let inner = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
     let found: Vec<SocketAddr> = (inner.unwrap_or(host), port).to_socket_addrs()?.collect();
-    match found.is_empty() {
-        true => Err(io::ErrorKind::NotFound.into()),
-        false => Ok(found),
+    if found.is_empty() {
+        return Err(io::ErrorKind::NotFound.into());
     }
+    Ok(found)
 }
 
 /// The addresses of `host:port` for a request made at `asked`. None if the caller should keep
@@ -92,10 +92,13 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 fn answer(address: &str, asked: Instant) -> Option<io::Result<Vec<SocketAddr>>> {
     let mut names = known();
     let name = names.entry(address.to_owned()).or_default();
-    let patience = Duration::from_millis(match name.found.is_empty() {
-        true => LOOK_UP_MS,
-        false => LOOK_UP_AGAIN_MS,
-    });
+    // With earlier addresses to fall back on, a dial need not wait long.
+    let patience_ms = if name.found.is_empty() {
+        LOOK_UP_MS
+    } else {
+        LOOK_UP_AGAIN_MS
+    };
+    let patience = Duration::from_millis(patience_ms);
     let answered = name.answered.as_ref().is_some_and(|(at, _)| *at >= asked);
     let late = |since: Instant| since.elapsed() >= patience;
     if answered || name.looking_since.is_some_and(late) {

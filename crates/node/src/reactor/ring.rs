@@ -307,15 +307,16 @@ impl Ring {
                 }
             }
             SEND => {
-                let news = match cqueue::notif(flags) {
-                    // `IORING_NOTIF_USAGE_ZC_COPIED` is the top bit.
-                    true => SendNews::Notified {
+                let news = if cqueue::notif(flags) {
+                    SendNews::Notified {
+                        // `IORING_NOTIF_USAGE_ZC_COPIED` is the top bit.
                         was_copied: result < 0,
-                    },
-                    false => SendNews::Taken {
+                    }
+                } else {
+                    SendNews::Taken {
                         result,
                         is_notified: cqueue::more(flags),
-                    },
+                    }
                 };
                 self.send_news.push_back((name, news));
             }

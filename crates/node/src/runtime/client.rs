@@ -446,9 +446,11 @@ fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
     let Config { cluster, node, .. } = &core.node.config;
     let holder = |status: &LogStatus| {
         let topology = status.star.topology.as_ref();
-        let is_secondary = topology.is_none_or(|it| it.primary != cluster.id);
+        if topology.is_some_and(|it| it.primary == cluster.id) {
+            return None;
+        }
         let own = (status.role == Role::Mirror).then_some(node.id);
-        let holder = own.or(status.star.holder).filter(|_| is_secondary)?;
+        let holder = own.or(status.star.holder)?;
         Some((status.log, holder))
     };
     let mut logs = BTreeMap::new();
@@ -489,9 +491,12 @@ fn metadata(core: &Core) -> MetadataOk {
     }
     let (config, members) = (&core.node.config, &core.node.members);
     let has_rosters = members.listed(config).is_some();
-    let placed = |log: &LogId| match cluster.election || has_rosters {
-        true => NodeId(0),
-        false => cluster.leader(*log),
+    let placed = |log: &LogId| {
+        if cluster.election || has_rosters {
+            NodeId(0)
+        } else {
+            cluster.leader(*log)
+        }
     };
     let leader = |log: &LogId| known.get(log).copied().unwrap_or(placed(log));
     let (default_level, default_read_level) = match cluster.kind {

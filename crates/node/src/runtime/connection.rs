@@ -477,10 +477,11 @@ impl Connection {
 fn finish(frame: &Frame, pool: &mut Pool) -> Option<(Recipient, usize)> {
     frame.parts.iter().for_each(|part| pool.unhold(part.buffer));
     let bytes = frame.total - frame.head.len();
-    frame
-        .recipient
-        .filter(|_| bytes > 0)
-        .map(|recipient| (recipient, bytes))
+    // A log counts only payload bytes, so it need not hear of a frame without any.
+    if bytes == 0 {
+        return None;
+    }
+    Some((frame.recipient?, bytes))
 }
 
 impl Frame {

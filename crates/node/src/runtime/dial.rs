@@ -290,9 +290,10 @@ async fn dial(
 /// The problem to report to operators for an unreachable port. None if the node may just be down.
 fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
     let name = core.node.address(node)?;
-    let may_be_down = match base_port(core, node) == Some(port) {
-        true => names::was_reached(&name) || core.node.started.elapsed() < FIRST_START,
-        false => !core.connections.has_member(node),
+    let may_be_down = if base_port(core, node) == Some(port) {
+        names::was_reached(&name) || core.node.started.elapsed() < FIRST_START
+    } else {
+        !core.connections.has_member(node)
     };
     (!may_be_down).then_some((Code::PortUnreachable, [u64::from(port), 0]))
 }
@@ -332,7 +333,12 @@ async fn connect(
     longest: Duration,
 ) -> Result<(Rc<Connection>, Reader), Refusal> {
     let mode = core.node.config.tls.mode;
-    let mut keys = core.node.security.keys().filter(|_| mode != TlsMode::Off);
+    // A node may have keys only for its clients.
+    let mut keys = if mode == TlsMode::Off {
+        None
+    } else {
+        core.node.security.keys()
+    };
     loop {
         let socket = Socket::connect(&core.ring, address, longest).await?;
         let (connection, mut reader) = connections::open(core, socket, address);

@@ -87,13 +87,7 @@ impl Rig {
         result
     }
 
-    fn write(
-        &mut self,
-        file: FileId,
-        position: u64,
-        buffer: BufferId,
-        (start, len): (usize, usize),
-    ) {
+    fn write(&mut self, file: FileId, position: u64, buffer: BufferId, start: usize, len: usize) {
         let ticket = self.ticket();
         let operation = DiskOp::Write {
             ticket,
@@ -163,7 +157,7 @@ fn part_of_a_buffer_goes_to_the_disk_and_comes_back() {
     for (index, byte) in rig.pool.bytes_mut(buffer).iter_mut().enumerate() {
         *byte = (index / 4096 + 1) as u8;
     }
-    rig.write(FileId(1), 8192, buffer, (4096, 8192));
+    rig.write(FileId(1), 8192, buffer, 4096, 8192);
     let (result, bytes) = rig.read(FileId(1), 4096, 16_384);
     assert_eq!(result, Ok(16_384));
     let firsts: Vec<u8> = bytes.chunks(4096).map(|page| page[0]).collect();
@@ -237,7 +231,7 @@ fn a_file_with_a_hard_link_is_copied_before_it_is_written() {
     rig.provide(FileId(1));
     let buffer = rig.pool.take(4096).unwrap();
     rig.pool.bytes_mut(buffer).fill(1);
-    rig.write(FileId(1), 4096, buffer, (0, 4096));
+    rig.write(FileId(1), 4096, buffer, 0, 4096);
     let [next, link] = ["7-0/next.seg", "link"].map(|name| rig.directory.path().join(name));
     std::fs::hard_link(&next, &link).unwrap();
     let before = std::fs::read(&link).unwrap();
@@ -259,7 +253,7 @@ fn a_file_with_a_hard_link_is_copied_before_it_is_written() {
     let ended: Vec<_> = (0..3).map(|_| rig.ended().1).collect();
     assert_eq!(ended, [Ok(4096), Ok(4096), Ok(0)]);
     // Later writes go through io_uring again.
-    rig.write(FileId(1), 16_384, buffer, (0, 4096));
+    rig.write(FileId(1), 16_384, buffer, 0, 4096);
     assert!(rig.disk.logs[0].change_queues.is_empty());
 
     let (result, bytes) = rig.read(FileId(1), 0, 24_576);

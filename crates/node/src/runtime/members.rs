@@ -181,9 +181,10 @@ impl Members {
         let standing = self.standing();
         let has_list = !standing.membership.is_none() || standing.is_lost();
         let may_resize = self.finalized().has(Capability::Resize) && !config.cluster.is_fixed;
-        match config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
-            true => config.star_fingerprint(),
-            false => config.fingerprint(),
+        if config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
+            config.star_fingerprint()
+        } else {
+            config.fingerprint()
         }
     }
 
@@ -206,10 +207,12 @@ impl Members {
         let list = &self.standing().membership;
         let replaced = list.of(node).map(|entry| entry.address.as_str());
         let place = list.shape.as_ref().and_then(|it| it.places.get(&node));
-        let configured = config
-            .cluster
-            .address(node)
-            .filter(|_| !list.has_removed(node));
+        // The configuration may still name a node that the cluster has removed.
+        let configured = if list.has_removed(node) {
+            None
+        } else {
+            config.cluster.address(node)
+        };
         let all = [replaced, configured, place.map(|it| it.address.as_str())];
         all.into_iter()
             .flatten()
@@ -340,10 +343,10 @@ impl Members {
         let announced = &self.other(node).announced;
         announced.store(said.bits() | ANNOUNCED, Ordering::SeqCst);
         let required = Capabilities::from_bits(self.required.load(Ordering::SeqCst));
-        match required.without(said).is_empty() {
-            true => Ok(()),
-            false => Err((Code::LacksCapability, [required.bits(), said.bits()])),
+        if !required.without(said).is_empty() {
+            return Err((Code::LacksCapability, [required.bits(), said.bits()]));
         }
+        Ok(())
     }
 
     /// The capabilities that a node last announced. Empty if it has announced none.
@@ -455,9 +458,10 @@ impl Members {
         let row = |node: NodeId| {
             let entry = standing.membership.of(node);
             let is_own = node == config.node.id;
-            let said = match is_own {
-                true => Some(Capabilities::HERE),
-                false => self.other(node).capabilities(),
+            let said = if is_own {
+                Some(Capabilities::HERE)
+            } else {
+                self.other(node).capabilities()
             };
             let shape = standing.membership.shape.as_ref();
             let rack = shape.and_then(|it| Some(it.places.get(&node)?.rack.clone()));

@@ -63,7 +63,10 @@ impl Waiters {
     /// Lets the logs try again, until one is refused.
     fn wake(&self, core: &Core) {
         let count = self.logs.borrow().count();
-        for _ in (0..count).take_while(|_| self.has_chance.get()) {
+        for _ in 0..count {
+            if !self.has_chance.get() {
+                break;
+            }
             let log = self.logs.borrow_mut().pop();
             core.deliver(log.expect("it was counted"), Event::Timer);
             core.collect_ready();

@@ -39,7 +39,8 @@ pub(super) async fn serve_accepted(
     hello: &Hello,
     log: LogId,
 ) -> Result<(), ReadError> {
-    let about = Some(log).filter(|_| hello.channel == Channel::Data);
+    // The Hello of a control connection names a log only as a placeholder.
+    let about = (hello.channel == Channel::Data).then_some(log);
     let (node, channel) = (hello.node, hello.channel);
     let met = match greet(core, connection, reader, hello, log).await {
         Ok(()) => {

@@ -139,9 +139,10 @@ impl Wire {
             channel: Channel::Control,
             cores: config.cores.count as u16,
             core: 0,
-            fingerprint: match identity::is_resized(config) {
-                true => config.star_fingerprint(),
-                false => config.fingerprint(),
+            fingerprint: if identity::is_resized(config) {
+                config.star_fingerprint()
+            } else {
+                config.fingerprint()
             },
             capabilities: Capabilities::HERE.bits() | has_secret,
         };
@@ -169,9 +170,9 @@ impl Wire {
         let Body::HelloOk(ok) = answer else {
             return Err(Code::SecretMissing.explain([0, 1]));
         };
-        match Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
-            true => Ok(()),
-            false => Err("it lacks the capability disk_numbers; fix: upgrade it".into()),
+        if !Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
+            return Err("it lacks the capability disk_numbers; fix: upgrade it".into());
         }
+        Ok(())
     }
 }

@@ -53,12 +53,11 @@ pub(super) fn follow_list(core: &Rc<Core>) {
         }
         // Only the node with the lower id dials, so two cores share one control connection. With
         // two, each side could pick a different one as current and miss the other's heartbeats.
-        let task: std::pin::Pin<Box<dyn Future<Output = ()>>> = match node > config.node.id {
-            true => Box::pin(dial::control(core.clone(), node, 0, Rc::default())),
-            false if core.index == 0 => Box::pin(dial::compare_lists(core.clone(), node)),
-            false => continue,
-        };
-        spawn(task);
+        if node > config.node.id {
+            spawn(dial::control(core.clone(), node, 0, Rc::default()));
+        } else if core.index == 0 {
+            spawn(dial::compare_lists(core.clone(), node));
+        }
     }
 }
 
@@ -240,7 +239,9 @@ pub(super) fn status(node: &Node, logs: &[LogStatus]) -> json::Resize {
 pub(super) fn roster(log: &LogStatus) -> Option<json::Roster> {
     let roster = log.roster.as_ref()?;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|it| it.0).collect();
-    let waits_for = match log.obstacle.filter(|_| roster.step != Step::Stable) {
+    let waits_for = match log.obstacle {
+        // Only a move waits for anything.
+        _ if roster.step == Step::Stable => String::new(),
         None => String::new(),
         Some(Obstacle::Majority) => "waiting for a majority".to_owned(),
         Some(Obstacle::Silent(node)) => format!("node {node} does not answer"),

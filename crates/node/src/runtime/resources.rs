@@ -53,12 +53,13 @@ fn measure_periodically(directory: &Path) {
             tracing::error!(id = id.name(), %directory, "{}; fix: {}", id.meaning(), id.fix());
         }
         is_told = is_gone;
-        let found = match is_gone {
-            true => Ok(Resources {
+        let found = if is_gone {
+            Ok(Resources {
                 data_gone: true,
                 ..last().unwrap_or_default()
-            }),
-            false => measure(directory),
+            })
+        } else {
+            measure(directory)
         };
         if let Ok(found) = found {
             *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), found));

@@ -88,7 +88,10 @@ pub(super) async fn make_room(core: &Core) -> bool {
         let excess = accepted.saturating_sub(most.clients + most.guests);
         excess.max(all.saturating_sub(most.files))
     };
-    for _ in (0..CLOSE_WAITS_MAX).take_while(|_| excess() > limits::CORE_CONNECTIONS_ENDING) {
+    for _ in 0..CLOSE_WAITS_MAX {
+        if excess() <= limits::CORE_CONNECTIONS_ENDING {
+            break;
+        }
         sleep(CLOSE_WAIT).await;
     }
     if !(1..=limits::CORE_CONNECTIONS_ENDING).contains(&excess()) {

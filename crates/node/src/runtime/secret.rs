@@ -104,10 +104,12 @@ fn refused(path: &Path, why: String, rule: &str, fix: String) -> ConfigError {
 
 /// Warns once if the cluster has no secret and other machines can connect.
 pub(super) fn warn_if_missing(config: &Config, listens: &[SocketAddr]) {
-    let open = listens.iter().find(|address| !address.ip().is_loopback());
     let alone = config.cluster.nodes.len() == 1;
     let is_safe = alone || !config.cluster.secret_files.is_empty() || config.tls.proves_nodes();
-    let Some(address) = open.filter(|_| !is_safe) else {
+    if is_safe {
+        return;
+    }
+    let Some(address) = listens.iter().find(|it| !it.ip().is_loopback()) else {
         return;
     };
     let message = Message::NoSecret;

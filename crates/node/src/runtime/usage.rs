@@ -70,8 +70,10 @@ impl Usage {
             return;
         };
         // A control connection serves many logs and carries negligible traffic.
-        let log = connection.attached_logs.borrow().first().copied();
-        if let Some(log) = log.filter(|_| channel == Channel::Data) {
+        if channel != Channel::Data {
+            return;
+        }
+        if let Some(&log) = connection.attached_logs.borrow().first() {
             self.note_link(log, node, |link| link.cpu_ns += elapsed_ns(began));
         }
     }

@@ -173,9 +173,10 @@ pub(super) fn take_news(core: &Core) {
             }
             SendNews::Notified { was_copied } if send.taken > 0 => {
                 let counters = &core.node.counters;
-                let counter = match was_copied {
-                    true => &counters.sends_copied,
-                    false => &counters.sends_uncopied,
+                let counter = if was_copied {
+                    &counters.sends_copied
+                } else {
+                    &counters.sends_uncopied
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
                 send.connection.was_copied.update(|was| was || was_copied);

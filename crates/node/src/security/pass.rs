@@ -78,7 +78,11 @@ impl Pass {
 
     /// Whether the caller may do this now. A denial is counted.
     pub fn check(&mut self, security: &Security, need: Need) -> Result<(), Denial> {
-        let Some(version) = security.rules_version().filter(|_| !self.is_member) else {
+        // The access file lists only other programs, never the parts of a node.
+        if self.is_member {
+            return Ok(());
+        }
+        let Some(version) = security.rules_version() else {
             return Ok(());
         };
         self.look_up(security, version);
@@ -120,7 +124,10 @@ impl Pass {
 
     /// Whether the caller has a right that its request may not need. Nothing is counted.
     pub fn has(&mut self, security: &Security, need: Need) -> bool {
-        let Some(version) = security.rules_version().filter(|_| !self.is_member) else {
+        if self.is_member {
+            return true;
+        }
+        let Some(version) = security.rules_version() else {
             return true;
         };
         self.look_up(security, version);
@@ -144,9 +151,11 @@ impl Pass {
         if let Some(token) = &self.token {
             return rules.of(token).cloned();
         }
-        let mut named = self.others.iter().filter_map(|it| rules.of(it));
-        let anonymous = rules.anonymous().filter(|_| !self.needs_name);
-        named.next().or(anonymous).cloned()
+        let named = self.others.iter().find_map(|it| rules.of(it));
+        if named.is_some() || self.needs_name {
+            return named.cloned();
+        }
+        rules.anonymous().cloned()
     }
 }
 

@@ -134,7 +134,7 @@ impl Driver {
                 let body = metadata(input).into();
                 if let Some(connection) = nth(&self.open, input.u8()) {
                     let correlation = input.u64();
-                    self.frame(session, connection, correlation, (body, Bytes::new()));
+                    self.frame(session, connection, correlation, body, Bytes::new());
                 }
             }
             _ => self.answer(session, input),
@@ -146,7 +146,8 @@ impl Driver {
         session: &mut impl Session,
         connection: ConnectionId,
         correlation: u64,
-        (body, payload): (Body, Bytes),
+        body: Body,
+        payload: Bytes,
     ) {
         self.asked.remove(&correlation);
         self.acked += u64::from(matches!(body, Body::AppendOk(_)));
@@ -166,7 +167,7 @@ impl Driver {
         let body = Body::decode(input.u8(), input.run());
         let payload = Bytes::copy_from_slice(input.run());
         if let (Some(connection), Some(Ok(body))) = (connection, body) {
-            self.frame(session, connection, correlation, (body, payload));
+            self.frame(session, connection, correlation, body, payload);
         }
     }
 
@@ -206,7 +207,7 @@ impl Driver {
             .into(),
             _ => metadata(input).into(),
         };
-        self.frame(session, connection, correlation, (body, payload));
+        self.frame(session, connection, correlation, body, payload);
     }
 }
 

@@ -121,7 +121,9 @@ fn serve(rig: &mut Rig) {
         };
         assert_sound(&header, &bytes);
         assert_eq!(header.block, BlockNo(block));
-        if let Some(crc) = before.filter(|_| block > scanned) {
+        if block > scanned
+            && let Some(crc) = before
+        {
             assert_eq!(header.prev_header_crc, crc, "{header:?}");
         }
         before = Some(header.header_crc);

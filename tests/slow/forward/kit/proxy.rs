@@ -103,7 +103,7 @@ impl Proxy {
             let link = self.link.clone();
             link.refusing.store(false, SeqCst);
             *accepting = Some(thread::spawn(move || link.accept(&listener)));
-        } else if let Some(thread) = accepting.take_if(|_| refuse) {
+        } else if refuse && let Some(thread) = accepting.take() {
             self.link.refusing.store(true, SeqCst);
             // Wakes the thread, which waits for a connection.
             let _ = TcpStream::connect(self.address());

@@ -34,10 +34,10 @@ impl Access {
         let Some(named) = named else {
             return Err(Refusal::new(401, "No bearer token in request header"));
         };
-        match is_same(named, token.as_bytes()) {
-            true => Ok(()),
-            false => Err(Refusal::new(401, "Invalid token")),
+        if !is_same(named, token.as_bytes()) {
+            return Err(Refusal::new(401, "Invalid token"));
         }
+        Ok(())
     }
 }
 
@@ -59,13 +59,15 @@ fn refuse_pages(headers: &HeaderMap, is_tls: bool) -> Result<(), Refusal> {
     }
     let named = headers.get(HOST).map(|host| host.to_str().unwrap_or("?.?"));
     // Browsers always send `User-Agent`. Under TLS they have checked that the host is this node.
-    let strange = named
-        .filter(|_| !is_tls)
-        .filter(|host| headers.contains_key(USER_AGENT) && !is_local(host));
-    strange.map_or(Ok(()), |host| {
+    let needs_local_host = headers.contains_key(USER_AGENT) && !is_tls;
+    if needs_local_host
+        && let Some(host) = named
+        && !is_local(host)
+    {
         let text = format!("a web page of {host} may have sent this request; {fix}");
-        Err(Refusal::new(403, text))
-    })
+        return Err(Refusal::new(403, text));
+    }
+    Ok(())
 }
 
 /// Whether the host is safe from DNS rebinding: an IP address or a local network name.

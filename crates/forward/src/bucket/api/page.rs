@@ -62,12 +62,7 @@ impl Page {
                 heads.push(head);
             }
             Heads::Entries(page) => {
-                if !page.push(
-                    entry,
-                    (time, length),
-                    &found.labels,
-                    BUCKET_PAGE_HEADER_BYTES,
-                ) {
+                if !page.push(entry, time, length, &found.labels, BUCKET_PAGE_HEADER_BYTES) {
                     return false;
                 }
             }

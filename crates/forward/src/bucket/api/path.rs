@@ -125,14 +125,15 @@ pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Ref
     let Some(text) = found else {
         return Ok(None);
     };
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    match text.parse().ok().filter(|_| digits) {
-        Some(number) => Ok(Some(number)),
-        None if name == "ts" => {
+    // `parse` alone would accept a leading `+`.
+    let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    match text.parse() {
+        Ok(number) if is_digits => Ok(Some(number)),
+        _ if name == "ts" => {
             let text = "'ts' must be an unix timestamp in microseconds";
             Err(Refusal::new(422, text))
         }
-        None => Err(Refusal::new(422, format!("'{name}' must be a number"))),
+        _ => Err(Refusal::new(422, format!("'{name}' must be a number"))),
     }
 }
 

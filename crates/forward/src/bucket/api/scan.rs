@@ -140,7 +140,7 @@ impl Scan {
                 && let Some((time, entry)) = self.ahead.first().cloned()
             {
                 let found = read(source, store, reader, &entry, time)?;
-                if !self.offer(page, store, (time, entry), found)? {
+                if !self.offer(page, store, time, entry, found)? {
                     break;
                 }
             }
@@ -156,7 +156,8 @@ impl Scan {
         &mut self,
         page: &mut Page,
         store: &Store,
-        (time, entry): (u64, Arc<str>),
+        time: u64,
+        entry: Arc<str>,
         found: Option<Found>,
     ) -> Result<bool, Refusal> {
         let mut from = time + 1;

@@ -163,9 +163,10 @@ impl Source {
             return Err(self.no_entry(entry));
         }
         let time = time.or(latest).unwrap_or(0);
-        let found = match rows.iter().any(|row| self.is_kept(row)) {
-            true => self.with_reader(|reader| Ok(reader.read(entry, &rows)?))?,
-            false => At::Trimmed,
+        let found = if rows.iter().any(|row| self.is_kept(row)) {
+            self.with_reader(|reader| Ok(reader.read(entry, &rows)?))?
+        } else {
+            At::Trimmed
         };
         match found {
             At::There(found) => Ok((time, found)),

@@ -210,10 +210,10 @@ impl Writer {
             );
             return Err(Refusal::new(413, text));
         }
-        match self.has(store, entry, head.time)? {
-            true => Err(taken(head.time)),
-            false => Ok(()),
+        if self.has(store, entry, head.time)? {
+            return Err(taken(head.time));
         }
+        Ok(())
     }
 
     /// Whether the bucket has a record.

@@ -133,8 +133,11 @@ pub(super) struct Queue {
 impl Queue {
     /// `references` were pending when the sender started, so they may already have been sent.
     pub(super) fn new(started: u64, references: &[Reference]) -> Queue {
-        let all = references.len() < RECORDS_MOST;
-        let new_from = references.last().filter(|_| all);
+        let new_from = match references.last() {
+            Some(last) if references.len() < RECORDS_MOST => last.sequence + 1,
+            // A full view may hide further pending references, so none is known to be new.
+            _ => u64::MAX,
+        };
         Queue {
             references: BTreeMap::new(),
             records: BTreeMap::new(),
@@ -143,7 +146,7 @@ impl Queue {
             ask_before: references
                 .first()
                 .map_or(0, |first| first.sequence + SENT_AHEAD),
-            new_from: new_from.map_or(u64::MAX, |last| last.sequence + 1),
+            new_from,
         }
     }
 
