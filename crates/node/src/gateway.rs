@@ -4,11 +4,12 @@
 //! when the first request needs it, so it starts and answers 503 while the cluster is down.
 //!
 //! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs` and `listing.rs`
-//! carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and `refusal.rs`
+//! carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and `error.rs`
 //! turns errors into answers. `upload.rs`, `shards.rs` and `readers.rs` share out the memory.
 
 mod append;
 pub mod body;
+mod error;
 mod listing;
 pub mod media;
 mod metrics;
@@ -16,7 +17,6 @@ mod printer;
 pub mod query;
 mod read;
 mod readers;
-mod refusal;
 mod routes;
 mod shards;
 mod upload;
@@ -24,6 +24,9 @@ mod upload;
 use crate::admin::listen::{self, Limits};
 use crate::admin::room::Room;
 use axum::Router;
+pub use error::HttpError;
+/// The released name of [`HttpError`].
+pub use error::HttpError as Refusal;
 use metrics::Metrics;
 use millrace_client::Codec;
 use millrace_client::driver::tokio::Producer;
@@ -31,7 +34,6 @@ use millrace_client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfi
 use millrace_wire::limits;
 use millrace_wire::types::Level;
 use readers::Readers;
-pub use refusal::Refusal;
 use shards::Shards;
 use std::collections::BTreeMap;
 use std::io;
@@ -73,8 +75,8 @@ pub struct Settings {
 struct Gateway {
     settings: Settings,
     clients: OnceCell<Clients>,
-    /// The last look at the nodes.
-    health: Mutex<Option<(Instant, Result<(), Refusal>)>>,
+    /// The time and the result of the last health check.
+    health: Mutex<Option<(Instant, Result<(), HttpError>)>>,
     bodies: Room,
     answers: Room,
     readers: Arc<Readers>,
@@ -144,7 +146,7 @@ impl Gateway {
     }
 
     /// Logs a refusal, because a log shipper may repeat its request for ever and tell nobody.
-    fn log_refusal(&self, operation: &'static str, refusal: &Refusal) {
+    fn log_refusal(&self, operation: &'static str, refusal: &HttpError) {
         let (status, error) = (refusal.status, refusal.error);
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let last = logged.get(&(operation, status));
@@ -154,7 +156,7 @@ impl Gateway {
         }
     }
 
-    async fn clients(&self) -> Result<&Clients, Refusal> {
+    async fn clients(&self) -> Result<&Clients, HttpError> {
         if let Some(clients) = self.clients.get() {
             return Ok(clients);
         }
@@ -163,13 +165,13 @@ impl Gateway {
         let connected = timeout(self.settings.timeout + HEALTH, connecting).await;
         connected.unwrap_or_else(|_| {
             let nodes = self.settings.nodes.join(", ");
-            Err(Refusal::unavailable(format!(
+            Err(HttpError::unavailable(format!(
                 "no node of {nodes} answers; fix: check that the nodes run"
             )))
         })
     }
 
-    async fn connect(&self) -> Result<Clients, Refusal> {
+    async fn connect(&self) -> Result<Clients, HttpError> {
         let settings = &self.settings;
         let mut config = ProducerConfig::new()
             .credentials(settings.credentials.clone())
@@ -216,29 +218,29 @@ impl Gateway {
     }
 
     /// Whether a node answers now.
-    async fn health(&self) -> Result<(), Refusal> {
+    async fn health(&self) -> Result<(), HttpError> {
         let mut last = self.health.lock().await;
         if let Some((_, found)) = last.as_ref().filter(|(at, _)| at.elapsed() < HEALTH) {
             return found.clone();
         }
         let config = self.cursors_config().connect_timeout(HEALTH);
         let found = Cursors::connect(&self.settings.nodes, &config).await;
-        let found = found.map_err(|error| Refusal::unavailable(error.to_string()));
+        let found = found.map_err(|error| HttpError::unavailable(error.to_string()));
         last.insert((Instant::now(), found.map(drop))).1.clone()
     }
 }
 
 impl Clients {
     /// The shard that a path names.
-    fn shard(&self, text: &str) -> Result<u16, Refusal> {
+    fn shard(&self, text: &str) -> Result<u16, HttpError> {
         self.known_shard(query::whole(text))
     }
 
-    fn known_shard(&self, number: Option<u64>) -> Result<u16, Refusal> {
+    fn known_shard(&self, number: Option<u64>) -> Result<u16, HttpError> {
         let shard = number.filter(|shard| *shard < self.shards.count() as u64);
         shard.map(|shard| shard as u16).ok_or_else(|| {
             let last = self.shards.count() - 1;
-            Refusal::not_found(format!(
+            HttpError::not_found(format!(
                 "the cluster has no such shard; fix: name one from 0 to {last}"
             ))
         })

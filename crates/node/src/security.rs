@@ -33,8 +33,8 @@ use std::time::Duration;
 use std::{fmt, io, thread};
 
 const ACCESS: &str = "access.file";
-/// Time between two looks at the files. A change takes effect at the second look.
-const LOOK: Duration = Duration::from_millis(200);
+/// Time between two reads of the files. A change takes effect at the second read.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(200);
 
 /// See the module.
 pub struct Security {
@@ -46,7 +46,7 @@ pub struct Security {
     rules: Option<Followed<Rules>>,
     /// Grows with each change of the rules.
     version: AtomicU64,
-    /// The warnings of the last look at the files.
+    /// The warnings of the last read of the files.
     /// The addresses of the cluster's nodes.
     members: Mutex<Vec<String>>,
     warnings: Mutex<Vec<String>>,
@@ -104,8 +104,8 @@ impl Security {
         let security = self.clone();
         let follow = move || {
             loop {
-                thread::sleep(LOOK);
-                security.look();
+                thread::sleep(RELOAD_INTERVAL);
+                security.reload();
                 security.report(&mut problems);
             }
         };
@@ -113,15 +113,15 @@ impl Security {
         thread.spawn(follow).map(drop)
     }
 
-    fn look(&self) {
+    fn reload(&self) {
         if let Some(keys) = &self.keys {
             // A certificate that is not valid yet becomes usable without a change.
-            keys.look("certificates", true, |files| {
+            keys.reload("certificates", true, |files| {
                 keys.get().renewed(&self.config, files)
             });
         }
         if let Some(rules) = &self.rules
-            && rules.look("access rules", false, rules_of)
+            && rules.reload("access rules", false, rules_of)
         {
             self.version.fetch_add(1, Ordering::Release);
         }

@@ -34,7 +34,7 @@ mod write;
 
 use super::{Bucket, target};
 use access::Access;
-use answer::{Refusal, done};
+use answer::{ApiError, done};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
@@ -203,14 +203,14 @@ async fn answer_to(State(server): State<Arc<Server>>, request: Request) -> Respo
     let answer = server.carry_out(&head, &mut body).await;
     body.discard();
     answer.unwrap_or_else(|refusal| {
-        let Refusal { status, text } = &refusal;
+        let ApiError { status, text } = &refusal;
         tracing::debug!(method = %head.method, path = head.uri.path(), status, "{text}");
         refusal.respond()
     })
 }
 
 impl Server {
-    async fn carry_out(&self, head: &Parts, body: &mut Incoming) -> Result<Response, Refusal> {
+    async fn carry_out(&self, head: &Parts, body: &mut Incoming) -> Result<Response, ApiError> {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let address = Address::read(head.uri.path());
         let address = address.map(|address| address.with_parameters(head.uri.query()));
@@ -232,7 +232,7 @@ impl Server {
             need,
             self.is_public,
         );
-        let is_tls = checked.map_err(|(status, text)| Refusal::new(status, text))?;
+        let is_tls = checked.map_err(|(status, text)| ApiError::new(status, text))?;
         if need.is_none() {
             return Ok(done());
         }
@@ -242,10 +242,10 @@ impl Server {
             && encoding != "identity"
         {
             let text = "compressed bodies are not supported; fix: send the values as they are";
-            return Err(Refusal::new(415, text));
+            return Err(ApiError::new(415, text));
         }
         match address {
-            None => Err(Refusal::new(
+            None => Err(ApiError::new(
                 404,
                 "Not found; the API is described in docs/forward.md",
             )),
@@ -277,7 +277,7 @@ impl Server {
         part: Part,
         head: &Parts,
         body: &mut Incoming,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, ApiError> {
         let query = head.uri.query();
         match (&head.method, part) {
             (&Method::POST, Part::Query) => self.open(&entry.bucket, Some(&entry.name), body).await,
@@ -288,18 +288,18 @@ impl Server {
             (&Method::GET | &Method::HEAD, Part::Record) => {
                 if number(query, "q")?.is_some() {
                     let text = "a query is read in pages; fix: ask for .../batch?q=ID";
-                    return Err(Refusal::new(422, text));
+                    return Err(ApiError::new(422, text));
                 }
                 self.source.read_one(entry, number(query, "ts")?).await
             }
             (&Method::GET | &Method::HEAD, Part::Batch) => {
                 let text = "'q' parameter is required for batched reads";
-                let id = number(query, "q")?.ok_or_else(|| Refusal::new(422, text))?;
+                let id = number(query, "q")?.ok_or_else(|| ApiError::new(422, text))?;
                 self.source.check_bucket(&entry.bucket)?;
                 let format = Format::OneEntry(entry.name.clone());
                 query::read_page(&self.source, &self.queries, id, format).await
             }
-            (&Method::GET | &Method::HEAD, Part::Query) => Err(Refusal::new(
+            (&Method::GET | &Method::HEAD, Part::Query) => Err(ApiError::new(
                 405,
                 "a query begins with POST, and JSON as its body",
             )),
@@ -313,7 +313,7 @@ impl Server {
         action: Action,
         head: &Parts,
         body: &mut Incoming,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, ApiError> {
         match (&head.method, action) {
             (&Method::POST, Action::Query) => self.open(bucket, None, body).await,
             (&Method::POST, Action::Write) | (&Method::PATCH, Action::Update) => {
@@ -324,7 +324,7 @@ impl Server {
                 let id = head.headers.get("x-reduct-query-id");
                 let id = id.and_then(|id| id.to_str().ok()?.parse().ok());
                 let text = "the header x-reduct-query-id must hold the id of a query";
-                let id = id.ok_or_else(|| Refusal::new(422, text))?;
+                let id = id.ok_or_else(|| ApiError::new(422, text))?;
                 self.source.check_bucket(bucket)?;
                 query::read_page(&self.source, &self.queries, id, Format::Entries).await
             }
@@ -338,19 +338,19 @@ impl Server {
         bucket: &str,
         entry: Option<&str>,
         body: &mut Incoming,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, ApiError> {
         self.source.check_bucket(bucket)?;
         let wanted = wanted::Wanted::read(&body.all(FORWARD_WHEN_BYTES).await?, entry)?;
         query::open(&self.source, &self.queries, wanted).await
     }
 }
 
-fn refuse_method(method: &Method) -> Refusal {
+fn refuse_method(method: &Method) -> ApiError {
     let text = match *method {
         Method::DELETE => {
             "records are deleted by retention only; fix: set log.retention, and wait".to_owned()
         }
         _ => format!("{method} does nothing here"),
     };
-    Refusal::new(405, text)
+    ApiError::new(405, text)
 }

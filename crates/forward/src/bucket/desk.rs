@@ -490,7 +490,7 @@ fn catch_up(store: &Store, shard: u16) -> Result<(), String> {
 }
 
 fn rows(store: &Store, entry: &str, from: u64, to: u64) -> Result<Value, Trouble> {
-    let rows = store.index(|index| index.look()?.records(entry, None, from, to, ROWS))?;
+    let rows = store.index(|index| index.snapshot()?.records(entry, None, from, to, ROWS))?;
     let row = |row: &Row| {
         let is_update = row.operation == Operation::Update;
         (row.time, row.place.shard, row.place.offset, is_update)

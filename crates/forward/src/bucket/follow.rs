@@ -20,7 +20,7 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_millis(200);
 
 /// How often a reader that waits for new records checks whether the store is closed.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Size limit of a read response. A response may exceed it by one batch.
 const READ_BYTES: u32 = 256 << 10;
@@ -205,7 +205,7 @@ fn read(
         let mut reader = Reader::connect([&store.base.node[..]], &config)?;
         while !store.is_closed() {
             let next = if *is_at_end {
-                reader.next_batch_within(LOOK)
+                reader.next_batch_within(POLL_INTERVAL)
             } else {
                 reader.next_batch()
             };
@@ -288,7 +288,7 @@ fn has_last_record(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result
         && store.shard_of(entry) == shard
     {
         let time = record.timestamp;
-        let known = store.index(|index| index.look()?.rows(entry, time, time, 1))?;
+        let known = store.index(|index| index.snapshot()?.rows(entry, time, time, 1))?;
         return Ok(!known.is_empty());
     }
     Ok(true)

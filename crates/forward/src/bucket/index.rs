@@ -193,10 +193,10 @@ impl Index {
     }
 
     /// A snapshot of the committed state. Drop it before blocking.
-    pub(super) fn look(&self) -> Result<Look> {
+    pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let records = transaction.open_table(RECORDS).map_err(boxed)?;
-        Ok(Look { records })
+        Ok(Snapshot { records })
     }
 
     pub(super) fn size(&self, entry: &str) -> Result<Size> {
@@ -384,11 +384,11 @@ fn write(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> 
 }
 
 /// The rows of all entries, as they were committed at one moment.
-pub(super) struct Look {
+pub(super) struct Snapshot {
     records: ReadOnlyTable<(&'static str, u64, u16, u64), u8>,
 }
 
-impl Look {
+impl Snapshot {
     /// Up to `most` rows of an entry with times in `from..=to`, sorted by time, then place.
     pub(super) fn rows(&self, entry: &str, from: u64, to: u64, most: usize) -> Result<Vec<Row>> {
         self.page(entry, None, from, to, most)

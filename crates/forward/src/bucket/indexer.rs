@@ -12,7 +12,7 @@
 use super::files::{self, RingError};
 use super::follow::{Again, News};
 use super::history;
-use super::index::{Changes, Gap, Look, RecordPosition, Row};
+use super::index::{Changes, Gap, RecordPosition, Row, Snapshot};
 use super::rebuild;
 use super::records::{self, At, Labels, Records};
 use super::rings::Rings;
@@ -67,7 +67,7 @@ pub(super) struct Indexer<'a> {
     fresh: BTreeSet<(Arc<str>, u64)>,
     /// The latest time of each entry: a later record cannot be a duplicate and needs no look-up.
     latest: BTreeMap<Arc<str>, u64>,
-    look: Option<Look>,
+    snapshot: Option<Snapshot>,
     /// When a tick was last noted, for each shard.
     ticks: BTreeMap<u16, u64>,
     /// Shards not yet read to the end that they had when the index was opened.
@@ -107,7 +107,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         queued: Queued::new(),
         fresh: BTreeSet::new(),
         latest: BTreeMap::new(),
-        look: None,
+        snapshot: None,
         ticks: BTreeMap::new(),
         unread: (0..store.base.shards).collect(),
         rebuilds,
@@ -287,11 +287,11 @@ impl Indexer<'_> {
         })
     }
 
-    fn look(&mut self) -> Result<&Look, Trouble> {
-        if self.look.is_none() {
-            self.look = Some(self.store.index(|index| index.look())?);
+    fn snapshot(&mut self) -> Result<&Snapshot, Trouble> {
+        if self.snapshot.is_none() {
+            self.snapshot = Some(self.store.index(|index| index.snapshot())?);
         }
-        Ok(self.look.as_ref().expect("made above"))
+        Ok(self.snapshot.as_ref().expect("made above"))
     }
 
     /// Whether the log has a record of this entry and time before `place`. Only the first such
@@ -305,7 +305,7 @@ impl Indexer<'_> {
         let latest = match self.latest.get(entry) {
             Some(latest) => Some(*latest),
             None => {
-                let ends = self.look()?.ends(entry)?;
+                let ends = self.snapshot()?.ends(entry)?;
                 ends.map(|(_, last)| last.time)
             }
         };
@@ -320,7 +320,7 @@ impl Indexer<'_> {
             return Ok(true);
         }
         let start = self.sweep.start(self.store.shard_of(entry));
-        let rows = self.look()?.rows(entry, time, time, usize::MAX)?;
+        let rows = self.snapshot()?.rows(entry, time, time, usize::MAX)?;
         let before = start..place.offset;
         Ok(rows.iter().any(|row| before.contains(&row.place.offset)))
     }
@@ -353,7 +353,7 @@ impl Indexer<'_> {
         record: &Record<'_>,
     ) -> Result<(), Trouble> {
         let time = record.timestamp;
-        let mut rows = self.look()?.rows(&entry, time, time, usize::MAX)?;
+        let mut rows = self.snapshot()?.rows(&entry, time, time, usize::MAX)?;
         let more = self.changes.rows.iter();
         let more = more.filter(|(other, row)| *other == entry && row.time == time);
         rows.extend(more.map(|(_, row)| *row));
@@ -440,7 +440,7 @@ impl Indexer<'_> {
     pub(super) fn flush(&mut self) -> Result<(), Trouble> {
         let queued = std::mem::take(&mut self.queued);
         self.make_room(&queued)?;
-        self.look = None;
+        self.snapshot = None;
         self.fresh.clear();
         let changes = std::mem::take(&mut self.changes);
         if !changes.is_empty() {
@@ -496,10 +496,10 @@ impl Indexer<'_> {
             return Ok(());
         }
         let offsets = self.store.index(|index| {
-            let look = index.look()?;
+            let snapshot = index.snapshot()?;
             let mut offsets = Vec::new();
             for lost in lost {
-                let rows = look.rows(entry, lost.time_us, lost.time_us, usize::MAX)?;
+                let rows = snapshot.rows(entry, lost.time_us, lost.time_us, usize::MAX)?;
                 let of_lost = rows.iter().filter(|row| row.operation == lost.operation);
                 offsets.extend(of_lost.map(|row| row.place.offset));
             }

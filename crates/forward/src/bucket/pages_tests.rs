@@ -33,7 +33,7 @@ fn filled(path: &Path) -> Index {
 /// The rows, and the offset up to which the index claims to have them.
 fn read(path: &Path) -> index::Result<(Vec<Row>, u64)> {
     let index = Index::open(path)?;
-    let rows = index.look()?.rows("a", 0, u64::MAX, usize::MAX)?;
+    let rows = index.snapshot()?.rows("a", 0, u64::MAX, usize::MAX)?;
     Ok((rows, index.logs()?.get(&0).copied().unwrap_or(0)))
 }
 

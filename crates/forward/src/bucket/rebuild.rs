@@ -40,8 +40,8 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
             let offset = match adopted {
                 Adopted::UpTo(newest) => {
                     let time = newest.time_us;
-                    let rows =
-                        store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+                    let rows = store
+                        .index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
                     // The reference may stand for any of several updates, so assume the first.
                     // Requeuing the later updates is harmless.
                     let mut rows = rows.iter();
@@ -89,7 +89,7 @@ fn entries_with_folders(base: &Base) -> Result<Vec<Arc<str>>, Trouble> {
 fn entries(store: &Store) -> Result<Vec<Arc<str>>, Trouble> {
     let mut found = entries_with_folders(&store.base)?;
     let mut behind: Arc<str> = "".into();
-    while let Some(next) = store.index(|index| index.look()?.next_entry(&behind))? {
+    while let Some(next) = store.index(|index| index.snapshot()?.next_entry(&behind))? {
         found.push(next.clone());
         behind = next;
     }

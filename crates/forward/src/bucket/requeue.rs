@@ -20,7 +20,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How often to poll for work.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Rows handed over at once.
 const STEP: usize = 4_096;
 
@@ -77,7 +77,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         }
         is_idle &= !requeue.copy()?;
         if is_idle {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
     Err(Trouble::Closed)
@@ -142,7 +142,7 @@ impl Requeue<'_> {
         loop {
             let rows = self.store.index(|index| {
                 index
-                    .look()?
+                    .snapshot()?
                     .page(&gap.entry, last.as_ref(), 0, u64::MAX, STEP)
             })?;
             let inside = rows.iter().filter(|row| range.contains(&row.place.offset));
@@ -251,7 +251,7 @@ impl Requeue<'_> {
         let time = row.time;
         let rows = self
             .store
-            .index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+            .index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
         match self.records.read(entry, &rows)? {
             At::There(found) if task.passes(entry, &found.labels) => Ok(true),
             At::There(_) if is_gap && rows.len() > 1 => {
@@ -287,7 +287,7 @@ impl Requeue<'_> {
         let Some(entry) = copying.entry.clone() else {
             let next = self
                 .store
-                .index(|index| index.look()?.next_entry(&copying.behind))?;
+                .index(|index| index.snapshot()?.next_entry(&copying.behind))?;
             copying.is_queued = next.is_none();
             copying.behind = next.clone().unwrap_or_default();
             let wanted = copying.entries.as_ref();
@@ -299,9 +299,11 @@ impl Requeue<'_> {
             return Ok(false);
         };
         let (last, (from, to)) = (copying.row, copying.times);
-        let rows = self
-            .store
-            .index(|index| index.look()?.page(&entry, last.as_ref(), from, to, room))?;
+        let rows = self.store.index(|index| {
+            index
+                .snapshot()?
+                .page(&entry, last.as_ref(), from, to, room)
+        })?;
         let start = self.start(self.store.shard_of(&entry));
         let writes = rows.iter().filter(|row| row.operation == Operation::Write);
         let writes = writes.filter(|row| row.place.offset >= start);

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 /// How many references of a ring the sender sees at once.
 const VIEW: usize = crate::rules::http::RECORDS_MOST;
 /// How often rings and orders are polled.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Losses within this interval share one log line.
 const LOG_LOSSES: Duration = Duration::from_secs(10);
 /// Limit on the result pages read for one query to the target.
@@ -110,7 +110,7 @@ pub(super) fn finish_writes(run: &Run) {
             );
             return;
         }
-        thread::sleep(LOOK / 10);
+        thread::sleep(POLL_INTERVAL / 10);
     }
 }
 
@@ -159,7 +159,7 @@ impl Sending<'_> {
             Next::Wait(until) => {
                 self.tell();
                 let left = Duration::from_micros(until.saturating_sub(self.now()));
-                thread::sleep(left.min(LOOK));
+                thread::sleep(left.min(POLL_INTERVAL));
                 Ok(())
             }
             Next::Send(request) => {
@@ -581,9 +581,10 @@ impl Sending<'_> {
     /// which means that the ring is damaged.
     fn rows(&self, entry: &str, times: &[u64]) -> Result<Vec<(u64, Vec<Row>)>, Trouble> {
         let found = self.store.index(|index| {
-            let look = index.look()?;
+            let snapshot = index.snapshot()?;
             let times = times.iter();
-            let rows = times.map(|time| Ok((*time, look.rows(entry, *time, *time, usize::MAX)?)));
+            let rows =
+                times.map(|time| Ok((*time, snapshot.rows(entry, *time, *time, usize::MAX)?)));
             rows.collect::<super::index::Result<Vec<_>>>()
         })?;
         if found.iter().any(|(_, rows)| rows.is_empty()) {

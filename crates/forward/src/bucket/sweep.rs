@@ -57,7 +57,8 @@ impl Sweep {
                     continue;
                 };
                 // If an earlier row is trimmed, `trimmed.rs` decides.
-                let found = store.index(|it| locate(&it.look()?, &entry, first.reference, 0))?;
+                let found =
+                    store.index(|it| locate(&it.snapshot()?, &entry, first.reference, 0))?;
                 let offset = match found {
                     Place::Kept(offset) => Some(offset),
                     Place::Trimmed(_) | Place::Unknown => None,
@@ -86,7 +87,7 @@ impl Sweep {
         let Some(cursor) = &mut self.cursor else {
             return Ok(Vec::new());
         };
-        let rows = store.index(|index| index.look()?.after(cursor.as_ref(), STEP))?;
+        let rows = store.index(|index| index.snapshot()?.after(cursor.as_ref(), STEP))?;
         let Some(last) = rows.last() else {
             self.cursor = None;
             return Ok(Vec::new());

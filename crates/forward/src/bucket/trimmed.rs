@@ -5,7 +5,7 @@
 //! and counts them as lost. It runs on the thread of `requeue.rs`.
 
 use super::files::RingError;
-use super::index::{Look, Result as IndexResult};
+use super::index::{Result as IndexResult, Snapshot};
 use super::store::{Store, Trouble, lock};
 use crate::rules::ring::Reference;
 use crate::rules::verdict::Loss;
@@ -111,8 +111,8 @@ impl Trimmed {
         loop {
             let pending = lock(rings).peek_from(entry, next, STEP)?;
             let places = store.index(|index| {
-                let look = index.look()?;
-                let place = |reference| locate(&look, entry, reference, start);
+                let snapshot = index.snapshot()?;
+                let place = |reference| locate(&snapshot, entry, reference, start);
                 let places = pending.iter().map(|pending| place(pending.reference));
                 places.collect::<IndexResult<Vec<_>>>()
             })?;
@@ -166,12 +166,12 @@ pub(super) enum Place {
 
 /// Looks a reference up in the index of a log that starts at offset `start`.
 pub(super) fn locate(
-    look: &Look,
+    snapshot: &Snapshot,
     entry: &str,
     reference: Reference,
     start: u64,
 ) -> IndexResult<Place> {
-    let mut rows = look.rows(entry, reference.time_us, reference.time_us, usize::MAX)?;
+    let mut rows = snapshot.rows(entry, reference.time_us, reference.time_us, usize::MAX)?;
     rows.retain(|row| row.operation == reference.operation);
     let mut offsets = rows.iter().map(|row| row.place.offset);
     let kept = offsets.find(|offset| *offset >= start);

@@ -30,7 +30,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 const SECOND: u64 = 1_000_000;
 /// How often rings are polled while there is nothing to send.
-const LOOK: u64 = SECOND / 10;
+const POLL_INTERVAL_US: u64 = SECOND / 10;
 /// Requests grow while they take less than `FAST`, and shrink if one takes more than `SLOW`.
 const FAST: u64 = 2 * SECOND;
 const SLOW: u64 = 10 * SECOND;
@@ -164,10 +164,10 @@ impl Sender {
             return Next::Wait(until);
         }
         if self.flight.is_some() || self.status.word == LinkStatus::Paused {
-            return Next::Wait(now + LOOK);
+            return Next::Wait(now + POLL_INTERVAL_US);
         }
         let Some((request, newest)) = self.choose(now) else {
-            return Next::Wait(now + LOOK);
+            return Next::Wait(now + POLL_INTERVAL_US);
         };
         self.served.clone_from(&request.entry);
         self.flight = Some(Flight {

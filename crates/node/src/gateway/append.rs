@@ -5,11 +5,11 @@
 //! acknowledged records are a prefix of its records in the body.
 
 use super::body::{Format, Records};
+use super::error::json_answer;
 use super::query::Query;
-use super::refusal::json_answer;
 use super::shards::silent;
 use super::upload::Upload;
-use super::{Clients, Gateway, Refusal, media};
+use super::{Clients, Gateway, HttpError, media};
 use axum::response::Response;
 use futures_lite::future::or;
 use millrace_client::driver::Expect;
@@ -32,7 +32,7 @@ struct Order {
 }
 
 impl Order {
-    fn new(query: &Query) -> Result<Order, Refusal> {
+    fn new(query: &Query) -> Result<Order, HttpError> {
         let format = query.word("format", "must be lines, json or value", Format::from_name)?;
         let mut template = NewRecord::default().key(query.bytes("key").unwrap_or_default());
         for label in query.all("label") {
@@ -41,13 +41,13 @@ impl Order {
                 .position(|byte| *byte == b'=')
                 .filter(|at| *at > 0);
             let text = "`label` must be NAME=VALUE; fix: write for example label=unit=C";
-            let at = at.ok_or_else(|| Refusal::bad(text))?;
+            let at = at.ok_or_else(|| HttpError::bad(text))?;
             template = template.label(&label[..at], &label[at + 1..]);
         }
         let offset = query.number("if_offset", u64::MAX)?;
         let epoch = query.number("if_epoch", EPOCH_MAX.into())?;
         if offset.is_none() && epoch.is_some() {
-            return Err(Refusal::bad("`if_epoch` needs `if_offset`; fix: add it"));
+            return Err(HttpError::bad("`if_epoch` needs `if_offset`; fix: add it"));
         }
         let epoch = Epoch(epoch.unwrap_or(0) as u32);
         Ok(Order {
@@ -64,7 +64,7 @@ pub(super) async fn run(
     shard: Option<&str>,
     query: &Query,
     upload: &mut Upload,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpError> {
     let order = Order::new(query)?;
     upload.check()?;
     let hold = upload.activity.hold();
@@ -86,7 +86,7 @@ pub(super) async fn run(
     let mut append = Append::check(gateway, clients, of_path, records.clone()).await?;
     if let (Some(shard), Some((offset, epoch))) = (of_path, order.condition) {
         if !clients.fits_batch(append.unsent, append.bytes) {
-            return Err(Refusal::too_large(format!(
+            return Err(HttpError::too_large(format!(
                 "a body with a condition must fit one batch of {} bytes; fix: send fewer records",
                 clients.max_batch_bytes
             )));
@@ -108,14 +108,14 @@ struct Part {
     acked: usize,
     /// The offsets from the first acknowledged record to the last.
     offsets: Option<(u64, u64)>,
-    failure: Option<Refusal>,
+    failure: Option<HttpError>,
 }
 
 /// A batch that waits for its outcome.
 struct Sent {
     shard: u16,
     records: usize,
-    outcome: JoinHandle<Result<u64, Refusal>>,
+    outcome: JoinHandle<Result<u64, HttpError>>,
 }
 
 /// A body whose records are all valid, on its way to the cluster.
@@ -146,14 +146,14 @@ impl<'a> Append<'a> {
         clients: &'a Clients,
         of_path: Option<u16>,
         mut records: Records<'_>,
-    ) -> Result<Append<'a>, Refusal> {
+    ) -> Result<Append<'a>, HttpError> {
         let (mut parts, mut of_others) = (BTreeMap::<u16, Part>::new(), of_path);
         let (mut count, mut others, mut bytes) = (0, 0, 0);
         while let Some(record) = records.next().transpose()? {
             match (own_shard(clients, of_path, &record), of_path) {
                 (None, _) => others += 1,
                 (Some(own), Some(all)) if own != all => {
-                    return Err(Refusal::bad(format!(
+                    return Err(HttpError::bad(format!(
                         "line {} belongs to shard {own}, but the request goes to shard {all}; \
                          fix: send it to /v1/records",
                         records.line()
@@ -172,7 +172,7 @@ impl<'a> Append<'a> {
             }
         }
         if count == 0 {
-            return Err(Refusal::bad(
+            return Err(HttpError::bad(
                 "the body has no records; fix: send some, for example with `curl --data-binary \
                  @FILE`; format=value appends an empty one",
             ));
@@ -265,7 +265,7 @@ impl<'a> Append<'a> {
     }
 
     /// Queues records as one batch. A single one without a condition may share its batch.
-    async fn queue(&self, shard: u16, mut records: Vec<NewRecord>) -> Result<Pending, Refusal> {
+    async fn queue(&self, shard: u16, mut records: Vec<NewRecord>) -> Result<Pending, HttpError> {
         let producer = &self.clients.producer;
         if records.len() == 1 && self.expect.is_none() {
             return Ok(producer.send(records.remove(0).shard(shard)).await?);
@@ -275,7 +275,7 @@ impl<'a> Append<'a> {
         Ok(transaction.queue(self.expect).await?)
     }
 
-    fn settle_last(&mut self, outcome: Result<u64, Refusal>) {
+    fn settle_last(&mut self, outcome: Result<u64, HttpError>) {
         let Sent { shard, records, .. } = self.sent.pop().expect("it has an outcome");
         match outcome {
             Ok(offset) => {
@@ -290,13 +290,13 @@ impl<'a> Append<'a> {
     }
 
     /// Waits for the last outcomes, and answers.
-    async fn finish(mut self) -> Result<Response, Refusal> {
+    async fn finish(mut self) -> Result<Response, HttpError> {
         while let Some(sent) = self.sent.last_mut() {
             let outcome = (&mut sent.outcome).await;
             self.settle_last(outcome.expect("the task only waits"));
         }
         for shard in self.open_shards() {
-            self.part(shard).failure = Some(Refusal::unavailable(
+            self.part(shard).failure = Some(HttpError::unavailable(
                 "the body waited for a shard that did not answer, while other bodies needed its \
                  memory; fix: send the remaining records again",
             ));
@@ -319,7 +319,7 @@ impl Part {
     }
 
     /// The answer for a body whose records all go to this shard.
-    fn answer(&self, shard: u16) -> Result<Response, Refusal> {
+    fn answer(&self, shard: u16) -> Result<Response, HttpError> {
         let (records, (first, end)) = (self.acked, self.offsets.unwrap_or_default());
         let Some(refusal) = self.failure.clone() else {
             return Ok(json_answer(format_args!(
@@ -351,7 +351,7 @@ impl Part {
 }
 
 /// The answer for a body of several shards. An error is that of the gravest failure.
-fn answer_for_all(parts: &BTreeMap<u16, Part>) -> Result<Response, Refusal> {
+fn answer_for_all(parts: &BTreeMap<u16, Part>) -> Result<Response, HttpError> {
     let rows: Vec<Value> = parts.iter().map(|(shard, it)| it.row(*shard)).collect();
     let records: usize = parts.values().map(|part| part.acked).sum();
     let failures = parts.values().filter_map(|part| part.failure.clone());

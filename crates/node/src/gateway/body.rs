@@ -4,7 +4,7 @@
 //! the last line needs no line end. What cannot be split into lines is refused by name. Other bytes
 //! are kept. `media.rs` chooses the format if the request names none.
 
-use super::Refusal;
+use super::HttpError;
 use super::query::whole;
 use crate::lines::{json, text};
 use flate2::write::MultiGzDecoder;
@@ -67,17 +67,17 @@ impl Write for Limited {
 }
 
 /// The refusal of a body above the limit.
-pub(super) fn too_large() -> Refusal {
-    Refusal::too_large(format!(
+pub(super) fn too_large() -> HttpError {
+    HttpError::too_large(format!(
         "the body has more than {GATEWAY_BODY_BYTES} bytes, packed or unpacked; fix: send it in \
          several requests"
     ))
 }
 
-fn not_unpacked(error: io::Error) -> Refusal {
+fn not_unpacked(error: io::Error) -> HttpError {
     match error.kind() {
         io::ErrorKind::FileTooLarge => too_large(),
-        _ => Refusal::bad(format!(
+        _ => HttpError::bad(format!(
             "the body is not complete gzip ({error}); fix: pack it with gzip and send it with \
              `curl --data-binary`, or leave out Content-Encoding"
         )),
@@ -97,7 +97,7 @@ impl Collector {
     }
 
     /// Adds the next piece.
-    pub fn push(&mut self, piece: &[u8]) -> Result<(), Refusal> {
+    pub fn push(&mut self, piece: &[u8]) -> Result<(), HttpError> {
         self.received += piece.len();
         match &mut self.sink {
             _ if self.received > GATEWAY_BODY_BYTES => Err(too_large()),
@@ -107,7 +107,7 @@ impl Collector {
     }
 
     /// The whole body.
-    pub fn finish(self) -> Result<Vec<u8>, Refusal> {
+    pub fn finish(self) -> Result<Vec<u8>, HttpError> {
         match self.sink {
             Sink::Plain(sink) => Ok(sink.0),
             Sink::Gzip(sink) => Ok(sink.finish().map_err(not_unpacked)?.0),
@@ -135,16 +135,16 @@ impl<'a> Records<'a> {
         format: Format,
         template: &'a NewRecord,
         max_batch_bytes: usize,
-    ) -> Result<Records<'a>, Refusal> {
+    ) -> Result<Records<'a>, HttpError> {
         let has_lines = format != Format::Value;
         if has_lines && body.starts_with(GZIP) {
-            return Err(Refusal::bad(
+            return Err(HttpError::bad(
                 "the body is packed with gzip; fix: send the header `Content-Encoding: gzip`, or \
                  store it whole with format=value",
             ));
         }
         if has_lines && text::is_utf16(body) {
-            return Err(Refusal::bad(
+            return Err(HttpError::bad(
                 "the body looks like UTF-16; fix: convert it with `iconv -f UTF-16 -t UTF-8`, or \
                  store it whole with format=value",
             ));
@@ -180,7 +180,7 @@ impl<'a> Records<'a> {
     }
 
     /// A blank line of JSON has no record.
-    fn record(&self, line: &[u8]) -> Result<Option<NewRecord>, Refusal> {
+    fn record(&self, line: &[u8]) -> Result<Option<NewRecord>, HttpError> {
         let place = || match self.format {
             Format::Value => "the value".to_owned(),
             _ => format!("line {}", self.line),
@@ -190,12 +190,12 @@ impl<'a> Records<'a> {
             // Parsed labels take many times their text.
             Format::Json if line.len() > json::max_line_bytes(self.max_batch_bytes) => {
                 let text = format!("{} is too long for a batch; fix: make it smaller", place());
-                return Err(Refusal::too_large(text));
+                return Err(HttpError::too_large(text));
             }
             Format::Json => match json::parse(line) {
                 Ok(Some(record)) => record,
                 Ok(None) => return Ok(None),
-                Err(error) => return Err(Refusal::bad(format!("{}: {error}", place()))),
+                Err(error) => return Err(HttpError::bad(format!("{}: {error}", place()))),
             },
         };
         if record.key.is_empty() {
@@ -204,13 +204,13 @@ impl<'a> Records<'a> {
         record.labels.extend_from_slice(&self.template.labels);
         match record.check_for(self.max_batch_bytes) {
             Ok(()) => Ok(Some(record)),
-            Err(failure) => Err(Refusal::too_large(format!("{}: {failure}", place()))),
+            Err(failure) => Err(HttpError::too_large(format!("{}: {failure}", place()))),
         }
     }
 }
 
 impl Iterator for Records<'_> {
-    type Item = Result<NewRecord, Refusal>;
+    type Item = Result<NewRecord, HttpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -235,9 +235,9 @@ struct Position {
 }
 
 /// The offset and the epoch in the body of `PUT` on a cursor. A missing epoch is 0.
-pub fn position(body: &[u8]) -> Result<(u64, Epoch), Refusal> {
+pub fn position(body: &[u8]) -> Result<(u64, Epoch), HttpError> {
     let bad = |cause: &str| {
-        Refusal::bad(format!(
+        HttpError::bad(format!(
             "{cause}; fix: send JSON in UTF-8, such as {{\"offset\":3,\"epoch\":1}}"
         ))
     };

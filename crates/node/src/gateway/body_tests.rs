@@ -6,7 +6,7 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-fn values(body: &[u8], format: Format) -> Result<Vec<Vec<u8>>, Refusal> {
+fn values(body: &[u8], format: Format) -> Result<Vec<Vec<u8>>, HttpError> {
     let template = NewRecord::default();
     let records = Records::new(body, format, &template, 4096)?;
     records.map(|record| Ok(record?.value)).collect()
@@ -18,7 +18,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-fn unpack(packed: &[u8], piece: usize) -> Result<Vec<u8>, Refusal> {
+fn unpack(packed: &[u8], piece: usize) -> Result<Vec<u8>, HttpError> {
     let mut collector = Collector::new(true);
     packed.chunks(piece).try_for_each(|it| collector.push(it))?;
     collector.finish()

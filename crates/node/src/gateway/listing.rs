@@ -1,8 +1,8 @@
 //! Lists the shards, and the cursors of a shard.
 
-use super::refusal::json_answer;
+use super::error::json_answer;
 use super::shards::silent;
-use super::{Gateway, Refusal, read};
+use super::{Gateway, HttpError, read};
 use axum::response::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,13 +18,13 @@ const STRAGGLERS: Duration = Duration::from_secs(3);
 pub(super) async fn shards(
     gateway: &Arc<Gateway>,
     is_confirmed: bool,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpError> {
     let count = gateway.clients().await?.shards.count() as u16;
     let patience = gateway.settings.timeout;
     let _place = timeout(patience, gateway.listings.acquire())
         .await
         .map_err(|_| {
-            Refusal::unavailable("other listings still wait for the shards; fix: try again")
+            HttpError::unavailable("other listings still wait for the shards; fix: try again")
         })?;
     let mut asked = JoinSet::new();
     for shard in 0..count {
@@ -60,7 +60,7 @@ pub(super) async fn shards(
 }
 
 /// Lists the cursors of a shard, by name.
-pub(super) async fn cursors(gateway: &Gateway, shard: &str) -> Result<Response, Refusal> {
+pub(super) async fn cursors(gateway: &Gateway, shard: &str) -> Result<Response, HttpError> {
     let clients = gateway.clients().await?;
     let all = clients.cursors.list(clients.shard(shard)?).await?;
     let rows = all.into_iter().map(|it| {

@@ -3,7 +3,7 @@
 //! curl and log shippers call lines a form, JSON or plain bytes, so the type alone does not decide.
 //! A document is never cut at its line feeds: it becomes one record, or it is refused.
 
-use super::Refusal;
+use super::HttpError;
 use super::body::{Format, without_mark};
 use crate::lines::json;
 use serde::de::IgnoredAny;
@@ -23,12 +23,12 @@ const BINARY_STARTS: [&[u8]; 10] = [
 ];
 
 /// The format of `body`. `content_type` is the header's value, or empty.
-pub fn format_of(content_type: &str, body: &[u8]) -> Result<Format, Refusal> {
+pub fn format_of(content_type: &str, body: &[u8]) -> Result<Format, HttpError> {
     let media = content_type.split(';').next().unwrap_or_default();
     let media = media.trim().to_ascii_lowercase();
     let (kind, name) = media.split_once('/').unwrap_or_default();
     let unclear = |what: &str| {
-        Err(Refusal::bad(format!(
+        Err(HttpError::bad(format!(
             "the body {what}; fix: add format=value to store it as one record, or format=lines \
              for a record a line"
         )))

@@ -4,7 +4,7 @@
 //! long record is handed out in parts, and the printer can drop all that it holds at any time. It
 //! goes on at the same byte when it gets the batch again.
 
-use super::Refusal;
+use super::HttpError;
 use crate::lines::json::Shown;
 use axum::body::Bytes;
 use millrace_client::RecordBatch;
@@ -117,10 +117,10 @@ impl Printer {
     }
 
     /// Takes the next batch.
-    pub(super) fn give(&mut self, batch: RecordBatch) -> Result<(), Refusal> {
+    pub(super) fn give(&mut self, batch: RecordBatch) -> Result<(), HttpError> {
         let is_other = |long: &Long| long.batch != (batch.epoch, batch.tick);
         if self.long.as_ref().is_some_and(is_other) {
-            return Err(Refusal::truncated(batch.first().0));
+            return Err(HttpError::truncated(batch.first().0));
         }
         // A read from a time, or from the log's start, skips records.
         if self.next.is_none_or(|(offset, _)| offset != batch.first()) {

@@ -3,7 +3,7 @@
 //! A misspelt condition must not turn into an append without one, so every unknown or repeated
 //! parameter is an error. Keys and labels are bytes.
 
-use super::Refusal;
+use super::HttpError;
 use millrace_client::time;
 use percent_encoding::percent_decode_str;
 
@@ -29,7 +29,7 @@ fn decode(text: &str) -> Vec<u8> {
 
 impl Query {
     /// Parses the text after `?`. Only `label` may be repeated.
-    pub fn parse(text: &str, known: &[&'static str]) -> Result<Query, Refusal> {
+    pub fn parse(text: &str, known: &[&'static str]) -> Result<Query, HttpError> {
         let mut query = Query(Vec::new());
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -40,12 +40,12 @@ impl Query {
                     [] => "leave it out".to_owned(),
                     _ => format!("this request takes {}", known.join(", ")),
                 };
-                return Err(Refusal::bad(format!(
+                return Err(HttpError::bad(format!(
                     "unknown parameter {name:?}; fix: {fix}"
                 )));
             };
             if *name != "label" && query.bytes(name).is_some() {
-                return Err(Refusal::bad(format!(
+                return Err(HttpError::bad(format!(
                     "`{name}` occurs twice; fix: remove one"
                 )));
             }
@@ -71,10 +71,10 @@ impl Query {
         name: &str,
         rule: &str,
         parse: impl FnOnce(&str) -> Option<T>,
-    ) -> Result<Option<T>, Refusal> {
+    ) -> Result<Option<T>, HttpError> {
         let value = |bytes| {
             let value = str::from_utf8(bytes).ok().and_then(parse);
-            value.ok_or_else(|| Refusal::bad(format!("`{name}` {rule}; fix: correct it")))
+            value.ok_or_else(|| HttpError::bad(format!("`{name}` {rule}; fix: correct it")))
         };
         self.bytes(name).map(value).transpose()
     }
@@ -85,12 +85,12 @@ impl Query {
         name: &str,
         rule: &str,
         parse: impl FnOnce(&str) -> Option<T>,
-    ) -> Result<Option<T>, Refusal> {
+    ) -> Result<Option<T>, HttpError> {
         self.parsed(name, rule, |text| parse(&text.to_ascii_lowercase()))
     }
 
     /// A parameter that is true or false. Its name alone means true.
-    pub fn flag(&self, name: &str) -> Result<Option<bool>, Refusal> {
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, HttpError> {
         self.word(name, "must be true or false", |word| match word {
             "true" | "1" | "yes" | "on" | "" => Some(true),
             "false" | "0" | "no" | "off" => Some(false),
@@ -99,7 +99,7 @@ impl Query {
     }
 
     /// A parameter that is a time, as microseconds since 1970.
-    pub fn time_us(&self, name: &str, now_us: u64) -> Result<Option<u64>, Refusal> {
+    pub fn time_us(&self, name: &str, now_us: u64) -> Result<Option<u64>, HttpError> {
         let Some(text) = self.bytes(name).map(String::from_utf8_lossy) else {
             return Ok(None);
         };
@@ -117,21 +117,21 @@ impl Query {
             } else {
                 "; fix: correct it"
             };
-            Refusal::bad(format!("`{name}` {why}{fix}"))
+            HttpError::bad(format!("`{name}` {why}{fix}"))
         })
     }
 
     /// A parameter that is a number up to `most`.
-    pub fn number(&self, name: &str, most: u64) -> Result<Option<u64>, Refusal> {
+    pub fn number(&self, name: &str, most: u64) -> Result<Option<u64>, HttpError> {
         let rule = format!("must be a whole number from 0 to {most}");
         self.parsed(name, &rule, |text| whole(text).filter(|it| *it <= most))
     }
 
     /// Refuses a request that has more than one of these parameters.
-    pub fn at_most_one(&self, names: &[&str]) -> Result<(), Refusal> {
+    pub fn at_most_one(&self, names: &[&str]) -> Result<(), HttpError> {
         let mut given = names.iter().filter(|name| self.bytes(name).is_some());
         match (given.next(), given.next()) {
-            (Some(one), Some(two)) => Err(Refusal::bad(format!(
+            (Some(one), Some(two)) => Err(HttpError::bad(format!(
                 "`{one}` and `{two}` exclude each other; fix: remove one"
             ))),
             _ => Ok(()),

@@ -8,7 +8,7 @@ use super::printer::{PIECE_BYTES, Position, Printer, Style, event_id};
 use super::query::{Query, whole};
 use super::readers::Lent;
 use super::shards::silent;
-use super::{Clients, Gateway, Refusal};
+use super::{Clients, Gateway, HttpError};
 use crate::admin::listen::{Activity, Hold};
 use crate::admin::room::outgoing;
 use axum::body::Body;
@@ -32,8 +32,8 @@ use tokio::time::{Instant, sleep, timeout};
 const WAIT_MOST: Duration = Duration::from_secs(300);
 /// How long a read waits for records once its client has closed its side of the connection.
 const HUNG_UP: Duration = Duration::from_secs(1);
-/// How often a waiting read looks whether its node is cut off.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often a waiting read checks whether its node is cut off.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between the comments that keep an idle stream of events open in proxies.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long a slow client keeps its turn while no other is free, and how long otherwise.
@@ -66,7 +66,7 @@ fn now_us() -> u64 {
 }
 
 impl From {
-    fn new(query: &Query) -> Result<From, Refusal> {
+    fn new(query: &Query) -> Result<From, HttpError> {
         query.at_most_one(&["from", "from_time", "cursor"])?;
         let epoch = query.number("epoch", EPOCH_MAX.into())?;
         let rule = "must be an offset, start, end, or -N for the last N records";
@@ -77,7 +77,7 @@ impl From {
             _ => Some(From::Offset(whole(text)?, Epoch(epoch.unwrap_or(0) as u32))),
         })?;
         if epoch.is_some() && !matches!(from, Some(From::Offset(..))) {
-            return Err(Refusal::bad(
+            return Err(HttpError::bad(
                 "`epoch` needs an offset in `from`; fix: add it",
             ));
         }
@@ -88,18 +88,18 @@ impl From {
     }
 
     /// After the event with this id.
-    fn after(id: &str) -> Result<From, Refusal> {
+    fn after(id: &str) -> Result<From, HttpError> {
         let (offset, epoch) = id.split_once(':').unwrap_or((id, "0"));
         let epoch = whole(epoch).filter(|epoch| *epoch <= EPOCH_MAX.into());
         let (offset, epoch) = whole(offset).zip(epoch).ok_or_else(|| {
-            Refusal::bad("Last-Event-ID must be the id of an event; fix: correct or remove it")
+            HttpError::bad("Last-Event-ID must be the id of an event; fix: correct or remove it")
         })?;
         Ok(From::Offset(offset, Epoch(epoch as u32)))
     }
 }
 
 impl Order {
-    fn new(query: &Query, head: &Parts) -> Result<Order, Refusal> {
+    fn new(query: &Query, head: &Parts) -> Result<Order, HttpError> {
         let header = |name| Some(head.headers.get(name)?.to_str().unwrap_or("?").trim());
         let format = query.word("format", "must be json, lines or events", |name| {
             ["json", "lines", "events"]
@@ -135,7 +135,7 @@ impl Order {
 }
 
 /// Whether the request asks for an answer that a majority confirms.
-pub(super) fn is_confirmed(query: &Query) -> Result<bool, Refusal> {
+pub(super) fn is_confirmed(query: &Query) -> Result<bool, HttpError> {
     let rule = "must be confirmed, or be left out";
     let level = query.word("level", rule, |name| (name == "confirmed").then_some(()))?;
     Ok(level.is_some())
@@ -146,7 +146,7 @@ pub(super) async fn offsets(
     clients: &Clients,
     shard: u16,
     is_confirmed: bool,
-) -> Result<Range<u64>, Refusal> {
+) -> Result<Range<u64>, HttpError> {
     if is_confirmed {
         return Ok(clients.cursors.confirmed_offsets(shard).await?);
     }
@@ -173,7 +173,7 @@ pub(super) async fn run(
     query: &Query,
     head: &Parts,
     activity: &Activity,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpError> {
     let order = Order::new(query, head)?;
     let kind = [
         (CONTENT_TYPE, order.style.content_type()),
@@ -202,12 +202,16 @@ pub(super) async fn run(
 }
 
 /// The event that says why a stream ends.
-fn failure(refusal: &Refusal) -> String {
+fn failure(refusal: &HttpError) -> String {
     format!("event: failure\ndata: {}\n\n", refusal.json())
 }
 
 /// The offset at which a read begins. None if the reader finds it by itself.
-async fn locate(clients: &Clients, shard: u16, order: &Order) -> Result<Option<Position>, Refusal> {
+async fn locate(
+    clients: &Clients,
+    shard: u16,
+    order: &Order,
+) -> Result<Option<Position>, HttpError> {
     Ok(match &order.from {
         From::Start | From::Time(_) => None,
         From::Offset(offset, epoch) => {
@@ -233,7 +237,7 @@ impl Read {
         shard: &str,
         order: &Order,
         activity: &Activity,
-    ) -> Result<Read, Refusal> {
+    ) -> Result<Read, HttpError> {
         let clients = gateway.clients().await?;
         let shard = clients.shard(shard)?;
         let _opening = clients.shards.open_read(shard).await?;
@@ -265,9 +269,9 @@ impl Read {
     }
 
     /// Gives the printer the next batch. False at the end of the log.
-    async fn fetch(&mut self) -> Result<bool, Refusal> {
+    async fn fetch(&mut self) -> Result<bool, HttpError> {
         let batch = loop {
-            if let Ok(batch) = timeout(LOOK, self.reader.next_batch()).await {
+            if let Ok(batch) = timeout(HEALTH_INTERVAL, self.reader.next_batch()).await {
                 break batch?;
             }
             self.refuse_if_cut_off()?;
@@ -279,7 +283,7 @@ impl Read {
     }
 
     /// Silence must not pass for an idle log if the node gets no records.
-    fn refuse_if_cut_off(&mut self) -> Result<(), Refusal> {
+    fn refuse_if_cut_off(&mut self) -> Result<(), HttpError> {
         let since = self.cut_off_since.unwrap_or_else(Instant::now);
         self.cut_off_since = self.reader.is_cut_off().then_some(since);
         match self.cut_off_since {
@@ -305,7 +309,7 @@ impl Read {
         mut self,
         order: &Order,
         head: &Parts,
-    ) -> Result<(Option<Position>, Body), Refusal> {
+    ) -> Result<(Option<Position>, Body), HttpError> {
         let waits = self.printer.wants_batch() && !order.wait.is_zero();
         if waits {
             self.reader.follow();
@@ -397,7 +401,7 @@ impl Read {
             let given_up = async {
                 or(given_up, sender.closed()).await;
                 let text = "the gateway stops, or the client has hung up; fix: connect again";
-                Err(Refusal::unavailable(text))
+                Err(HttpError::unavailable(text))
             };
             let beats = self.printer.style.is_events && !self.printer.is_within_record();
             let heartbeat = async {
@@ -452,7 +456,7 @@ impl Read {
     }
 
     /// The next piece of a stream; none at its end.
-    async fn piece(&mut self) -> Result<Option<Vec<u8>>, Refusal> {
+    async fn piece(&mut self) -> Result<Option<Vec<u8>>, HttpError> {
         let mut bytes = Vec::new();
         while self.printer.left > 0 && bytes.len() < PIECE_BYTES {
             if bytes.is_empty() {

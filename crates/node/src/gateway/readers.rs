@@ -3,7 +3,7 @@
 //! A read takes an idle reader, and gives it back when it ends. So polling uses up no local ports.
 //! All readers share a few *turns*: only a reader with a turn holds records in memory.
 
-use super::Refusal;
+use super::HttpError;
 use millrace_client::driver::ReaderConfig;
 use millrace_client::driver::tokio::Reader;
 use millrace_wire::limits::{GATEWAY_READS, GATEWAY_TURNS};
@@ -65,11 +65,11 @@ impl Readers {
         shard: u16,
         is_confirmed: bool,
         config: ReaderConfig,
-    ) -> Result<Lent, Refusal> {
+    ) -> Result<Lent, HttpError> {
         let place = self.places.clone().try_acquire_owned().map_err(|_| {
             let text =
                 format!("{GATEWAY_READS} reads are running; fix: try again, or add a gateway");
-            Refusal::new(503, "too_many_reads", text)
+            HttpError::new(503, "too_many_reads", text)
         })?;
         let config = if is_confirmed {
             config.confirmed()

@@ -2,10 +2,10 @@
 //!
 //! `docs/openapi.json` describes the same table; a test holds the two together.
 
+use super::error::json_answer;
 use super::query::Query;
-use super::refusal::json_answer;
 use super::upload::Upload;
-use super::{Gateway, Refusal, append, body, listing, metrics, read};
+use super::{Gateway, HttpError, append, body, listing, metrics, read};
 use crate::admin::caller::{Names, other_page};
 use crate::admin::gate;
 use crate::admin::listen::Activity;
@@ -156,13 +156,13 @@ pub(super) async fn handle(
 }
 
 /// `methods` are those that the request's path has.
-fn no_route(methods: &str) -> Refusal {
+fn no_route(methods: &str) -> HttpError {
     if methods.is_empty() {
         let text = "no such path; fix: use for example /v1/shards/0; /openapi.json lists all";
-        return Refusal::not_found(text);
+        return HttpError::not_found(text);
     }
     let text = format!("this path does not take this method; fix: use one of {methods}");
-    Refusal::new(405, "bad_method", text)
+    HttpError::new(405, "bad_method", text)
 }
 
 async fn carry_out(
@@ -170,7 +170,7 @@ async fn carry_out(
     route: &Route,
     head: &Parts,
     upload: &mut Upload,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpError> {
     if route.action != Action::Health {
         admit(gateway, &head.headers)?;
     }
@@ -212,7 +212,7 @@ async fn set_cursor(
     shard: &str,
     name: &str,
     upload: &mut Upload,
-) -> Result<Response, Refusal> {
+) -> Result<Response, HttpError> {
     let hold = upload.activity.hold();
     let clients = gateway.clients().await?;
     let shard = clients.shard(shard)?;
@@ -231,8 +231,8 @@ fn position(Cursor { offset, epoch, .. }: Cursor) -> Response {
 }
 
 /// Refuses web pages, and callers without the token.
-fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), Refusal> {
-    let forbidden = |text| Err(Refusal::new(403, "forbidden", text));
+fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), HttpError> {
+    let forbidden = |text| Err(HttpError::new(403, "forbidden", text));
     if let Some(page) = other_page(headers) {
         return forbidden(format!(
             "a web page of {page} sent this request; fix: let the page's own server call the \
@@ -259,7 +259,7 @@ fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), Refusal> {
     }
     let text = "the token is missing or wrong; fix: send the header `Authorization: Bearer` with \
                 the token of the gateway's --listen-token-file";
-    Err(Refusal::new(401, "unauthorized", text))
+    Err(HttpError::new(401, "unauthorized", text))
 }
 
 #[cfg(test)]

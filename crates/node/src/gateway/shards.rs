@@ -5,7 +5,7 @@
 //! answer for a second. Its bodies then give way to those of other shards, and records without a
 //! key avoid it.
 
-use super::Refusal;
+use super::HttpError;
 use millrace_client::driver::tokio::Pending;
 use millrace_client::driver::{Cursors, ErrorKind};
 use millrace_wire::limits::{
@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long an answer shows that a shard works, and how long a working shard may owe one.
 const FRESH: Duration = Duration::from_secs(1);
-/// How often a waiting request looks at the clock.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often a waiting request checks the clock.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What a batch costs beside its records, with the task that waits for it.
 const BATCH_COST_BYTES: usize = 1024;
 
@@ -114,8 +114,8 @@ impl Drop for WaitingBody<'_> {
 }
 
 /// The refusal for a shard that does not answer.
-pub(super) fn silent(shard: u16) -> Refusal {
-    Refusal::unavailable(format!(
+pub(super) fn silent(shard: u16) -> HttpError {
+    HttpError::unavailable(format!(
         "shard {shard} has no leader that answers; fix: try again, and see `millrace status`"
     ))
 }
@@ -150,7 +150,7 @@ impl Shards {
             if let Some(value) = there(&mut self.lock()) {
                 return value;
             }
-            let _ = timeout(LOOK, self.changed.notified()).await;
+            let _ = timeout(POLL_INTERVAL, self.changed.notified()).await;
         }
     }
 
@@ -167,7 +167,7 @@ impl Shards {
             let kind = this.cursors.offsets(number).await.err().map(|it| it.kind());
             let is_silent = kind == Some(ErrorKind::Unavailable);
             if is_silent {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
             let shard = &mut this.lock().shards[usize::from(number)];
             shard.is_probed = false;
@@ -180,7 +180,7 @@ impl Shards {
     }
 
     /// Waits until a shard has just answered.
-    pub(super) async fn until_heard(self: &Arc<Self>, shard: u16) -> Result<(), Refusal> {
+    pub(super) async fn until_heard(self: &Arc<Self>, shard: u16) -> Result<(), HttpError> {
         let heard = self.until(|table| {
             self.probe(table, shard);
             table.shards[usize::from(shard)].is_fresh().then_some(())
@@ -191,7 +191,7 @@ impl Shards {
     }
 
     /// The next shard in turn that works, for records without a key.
-    pub(super) async fn choose(self: &Arc<Self>) -> Result<u16, Refusal> {
+    pub(super) async fn choose(self: &Arc<Self>) -> Result<u16, HttpError> {
         let began = Instant::now();
         let chosen = self.until(|table| {
             let (count, turn) = (table.shards.len(), table.turn);
@@ -217,7 +217,7 @@ impl Shards {
         });
         timeout(self.patience, chosen).await.map_err(|_| {
             let text = "no shard has a leader that answers; fix: see `millrace status`";
-            Refusal::unavailable(text)
+            HttpError::unavailable(text)
         })
     }
 
@@ -257,14 +257,17 @@ impl Shards {
         number: u16,
         bytes: usize,
         pending: Pending,
-    ) -> JoinHandle<Result<u64, Refusal>> {
+    ) -> JoinHandle<Result<u64, HttpError>> {
         let (this, bytes, mut table) = (self.clone(), bytes + BATCH_COST_BYTES, self.lock());
         table.out_bytes += bytes;
         let shard = &mut table.shards[usize::from(number)];
         shard.out_bytes += bytes;
         shard.batches_since.get_or_insert_with(Instant::now);
         tokio::spawn(async move {
-            let outcome = pending.await.map(|ack| ack.offset.0).map_err(Refusal::from);
+            let outcome = pending
+                .await
+                .map(|ack| ack.offset.0)
+                .map_err(HttpError::from);
             let (now, mut table) = (Some(Instant::now()), this.lock());
             table.out_bytes -= bytes;
             let shard = &mut table.shards[usize::from(number)];
@@ -303,7 +306,7 @@ impl Shards {
     }
 
     /// A place for a read until its first answer, so that a silent shard cannot take all places.
-    pub(super) async fn open_read(&self, shard: u16) -> Result<SemaphorePermit<'_>, Refusal> {
+    pub(super) async fn open_read(&self, shard: u16) -> Result<SemaphorePermit<'_>, HttpError> {
         let place = timeout(self.patience, self.opening[usize::from(shard)].acquire()).await;
         place.ok().and_then(Result::ok).ok_or_else(|| silent(shard))
     }
@@ -315,7 +318,7 @@ impl Shards {
         shard: u16,
         offset: u64,
         epoch: Epoch,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), HttpError> {
         let place = usize::from(shard);
         if offset == 0 || epoch <= self.lock().shards[place].epoch {
             return Ok(());
@@ -326,9 +329,9 @@ impl Shards {
             let last = Offset(offset - 1);
             match timeout(self.patience / 2, self.cursors.batch_of(shard, last)).await {
                 Ok(Ok(Some((found, _)))) if found == epoch => known = Some(found),
-                Ok(Ok(Some(_))) => return Err(Refusal::truncated(last.0)),
+                Ok(Ok(Some(_))) => return Err(HttpError::truncated(last.0)),
                 Ok(Err(error)) => {
-                    let refusal = Refusal::from(error);
+                    let refusal = HttpError::from(error);
                     if refusal.log_end().is_some_and(|end| offset > end) {
                         return Err(refusal);
                     }

@@ -1,7 +1,7 @@
 //! Receives the body of a request, within the memory that all bodies share.
 
 use super::body::{self, Collector};
-use super::{Clients, Gateway, Refusal};
+use super::{Clients, Gateway, HttpError};
 use crate::admin::listen::Activity;
 use crate::admin::room;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
@@ -24,7 +24,7 @@ const DISCARD: Duration = Duration::from_secs(10);
 pub(super) struct Upload {
     stream: BodyDataStream,
     /// Whether it is packed with gzip, or why it cannot be read.
-    is_gzip: Result<bool, Refusal>,
+    is_gzip: Result<bool, HttpError>,
     /// The client sends nothing until the body is read.
     waits: bool,
     pub(super) content_type: String,
@@ -47,10 +47,10 @@ fn codings(headers: &HeaderMap, name: HeaderName) -> Vec<String> {
         .collect()
 }
 
-fn is_gzip(headers: &HeaderMap, content_type: &str) -> Result<bool, Refusal> {
+fn is_gzip(headers: &HeaderMap, content_type: &str) -> Result<bool, HttpError> {
     if content_type.starts_with("multipart/form-data") {
         let text = "the body is a multipart form; fix: use `curl --data-binary @FILE`";
-        return Err(Refusal::bad(text));
+        return Err(HttpError::bad(text));
     }
     let mut all = codings(headers, CONTENT_ENCODING);
     all.extend(codings(headers, TRANSFER_ENCODING));
@@ -59,7 +59,7 @@ fn is_gzip(headers: &HeaderMap, content_type: &str) -> Result<bool, Refusal> {
         [only] if only == "gzip" || only == "x-gzip" => Ok(true),
         _ => {
             let text = "this Content-Encoding is not supported; fix: use gzip, or none";
-            Err(Refusal::new(415, "unsupported_encoding", text))
+            Err(HttpError::new(415, "unsupported_encoding", text))
         }
     }
 }
@@ -79,7 +79,7 @@ impl Upload {
     }
 
     /// Refuses what the headers alone rule out.
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn check(&self) -> Result<(), HttpError> {
         self.is_gzip.clone()?;
         if HttpBody::size_hint(&self.stream).lower() > GATEWAY_BODY_BYTES as u64 {
             return Err(body::too_large());
@@ -93,7 +93,7 @@ impl Upload {
         gateway: &Gateway,
         clients: &Clients,
         shard: Option<u16>,
-    ) -> Result<Received, Refusal> {
+    ) -> Result<Received, HttpError> {
         self.check()?;
         let (is_gzip, announced) = (self.is_gzip.clone()?, HttpBody::size_hint(&self.stream));
         // Unpack nothing and reserve nothing for a client that has sent little and may stall.
@@ -144,10 +144,10 @@ impl Upload {
         })
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+    async fn next(&mut self) -> Result<Option<Bytes>, HttpError> {
         self.waits = false;
         self.stream.next().await.transpose().map_err(|error| {
-            Refusal::bad(format!("the body broke off ({error}); fix: send it again"))
+            HttpError::bad(format!("the body broke off ({error}); fix: send it again"))
         })
     }
 
@@ -166,7 +166,7 @@ async fn reserve(
     clients: &Clients,
     shard: Option<u16>,
     bytes: u64,
-) -> Result<OwnedSemaphorePermit, Refusal> {
+) -> Result<OwnedSemaphorePermit, HttpError> {
     if let Some(shard) = shard {
         clients.shards.until_heard(shard).await?;
     }
@@ -175,12 +175,12 @@ async fn reserve(
     }
     let _waiting = clients.shards.wait_for_memory(shard);
     let memory = timeout(UPLOAD, gateway.bodies.take(bytes)).await;
-    memory.map_err(|_| Refusal::unavailable("other bodies use all memory; fix: try again"))
+    memory.map_err(|_| HttpError::unavailable("other bodies use all memory; fix: try again"))
 }
 
-fn too_slow() -> Refusal {
+fn too_slow() -> HttpError {
     let seconds = UPLOAD.as_secs();
-    Refusal::unavailable(format!(
+    HttpError::unavailable(format!(
         "the body is too slow to arrive within {seconds} s; fix: send smaller ones"
     ))
 }

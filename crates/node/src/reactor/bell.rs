@@ -65,10 +65,10 @@ impl AsFd for Bell {
     }
 }
 
-/// Calls `look` now and after every ring of this core's bell, until it returns something.
-pub(crate) async fn listen<T>(mut look: impl FnMut() -> Option<T>) -> T {
+/// Calls `check` now and after every ring of this core's bell, until it returns something.
+pub(crate) async fn listen<T>(mut check: impl FnMut() -> Option<T>) -> T {
     poll_fn(|context| {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return Poll::Ready(found);
         }
         LISTENERS.with_borrow_mut(|listeners| listeners.push(context.waker().clone()));

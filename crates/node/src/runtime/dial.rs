@@ -72,7 +72,7 @@ impl Dials {
 }
 
 /// Why a dial failed.
-enum Refusal {
+enum DialError {
     Io(io::Error),
     /// The log lives on another port.
     Port(u16),
@@ -82,22 +82,22 @@ enum Refusal {
     Here(Refused),
 }
 
-impl From<io::Error> for Refusal {
-    fn from(error: io::Error) -> Refusal {
-        Refusal::Io(error)
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> DialError {
+        DialError::Io(error)
     }
 }
 
-impl From<HandshakeError> for Refusal {
-    fn from(why: HandshakeError) -> Refusal {
+impl From<HandshakeError> for DialError {
+    fn from(why: HandshakeError) -> DialError {
         match why {
-            HandshakeError::Ended(ReadError::Io(error)) => Refusal::Io(error),
-            HandshakeError::Ended(other) => Refusal::Io(io::Error::other(other.to_string())),
+            HandshakeError::Ended(ReadError::Io(error)) => DialError::Io(error),
+            HandshakeError::Ended(other) => DialError::Io(io::Error::other(other.to_string())),
             HandshakeError::There((Code::WrongCore, [port @ 1..=65_535, _])) => {
-                Refusal::Port(port as u16)
+                DialError::Port(port as u16)
             }
-            HandshakeError::There(why) => Refusal::There(why),
-            HandshakeError::Here(why) => Refusal::Here(why),
+            HandshakeError::There(why) => DialError::There(why),
+            HandshakeError::Here(why) => DialError::Here(why),
         }
     }
 }
@@ -140,13 +140,13 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                 let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
                 return connections::end(&core, connection, reader, ended).await;
             }
-            Err(Refusal::Port(other)) => port = Some(other),
-            Err(Refusal::Io(error)) => {
+            Err(DialError::Port(other)) => port = Some(other),
+            Err(DialError::Io(error)) => {
                 tracing::debug!(%node, %log, %error, "no connection");
                 break;
             }
             // The shard shows the refusal in the status of its link.
-            Err(Refusal::There(refused) | Refusal::Here(refused)) => {
+            Err(DialError::There(refused) | DialError::Here(refused)) => {
                 why = Some(refused);
                 break;
             }
@@ -198,9 +198,9 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
                 let logs = peer::shared_logs(&core, cores, peer_core);
                 run(&core, dialed, node, Channel::Control, logs).await;
             }
-            Err(refusal) => {
-                control_refused(&core, node, &refusal);
-                if matches!(refusal, Refusal::There(_) | Refusal::Here(_)) {
+            Err(failure) => {
+                control_failed(&core, node, &failure);
+                if matches!(failure, DialError::There(_) | DialError::Here(_)) {
                     // A refusal lasts until an operator acts, so retry slowly.
                     backoff = longest;
                 }
@@ -255,36 +255,36 @@ async fn dial(
     name: Option<String>,
     log: LogId,
     port: Option<u16>,
-) -> Result<Dialed, Refusal> {
+) -> Result<Dialed, DialError> {
     let (node, channel) = (hello.target, hello.channel);
     let name = name.or_else(|| core.node.address(node));
-    let name = name.ok_or(Refusal::Here((Code::NotJoined, [0, 0])))?;
+    let name = name.ok_or(DialError::Here((Code::NotJoined, [0, 0])))?;
     let addresses = names::addresses(&name).await.map_err(|error| {
         tracing::debug!(%node, %name, %error, "no address");
-        Refusal::Here((Code::NameUnknown, [0, 0]))
+        DialError::Here((Code::NameUnknown, [0, 0]))
     })?;
     let share = Duration::from_millis(limits::HANDSHAKE_MS) / addresses.len() as u32;
-    let mut refusal = Refusal::Io(io::ErrorKind::NotFound.into());
+    let mut failure = DialError::Io(io::ErrorKind::NotFound.into());
     for mut address in addresses {
         if let Some(port) = port {
             address.set_port(port);
         }
         match dial_address(core, hello.clone(), log, &name, address, share).await {
-            Err(Refusal::Io(error)) => {
+            Err(DialError::Io(error)) => {
                 tracing::debug!(%node, %address, %error, "no connection");
-                if matches!(refusal, Refusal::Io(_)) && channel != Channel::Star {
-                    let unreachable = unreachable(core, node, address.port()).map(Refusal::Here);
-                    refusal = unreachable.unwrap_or(Refusal::Io(error));
+                if matches!(failure, DialError::Io(_)) && channel != Channel::Star {
+                    let unreachable = unreachable(core, node, address.port()).map(DialError::Here);
+                    failure = unreachable.unwrap_or(DialError::Io(error));
                 }
             }
-            Err(said @ (Refusal::There(_) | Refusal::Here(_))) => refusal = said,
+            Err(said @ (DialError::There(_) | DialError::Here(_))) => failure = said,
             reached => {
                 names::note_reached(&name, address.ip());
                 return reached;
             }
         }
     }
-    Err(refusal)
+    Err(failure)
 }
 
 /// The problem to report to operators for an unreachable port. None if the node may just be down.
@@ -305,7 +305,7 @@ async fn dial_address(
     name: &str,
     address: SocketAddr,
     longest: Duration,
-) -> Result<Dialed, Refusal> {
+) -> Result<Dialed, DialError> {
     let (connection, mut reader) = connect(core, name, address, longest).await?;
     match greet(core, &connection, &mut reader, name, hello, log).await {
         Ok(cores) => Ok(Dialed {
@@ -331,7 +331,7 @@ async fn connect(
     name: &str,
     address: SocketAddr,
     longest: Duration,
-) -> Result<(Rc<Connection>, Reader), Refusal> {
+) -> Result<(Rc<Connection>, Reader), DialError> {
     let mode = core.node.config.tls.mode;
     // A node may have keys only for its clients.
     let mut keys = if mode == TlsMode::Off {
@@ -354,7 +354,7 @@ async fn connect(
             return Err(error.into());
         }
         if mode == TlsMode::Require {
-            return Err(Refusal::Here((Code::TlsRequired, [0, 0])));
+            return Err(DialError::Here((Code::TlsRequired, [0, 0])));
         }
     }
 }
@@ -396,22 +396,22 @@ async fn greet(
 }
 
 /// A control connection could not be opened.
-fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
-    match refusal {
-        Refusal::Io(error) => {
+fn control_failed(core: &Core, node: NodeId, failure: &DialError) {
+    match failure {
+        DialError::Io(error) => {
             core.throttle.clear_refusal(Stage::Dialing, node, None);
             tracing::debug!(%node, %error, "no control connection");
         }
-        Refusal::Port(port) if throttle::may_log_remote_error(core) => {
+        DialError::Port(port) if throttle::may_log_remote_error(core) => {
             tracing::warn!(%node, port, "too many redirects between cores");
         }
-        Refusal::Port(_) => {}
-        Refusal::There(why) | Refusal::Here(why) => {
+        DialError::Port(_) => {}
+        DialError::There(why) | DialError::Here(why) => {
             core.notify_refused(node, *why);
             let (code, details) = *why;
-            let said = match (refusal, code) {
+            let said = match (failure, code) {
                 (_, Code::NameUnknown | Code::PortUnreachable) => "the peer cannot be reached",
-                (Refusal::Here(_), _) => "peer refused",
+                (DialError::Here(_), _) => "peer refused",
                 _ => "the peer refuses this node",
             };
             if throttle::should_log_refusal(core, Stage::Dialing, node, None, code) {

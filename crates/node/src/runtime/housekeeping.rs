@@ -81,7 +81,7 @@ fn follow_traffic(core: &Core, connection: &Connection, now: Time) {
     );
     let timeout = user_timeout(core);
     let stale_us = timeout.as_micros() as u64;
-    let seen = connection.traffic.look(now, stale_us, is_of_log);
+    let seen = connection.traffic.sample(now, stale_us, is_of_log);
     if seen.is_overdue {
         return connection.kill();
     }

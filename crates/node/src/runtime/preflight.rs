@@ -426,7 +426,7 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
     let others = config.cluster.nodes.iter();
     let others = others.filter(|node| node.id != config.node.id);
     let names: Vec<String> = others.map(|node| node.address.clone()).collect();
-    let look = move || {
+    let check = move || {
         let found = names::look_up_all(names.iter().map(String::as_str));
         let members = found.into_iter().filter_map(|(_, found)| found.ok());
         if is_cut_off(&listens, &members.flatten().collect::<Vec<_>>()) {
@@ -436,7 +436,7 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
         }
     };
     let thread = std::thread::Builder::new().name("names".to_owned());
-    if let Err(error) = thread.spawn(look) {
+    if let Err(error) = thread.spawn(check) {
         tracing::debug!(%error, "the members' addresses are not checked");
     }
 }

@@ -3,15 +3,15 @@
 use super::*;
 
 #[test]
-fn a_warning_comes_before_the_end_and_not_with_every_look() {
+fn a_warning_comes_before_the_end_and_not_with_every_measurement() {
     let mut warning = Warning::new(10);
     let told: Vec<bool> = [50, 11, 9, 9, 10, 8, 4, 3, 0, 0, 12, 9, 20, 9, 4]
         .into_iter()
         .map(|free| warning.is_due(free, 100))
         .collect();
     let due = [2, 6, 13, 14];
-    for (look, told) in told.into_iter().enumerate() {
-        assert_eq!(told, due.contains(&look), "look {look}");
+    for (round, told) in told.into_iter().enumerate() {
+        assert_eq!(told, due.contains(&round), "round {round}");
     }
     assert!(!warning.is_due(0, 0), "nothing is known");
 }

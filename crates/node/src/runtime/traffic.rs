@@ -2,7 +2,7 @@
 //!
 //! Only the receiver of a frame sees it move: the sender's bytes may lie in socket buffers and
 //! proxies for minutes. So the receiver reports progress, and the sender believes the report.
-//! `connection.rs` counts bytes below TLS, and `housekeeping.rs` calls [`Traffic::look`] at
+//! `connection.rs` counts bytes below TLS, and `housekeeping.rs` calls [`Traffic::sample`] at
 //! intervals and acts on the result. Nothing here reads a clock for a frame that arrives at once.
 
 use millrace_wire::limits::{PAYLOAD_MS, SLOWEST_BYTES_PER_S};
@@ -12,21 +12,21 @@ use std::cell::Cell;
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    /// Bytes taken from the socket since the last look.
+    /// Bytes taken from the socket since the last sample.
     received: Cell<u64>,
     /// The last bytes received belong to a frame that is not complete yet.
     is_within_frame: Cell<bool>,
     /// When the payload that holds a buffer is overdue. Every byte postpones this.
     payload_deadline: Cell<Option<Time>>,
-    /// The remote end has reported progress since the last look.
+    /// The remote end has reported progress since the last sample.
     has_reported: Cell<bool>,
     /// The remote end's last report, until it is stale.
     reported_at: Cell<Option<Time>>,
 }
 
-/// The result of one look.
+/// The result of one sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct Sample {
     /// A part of a frame has arrived, and the rest has not.
     pub is_receiving: bool,
     /// A payload has stalled, or trickles so slowly that it only holds its buffer.
@@ -68,9 +68,9 @@ impl Traffic {
         self.payload_deadline.get().is_some()
     }
 
-    /// Judges the bytes since the last look. A report is stale after `stale_us`. With
+    /// Judges the bytes since the last sample. A report is stale after `stale_us`. With
     /// `bytes_are_reports`, anything that the remote end sends counts as a report.
-    pub fn look(&self, now: Time, stale_us: u64, bytes_are_reports: bool) -> Seen {
+    pub fn sample(&self, now: Time, stale_us: u64, bytes_are_reports: bool) -> Sample {
         let received = self.received.take();
         let earned_us = received * 1_000_000 / SLOWEST_BYTES_PER_S;
         let postpone = |by: Time| by.plus_us(earned_us).min(now.plus_us(PAYLOAD_MS * 1000));
@@ -82,7 +82,7 @@ impl Traffic {
         let fresh = before.filter(|at| now.since_us(*at) < stale_us);
         let after = has_reported.then_some(now).or(fresh);
         self.reported_at.set(after);
-        Seen {
+        Sample {
             is_receiving: received > 0 && self.is_within_frame.get(),
             is_overdue: deadline.is_some_and(|by| by < now),
             reports: (before.is_some() != after.is_some()).then_some(after.is_some()),

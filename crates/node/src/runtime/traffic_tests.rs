@@ -11,7 +11,7 @@ fn overdue_in(bytes_in_second: impl Fn(u64) -> usize) -> Option<u64> {
     traffic.begin_payload(Time(0));
     (1..3600).find(|second| {
         traffic.note_received(bytes_in_second(*second));
-        let seen = traffic.look(Time(second * SECOND_US), STALE_US, false);
+        let seen = traffic.sample(Time(second * SECOND_US), STALE_US, false);
         seen.is_overdue
     })
 }
@@ -30,7 +30,7 @@ fn a_payload_is_overdue_only_if_it_stalls_or_trickles() {
 #[test]
 fn only_new_bytes_of_an_incomplete_frame_are_progress() {
     let traffic = Traffic::default();
-    let is_receiving = || traffic.look(Time(0), STALE_US, false).is_receiving;
+    let is_receiving = || traffic.sample(Time(0), STALE_US, false).is_receiving;
     traffic.note_received(100);
     assert!(is_receiving());
     assert!(!is_receiving());
@@ -44,7 +44,7 @@ fn a_report_counts_until_it_is_stale() {
     let traffic = Traffic::default();
     let reports = |second, bytes_are_reports| {
         let now = Time(second * SECOND_US);
-        traffic.look(now, STALE_US, bytes_are_reports).reports
+        traffic.sample(now, STALE_US, bytes_are_reports).reports
     };
     // A client that sends requests may still leave its answers unread.
     traffic.note_received(100);

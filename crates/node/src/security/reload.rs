@@ -1,7 +1,7 @@
 //! A value made of files, which follows their changes.
 //!
 //! Contents are compared, not times, so a rename, a new link and an edit in place all count. New
-//! contents take effect once two looks in a row agree. So a file that is being written, or a key
+//! contents take effect once two reads in a row agree. So a file that is being written, or a key
 //! whose certificate is about to follow, is rarely judged too early. Unusable contents change
 //! nothing, and are reported until they are fixed.
 
@@ -54,7 +54,7 @@ pub(super) struct Followed<T> {
     /// Locked only to copy or replace the pointer, so a core never waits for a file.
     value: Mutex<Arc<T>>,
     problem: Mutex<Option<String>>,
-    /// The contents that were judged last, and those of the last look.
+    /// The contents that were judged last, and those of the last read.
     contents: Mutex<[Contents; 2]>,
 }
 
@@ -84,8 +84,8 @@ impl<T> Followed<T> {
     }
 
     /// Reads the files. Returns whether there is a new value. `what` names it in the log. With
-    /// `retries`, unusable contents are judged at every look.
-    pub(super) fn look(
+    /// `retries`, unusable contents are judged at every read.
+    pub(super) fn reload(
         &self,
         what: &str,
         retries: bool,

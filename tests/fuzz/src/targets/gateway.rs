@@ -1,7 +1,7 @@
 //! What the gateway gets from HTTP clients: a query, and a body in each format, packed or not.
 
 use millrace::client::NewRecord;
-use millrace::gateway::Refusal;
+use millrace::gateway::HttpError;
 use millrace::gateway::body::{Collector, Format, Records, position};
 use millrace::gateway::media::format_of;
 use millrace::gateway::query::Query;
@@ -57,6 +57,6 @@ fn records(body: &[u8]) {
     }
 }
 
-fn names_a_fix(refusal: Refusal) {
+fn names_a_fix(refusal: HttpError) {
     assert!(matches!(refusal.status, 400 | 413) && refusal.message.contains("; fix: "));
 }

@@ -5,7 +5,7 @@
 //! So the API refuses requests that a browser marks as sent by a page, and any `Host` that an
 //! attacker could register (DNS rebinding). `admin/caller.rs` explains the headers.
 
-use super::answer::Refusal;
+use super::answer::ApiError;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, USER_AGENT};
 use axum::http::{HeaderMap, HeaderValue};
 use std::hint::black_box;
@@ -21,7 +21,7 @@ impl Access {
         headers: &HeaderMap,
         has_rules: bool,
         is_tls: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let named = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let named = named.and_then(|named| named.strip_prefix(b"Bearer "));
         let Some(token) = &self.0 else {
@@ -32,10 +32,10 @@ impl Access {
             return refuse_pages(headers, is_tls);
         };
         let Some(named) = named else {
-            return Err(Refusal::new(401, "No bearer token in request header"));
+            return Err(ApiError::new(401, "No bearer token in request header"));
         };
         if !is_same(named, token.as_bytes()) {
-            return Err(Refusal::new(401, "Invalid token"));
+            return Err(ApiError::new(401, "Invalid token"));
         }
         Ok(())
     }
@@ -48,14 +48,14 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && differences == 0
 }
 
-fn refuse_pages(headers: &HeaderMap, is_tls: bool) -> Result<(), Refusal> {
+fn refuse_pages(headers: &HeaderMap, is_tls: bool) -> Result<(), ApiError> {
     let fix = "fix: send a token (bucket.token_file or access.file), or use curl or a \
                ReductStore client";
     // "none": somebody typed the address.
     let site = headers.get("sec-fetch-site");
     if headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none") {
         let text = format!("a web page sent this request, and it was refused; {fix}");
-        return Err(Refusal::new(403, text));
+        return Err(ApiError::new(403, text));
     }
     let named = headers.get(HOST).map(|host| host.to_str().unwrap_or("?.?"));
     // Browsers always send `User-Agent`. Under TLS they have checked that the host is this node.
@@ -65,7 +65,7 @@ fn refuse_pages(headers: &HeaderMap, is_tls: bool) -> Result<(), Refusal> {
         && !is_local(host)
     {
         let text = format!("a web page of {host} may have sent this request; {fix}");
-        return Err(Refusal::new(403, text));
+        return Err(ApiError::new(403, text));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use super::*;
 use axum::http::HeaderName;
 
-fn check(token: Option<&str>, headers: &[(&'static str, &'static str)]) -> Result<(), Refusal> {
+fn check(token: Option<&str>, headers: &[(&'static str, &'static str)]) -> Result<(), ApiError> {
     let headers = headers.iter().map(|(name, value)| {
         let name = HeaderName::from_static(name);
         (name, HeaderValue::from_static(value))
@@ -16,11 +16,11 @@ fn only_the_token_opens_the_api() {
     let with = |header| check(Some("secret"), &[("authorization", header)]);
     assert_eq!(with("Bearer secret"), Ok(()));
     for wrong in ["Bearer ", "Bearer secre", "Bearer secreT", "Bearer secret1"] {
-        assert_eq!(with(wrong), Err(Refusal::new(401, "Invalid token")));
+        assert_eq!(with(wrong), Err(ApiError::new(401, "Invalid token")));
     }
     let text = "No bearer token in request header";
-    assert_eq!(with("Basic c2VjcmV0"), Err(Refusal::new(401, text)));
-    assert_eq!(check(Some("secret"), &[]), Err(Refusal::new(401, text)));
+    assert_eq!(with("Basic c2VjcmV0"), Err(ApiError::new(401, text)));
+    assert_eq!(check(Some("secret"), &[]), Err(ApiError::new(401, text)));
     // A page that has the token may use it.
     let page = [
         ("origin", "https://a.example"),

@@ -23,19 +23,19 @@ const VERSION: HeaderValue = HeaderValue::from_static("1.19");
 
 /// Why a request, or one record of it, was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ApiError {
     /// The HTTP status.
     pub(super) status: u16,
     pub(super) text: String,
 }
 
 /// Refused records, by their place in the request.
-pub(super) type Refusals = BTreeMap<usize, Refusal>;
+pub(super) type ApiErrors = BTreeMap<usize, ApiError>;
 
-impl Refusal {
-    pub(super) fn new(status: u16, text: impl Into<String>) -> Refusal {
+impl ApiError {
+    pub(super) fn new(status: u16, text: impl Into<String>) -> ApiError {
         let text = text.into();
-        Refusal { status, text }
+        ApiError { status, text }
     }
 
     /// The answer to the request.
@@ -53,29 +53,29 @@ impl Refusal {
     }
 }
 
-impl From<Malformed> for Refusal {
-    fn from(what: Malformed) -> Refusal {
-        Refusal::new(422, what.0)
+impl From<Malformed> for ApiError {
+    fn from(what: Malformed) -> ApiError {
+        ApiError::new(422, what.0)
     }
 }
 
-impl From<FilterError> for Refusal {
-    fn from(error: FilterError) -> Refusal {
-        Refusal::new(422, error.to_string())
+impl From<FilterError> for ApiError {
+    fn from(error: FilterError) -> ApiError {
+        ApiError::new(422, error.to_string())
     }
 }
 
 /// Errors of the index or the log are transient: the client may retry.
-impl From<Trouble> for Refusal {
-    fn from(trouble: Trouble) -> Refusal {
-        Refusal::new(503, trouble.to_string())
+impl From<Trouble> for ApiError {
+    fn from(trouble: Trouble) -> ApiError {
+        ApiError::new(503, trouble.to_string())
     }
 }
 
 /// Maps a failed append to a status. Senders retry after 429 and 503 and lose nothing. If the log
 /// is full, they report that the target currently accepts no records.
-impl From<ClientError> for Refusal {
-    fn from(error: ClientError) -> Refusal {
+impl From<ClientError> for ApiError {
+    fn from(error: ClientError) -> ApiError {
         let status =
             match &error {
                 ClientError::Failed(Failure::TooLarge { .. }) => 413,
@@ -85,7 +85,7 @@ impl From<ClientError> for Refusal {
                 ) if matches!(code, Some(Code::NoSpace | Code::RetentionFull)) => 429,
                 _ => 503,
             };
-        Refusal::new(status, error.to_string())
+        ApiError::new(status, error.to_string())
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) fn respond(status: u16, headers: Vec<Header>, body: Body) -> Response
         if is_added.is_none() {
             let text = "the labels of this record are too long or too many for HTTP headers; fix: \
                         read it with `millrace read --entry`";
-            return Refusal::new(500, text).respond();
+            return ApiError::new(500, text).respond();
         }
     }
     answer

@@ -3,7 +3,7 @@
 //! A body is never buffered whole: each value goes to the log before the next one is read. A broken
 //! connection leaves only complete records in the log. `write.rs` appends the values.
 
-use super::answer::Refusal;
+use super::answer::ApiError;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use futures_lite::StreamExt;
 use millrace_node::admin::room;
@@ -42,12 +42,12 @@ impl Incoming {
         &mut self,
         length: u64,
         mut keep: impl FnMut(&[u8]),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let mut left = length;
         while left > 0 {
             let Some(mut piece) = self.next().await? else {
                 let text = "Content is shorter than expected: no more data to read";
-                return Err(Refusal::new(400, text));
+                return Err(ApiError::new(400, text));
             };
             let size = piece.len().min(usize::try_from(left).unwrap_or(usize::MAX));
             keep(&piece.split_to(size));
@@ -58,18 +58,18 @@ impl Incoming {
     }
 
     /// Fails unless the body ends here. A chunked body may be longer than its headers say.
-    pub(super) async fn end(&mut self) -> Result<(), Refusal> {
+    pub(super) async fn end(&mut self) -> Result<(), ApiError> {
         while let Some(piece) = self.next().await? {
             if !piece.is_empty() {
                 let text = "the body is longer than its headers say; fix: give the size in bytes";
-                return Err(Refusal::new(422, text));
+                return Err(ApiError::new(422, text));
             }
         }
         Ok(())
     }
 
     /// Reads the whole body. Refuses a body of more than `most` bytes.
-    pub(super) async fn all(&mut self, most: usize) -> Result<Vec<u8>, Refusal> {
+    pub(super) async fn all(&mut self, most: usize) -> Result<Vec<u8>, ApiError> {
         let mut bytes = Vec::new();
         while self.announced().saturating_add(bytes.len() as u64) <= most as u64 {
             match self.next().await? {
@@ -78,7 +78,7 @@ impl Incoming {
             }
         }
         let text = format!("this request takes at most {most} bytes");
-        Err(Refusal::new(413, text))
+        Err(ApiError::new(413, text))
     }
 
     /// The bytes that `content-length` still promises; 0 for a chunked body.
@@ -87,13 +87,13 @@ impl Incoming {
     }
 
     /// The next bytes; none at the end of the body.
-    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+    async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
         self.waits = false;
         if !self.rest.is_empty() {
             return Ok(Some(std::mem::take(&mut self.rest)));
         }
         // Not status 400: a replicating ReductStore would not retry.
-        let late = |_| Refusal::new(503, "Timeout while receiving data");
+        let late = |_| ApiError::new(503, "Timeout while receiving data");
         let piece = timeout(SILENCE, self.stream.next()).await;
         self.waits = piece.is_err();
         piece.map_err(late)?.transpose().map_err(broken)
@@ -116,8 +116,8 @@ impl Incoming {
     }
 }
 
-fn broken(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new(400, format!("Error while receiving data: {error}"))
+fn broken(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(400, format!("Error while receiving data: {error}"))
 }
 
 /// The memory for values on their way in or out.
@@ -129,13 +129,13 @@ impl Room {
     }
 
     /// Waits until `bytes` of memory are free, and reserves them.
-    pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Refusal> {
+    pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, ApiError> {
         timeout(WAIT, self.0.take(bytes)).await.map_err(|_| {
             let text = format!(
                 "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
                  fix: try again or use fewer connections"
             );
-            Refusal::new(503, text)
+            ApiError::new(503, text)
         })
     }
 }

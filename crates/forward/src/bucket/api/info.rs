@@ -4,7 +4,7 @@
 //! records, up to a limit. Beyond the limit it uses the totals. An entry's `size` is the bytes of
 //! its values, and the bucket's size is the size of its log files. `block_count` is always 0.
 
-use super::answer::{Refusal, as_json};
+use super::answer::{ApiError, as_json};
 use super::source::Source;
 use crate::bucket::index::Row;
 use crate::bucket::store::{Store, Trouble};
@@ -45,7 +45,7 @@ impl Info {
         }
     }
 
-    pub(super) async fn info(&self, source: &Arc<Source>) -> Result<Response, Refusal> {
+    pub(super) async fn info(&self, source: &Arc<Source>) -> Result<Response, ApiError> {
         let census = source.apart(count).await?;
         Ok(as_json(&json!({
             "version": env!("CARGO_PKG_VERSION"),
@@ -61,12 +61,12 @@ impl Info {
         })))
     }
 
-    pub(super) async fn list(&self, source: &Arc<Source>) -> Result<Response, Refusal> {
+    pub(super) async fn list(&self, source: &Arc<Source>) -> Result<Response, ApiError> {
         let census = source.apart(count).await?;
         Ok(as_json(&json!({ "buckets": [census.info] })))
     }
 
-    pub(super) async fn describe(&self, source: &Arc<Source>) -> Result<Response, Refusal> {
+    pub(super) async fn describe(&self, source: &Arc<Source>) -> Result<Response, ApiError> {
         let census = source.apart(count).await?;
         Ok(as_json(&json!({
             "info": census.info,
@@ -85,15 +85,15 @@ struct Census {
     bytes: u64,
 }
 
-fn count(source: &Source, store: &Store) -> Result<Census, Refusal> {
+fn count(source: &Source, store: &Store) -> Result<Census, ApiError> {
     let names = entries(store)?;
     let most = COUNTED / names.len().max(1);
     let (mut entries, mut oldest, mut latest) = (Vec::new(), u64::MAX, 0);
     for name in names {
         let (rows, ends, size) = store.index(|index| {
-            let look = index.look()?;
-            let rows = look.rows(&name, 0, u64::MAX, most)?;
-            Ok((rows, look.ends(&name)?, index.size(&name)?))
+            let snapshot = index.snapshot()?;
+            let rows = snapshot.rows(&name, 0, u64::MAX, most)?;
+            Ok((rows, snapshot.ends(&name)?, index.size(&name)?))
         })?;
         let mut kept: Vec<&Row> = rows.iter().filter(|row| source.is_kept(row)).collect();
         let mut records = kept.len() as u64;
@@ -145,7 +145,7 @@ fn entries(store: &Store) -> Result<Vec<Arc<str>>, Trouble> {
     let mut names: Vec<Arc<str>> = Vec::new();
     while names.len() < ENTRIES {
         let behind = names.last().cloned().unwrap_or_default();
-        match store.index(|index| index.look()?.next_entry(&behind))? {
+        match store.index(|index| index.snapshot()?.next_entry(&behind))? {
             Some(name) => names.push(name),
             None => break,
         }

@@ -3,7 +3,7 @@
 //! Entry names contain `/`, so paths are parsed by hand. A final `batch` or `q` belongs to the API,
 //! as in ReductStore, unless the request names a record's time. `api.rs` lists the routes.
 
-use super::answer::Refusal;
+use super::answer::ApiError;
 use percent_encoding::percent_decode_str;
 
 const ROOT: &str = "/api/v1/";
@@ -116,7 +116,7 @@ fn decode(path: &str) -> Option<String> {
 }
 
 /// Parses a numeric query parameter.
-pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
+pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiError> {
     let mut pairs = query.unwrap_or("").split('&');
     let found = pairs.find_map(|pair| match pair.split_once('=') {
         Some((known, value)) if known == name => Some(value),
@@ -131,9 +131,9 @@ pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Ref
         Ok(number) if is_digits => Ok(Some(number)),
         _ if name == "ts" => {
             let text = "'ts' must be an unix timestamp in microseconds";
-            Err(Refusal::new(422, text))
+            Err(ApiError::new(422, text))
         }
-        _ => Err(Refusal::new(422, format!("'{name}' must be a number"))),
+        _ => Err(ApiError::new(422, format!("'{name}' must be a number"))),
     }
 }
 

@@ -4,7 +4,7 @@
 //! query expires when it is unused for its `ttl`. That time starts once a slow line can have
 //! delivered the last page. `wanted.rs` parses a query, and `scan.rs` finds its records.
 
-use super::answer::{Refusal, as_json, respond};
+use super::answer::{ApiError, as_json, respond};
 use super::incoming::outgoing;
 use super::page::{Format, Page};
 use super::scan::Scan;
@@ -67,7 +67,7 @@ impl Queries {
         }
     }
 
-    fn open(&mut self, scan: Scan, now: Instant) -> Result<u64, Refusal> {
+    fn open(&mut self, scan: Scan, now: Instant) -> Result<u64, ApiError> {
         self.open.retain(|_, open| open.idle(now) < open.kept);
         while !self.has_room(scan.entries()) {
             // Finished queries make room first, then the longest unused ones, whatever their ttl.
@@ -81,7 +81,7 @@ impl Queries {
                      entries open; fix: try again; an unused query makes room after \
                      {BUCKET_QUERY_S} s"
                 );
-                return Err(Refusal::new(503, text));
+                return Err(ApiError::new(503, text));
             };
             self.open.remove(&id);
         }
@@ -103,14 +103,14 @@ impl Queries {
         self.open.len() < BUCKET_QUERIES && held + entries <= BUCKET_QUERY_ENTRIES
     }
 
-    fn get(&mut self, id: u64, now: Instant) -> Result<Arc<Mutex<Scan>>, Refusal> {
+    fn get(&mut self, id: u64, now: Instant) -> Result<Arc<Mutex<Scan>>, ApiError> {
         let open = self.open.get_mut(&id);
         let Some(open) = open.filter(|open| open.idle(now) < open.kept) else {
             let text = format!(
                 "Query {id} not found: it is forgotten {BUCKET_QUERY_S} s after its last use, or \
                  after its ttl if that is longer; fix: begin a new one"
             );
-            return Err(Refusal::new(404, text));
+            return Err(ApiError::new(404, text));
         };
         (open.used, open.delivery) = (now, Duration::ZERO);
         Ok(open.scan.clone())
@@ -130,10 +130,10 @@ pub(super) async fn open(
     source: &Arc<Source>,
     queries: &Mutex<Queries>,
     wanted: Wanted,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let scan = source.apart(|source, store| {
         let mut scan = Scan::new(wanted);
-        scan.look(source, store)?;
+        scan.refresh(source, store)?;
         Ok(scan)
     });
     let scan = scan.await?;
@@ -147,7 +147,7 @@ pub(super) async fn read_page(
     queries: &Mutex<Queries>,
     id: u64,
     format: Format,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let scan = lock(queries).get(id, Instant::now())?;
     let room = source.reserve().await?;
     let page = source.apart(move |source, store| {
@@ -156,7 +156,7 @@ pub(super) async fn read_page(
             && !matches!(&scan.wanted().names, Names::Address(own) if own == entry)
         {
             let text = format!("Query {id} does not belong to entry '{entry}'");
-            return Err(Refusal::new(404, text));
+            return Err(ApiError::new(404, text));
         }
         let mut page = Page::new(&format);
         scan.fill(&mut page, source, store)?;
@@ -172,7 +172,7 @@ pub(super) async fn read_page(
     });
     let (content, served) = page.await?;
     lock(queries).note(id, &served, Instant::now());
-    let (headers, values) = content.ok_or_else(|| Refusal::new(204, "No content"))?;
+    let (headers, values) = content.ok_or_else(|| ApiError::new(204, "No content"))?;
     Ok(respond(200, headers, outgoing(values, room)))
 }
 

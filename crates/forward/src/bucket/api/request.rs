@@ -3,7 +3,7 @@
 //! Such a request has one record, a batch of one entry, or a batch of several entries. `write.rs`
 //! treats all three alike.
 
-use super::answer::{Refusal, Refusals, done, respond};
+use super::answer::{ApiError, ApiErrors, done, respond};
 use super::path::{Entry, Part, number};
 use crate::rules::http::{ENCODED, Head, RecordError, read_batch};
 use crate::rules::multi;
@@ -31,14 +31,14 @@ enum Form {
 
 impl Changes {
     /// Reads a request whose address names the entry.
-    pub(super) fn of_entry(entry: &Entry, part: Part, head: &Parts) -> Result<Changes, Refusal> {
+    pub(super) fn of_entry(entry: &Entry, part: Part, head: &Parts) -> Result<Changes, ApiError> {
         let mut pairs = pairs(&head.headers)?;
         let name = entry.name.clone();
         if part == Part::Batch {
             return Changes::new(&entry.bucket, Form::Batch(name, read_batch(pairs)?), head);
         }
         let time = number(head.uri.query(), "ts")?;
-        let time = time.ok_or_else(|| Refusal::new(422, "'ts' parameter is required"))?;
+        let time = time.ok_or_else(|| ApiError::new(422, "'ts' parameter is required"))?;
         // An update has no value, so the declared length does not matter.
         let length = if head.method == Method::PATCH {
             Some("0")
@@ -51,12 +51,12 @@ impl Changes {
     }
 
     /// Reads a request whose headers name the entries.
-    pub(super) fn of_entries(bucket: &str, head: &Parts) -> Result<Changes, Refusal> {
+    pub(super) fn of_entries(bucket: &str, head: &Parts) -> Result<Changes, ApiError> {
         let request = multi::Request::read(&pairs(&head.headers)?)?;
         Changes::new(bucket, Form::Entries(request), head)
     }
 
-    fn new(bucket: &str, form: Form, head: &Parts) -> Result<Changes, Refusal> {
+    fn new(bucket: &str, form: Form, head: &Parts) -> Result<Changes, ApiError> {
         let changes = Changes {
             bucket: bucket.to_owned(),
             is_update: head.method == Method::PATCH,
@@ -69,7 +69,7 @@ impl Changes {
         if !changes.is_update && declared.is_some_and(|length| length.parse() != Ok(bytes)) {
             let text = "content-length header does not match the sum of the content-lengths in the \
                         headers";
-            return Err(Refusal::new(422, text));
+            return Err(ApiError::new(422, text));
         }
         Ok(changes)
     }
@@ -101,8 +101,8 @@ impl Changes {
 
     /// Builds the response. A single record's refusal is the status of its request. A batch gets
     /// 200, and a header for each refused record.
-    pub(super) fn answer(self, mut refusals: Refusals) -> Result<Response, Refusal> {
-        let errors = |refusals: Refusals| {
+    pub(super) fn answer(self, mut refusals: ApiErrors) -> Result<Response, ApiError> {
+        let errors = |refusals: ApiErrors| {
             let most = BUCKET_PAGE_HEADER_BYTES / refusals.len().max(1);
             refusals.into_iter().map(move |(place, refusal)| {
                 let (code, message) = (refusal.status, format!("{:.most$}", refusal.text));
@@ -131,7 +131,7 @@ fn declared_length(headers: &HeaderMap) -> Option<&str> {
 
 /// The headers of a request. Refuses a value that is not visible ASCII, because clients could not
 /// read it back.
-fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
+fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, ApiError> {
     let pairs = headers.iter().map(|(name, value)| {
         let name = name.as_str();
         match value.to_str() {
@@ -139,7 +139,7 @@ fn pairs(headers: &HeaderMap) -> Result<Vec<(&str, &str)>, Refusal> {
             Err(_) if !name.starts_with("x-reduct-") => Ok((name, "")),
             Err(_) => {
                 let text = format!("{name} is not ASCII; fix: percent-encode it");
-                Err(Refusal::new(422, text))
+                Err(ApiError::new(422, text))
             }
         }
     });

@@ -4,7 +4,7 @@
 //! return a record that is written later with an earlier time, as in ReductStore. Each page of a
 //! continuous query looks for new records and new entries. `query.rs` keeps the scans.
 
-use super::answer::Refusal;
+use super::answer::ApiError;
 use super::page::Page;
 use super::source::{Source, stale};
 use super::wanted::{Names, Wanted};
@@ -61,7 +61,7 @@ impl Scan {
     }
 
     /// Fails while the index may lack records of the query.
-    fn check_index(&self, source: &Source) -> Result<(), Refusal> {
+    fn check_index(&self, source: &Source) -> Result<(), ApiError> {
         match &self.wanted.names {
             Names::Address(name) => source.check_index(Some(name)),
             Names::Listed(names) => names.iter().try_for_each(|it| source.check_index(Some(it))),
@@ -70,7 +70,7 @@ impl Scan {
     }
 
     /// Finds the entries of the query, and the next record of each.
-    pub(super) fn look(&mut self, source: &Source, store: &Store) -> Result<(), Refusal> {
+    pub(super) fn refresh(&mut self, source: &Source, store: &Store) -> Result<(), ApiError> {
         self.check_index(source)?;
         self.ahead.clear();
         for entry in self.names(source, store)? {
@@ -84,10 +84,10 @@ impl Scan {
         Ok(())
     }
 
-    fn names(&self, source: &Source, store: &Store) -> Result<Vec<Arc<str>>, Refusal> {
+    fn names(&self, source: &Source, store: &Store) -> Result<Vec<Arc<str>>, ApiError> {
         let patterns = match &self.wanted.names {
             Names::Address(name) => {
-                let ends = store.index(|index| index.look()?.ends(name))?;
+                let ends = store.index(|index| index.snapshot()?.ends(name))?;
                 if ends.is_none() && self.cursors.is_empty() {
                     return Err(source.no_entry(name));
                 }
@@ -97,7 +97,7 @@ impl Scan {
             Names::Matching(patterns) => patterns,
         };
         let (mut names, mut behind) = (Vec::new(), Arc::from(""));
-        while let Some(name) = store.index(|index| index.look()?.next_entry(&behind))? {
+        while let Some(name) = store.index(|index| index.snapshot()?.next_entry(&behind))? {
             if patterns.matches(&name) {
                 names.push(name.clone());
             }
@@ -105,7 +105,7 @@ impl Scan {
                 let text = format!(
                     "more than {BUCKET_QUERY_ENTRIES} entries match; fix: use narrower patterns"
                 );
-                return Err(Refusal::new(422, text));
+                return Err(ApiError::new(422, text));
             }
             behind = name;
         }
@@ -118,7 +118,7 @@ impl Scan {
         if from >= end {
             return Ok(None);
         }
-        let rows = store.index(|index| index.look()?.rows(entry, from, end - 1, 1))?;
+        let rows = store.index(|index| index.snapshot()?.rows(entry, from, end - 1, 1))?;
         Ok(rows.first().map(|row| row.time))
     }
 
@@ -128,9 +128,9 @@ impl Scan {
         page: &mut Page,
         source: &Source,
         store: &Store,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         if self.wanted.continuous {
-            self.look(source, store)?;
+            self.refresh(source, store)?;
         } else {
             self.check_index(source)?;
         }
@@ -159,7 +159,7 @@ impl Scan {
         time: u64,
         entry: Arc<str>,
         found: Option<Found>,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, ApiError> {
         let mut from = time + 1;
         let mut next = self.next_time(store, &entry, from)?;
         let mut counts = self.cursors[&entry].counts.clone();
@@ -168,7 +168,7 @@ impl Scan {
             match self.wanted.selection.choose(&mut counts, time, &labels) {
                 Choice::Take if !page.push(&entry, time, &found) => return Ok(false),
                 Choice::Lacks(label) if self.wanted.strict => {
-                    return Err(Refusal::new(404, format!("Reference '{label}' not found")));
+                    return Err(ApiError::new(404, format!("Reference '{label}' not found")));
                 }
                 Choice::End => (from, next) = (u64::MAX, None),
                 Choice::Take | Choice::Skip | Choice::Lacks(_) => {}
@@ -188,8 +188,8 @@ fn read(
     reader: &mut Records,
     entry: &str,
     time: u64,
-) -> Result<Option<Found>, Refusal> {
-    let rows = store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+) -> Result<Option<Found>, ApiError> {
+    let rows = store.index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
     if !rows.iter().any(|row| source.is_kept(row)) {
         return Ok(None);
     }

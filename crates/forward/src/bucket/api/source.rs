@@ -3,7 +3,7 @@
 //! It owns a pool of log readers, and runs work that may block on other threads. It answers
 //! requests for a single record itself. Read `query.rs` for ranges.
 
-use super::answer::{Refusal, respond};
+use super::answer::{ApiError, respond};
 use super::incoming::{Room, outgoing};
 use super::path::Entry;
 use crate::bucket::index::Row;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// How often the log starts are refreshed. Each refresh takes a snapshot of the whole node.
-const LOOK: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where each log begins, by shard, and when that was looked up.
 type Starts = Option<(Instant, BTreeMap<u16, u64>)>;
@@ -53,40 +53,40 @@ impl Source {
     }
 
     /// Reserves memory for the values of one response.
-    pub(super) async fn reserve(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+    pub(super) async fn reserve(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         self.room.take(self.response_bytes).await
     }
 
     /// Fails unless `name` is this node's bucket.
-    pub(super) fn check_bucket(&self, name: &str) -> Result<(), Refusal> {
+    pub(super) fn check_bucket(&self, name: &str) -> Result<(), ApiError> {
         let own = &self.bucket.base.name;
         if name == own {
             return Ok(());
         }
         let text = format!("Bucket '{name}' is not found; this node has the bucket '{own}'");
-        Err(Refusal::new(404, text))
+        Err(ApiError::new(404, text))
     }
 
     /// The response to a request to create a bucket.
-    pub(super) fn refuse_bucket(&self, name: &str) -> Refusal {
+    pub(super) fn refuse_bucket(&self, name: &str) -> ApiError {
         let own = &self.bucket.base.name;
         if name == own {
-            return Refusal::new(409, format!("Bucket '{name}' already exists"));
+            return ApiError::new(409, format!("Bucket '{name}' already exists"));
         }
         let text = format!(
             "a node of millrace has one bucket, here '{own}'; fix: use it, or set bucket.name to \
              '{name}' and restart the node"
         );
-        Refusal::new(403, text)
+        ApiError::new(403, text)
     }
 
     /// The index, if it is complete. An incomplete index would report existing records as missing.
-    pub(super) fn store(&self) -> Result<Arc<Store>, Refusal> {
-        desk::open(&self.bucket).map_err(|why| Refusal::new(503, why))
+    pub(super) fn store(&self) -> Result<Arc<Store>, ApiError> {
+        desk::open(&self.bucket).map_err(|why| ApiError::new(503, why))
     }
 
     /// An error while the index may lack records that the log has, of this entry or else of any.
-    pub(super) fn check_index(&self, entry: Option<&str>) -> Result<(), Refusal> {
+    pub(super) fn check_index(&self, entry: Option<&str>) -> Result<(), ApiError> {
         let store = self.store()?;
         let has_reached = |shard| store.progress.has_reached(shard);
         if match entry {
@@ -97,24 +97,24 @@ impl Source {
         }
         let text = "the index is catching up with the log; fix: try again in a moment, and see \
                     `millrace status` if it takes longer";
-        Err(Refusal::new(503, text))
+        Err(ApiError::new(503, text))
     }
 
     /// Runs work on another thread, because it may block on the disk or the log.
     pub(super) async fn apart<T: Send + 'static>(
         self: &Arc<Source>,
-        work: impl FnOnce(&Source, &Store) -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<T, Refusal> {
+        work: impl FnOnce(&Source, &Store) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
         let (source, store) = (self.clone(), self.store()?);
         let done = tokio::task::spawn_blocking(move || work(&source, &store)).await;
-        done.unwrap_or_else(|_| Err(Refusal::new(500, "a thread failed; see the node's log")))
+        done.unwrap_or_else(|_| Err(ApiError::new(500, "a thread failed; see the node's log")))
     }
 
     /// Reads the log with a reader that is connected already, if there is one.
     pub(super) fn with_reader<T>(
         &self,
-        work: impl FnOnce(&mut Records) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
+        work: impl FnOnce(&mut Records) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
         let reader = lock(&self.readers).pop();
         let mut reader = reader.unwrap_or_else(|| self.bucket.base.records());
         let done = work(&mut reader)?;
@@ -126,7 +126,7 @@ impl Source {
         self: &Arc<Source>,
         entry: &Entry,
         time: Option<u64>,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, ApiError> {
         self.check_bucket(&entry.bucket)?;
         self.check_index(Some(&entry.name))?;
         let room = self.reserve().await?;
@@ -152,12 +152,12 @@ impl Source {
         store: &Store,
         entry: &str,
         time: Option<u64>,
-    ) -> Result<(u64, Found), Refusal> {
+    ) -> Result<(u64, Found), ApiError> {
         let (latest, rows) = store.index(|index| {
-            let look = index.look()?;
-            let latest = look.ends(entry)?.map(|(_, last)| last.time);
+            let snapshot = index.snapshot()?;
+            let latest = snapshot.ends(entry)?.map(|(_, last)| last.time);
             let time = time.or(latest).unwrap_or(0);
-            Ok((latest, look.rows(entry, time, time, usize::MAX)?))
+            Ok((latest, snapshot.rows(entry, time, time, usize::MAX)?))
         })?;
         if latest.is_none() {
             return Err(self.no_entry(entry));
@@ -180,7 +180,9 @@ impl Source {
     /// later (`sweep.rs`).
     pub(super) fn is_kept(&self, row: &Row) -> bool {
         let mut starts = lock(&self.starts);
-        let known = starts.take().filter(|(at, _)| at.elapsed() < LOOK);
+        let known = starts
+            .take()
+            .filter(|(at, _)| at.elapsed() < REFRESH_INTERVAL);
         let (_, logs) = starts.insert(known.unwrap_or_else(|| {
             let logs = self.bucket.base.logs().into_iter();
             let logs = logs.map(|(shard, (start, _))| (shard, start));
@@ -190,17 +192,17 @@ impl Source {
         row.operation == Operation::Write && row.place.offset >= start
     }
 
-    pub(super) fn no_entry(&self, entry: &str) -> Refusal {
+    pub(super) fn no_entry(&self, entry: &str) -> ApiError {
         let bucket = &self.bucket.base.name;
-        Refusal::new(
+        ApiError::new(
             404,
             format!("Entry '{entry}' not found in bucket '{bucket}'"),
         )
     }
 
-    pub(super) fn no_record(&self, entry: &str, time: u64) -> Refusal {
+    pub(super) fn no_record(&self, entry: &str, time: u64) -> ApiError {
         let bucket = &self.bucket.base.name;
-        Refusal::new(
+        ApiError::new(
             404,
             format!("Record {time} not found in entry {bucket}/{entry}"),
         )
@@ -208,6 +210,6 @@ impl Source {
 }
 
 /// The index names another record than the log has.
-pub(super) fn stale(entry: &str) -> Refusal {
+pub(super) fn stale(entry: &str) -> ApiError {
     Trouble::Stale(format!("a record of {entry} is not where it should be")).into()
 }

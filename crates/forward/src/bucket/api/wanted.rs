@@ -2,7 +2,7 @@
 //!
 //! `forward/select.rs` parses `when`. The error for an unsupported option names the option.
 
-use super::answer::Refusal;
+use super::answer::ApiError;
 use crate::rules::filter::Entries;
 use crate::rules::select::Selection;
 use millrace_wire::limits::BUCKET_QUERY_S;
@@ -34,13 +34,13 @@ pub(super) enum Names {
     Matching(Entries),
 }
 
-fn refused(text: impl Into<String>) -> Refusal {
-    Refusal::new(422, text)
+fn refused(text: impl Into<String>) -> ApiError {
+    ApiError::new(422, text)
 }
 
 impl Wanted {
     /// Reads the body of a query. `entry` is the entry in its address, if there is one.
-    pub(super) fn read(json: &[u8], entry: Option<&str>) -> Result<Wanted, Refusal> {
+    pub(super) fn read(json: &[u8], entry: Option<&str>) -> Result<Wanted, ApiError> {
         let mut wanted: Map<String, Value> = serde_json::from_slice(json)
             .map_err(|error| refused(format!("Invalid JSON: {error}")))?;
         // Clients send every field that they know, even if it is null.
@@ -50,7 +50,7 @@ impl Wanted {
             Some(kind) if kind == "REMOVE" => {
                 let text = "records are deleted by retention only; fix: set log.retention, and \
                             wait";
-                return Err(Refusal::new(405, text));
+                return Err(ApiError::new(405, text));
             }
             _ => return Err(refused("query_type must be \"QUERY\"")),
         }
@@ -95,7 +95,7 @@ impl Wanted {
 }
 
 impl Names {
-    fn read(list: Value, address: Option<&str>) -> Result<Names, Refusal> {
+    fn read(list: Value, address: Option<&str>) -> Result<Names, ApiError> {
         let names: Vec<String> = serde_json::from_value(list)
             .map_err(|error| refused(format!("entries must be a list of names: {error}")))?;
         if let Some(entry) = address {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn read(more: &str, entry: Option<&str>) -> Result<Wanted, Refusal> {
+fn read(more: &str, entry: Option<&str>) -> Result<Wanted, ApiError> {
     Wanted::read(
         format!(r#"{{"query_type":"QUERY"{more}}}"#).as_bytes(),
         entry,

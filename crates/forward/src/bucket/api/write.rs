@@ -8,7 +8,7 @@
 //! reason: a replicating ReductStore retries a failed request, but drops a record that gets its own
 //! 503 in a successful request. On the retry, the records that were written get 409.
 
-use super::answer::{Refusal, Refusals};
+use super::answer::{ApiError, ApiErrors};
 use super::incoming::{Incoming, Room};
 use super::request::Changes;
 use super::source::Source;
@@ -34,7 +34,7 @@ const APPEND: Duration = Duration::from_secs(10);
 /// How long to wait for an appended record to be indexed.
 const INDEX: Duration = Duration::from_secs(10);
 /// How often the index is polled during that wait.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Appends for all requests.
 pub(super) struct Writer {
@@ -60,7 +60,7 @@ impl Writer {
         }
     }
 
-    async fn producer(&self) -> Result<&Producer, Refusal> {
+    async fn producer(&self) -> Result<&Producer, ApiError> {
         let node = [self.source.base().node.clone()];
         let config = ProducerConfig::new()
             .credentials(self.source.base().credentials.clone())
@@ -77,7 +77,7 @@ impl Writer {
         &self,
         changes: Changes,
         body: &mut Incoming,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, ApiError> {
         let store = self.source.store()?;
         for (entry, _) in changes.records() {
             self.source.check_index(Some(entry))?;
@@ -93,8 +93,8 @@ impl Writer {
     }
 
     /// Finds the records that are refused whatever their values are.
-    fn check_all(&self, store: &Store, changes: &Changes) -> Result<Refusals, Refusal> {
-        let (mut refusals, mut unwanted) = (Refusals::new(), 0u64);
+    fn check_all(&self, store: &Store, changes: &Changes) -> Result<ApiErrors, ApiError> {
+        let (mut refusals, mut unwanted) = (ApiErrors::new(), 0u64);
         for (place, (entry, head)) in changes.records().enumerate() {
             self.check_late(store, store.shard_of(entry))?;
             let bucket = self.source.check_bucket(&changes.bucket);
@@ -105,7 +105,7 @@ impl Writer {
                          leave them out, or raise link.max_batch_bytes on all nodes",
                         head.time
                     );
-                    return Err(Refusal::new(413, text));
+                    return Err(ApiError::new(413, text));
                 }
                 Ok(()) => {}
                 Err(refusal) if refusal.status == 503 => return Err(refusal),
@@ -121,7 +121,7 @@ impl Writer {
     }
 
     /// Fails while an earlier append to this shard is missing from the index.
-    fn check_late(&self, store: &Store, shard: u16) -> Result<(), Refusal> {
+    fn check_late(&self, store: &Store, shard: u16) -> Result<(), ApiError> {
         let late = lock(&self.late).get(&shard).copied();
         let indexed = store.progress.next(shard);
         if let Some((offset, cluster)) = late
@@ -144,8 +144,8 @@ impl Writer {
         store: &Store,
         changes: &Changes,
         body: &mut Incoming,
-        refusals: &mut Refusals,
-    ) -> Result<(), Refusal> {
+        refusals: &mut ApiErrors,
+    ) -> Result<(), ApiError> {
         let (mut sent, mut skipped) = (Vec::new(), 0u64);
         let count = changes.records().len();
         for (place, (entry, head)) in changes.records().enumerate() {
@@ -166,7 +166,7 @@ impl Writer {
             record
                 .labels
                 .retain(|(_, value)| changes.keeps_empty_labels() || !value.is_empty());
-            match producer.send(record).await.map_err(Refusal::from) {
+            match producer.send(record).await.map_err(ApiError::from) {
                 Ok(pending) => sent.push(((place, entry, head.time), pending)),
                 // No retry can succeed, so refuse only this record.
                 Err(refusal) if matches!(refusal.status, 413 | 422) => {
@@ -182,7 +182,8 @@ impl Writer {
         }
         self.wait(store, &acks).await?;
         for ((place, entry, time), ack) in records.into_iter().zip(acks) {
-            let rows = store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+            let rows =
+                store.index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
             let (shard, offset) = (ack.shard.0, ack.offset.0);
             let own = RecordPosition { shard, offset };
             if !rows.iter().any(|row| row.place == own) {
@@ -193,11 +194,11 @@ impl Writer {
     }
 
     /// Whether a record may be appended.
-    fn check(&self, store: &Store, entry: &str, head: &Head) -> Result<(), Refusal> {
+    fn check(&self, store: &Store, entry: &str, head: &Head) -> Result<(), ApiError> {
         if !is_entry(entry) {
             let text = "Entry name can contain only letters, digits and [-,_,/] symbols, at most \
                         255";
-            return Err(Refusal::new(422, text));
+            return Err(ApiError::new(422, text));
         }
         check_labels(head)?;
         let most = (self.max_batch_bytes - BATCH_HEADER) as u64;
@@ -208,7 +209,7 @@ impl Writer {
                  or raise link.max_batch_bytes on all nodes",
                 head.length
             );
-            return Err(Refusal::new(413, text));
+            return Err(ApiError::new(413, text));
         }
         if self.has(store, entry, head.time)? {
             return Err(taken(head.time));
@@ -217,14 +218,14 @@ impl Writer {
     }
 
     /// Whether the bucket has a record.
-    fn has(&self, store: &Store, entry: &str, time: u64) -> Result<bool, Refusal> {
-        let rows = store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+    fn has(&self, store: &Store, entry: &str, time: u64) -> Result<bool, ApiError> {
+        let rows = store.index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
         Ok(rows.iter().any(|row| self.source.is_kept(row)))
     }
 
     /// Waits until these appends are indexed. After a timeout, writes to their shards are refused
     /// until the index catches up. Otherwise a retrying client would fill the log with duplicates.
-    async fn wait(&self, store: &Store, acks: &[Ack]) -> Result<(), Refusal> {
+    async fn wait(&self, store: &Store, acks: &[Ack]) -> Result<(), ApiError> {
         let is_late = |ack: &&Ack| store.progress.next(ack.shard.0) <= ack.offset.0;
         let until = Instant::now() + INDEX;
         while acks.iter().any(|ack| is_late(&ack)) {
@@ -236,15 +237,15 @@ impl Writer {
                 return Err(not_indexed());
             }
             store.progress.hurry.store(true, Ordering::Release);
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn update(&self, store: &Store, changes: &Changes) -> Result<Refusals, Refusal> {
+    async fn update(&self, store: &Store, changes: &Changes) -> Result<ApiErrors, ApiError> {
         self.source.check_bucket(&changes.bucket)?;
         let producer = self.producer().await?;
-        let (mut refusals, mut sent) = (Refusals::new(), Vec::new());
+        let (mut refusals, mut sent) = (ApiErrors::new(), Vec::new());
         for (place, (entry, head)) in changes.records().enumerate() {
             if let Some(fault) = &head.fault {
                 refusals.insert(place, fault.clone().into());
@@ -276,7 +277,7 @@ impl Writer {
         entry: &str,
         time: u64,
         update: &mut NewRecord,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let entry = entry.to_owned();
         let find = move |source: &Source, store: &Store| source.find(store, &entry, Some(time));
         let own = self.source.apart(find).await?.1.labels;
@@ -291,14 +292,14 @@ impl Writer {
     }
 }
 
-fn check_labels(head: &Head) -> Result<(), Refusal> {
+fn check_labels(head: &Head) -> Result<(), ApiError> {
     if let Some(fault) = &head.fault {
         return Err(fault.clone().into());
     }
     if head.labels.contains_key(CONTENT_TYPE) {
         let text = "the label content-type is for the content type of the record; fix: choose \
                     another name";
-        return Err(Refusal::new(422, text));
+        return Err(ApiError::new(422, text));
     }
     Ok(())
 }
@@ -314,15 +315,15 @@ fn record(entry: &str, head: &Head, attempt: Attempt, value: Vec<u8>) -> NewReco
     }
 }
 
-fn taken(time: u64) -> Refusal {
-    Refusal::new(
+fn taken(time: u64) -> ApiError {
+    ApiError::new(
         409,
         format!("A record with timestamp {time} already exists"),
     )
 }
 
-fn not_indexed() -> Refusal {
+fn not_indexed() -> ApiError {
     let text = "the records were appended, but the index does not have them yet; fix: try again; a \
                 409 then means that the record is already written";
-    Refusal::new(503, text)
+    ApiError::new(503, text)
 }

@@ -18,7 +18,7 @@ use ureq::{Error, Timeout};
 /// Timeout for connecting to one address.
 const CONNECT: Duration = Duration::from_secs(10);
 /// How often a waiting connection checks whether bytes were acknowledged.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Limit on the silence while the other side has not acknowledged all bytes. The longer silence
 /// that a request may ask for is meant for bytes inside a proxy.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(90);
@@ -92,8 +92,8 @@ pub(super) struct Line {
 impl Line {
     fn new(stream: TcpStream, buffers: LazyBuffers, silence: Silence) -> io::Result<Line> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(LOOK))?;
-        stream.set_write_timeout(Some(LOOK))?;
+        stream.set_read_timeout(Some(POLL_INTERVAL))?;
+        stream.set_write_timeout(Some(POLL_INTERVAL))?;
         Ok(Line {
             stream,
             buffers,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 /// A request that was not carried out, or only in part.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct HttpError {
     /// The HTTP status.
     pub status: u16,
     /// A name for programs.
@@ -24,9 +24,9 @@ pub struct Refusal {
     more: Vec<(&'static str, Value)>,
 }
 
-impl Refusal {
-    pub(super) fn new(status: u16, error: &'static str, message: impl Into<String>) -> Refusal {
-        Refusal {
+impl HttpError {
+    pub(super) fn new(status: u16, error: &'static str, message: impl Into<String>) -> HttpError {
+        HttpError {
             status,
             error,
             message: message.into(),
@@ -34,29 +34,29 @@ impl Refusal {
         }
     }
 
-    pub(super) fn bad(message: impl Into<String>) -> Refusal {
-        Refusal::new(400, "bad_request", message)
+    pub(super) fn bad(message: impl Into<String>) -> HttpError {
+        HttpError::new(400, "bad_request", message)
     }
 
-    pub(super) fn not_found(message: impl Into<String>) -> Refusal {
-        Refusal::new(404, "not_found", message)
+    pub(super) fn not_found(message: impl Into<String>) -> HttpError {
+        HttpError::new(404, "not_found", message)
     }
 
-    pub(super) fn too_large(message: impl Into<String>) -> Refusal {
-        Refusal::new(413, "too_large", message)
+    pub(super) fn too_large(message: impl Into<String>) -> HttpError {
+        HttpError::new(413, "too_large", message)
     }
 
-    pub(super) fn unavailable(message: impl Into<String>) -> Refusal {
-        Refusal::new(503, "unavailable", message)
+    pub(super) fn unavailable(message: impl Into<String>) -> HttpError {
+        HttpError::new(503, "unavailable", message)
     }
 
     /// The log differs from the client's at `offset` or earlier.
-    pub(super) fn truncated(offset: u64) -> Refusal {
+    pub(super) fn truncated(offset: u64) -> HttpError {
         let message = format!(
             "the record before that offset has another epoch, so the log differs from yours at \
              offset {offset} or earlier; fix: read again from there"
         );
-        Refusal::new(409, "truncated", message).with("offset", offset)
+        HttpError::new(409, "truncated", message).with("offset", offset)
     }
 
     /// Whether the request may have taken effect.
@@ -83,7 +83,7 @@ impl Refusal {
     }
 
     /// Adds a field, unless the answer has it.
-    pub(super) fn with(mut self, name: &'static str, value: impl Into<Value>) -> Refusal {
+    pub(super) fn with(mut self, name: &'static str, value: impl Into<Value>) -> HttpError {
         if self.more.iter().all(|(known, _)| *known != name) {
             self.more.push((name, value.into()));
         }
@@ -91,15 +91,15 @@ impl Refusal {
     }
 }
 
-impl From<ClientError> for Refusal {
-    fn from(error: ClientError) -> Refusal {
+impl From<ClientError> for HttpError {
+    fn from(error: ClientError) -> HttpError {
         let (code, [one, two]) = match &error {
             ClientError::Failed(Failure::Refused { code, details }) => (*code, *details),
             ClientError::Failed(Failure::Truncated { last_common }) => (None, [*last_common, 0]),
             ClientError::Failed(Failure::OutOfRange { start, end, .. }) => (None, [*start, *end]),
             _ => (None, [0; 2]),
         };
-        let new = |status, name| Refusal::new(status, name, error.to_string());
+        let new = |status, name| HttpError::new(status, name, error.to_string());
         match error.kind() {
             ErrorKind::InvalidInput if matches!(error, ClientError::Setting(..)) => {
                 new(400, "bad_request")
@@ -119,18 +119,18 @@ impl From<ClientError> for Refusal {
             }
             ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => {
                 let message = format!("the nodes refuse the gateway: {error}");
-                Refusal::new(403, "forbidden", message)
+                HttpError::new(403, "forbidden", message)
             }
             ErrorKind::NotFound => new(404, "not_found"),
             ErrorKind::WrongOffset => new(409, "wrong_offset").with("offset", one),
-            ErrorKind::Truncated => Refusal::truncated(one),
+            ErrorKind::Truncated => HttpError::truncated(one),
             ErrorKind::TooLarge => new(413, "too_large"),
             ErrorKind::OutOfRange => {
                 let message = format!(
                     "the offset is not in the log, which holds {one} to {two}; fix: name one in \
                      between"
                 );
-                let refusal = Refusal::new(416, "out_of_range", message);
+                let refusal = HttpError::new(416, "out_of_range", message);
                 refusal.with("start", one).with("end", two)
             }
             ErrorKind::LogFull => new(503, "log_full"),
@@ -141,7 +141,7 @@ impl From<ClientError> for Refusal {
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = json_answer(self.json());
         *response.status_mut() = StatusCode::from_u16(self.status).expect("a valid status");
