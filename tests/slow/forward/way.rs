@@ -143,7 +143,7 @@ fn a_clean_stop_lets_the_request_under_way_finish() {
     assert!(proxy.bytes_up() < 260_000, "no further request begins");
 }
 
-/// `crates/forward/src/bucket/send/line_tests.rs` has the small version.
+/// `crates/forward/src/bucket/target/line_tests.rs` has the small version.
 #[test]
 #[ignore = "minutes"]
 fn a_record_of_a_megabyte_crosses_64_kbit_once() {

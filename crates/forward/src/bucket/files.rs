@@ -82,7 +82,7 @@ pub(super) fn write_all(path: &Path, writes: &[(u64, Vec<u8>)]) -> Result<()> {
     write().map_err(at(path))
 }
 
-/// Reads slots of a ring file, for `forward/ring.rs`; opens the file at the first read.
+/// Reads slots of a ring file, for `rules/ring.rs`; opens the file at the first read.
 pub(super) fn reader(path: &Path) -> impl FnMut(u64, &mut [u8]) -> Result<()> {
     let mut open = None;
     move |offset, bytes| {

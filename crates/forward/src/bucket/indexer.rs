@@ -6,7 +6,7 @@
 //!
 //! From time to time it durably commits each ring's positions together with the log offsets read.
 //! After a crash it replays from those offsets, which puts the same references into the same slots.
-//! `forward/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
+//! `rules/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
 //! `sweep.rs` next.
 
 use super::files::{self, RingError};

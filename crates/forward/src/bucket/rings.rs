@@ -1,4 +1,4 @@
-//! The ring files of one task: carries out on disk what `forward/ring.rs` decides.
+//! The ring files of one task: carries out on disk what `rules/ring.rs` decides.
 //!
 //! Each entry has a ring at `<bucket>/<entry>/<task>.log`. The indexer appends references and the
 //! task's sender removes them, each holding the task's lock for one ring at a time. There may be

@@ -1,4 +1,4 @@
-//! The sender of one task: a thread that does what `forward/sender.rs` decides.
+//! The sender of one task: a thread that does what `rules/sender.rs` decides.
 //!
 //! The sender thread looks up pending records, reads them from the log and sends them. The target's
 //! responses decide which references leave the ring. A slow target blocks only this thread. After a

@@ -2,12 +2,10 @@
 //!
 //! It blocks and sends one request at a time. The token file is read before the first request, and
 //! again after the target refuses the token. TLS certificates are always verified, against the
-//! system's roots or `ca_file`. `send.rs` builds the requests. `send/line.rs` has the
-//! connection and its timeouts, `send/proxy.rs` chooses the proxy.
+//! system's roots or `ca_file`. `send.rs` builds the requests. `target/line.rs` has the
+//! connection and its timeouts, `target/proxy.rs` chooses the proxy.
 
-#[path = "send/line.rs"]
 mod line;
-#[path = "send/proxy.rs"]
 mod proxy;
 
 use crate::rules::http::{ENCODED, HEAD_MOST, status_of};

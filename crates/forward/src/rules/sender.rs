@@ -12,12 +12,10 @@
 //! an unanswered record, the sender asks whether the target has it (`sender/queue.rs`).
 //! `verdict.rs` interprets the responses.
 
-#[path = "sender/queue.rs"]
+mod messages;
 mod queue;
-#[path = "sender/words.rs"]
-mod words;
 
-pub use words::{
+pub use messages::{
     Action, Counts, Kind, Lost, Next, Reference, Reply, Report, Request, Settings, Status,
 };
 
@@ -441,5 +439,6 @@ fn actions(entry: String, outcome: Outcome) -> Vec<Action> {
 mod tests;
 
 #[cfg(test)]
-#[path = "sender/model_tests.rs"]
+mod model_target;
+#[cfg(test)]
 mod model_tests;

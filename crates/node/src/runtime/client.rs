@@ -10,26 +10,21 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
-use super::{connections, seats, server, snapshots, status};
-use crate::config::{self, Config};
+use super::{connections, metadata, seats, server, snapshots, status};
 use crate::reactor::tasks::yield_if_needed;
 use crate::security::Need;
-use crate::status::Slot;
 use millrace_engine::shard::CursorOrder;
 use millrace_engine::shard::event::BlocksWanted;
-use millrace_engine::shard::{Event, LogStatus, Request, Role};
-use millrace_engine::star::NodeView;
+use millrace_engine::shard::{Event, Request};
 use millrace_wire::body::{
-    Append, Blocks, Body, CONFIRMED, Cursor, Find, MetadataOk, NodeAddress, PROTOCOL, Read, StarOk,
-    StatusOk,
+    Append, Blocks, Body, CONFIRMED, Cursor, Find, PROTOCOL, Read, StatusOk,
 };
 use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{Operation, Stamp};
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
-use millrace_wire::types::{Epoch, Level, LogId, NodeId, Offset, ReadLevel, ShardId};
-use std::collections::BTreeMap;
+use millrace_wire::types::{Epoch, Level, LogId, Offset, ReadLevel};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -95,7 +90,7 @@ async fn handle(
             connection.refuse(Code::WrongVersion, versions, correlation, log);
         }
         Some(Ok(Body::Metadata(_))) => connection.send(metadata_frame(core, query)),
-        Some(Ok(Body::Star(_))) => connection.send_body(star(core), correlation, log),
+        Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
         Some(Ok(Body::Read(body))) => return Ok(read(core, connection, &body, query).await),
         Some(Ok(Body::Find(Find { timestamp }))) => {
@@ -170,7 +165,8 @@ fn needs_seat(incoming: &Incoming) -> bool {
 /// The answer to `Metadata`.
 fn metadata_frame(core: &Core, query: Query) -> Vec<u8> {
     let payload = core.node.members.finalized().to_payload();
-    let head = Body::from(metadata(core)).encode(query.correlation, query.log, payload.len());
+    let head =
+        Body::from(metadata::cluster(core)).encode(query.correlation, query.log, payload.len());
     [head, payload].concat()
 }
 
@@ -225,19 +221,6 @@ fn find_log(core: &Core, connection: &Connection, correlation: u64, log: LogId) 
         connection.refuse(Code::UnknownLog, [0, 0], correlation, log);
     }
     owner.map(Home::Core)
-}
-
-/// The port on which a core of this node listens.
-pub(super) fn port_of(config: &Config, core: usize) -> u16 {
-    let port = config
-        .node
-        .address
-        .rsplit_once(':')
-        .map(|(_, port)| port.parse::<u16>());
-    let port = port
-        .and_then(Result::ok)
-        .expect("the configuration was checked");
-    port + core as u16
 }
 
 /// Records a request as unanswered. Ends the connection and returns false if the correlation id is
@@ -430,91 +413,4 @@ async fn submit_query(
         correlation,
     };
     submit(core, connection, home, log, event(request)).await
-}
-
-/// The newest topology that the logs of this node have published.
-fn star(core: &Core) -> StarOk {
-    let published: Vec<_> = core.node.published.iter().map(Slot::read).collect();
-    let logs = published.iter().flat_map(|logs| logs.iter());
-    let topology = NodeView::of(logs.map(|log| &log.star)).newest;
-    StarOk { topology }
-}
-
-/// The logs that mirror another cluster, each with a node that holds it. Omits a log that is still
-/// a mirror although this cluster has become the primary, because it is about to get a leader.
-fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
-    let Config { cluster, node, .. } = &core.node.config;
-    let holder = |status: &LogStatus| {
-        let topology = status.star.topology.as_ref();
-        if topology.is_some_and(|it| it.primary == cluster.id) {
-            return None;
-        }
-        let own = (status.role == Role::Mirror).then_some(node.id);
-        let holder = own.or(status.star.holder)?;
-        Some((status.log, holder))
-    };
-    let mut logs = BTreeMap::new();
-    for published in core.node.published.iter().map(Slot::read) {
-        logs.extend(published.iter().filter_map(holder));
-    }
-    logs
-}
-
-/// This node's view of the nodes, the leaders, and which leaders accept appends.
-fn metadata(core: &Core) -> MetadataOk {
-    let Config {
-        node,
-        cluster,
-        cores,
-        log,
-        ..
-    } = &core.node.config;
-    let address = |id: NodeId| NodeAddress {
-        node: id,
-        address: core.node.address(id).unwrap_or_default(),
-        // Clients must ask each node for its own core count.
-        cores: if id == node.id { cores.count as u16 } else { 0 },
-    };
-    let origin = cluster.origin_of(node.id);
-    let shards = (0..cluster.shards).map(ShardId);
-    let logs: Vec<LogId> = shards.map(|shard| LogId { origin, shard }).collect();
-    let open = snapshots::open_epochs(core);
-    let epoch = |log: &LogId| open.get(log).copied().unwrap_or_default();
-    let mut known = snapshots::leaders(core);
-    // A secondary cluster has no leaders, but clients wait until a leader is named. So this node
-    // names a holder, if possible itself. Readers then read there, and a producer without star
-    // support gets `NotPrimary` at once.
-    for (log, holder) in secondary_logs(core) {
-        if !open.contains_key(&log) {
-            known.insert(log, holder);
-        }
-    }
-    let (config, members) = (&core.node.config, &core.node.members);
-    let has_rosters = members.listed(config).is_some();
-    let placed = |log: &LogId| {
-        if cluster.election || has_rosters {
-            NodeId(0)
-        } else {
-            cluster.leader(*log)
-        }
-    };
-    let leader = |log: &LogId| known.get(log).copied().unwrap_or(placed(log));
-    let (default_level, default_read_level) = match cluster.kind {
-        config::Kind::Set => (Level::Quorum, ReadLevel::Committed),
-        config::Kind::Mesh => (Level::Leader, ReadLevel::Local),
-    };
-    MetadataOk {
-        protocol: PROTOCOL,
-        node: node.id,
-        cluster: cluster.id,
-        default_level: default_level.number(),
-        max_batch_bytes: log.max_batch_bytes as u32,
-        max_batch_records: log.max_block_records,
-        nodes: members.nodes(config).into_iter().map(address).collect(),
-        leaders: logs.iter().map(leader).collect(),
-        epochs: logs.iter().map(epoch).collect(),
-        origin,
-        origins: cluster.origins(),
-        default_read_level: default_read_level.number(),
-    }
 }

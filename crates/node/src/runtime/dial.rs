@@ -8,7 +8,8 @@
 
 use super::connection::Connection;
 use super::driver::Core;
-use super::peer::{self, hello, no_log};
+use super::hello::{hello, no_log};
+use super::peer;
 use super::reader::{ReadError, Reader};
 use super::throttle::{self, Stage};
 use super::trust::{self, HandshakeError};

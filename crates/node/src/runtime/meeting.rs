@@ -2,12 +2,12 @@
 //!
 //! `wire/disks.rs` has the rules. Both sides exchange their lists until the lists are equal. A node
 //! saves each update to disk before it sends its list again. The exchange is skipped if the peer
-//! lacks the capability `DiskNumbers`. Read `peer.rs` for the whole handshake.
+//! lacks the capability `DiskNumbers`. Read `hello.rs` for the whole handshake.
 
 use super::connection::Connection;
 use super::driver::Core;
+use super::hello::no_log;
 use super::node::Node;
-use super::peer::no_log;
 use super::reader::{ReadError, Reader};
 use super::trust::{self, HandshakeError};
 use crate::datadir::identity;

@@ -1,32 +1,28 @@
-//! Connections between nodes: the handshake, then frames for the logs.
+//! Serves a connection between two nodes: passes its frames to the logs.
 //!
-//! A data connection carries one log. A control connection joins two cores and carries all logs
-//! that both own; the node with the lower id dials it (`dial.rs`).
-//!
-//! The handshake checks, in order: protocol, cluster, node and cluster settings; TLS and the
-//! certificate (`access.rs`); the secret, if there is one (`trust.rs`); the finalized capabilities
-//! (`members.rs`); and the disk id (`meeting.rs`).
+//! A data connection carries one log. A control connection joins two cores and carries the
+//! heartbeats of all logs that both own. So they share a write, and never queue behind blocks. The
+//! node with the lower id dials it (`dial.rs`). No frame reaches a log before the nodes have passed
+//! `hello.rs` and `meeting.rs`.
 
-use super::access;
-use super::client::port_of;
 use super::connection::{Connection, Kind};
 use super::driver::Core;
+use super::hello::{greet, no_log};
 use super::meeting;
 use super::reader::{Incoming, ReadError, Reader};
 use super::throttle::{self, Stage};
-use super::trust::{self, HandshakeError};
+use super::trust::HandshakeError;
 use super::{connections, duplicate_ids};
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use millrace_engine::shard::Event;
-use millrace_wire::body::{Body, Channel, Error, Hello, HelloOk, PROTOCOL};
+use millrace_wire::body::{Body, Channel, Error, Hello};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::disks::starts_history;
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
-use millrace_wire::trust::HAS_SECRET;
-use millrace_wire::types::{BufferId, LogId, NodeId, ShardId};
+use millrace_wire::types::{BufferId, LogId, NodeId};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -67,36 +63,6 @@ pub(super) async fn serve_accepted(
     take_frames(core, connection, reader, node, channel, false, logs).await
 }
 
-/// Answers a Hello and authenticates the peer, before any of its frames reach a log.
-pub(super) async fn greet(
-    core: &Core,
-    connection: &Connection,
-    reader: &mut Reader,
-    hello: &Hello,
-    log: LogId,
-) -> Result<(), HandshakeError> {
-    check(core, hello, log).map_err(HandshakeError::Here)?;
-    access::check_node(core, connection, hello)?;
-    trust::demand(core, connection, reader, hello, log).await?;
-    access::check_mirror(core, connection, hello.cluster).map_err(HandshakeError::Here)?;
-    let said = Capabilities::from_bits(hello.capabilities);
-    let members = &core.node.members;
-    if hello.channel != Channel::Star {
-        members
-            .check(hello.node, said)
-            .map_err(HandshakeError::Here)?;
-    }
-    let config = &core.node.config;
-    let answer = HelloOk {
-        protocol: PROTOCOL,
-        node: config.node.id,
-        cores: config.cores.count as u16,
-        capabilities: Capabilities::HERE.bits(),
-    };
-    connection.send_body(answer, 0, log);
-    trust::trusted(core, reader).await
-}
-
 /// Refuses a dialing node. Reports the reason to that node, the shards and the operator.
 fn refuse_accepted(
     core: &Core,
@@ -123,51 +89,6 @@ fn refuse_accepted(
             let address = connection.address;
             tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
         }
-    }
-    Ok(())
-}
-
-/// Why a Hello is refused, with this side's value and the other's.
-fn check(core: &Core, hello: &Hello, log: LogId) -> Result<(), (Code, [u64; 2])> {
-    let config = &core.node.config;
-    if hello.protocol != PROTOCOL {
-        let versions = [u64::from(PROTOCOL), u64::from(hello.protocol)];
-        return Err((Code::WrongVersion, versions));
-    }
-    match hello.channel {
-        Channel::Star => super::star::check(core, hello)?,
-        Channel::Data | Channel::Control => check_member(core, hello)?,
-    }
-    trust::agree(core, hello)?;
-    if hello.channel != Channel::Control && core.logs.index_of(log).is_none() {
-        return Err(match core.owner(log) {
-            Some(owner) => (Code::WrongCore, [u64::from(port_of(config, owner)), 0]),
-            None => (Code::UnknownLog, [0, 0]),
-        });
-    }
-    Ok(())
-}
-
-fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
-    let config = &core.node.config;
-    let (here, there) = (config.cluster.id.0, hello.cluster.0);
-    if here != there {
-        return Err((Code::WrongCluster, [u64::from(here), u64::from(there)]));
-    }
-    // A removed node must get the list that tells it so.
-    let known =
-        core.node.address(hello.node).is_some() || core.node.members.has_removed(hello.node);
-    let leaves_ids = !config.cluster.is_fixed && hello.fingerprint == config.star_fingerprint();
-    if !known && leaves_ids && hello.target == config.node.id {
-        return Err((Code::NotJoined, [0; 2]));
-    }
-    if hello.target != config.node.id || hello.node == config.node.id || !known {
-        let nodes = [u64::from(config.node.id.0), u64::from(hello.target.0)];
-        return Err((Code::WrongNode, nodes));
-    }
-    if hello.fingerprint != config.fingerprint() && !leaves_ids {
-        let prints = [config.fingerprint(), hello.fingerprint].map(u64::from);
-        return Err((Code::WrongFingerprint, prints));
     }
     Ok(())
 }
@@ -525,36 +446,5 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
             | Body::Resume(_),
         ) => dialed,
         _ => false,
-    }
-}
-
-/// The Hello of this core.
-pub(super) fn hello(core: &Core, target: NodeId, channel: Channel) -> Hello {
-    let config = &core.node.config;
-    Hello {
-        protocol: PROTOCOL,
-        cluster: config.cluster.id,
-        node: config.node.id,
-        target,
-        channel,
-        cores: config.cores.count as u16,
-        core: core.index as u16,
-        fingerprint: match channel {
-            Channel::Star => config.star_fingerprint(),
-            Channel::Data | Channel::Control => core.node.members.fingerprint(config),
-        },
-        capabilities: Capabilities::HERE.bits()
-            | match core.node.security.secrets() {
-                Some(_) => HAS_SECRET,
-                None => 0,
-            },
-    }
-}
-
-/// A placeholder log id for the Hello of a control connection, which serves many logs.
-pub(super) fn no_log(core: &Core) -> LogId {
-    LogId {
-        origin: core.node.config.cluster.id,
-        shard: ShardId(0),
     }
 }

@@ -6,7 +6,7 @@
 
 use super::connection::Connection;
 use super::driver::Core;
-use super::peer::no_log;
+use super::hello::no_log;
 use millrace_engine::shard::{Event, Pulses};
 use millrace_wire::body::Pulse;
 use millrace_wire::limits;

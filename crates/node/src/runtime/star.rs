@@ -9,7 +9,7 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
 use super::trust::HandshakeError;
-use super::{connections, peer};
+use super::{connections, hello, peer};
 use crate::status::Slot;
 use millrace_engine::shard::{Event, LogStatus};
 use millrace_engine::star::change::{Order, Plan};
@@ -35,7 +35,7 @@ pub(super) async fn serve_accepted(
         cluster: hello.cluster,
         node: hello.node,
     };
-    match peer::greet(core, connection, reader, hello, log).await {
+    match hello::greet(core, connection, reader, hello, log).await {
         Ok(()) => {
             let local = core.logs.index_of(log).expect("the handshake checked it");
             core.seats.leave(connection);

@@ -2,7 +2,7 @@
 //!
 //! `wire/trust.rs` defines the proofs and their order. An unexpected frame or a payload closes the
 //! connection, so an unproven peer gets no memory beyond its read buffer. The connection's
-//! `deadline` limits the whole handshake. Read `peer.rs` and `dial.rs` for the two sides.
+//! `deadline` limits the whole handshake. Read `hello.rs` and `dial.rs` for the two sides.
 
 use super::connection::Connection;
 use super::driver::Core;

@@ -2,7 +2,7 @@
 //!
 //! Every response carries the API version, because clients use it to choose their requests. Errors
 //! use ReductStore's status codes and headers. Messages that its clients parse also use its
-//! wording. `forward/verdict.rs` shows how a sender interprets each status.
+//! wording. `rules/verdict.rs` shows how a sender interprets each status.
 
 use crate::bucket::store::Trouble;
 use crate::rules::filter::FilterError;

@@ -1,6 +1,6 @@
 //! Parses the JSON of a query: its entries, its time range, its condition and its options.
 //!
-//! `forward/select.rs` parses `when`. The error for an unsupported option names the option.
+//! `rules/select.rs` parses `when`. The error for an unsupported option names the option.
 
 use super::answer::ApiError;
 use crate::rules::filter::Entries;

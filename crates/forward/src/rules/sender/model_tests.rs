@@ -5,15 +5,12 @@
 //! leaves unfinished records that return 409 forever. After the faults end, every record must be at
 //! the target (in its entry or under `/resent`) or be counted as lost.
 
-#[path = "model_target.rs"]
-mod target;
-
+use super::model_target::{Stored, Target};
 use super::*;
 use crate::rules::http::{
     Answer, Batch, Carrier, Head, Header, RecordError, read_batch, read_lengths, write_page,
 };
 use crate::rules::verdict::Loss;
-use target::{Stored, Target};
 
 const ENTRIES: [&str; 3] = ["a", "b", "c/d"];
 const HOUR: u64 = 3_600 * SECOND;
