@@ -4,9 +4,10 @@
 //! *ring* is a file that queues the references that one task still has to send for one entry.
 //!
 //! The bucket runs inside the node's process but reads committed records like any other client. It
-//! shares no lock, queue or thread with appends. If one of its threads fails, the thread restarts
-//! and the node keeps running. To follow a record, read `follow.rs`, `indexer.rs`, `rings.rs` and
-//! `send.rs`, in that order.
+//! shares no lock, queue or thread with appends: cores never decode a record, and no append waits
+//! for an index or a target. If one of its threads fails, the thread restarts and the node keeps
+//! running. To follow a record, read `follow.rs`, `indexer.rs`, `rings.rs` and `send.rs`, in that
+//! order.
 //!
 //! ```text
 //! logs --follow--> indexer --rows--> index      a thread for each shard, and one that writes

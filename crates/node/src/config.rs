@@ -36,13 +36,13 @@ pub use star::Star;
 /// A finished configuration: every value checked, alone and against the others.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node.
+    /// `[node]`: the settings of this node alone.
     pub node: Node,
     /// The cluster: the same on all its nodes.
     pub cluster: Cluster,
     /// The cores of this node.
     pub cores: Cores,
-    /// The logs.
+    /// `[log]`: segments, blocks and retention.
     pub log: Log,
     /// The links between nodes.
     pub link: Link,
@@ -66,9 +66,9 @@ pub struct Config {
 /// `[node]`.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Its number, one of the cluster's nodes.
+    /// `node.id`, which is one of the ids in `cluster.nodes`.
     pub id: NodeId,
-    /// Its data directory.
+    /// `node.data_dir`: holds the logs and the identity of the node.
     pub data_dir: PathBuf,
     /// Where it listens: host and base port; core `k` listens on `port + k`.
     pub address: String,
@@ -87,7 +87,7 @@ pub struct Node {
 /// `node.log`: how the lines that a node prints look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Plain lines, for people.
     Text,
     /// One JSON object a line.
     Json,
@@ -96,7 +96,7 @@ pub enum LogFormat {
 /// `[cluster]`.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// Its number.
+    /// `cluster.id`. Nodes with different cluster ids refuse each other as members.
     pub id: OriginId,
     /// The origin in the ids of a set's logs. In a star it is the id of the star's first primary;
     /// otherwise it is this cluster's id.
@@ -115,7 +115,7 @@ pub struct Cluster {
     pub copies: Option<u8>,
     /// Minimum election timeout, milliseconds. The maximum is twice this value.
     pub election_timeout_ms: u64,
-    /// Its nodes, by ascending id.
+    /// `cluster.nodes`, by ascending id.
     pub nodes: Vec<NodeEntry>,
     /// The secret's files: none, one, or two during rotation. Their contents are not part of the
     /// configuration: see `runtime/secret.rs`.
@@ -145,11 +145,11 @@ impl Kind {
 /// One `[[cluster.nodes]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEntry {
-    /// The node.
+    /// The `node.id` in the node's own configuration.
     pub id: NodeId,
     /// Host and base port.
     pub address: String,
-    /// Its rack, with `cluster.copies`; else empty.
+    /// The node's rack. Empty without `cluster.copies`.
     pub rack: String,
 }
 
@@ -238,7 +238,7 @@ pub enum ZeroCopy {
     Auto,
     /// Even if the kernel copies anyway.
     On,
-    /// Never.
+    /// The kernel copies every send.
     Off,
 }
 
@@ -260,16 +260,16 @@ pub enum Source {
     Default,
     /// The preset of this name.
     Preset(&'static str),
-    /// The file.
+    /// The configuration file.
     File {
-        /// Its path as given.
+        /// The path as the operator gave it.
         file: String,
         /// The line of the key, counted from 1.
         line: usize,
     },
     /// An environment variable.
     Environment(String),
-    /// A flag.
+    /// A flag on the command line.
     Flag,
 }
 
@@ -323,7 +323,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// A refusal.
+    /// An error that says which value of `key` breaks which rule, and how to fix it.
     pub fn new(
         key: impl Into<String>,
         value: impl fmt::Display,
@@ -387,7 +387,8 @@ impl Cluster {
     }
 
     /// The configured leader of a log; with elections, only the preferred leader. A set assigns
-    /// shards round robin by ascending node id. In a mesh the log's origin leads.
+    /// shards round robin by ascending node id, which spreads the leaders evenly until the cluster
+    /// is resized. In a mesh the log's origin leads.
     pub fn leader(&self, log: LogId) -> NodeId {
         match self.kind {
             Kind::Set => self.nodes[usize::from(log.shard.0) % self.nodes.len()].id,

@@ -1,6 +1,7 @@
 //! The gateway: append, read and follow over HTTP.
 //!
-//! It is an ordinary client with one identity and no state, and runs on one thread. It connects
+//! It is an ordinary client with one identity and no state, and runs on one thread. It has a
+//! process of its own, so nodes never encode a record and HTTP cannot slow their cores. It connects
 //! when the first request needs it, so it starts and answers 503 while the cluster is down.
 //!
 //! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs` and `listing.rs`

@@ -96,7 +96,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between checks for readiness or a failed start.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same once the node is ready, when a failure is unlikely.
+/// Interval between those checks once the node is ready, when a failure is unlikely.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Options that only the command line sets.
@@ -109,7 +109,7 @@ pub struct ServeOptions {
 }
 
 /// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
-/// bucket's threads are exempt: they are restarted.
+/// bucket's threads are exempt: they parse untrusted input, and are restarted.
 pub fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -36,7 +36,7 @@ const ACCESS: &str = "access.file";
 /// Time between two reads of the files. A change takes effect at the second read.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// The keys, the secret and the access rules that are in force on a node.
 pub struct Security {
     config: Config,
     secrets: Option<Secrets>,

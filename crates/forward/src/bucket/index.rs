@@ -55,7 +55,7 @@ fn damaged() -> Box<redb::Error> {
 /// Where a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordPosition {
-    /// The shard.
+    /// The shard whose log has the record.
     pub shard: u16,
     /// The offset there.
     pub offset: u64,

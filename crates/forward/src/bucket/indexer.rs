@@ -4,10 +4,10 @@
 //! then appends references to the rings. So a sender always finds the index row that a reference
 //! points to.
 //!
-//! From time to time it durably commits each ring's positions together with the log offsets read.
-//! After a crash it replays from those offsets, which puts the same references into the same slots.
-//! `rules/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
-//! `sweep.rs` next.
+//! From time to time it durably commits each ring's positions together with the log offsets read,
+//! so a crash leaves no gap between log and queue. After a crash it replays from those offsets,
+//! which puts the same references into the same slots. `rules/ring.rs` says when a full ring needs
+//! a durable commit first. Read `rebuild.rs` and `sweep.rs` next.
 
 use super::files::{self, RingError};
 use super::follow::{Again, News};

@@ -1,8 +1,9 @@
 //! The facts about each task that a rebuild of the index cannot get from the logs.
 //!
 //! A task's *start* in a shard is the offset from which it forwards records: where the log ended
-//! when the node first ran with the task. No clock is involved. The marks also say from which
-//! offset each entry still has to be queued again.
+//! when the node first ran with the task. It is not a time, because a start with a wrong clock
+//! would then skip or add records. The marks also say from which offset each entry still has to be
+//! queued again.
 //!
 //! `tasks.json` in the bucket's folder holds the marks, with a checksum for each task, and the
 //! index holds a copy. Either one restores the other. `follow.rs` sets the starts, and `rebuild.rs`

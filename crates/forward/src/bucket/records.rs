@@ -24,9 +24,9 @@ pub type Labels = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A record with its current labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// Its labels, updates included.
+    /// The labels after all updates.
     pub labels: Labels,
-    /// Its value.
+    /// The value as first written; an update never changes it.
     pub value: Vec<u8>,
 }
 

@@ -3,6 +3,10 @@
 //! The sender thread looks up pending records, reads them from the log and sends them. The target's
 //! responses decide which references leave the ring. A slow target blocks only this thread. After a
 //! failure the sender restarts and asks the target which records have arrived.
+//!
+//! After a 409 (already exists), the sender reads the target's record and compares the values. A
+//! ReductStore keeps a half-written record permanently, and lists it as complete after being
+//! killed.
 
 use super::files::RingError;
 use super::follow::News;

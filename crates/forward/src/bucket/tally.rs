@@ -30,7 +30,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts losses.
+    /// Adds `count` records to those lost for this cause.
     pub fn lose(&mut self, cause: Loss, count: u64) {
         self.lost[place_of(cause)] += count;
     }

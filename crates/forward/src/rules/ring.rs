@@ -37,7 +37,7 @@ const TOTAL_MAX: u64 = 1 << 62;
 pub enum Operation {
     /// It was appended.
     Write,
-    /// Its labels changed.
+    /// The record's labels changed.
     Update,
 }
 
@@ -63,7 +63,7 @@ pub struct Reference {
 /// A reference that is not settled yet: its record is neither delivered nor given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// Its number in this ring, as [`Ring::settle`] takes it.
+    /// The sequence number in this ring, as [`Ring::settle`] takes it.
     pub sequence: u64,
     /// What it refers to.
     pub reference: Reference,

@@ -32,7 +32,7 @@ pub enum Fate {
 /// What happens with the link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Link {
-    /// It works.
+    /// The target accepts requests.
     #[default]
     Open,
     /// The target accepts nothing now: wait for credit.

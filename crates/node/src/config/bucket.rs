@@ -13,7 +13,7 @@ use std::path::PathBuf;
 /// `[bucket]`.
 #[derive(Clone, Debug)]
 pub struct Bucket {
-    /// Its name, also that of its directory in the data directory.
+    /// Names the bucket in the API, and its folder in the data directory.
     pub name: String,
     /// Host and port of its HTTP API; `None` disables the API.
     pub listen: Option<String>,

@@ -19,7 +19,7 @@ use toml::{Table, Value};
 /// One `[[forward]]`.
 #[derive(Clone, Debug)]
 pub struct Forward {
-    /// Its name, also that of its queue files.
+    /// Names the task in commands and metrics, and its ring files.
     pub name: String,
     /// The target: scheme, host, port and path prefix, without a slash at the end.
     pub url: String,
@@ -86,9 +86,9 @@ pub(super) const PATHS: [&str; 2] = ["token_file", "ca_file"];
 /// One `[[forward]]` as it is written.
 #[derive(Clone, Debug)]
 pub(super) struct Task {
-    /// Its keys, all of them known ones.
+    /// The keys of the task. Unknown keys have been refused already.
     pub(super) table: Table,
-    /// Its file and line.
+    /// The file and line of the task, for errors.
     pub(super) source: Source,
 }
 

@@ -5,10 +5,10 @@
 //! Presets also set `log` keys, because block size and batch timeout determine how a link behaves.
 //! Block limits must match across the cluster, so give all nodes the same preset.
 
-/// One preset.
+/// A named set of values that replace defaults.
 #[derive(Clone, Copy, Debug)]
 pub struct Preset {
-    /// Its name.
+    /// The value of `link.preset` that selects it.
     pub name: &'static str,
     /// What it is for.
     pub meaning: &'static str,
@@ -16,7 +16,7 @@ pub struct Preset {
     pub values: &'static [(&'static str, i64)],
 }
 
-/// Every preset.
+/// The presets that `link.preset` accepts.
 pub const PRESETS: &[Preset] = &[
     Preset {
         name: "shanghai",

@@ -10,12 +10,12 @@ use std::path::PathBuf;
 /// Whether connections of one kind use TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// Never.
+    /// Connections are plain.
     #[default]
     Off,
-    /// If the other side can.
+    /// Connections use TLS if the other side can.
     Accept,
-    /// Always.
+    /// Plain connections are refused.
     Require,
 }
 

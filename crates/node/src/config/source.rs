@@ -20,7 +20,7 @@ const MOST_BYTES: u64 = 1 << 20;
 /// The parsed contents of a configuration file.
 #[derive(Debug, Default)]
 pub(super) struct Written {
-    /// Its sections, without the tasks.
+    /// The file's sections, without `[[forward]]`.
     pub(super) table: Table,
     /// The file and line of each key.
     pub(super) sources: BTreeMap<&'static str, Source>,

@@ -27,7 +27,6 @@ pub(crate) struct Span {
     pub(crate) position: u64,
     /// First byte in the buffer of the read that failed.
     pub(crate) start: usize,
-    /// Bytes.
     pub(crate) len: usize,
 }
 

@@ -24,7 +24,7 @@ pub enum Format {
     Lines,
     /// One object a line.
     Json,
-    /// One value.
+    /// The whole body is the value of one record.
     Value,
 }
 

@@ -42,11 +42,11 @@ pub(super) struct Printer {
 
 /// The record at `next`, if it goes out in parts.
 struct Long {
-    /// Its batch. A log may replace records that are not committed.
+    /// Identifies the record's batch, because a log may replace records that are not committed.
     batch: (Epoch, Tick),
     sent: usize,
     total: usize,
-    /// Its text from `sent` on, or some of that.
+    /// The record's text from `sent` on, or the start of that text.
     kept: Bytes,
 }
 

@@ -22,7 +22,7 @@ use std::fmt;
 /// A record to be printed.
 #[derive(Clone, Debug)]
 pub struct Shown<'a> {
-    /// Its offset in the log.
+    /// The record's offset in its log.
     pub offset: u64,
     /// Record time, microseconds since the Unix epoch.
     pub timestamp: u64,
@@ -30,7 +30,7 @@ pub struct Shown<'a> {
     pub key: &'a [u8],
     /// Names and values.
     pub labels: Vec<(&'a [u8], &'a [u8])>,
-    /// The payload.
+    /// Any bytes; they need not be UTF-8.
     pub value: &'a [u8],
     /// Whether this is a label update for an earlier record, instead of a new record.
     pub is_update: bool,

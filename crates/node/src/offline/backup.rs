@@ -48,7 +48,7 @@ pub struct Backup {
 /// A log as a backup holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// The log.
+    /// The log that these blocks belong to.
     pub log: LogId,
     /// The position of its first block, with the CRC of the preceding block.
     pub start: LogStart,

@@ -1,7 +1,8 @@
 //! Truncates a log of a stopped node when no peer can repair it, or when replicas have diverged.
 //!
-//! The WAL's own code decides what is damaged (`scan.rs`). Nothing is deleted: the removed part
-//! goes to `data_dir/salvaged/<log>-<n>/`. The caller holds the lock of the data directory.
+//! The WAL's own code decides what is damaged (`scan.rs`). Only an operator drops committed data,
+//! as a deliberate choice. Nothing is deleted, so the bytes can still be inspected: the removed
+//! part goes to `data_dir/salvaged/<log>-<n>/`. The caller holds the lock of the data directory.
 //!
 //! An interrupted run can be repeated because of this order: copy the files that will change; mark
 //! the checkpoint; move the later segments, last one first; zero the rest of the last segment;
@@ -32,9 +33,9 @@ const CHUNK: u64 = 1 << 20;
 /// Valid blocks after the damage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Behind {
-    /// How many.
+    /// The number of valid blocks.
     pub blocks: u64,
-    /// Records in them.
+    /// The number of records in those blocks.
     pub records: u64,
     /// One past the highest block number.
     pub end: BlockNo,

@@ -41,7 +41,7 @@ pub struct Damage {
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) len: u64,
-    /// Its first block according to its name.
+    /// The first block according to the file name.
     pub(super) named: BlockNo,
     /// Where it starts according to its header; none if the header is damaged.
     pub(super) start: Option<LogStart>,

@@ -23,7 +23,7 @@ pub struct Wanted {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Node {
-    /// Its `node.id`.
+    /// The `node.id` in the node's own configuration.
     pub id: u32,
     /// `host:port`.
     pub address: String,

@@ -2,8 +2,9 @@
 //!
 //! One system call submits the turn's disk writes and waits for whatever comes first: the disk, a
 //! socket, a timer or another thread. A core with nothing to do sleeps until one of these happens.
-//! The loop runs inside a single glommio task and never returns to glommio's own scheduler, which
-//! can sleep while tasks are ready. The parts are `tasks.rs`, `ring.rs`, `timer.rs` and `bell.rs`.
+//! glommio only pins the core and supplies aligned memory; its file type would copy each block. The
+//! loop runs inside a single glommio task and never returns to glommio's own scheduler, which can
+//! sleep while tasks are ready. The parts are `tasks.rs`, `ring.rs`, `timer.rs` and `bell.rs`.
 
 use super::bell::Bell;
 use super::ring::{PollId, Ring};

@@ -68,13 +68,10 @@ struct Alarm {
 pub(crate) enum Transfer {
     /// Writes memory to a file.
     Write {
-        /// The file.
         fd: RawFd,
-        /// First byte.
         from: *const u8,
-        /// Bytes.
         len: u32,
-        /// Where in the file.
+        /// Byte position in the file.
         position: u64,
         /// Whether the write completes only once its data and the metadata needed to read it are
         /// durable. If false, the file's open flags decide.
@@ -82,20 +79,14 @@ pub(crate) enum Transfer {
     },
     /// Reads a file to memory.
     Read {
-        /// The file.
         fd: RawFd,
-        /// First byte.
         to: *mut u8,
-        /// Bytes.
         len: u32,
-        /// Where in the file.
+        /// Byte position in the file.
         position: u64,
     },
     /// Makes a file durable, its size included.
-    Sync {
-        /// The file.
-        fd: RawFd,
-    },
+    Sync { fd: RawFd },
 }
 
 impl Ring {

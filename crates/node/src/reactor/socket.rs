@@ -2,8 +2,8 @@
 //!
 //! The ring only reports that a socket is ready. The bytes move by plain non-blocking system calls,
 //! straight between the socket and the pool's aligned buffers. A multishot receive would put them
-//! into buffers of the kernel's choosing, and each block would need a second copy. One task may
-//! read while another writes. Read `connection.rs` and `reader.rs` next.
+//! into buffers of the kernel's choosing, and each block would need a second copy. It also needs
+//! Linux 6.0. One task may read while another writes. Read `connection.rs` and `reader.rs` next.
 
 use super::event_loop::{Readiness, SharedRing};
 use super::timer::sleep;

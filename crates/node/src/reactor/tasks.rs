@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-/// The longest turn. A disk write that a turn starts is submitted only at the turn's end.
+/// The longest turn, so that a busy connection delays neither disk writes nor heartbeats. A disk
+/// write that a turn starts is submitted only at the turn's end.
 const TURN: Duration = Duration::from_micros(500);
 
 thread_local! {

@@ -2,7 +2,9 @@
 //!
 //! A client without any right is closed after its first request, and never counts as heard: at the
 //! connection limit it is the first to go. A client with some right keeps its connection when a
-//! request is denied. Every check comes before a payload takes memory. `security/pass.rs` decides.
+//! request is denied. Each request is checked, so a removed right needs no new connection. The
+//! check comes before the payload is read, so a refused append takes no buffer. `security/pass.rs`
+//! decides.
 
 use super::connection::Connection;
 use super::driver::Core;

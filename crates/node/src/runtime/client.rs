@@ -162,7 +162,8 @@ fn needs_seat(incoming: &Incoming) -> bool {
     )
 }
 
-/// The answer to `Metadata`.
+/// The answer to `Metadata`. The finalized capabilities are its payload, because older clients skip
+/// a payload but refuse a longer body.
 fn metadata_frame(core: &Core, query: Query) -> Vec<u8> {
     let payload = core.node.members.finalized().to_payload();
     let head =

@@ -47,9 +47,8 @@ const LINGER_US: u64 = 1_000_000;
 pub(super) enum Kind {
     /// No frame has arrived yet.
     New,
-    /// A client.
     Client,
-    /// A node.
+    /// A node of this cluster or of the star. `dialed` is true if this node opened the connection.
     Peer {
         node: NodeId,
         channel: Channel,

@@ -163,14 +163,15 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
 /// What one core knows of the cores of a peer.
 #[derive(Default)]
 pub(super) struct PeerCores {
-    /// Their number, as last reported.
+    /// How many cores the peer last reported.
     count: Cell<usize>,
-    /// Those after the first that have a task.
+    /// The peer's cores, other than its first, that a task is dialing or serving.
     dialed: RefCell<BTreeSet<usize>>,
 }
 
-/// The task that keeps one control connection to a core of a peer open. The peer's first core tells
-/// how many it has. Any other is dialed only while it shares a log with this core.
+/// The task that keeps one control connection to a core of a peer open. The peer's first core is
+/// always dialed, because it tells how many cores the peer has. Any other is dialed only while it
+/// shares a log with this core.
 pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer: Rc<PeerCores>) {
     let longest = Duration::from_millis(core.node.config.link.retry_backoff_ms);
     let mut backoff = FIRST_BACKOFF.min(longest);

@@ -81,7 +81,7 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
         stopped.notify();
     };
     zip(stop, summaries::keep(&core, &stopped)).await;
-    // Keep answering requests that other cores pass on, until all cores have stopped.
+    // The cores stop together, because this one must still answer the requests that others pass on.
     node.cores_stopped.fetch_add(1, Ordering::AcqRel);
     while node.cores_stopped.load(Ordering::Acquire) < node.config.cores.count {
         sleep(Duration::from_millis(1)).await;

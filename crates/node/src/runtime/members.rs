@@ -5,6 +5,9 @@
 //! peers are connected and have all its capabilities, then updates `node.toml`. A partly finalized
 //! cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks on the
 //! disk, so it runs on the admin thread.
+//!
+//! A new frame needs only the peer's capability. A format that is stored or passed on must be
+//! finalized first, so that no node ever meets data that it cannot read.
 
 use crate::config::Config;
 use crate::datadir::{identity, members};

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-/// One node.
+/// What the cores, the admin thread and the blocking threads share.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) config: Config,

@@ -177,6 +177,7 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<String, String
     if standing.is_lost() || standing.membership.is_none() && config.cluster.nodes.len() > 1 {
         return Err("the nodes have never all met; fix: start them all".to_owned());
     }
+    // A node is removed only when no roster names it, because a log cannot reach an unlisted node.
     let is_free = |log: &LogStatus| {
         log.roster.as_ref().is_some_and(|it| {
             let is_current = Some(it.stamp.epoch) == log.open_epoch && it.step == Step::Stable;

@@ -9,7 +9,7 @@ use millrace_wire::limits::{PAYLOAD_MS, SLOWEST_BYTES_PER_S};
 use millrace_wire::types::Time;
 use std::cell::Cell;
 
-/// See the module.
+/// The bytes and progress reports that one connection has received.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     /// Bytes taken from the socket since the last sample.

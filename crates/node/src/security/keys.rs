@@ -1,9 +1,10 @@
 //! A node's certificate and CAs, and what they say about the other side of a TLS session.
 //!
-//! One port serves clients and nodes, and only the first frame tells them apart. So the handshake
-//! checks just that the other side holds the key of its certificate. [`Keys::judge`] then checks
-//! the certificate against both CAs, before any frame is sent or believed. A session is never
-//! resumed, so every connection is judged by the current files.
+//! Clients and nodes share a port but not a CA, and only the first frame tells them apart. So the
+//! handshake checks just that the other side holds the key of its certificate. [`Keys::judge`] then
+//! checks the certificate against both CAs, before any frame is sent or believed. A refusal can
+//! then name its fix, which a TLS alert could not. A session is never resumed, so every connection
+//! is judged by the current files.
 
 use super::lifetime;
 use super::reload::Contents;

@@ -49,7 +49,7 @@ impl Contents {
     }
 }
 
-/// See the module.
+/// The last usable value of some files, and why their current contents are not in force.
 pub(super) struct Followed<T> {
     /// Locked only to copy or replace the pointer, so a core never waits for a file.
     value: Mutex<Arc<T>>,

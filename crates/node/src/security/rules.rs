@@ -32,9 +32,9 @@ pub const HASH_PREFIX: &str = "sha256:";
 pub enum Need {
     /// Any right of a client: to connect, and to learn the nodes and leaders.
     Any,
-    /// To append.
+    /// To append to this shard.
     Append(Option<u16>),
-    /// To read.
+    /// To read this shard.
     Read(Option<u16>),
     /// To open, commit, set or delete a cursor.
     Cursor(Option<Name>),
@@ -94,7 +94,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// The name.
+    /// The name of the rule's section in the access file.
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -6,7 +6,7 @@
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag};
 
-/// See the module.
+/// What operators watch of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// In hex, as `openssl x509 -serial` prints it.

@@ -9,7 +9,7 @@ use millrace_engine::link::LinkStatus;
 /// A pending reference of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reference {
-    /// Its number in the ring.
+    /// The sequence number in the ring, by which the reference is settled.
     pub sequence: u64,
     /// Time of the record.
     pub time: u64,
@@ -140,21 +140,21 @@ pub struct Counts {
 pub enum Action {
     /// Take these references out of the ring of the entry.
     Settle {
-        /// The entry.
+        /// The entry whose ring has the references.
         entry: String,
         /// The references' sequence numbers, in any order.
         sequences: Vec<u64>,
     },
     /// Add to the counters of the entry.
     Count {
-        /// The entry.
+        /// The entry whose counters grow.
         entry: String,
         /// What to add.
         counts: Counts,
     },
     /// Count a loss, and log it.
     Lose {
-        /// The entry.
+        /// The entry of the lost record.
         entry: String,
         /// The record and the cause.
         lost: Lost,

@@ -31,7 +31,7 @@ const JOURNAL: &str = "rejoin.json";
 pub enum Chain {
     /// Retention has removed it.
     Trimmed,
-    /// Its header's CRC.
+    /// The CRC of the block's header.
     Crc(u32),
     /// The primary's committed log ends earlier.
     NotCommitted,
