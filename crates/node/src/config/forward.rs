@@ -1,8 +1,8 @@
 //! `[[forward]]`: the tasks that send records of this node's bucket to other stores.
 //!
-//! Defines [`Forward`] and validates its keys. `crates/forward/src/rules/filter.rs` checks the contents of
-//! `entries` and `when`. Tasks can be configured only in the file. Read `source.rs` next, which
-//! finds their line numbers.
+//! Defines [`Forward`] and validates its keys. `crates/forward/src/rules/filter.rs` checks the
+//! contents of `entries` and `when`. Tasks can be configured only in the file. Read `source.rs`
+//! next, which finds their line numbers.
 
 use super::bucket::{is_name, no_bucket, path};
 use super::check::{Checked, missing, or};

@@ -1,11 +1,11 @@
 //! The identity of a data directory: `node.toml`, `members.toml` and the lock.
 //!
 //! `node.toml` records the node id, the cluster and the number of shards. It also lists the
-//! finalized capabilities: the features that every node must have (`wire/capability.rs`). That list
-//! only grows. The file is read first, so an outdated binary exits before it touches a log.
+//! finalized capabilities: the features that every node must have (`wire/src/capability.rs`). That
+//! list only grows. The file is read first, so an outdated binary exits before it touches a log.
 //!
-//! Both files have a checksum (`wire/sealed.rs`). A damaged `node.toml` is written again if what is
-//! left of it proves its contents. `members.rs` has the format of `members.toml`. The lock
+//! Both files have a checksum (`wire/src/sealed.rs`). A damaged `node.toml` is written again if
+//! what is left of it proves its contents. `members.rs` has the format of `members.toml`. The lock
 //! (`flock`) admits one process at a time and is released when that process ends.
 
 use super::files::{create_directory, parse_log_directory, rename_new, sync_directory};

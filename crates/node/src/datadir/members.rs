@@ -1,4 +1,4 @@
-//! `members.toml`: the number of this disk, and the disks of all members (`wire/disks.rs`).
+//! `members.toml`: the number of this disk, and the disks of all members (`wire/src/disks.rs`).
 //!
 //! It is not part of `node.toml`, so that older versions can still read that file. A file without a
 //! checksum gets one only after a peer has confirmed its list. Until then it overrules no other
@@ -41,7 +41,7 @@ struct Members {
     resized: Option<Resized>,
 }
 
-/// See `wire/node_list.rs`.
+/// See `wire/src/node_list.rs`.
 #[derive(Debug, Deserialize, Serialize)]
 struct Resized {
     version: (u32, u32),

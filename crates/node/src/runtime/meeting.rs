@@ -1,9 +1,10 @@
 //! Compares the disk ids and member lists of two nodes, on each new connection.
 //!
 //! Nodes accept one disk for each node id, because a replaced disk that came back could complete a
-//! second majority. `wire/disks.rs` has the rules. Both sides exchange their lists until the lists
-//! are equal. A node saves each update to disk before it sends its list again. The exchange is
-//! skipped if the peer lacks the capability `DiskNumbers`. Read `hello.rs` for the whole handshake.
+//! second majority. `wire/src/disks.rs` has the rules. Both sides exchange their lists until the
+//! lists are equal. A node saves each update to disk before it sends its list again. The exchange
+//! is skipped if the peer lacks the capability `DiskNumbers`. Read `hello.rs` for the whole
+//! handshake.
 
 use super::connection::Connection;
 use super::driver::Core;

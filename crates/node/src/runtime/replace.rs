@@ -1,7 +1,7 @@
 //! `millrace replace`: tells the other nodes that a node has a new disk.
 //!
 //! The command connects to each peer with the replaced node's configuration and secret, and sends a
-//! `Disks` frame (`wire/disks.rs`). The node itself may be running. The sockets are blocking.
+//! `Disks` frame (`wire/src/disks.rs`). The node itself may be running. The sockets are blocking.
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::identity;

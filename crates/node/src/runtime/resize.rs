@@ -1,6 +1,6 @@
 //! A node's part in resizing: it follows the node list, and takes an operator's changes of it.
 //!
-//! Only the leader of shard 0 changes the list (`wire/node_list.rs`). The change closes its
+//! Only the leader of shard 0 changes the list (`wire/src/node_list.rs`). The change closes its
 //! connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
 //! (`replica/moves.rs`). A wrong list can stall a log, but changes no majority.
 

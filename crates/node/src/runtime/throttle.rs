@@ -3,7 +3,7 @@
 //! | event | logged |
 //! |---|---|
 //! | any error of a client or a peer | a few times a second |
-//! | a refusal between two nodes, which repeats until an operator acts | when it begins or changes |
+//! | a refusal between nodes, which lasts until an operator acts | when it begins or changes |
 //! | a connection that is turned away | every 10 s, with a count |
 
 use super::driver::Core;

@@ -1,9 +1,10 @@
 //! The handshake in which two nodes prove that they know the cluster's secret.
 //!
-//! `wire/trust.rs` defines the proofs and their order. The dialing node proves first, so a stranger
-//! who connects gets nothing derived from the secret. An unexpected frame or a payload closes the
-//! connection, so an unproven peer gets no memory beyond its read buffer. The connection's
-//! `deadline` limits the whole handshake. Read `hello.rs` and `dial.rs` for the two sides.
+//! `wire/src/trust.rs` defines the proofs and their order. The dialing node proves first, so a
+//! stranger who connects gets nothing derived from the secret. An unexpected frame or a payload
+//! closes the connection, so an unproven peer gets no memory beyond its read buffer. The
+//! connection's `deadline` limits the whole handshake. Read `hello.rs` and `dial.rs` for the two
+//! sides.
 
 use super::connection::Connection;
 use super::driver::Core;

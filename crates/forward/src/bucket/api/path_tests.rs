@@ -85,7 +85,13 @@ proptest! {
         name in "[a-z_-]{1,3}(/[A-Z0-9]{1,3}){0,2}",
         encoded in prop::collection::vec(any::<bool>(), 12),
     ) {
-        let letters = name.chars().zip(encoded).map(|(letter, encoded)| if encoded { format!("%{:02x}", u32::from(letter)) } else { letter.to_string() });
+        let letters = name.chars().zip(encoded).map(|(letter, encoded)| {
+            if encoded {
+                format!("%{:02x}", u32::from(letter))
+            } else {
+                letter.to_string()
+            }
+        });
         let path = format!("/api/v1/b/c/{}", letters.collect::<String>());
         for (end, part) in [("", Part::Record), ("/batch", Part::Batch), ("/q", Part::Query)] {
             let read = Address::read(&format!("{path}{end}"));
