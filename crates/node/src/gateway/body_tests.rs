@@ -122,7 +122,11 @@ proptest! {
         let text = b"one line\nanother line\n".repeat(9);
         let mut packed = gzip(&text);
         let at = at % packed.len();
-        if is_cut { packed.truncate(at); } else { packed[at] ^= 1_u8 << bit; }
+        if is_cut {
+            packed.truncate(at);
+        } else {
+            packed[at] ^= 1_u8 << bit;
+        }
         match unpack(&packed, 7) {
             Ok(body) => prop_assert!(!is_cut && body == text),
             Err(refusal) => prop_assert_eq!(refusal.status, 400),
