@@ -11,22 +11,30 @@
 mod access;
 mod client;
 mod connection;
+mod connections;
+mod deadlines;
 mod dial;
 mod disk;
 mod driver;
+mod duplicate_ids;
 mod executor;
 mod handoff;
 mod handshake;
+mod hello;
+mod housekeeping;
 mod kernel;
+mod logs;
 mod meeting;
 mod members;
 mod memory;
+mod metadata;
 mod node;
 mod notify;
+mod orders;
 mod peer;
 pub mod preflight;
+mod pulses;
 mod reader;
-mod refusals;
 pub mod replace;
 mod resize;
 mod resources;
@@ -34,12 +42,15 @@ mod seats;
 pub mod secret;
 mod server;
 mod signals;
+mod snapshots;
 mod star;
 mod status;
 mod summaries;
+mod throttle;
 mod traffic;
 mod trust;
 mod usage;
+mod zero_copy;
 
 // Released paths of modules that now live elsewhere. They are for other crates only.
 pub use crate::datadir::{disk_check, identity};
@@ -85,7 +96,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between checks for readiness or a failed start.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same once the node is ready, when a failure is unlikely.
+/// Interval between those checks once the node is ready, when a failure is unlikely.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Options that only the command line sets.
@@ -98,7 +109,7 @@ pub struct ServeOptions {
 }
 
 /// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
-/// bucket's threads are exempt: they are restarted.
+/// bucket's threads are exempt: they parse untrusted input, and are restarted.
 pub fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -55,7 +55,7 @@ fn damaged() -> Box<redb::Error> {
 /// Where a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordPosition {
-    /// The shard.
+    /// The shard whose log has the record.
     pub shard: u16,
     /// The offset there.
     pub offset: u64,
@@ -193,10 +193,10 @@ impl Index {
     }
 
     /// A snapshot of the committed state. Drop it before blocking.
-    pub(super) fn look(&self) -> Result<Look> {
+    pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let records = transaction.open_table(RECORDS).map_err(boxed)?;
-        Ok(Look { records })
+        Ok(Snapshot { records })
     }
 
     pub(super) fn size(&self, entry: &str) -> Result<Size> {
@@ -384,14 +384,14 @@ fn write(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> 
 }
 
 /// The rows of all entries, as they were committed at one moment.
-pub(super) struct Look {
+pub(super) struct Snapshot {
     records: ReadOnlyTable<(&'static str, u64, u16, u64), u8>,
 }
 
-impl Look {
+impl Snapshot {
     /// Up to `most` rows of an entry with times in `from..=to`, sorted by time, then place.
     pub(super) fn rows(&self, entry: &str, from: u64, to: u64, most: usize) -> Result<Vec<Row>> {
-        self.page(entry, None, (from, to), most)
+        self.page(entry, None, from, to, most)
     }
 
     /// As `rows`, but continues after a previously read row.
@@ -399,7 +399,8 @@ impl Look {
         &self,
         entry: &str,
         behind: Option<&Row>,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
         most: usize,
     ) -> Result<Vec<Row>> {
         use std::ops::Bound::{Excluded, Included};
@@ -423,14 +424,15 @@ impl Look {
         &self,
         entry: &str,
         behind: Option<&Row>,
-        times: (u64, u64),
+        from: u64,
+        to: u64,
         most: usize,
     ) -> Result<Vec<Row>> {
-        let mut rows = self.page(entry, behind, times, most)?;
+        let mut rows = self.page(entry, behind, from, to, most)?;
         if rows.len() == most
             && let Some(last) = rows.last().copied()
         {
-            rows.extend(self.page(entry, Some(&last), (last.time, last.time), usize::MAX)?);
+            rows.extend(self.page(entry, Some(&last), last.time, last.time, usize::MAX)?);
         }
         Ok(rows)
     }

@@ -4,15 +4,15 @@
 //! then appends references to the rings. So a sender always finds the index row that a reference
 //! points to.
 //!
-//! From time to time it durably commits each ring's positions together with the log offsets read.
-//! After a crash it replays from those offsets, which puts the same references into the same slots.
-//! `forward/ring.rs` says when a full ring needs a durable commit first. Read `rebuild.rs` and
-//! `sweep.rs` next.
+//! From time to time it durably commits each ring's positions together with the log offsets read,
+//! so a crash leaves no gap between log and queue. After a crash it replays from those offsets,
+//! which puts the same references into the same slots. `rules/ring.rs` says when a full ring needs
+//! a durable commit first. Read `rebuild.rs` and `sweep.rs` next.
 
 use super::files::{self, RingError};
 use super::follow::{Again, News};
 use super::history;
-use super::index::{Changes, Gap, Look, RecordPosition, Row};
+use super::index::{Changes, Gap, RecordPosition, Row, Snapshot};
 use super::rebuild;
 use super::records::{self, At, Labels, Records};
 use super::rings::Rings;
@@ -67,7 +67,7 @@ pub(super) struct Indexer<'a> {
     fresh: BTreeSet<(Arc<str>, u64)>,
     /// The latest time of each entry: a later record cannot be a duplicate and needs no look-up.
     latest: BTreeMap<Arc<str>, u64>,
-    look: Option<Look>,
+    snapshot: Option<Snapshot>,
     /// When a tick was last noted, for each shard.
     ticks: BTreeMap<u16, u64>,
     /// Shards not yet read to the end that they had when the index was opened.
@@ -107,7 +107,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         queued: Queued::new(),
         fresh: BTreeSet::new(),
         latest: BTreeMap::new(),
-        look: None,
+        snapshot: None,
         ticks: BTreeMap::new(),
         unread: (0..store.base.shards).collect(),
         rebuilds,
@@ -210,7 +210,7 @@ impl Indexer<'_> {
     fn renew(&mut self, task: usize, entry: &Arc<str>) -> Result<(), Trouble> {
         let from = lock(&self.store.rings[task]).renew(entry)?;
         let end = self.next_of(self.store.shard_of(entry));
-        self.store.open_gap(task, entry, (from, end));
+        self.store.open_gap(task, entry, from, end);
         // Commit before newer references overwrite slots that the index still counts as pending.
         self.commit_durably()
     }
@@ -287,11 +287,11 @@ impl Indexer<'_> {
         })
     }
 
-    fn look(&mut self) -> Result<&Look, Trouble> {
-        if self.look.is_none() {
-            self.look = Some(self.store.index(|index| index.look())?);
+    fn snapshot(&mut self) -> Result<&Snapshot, Trouble> {
+        if self.snapshot.is_none() {
+            self.snapshot = Some(self.store.index(|index| index.snapshot())?);
         }
-        Ok(self.look.as_ref().expect("made above"))
+        Ok(self.snapshot.as_ref().expect("made above"))
     }
 
     /// Whether the log has a record of this entry and time before `place`. Only the first such
@@ -305,7 +305,7 @@ impl Indexer<'_> {
         let latest = match self.latest.get(entry) {
             Some(latest) => Some(*latest),
             None => {
-                let ends = self.look()?.ends(entry)?;
+                let ends = self.snapshot()?.ends(entry)?;
                 ends.map(|(_, last)| last.time)
             }
         };
@@ -320,7 +320,7 @@ impl Indexer<'_> {
             return Ok(true);
         }
         let start = self.sweep.start(self.store.shard_of(entry));
-        let rows = self.look()?.rows(entry, time, time, usize::MAX)?;
+        let rows = self.snapshot()?.rows(entry, time, time, usize::MAX)?;
         let before = start..place.offset;
         Ok(rows.iter().any(|row| before.contains(&row.place.offset)))
     }
@@ -353,7 +353,7 @@ impl Indexer<'_> {
         record: &Record<'_>,
     ) -> Result<(), Trouble> {
         let time = record.timestamp;
-        let mut rows = self.look()?.rows(&entry, time, time, usize::MAX)?;
+        let mut rows = self.snapshot()?.rows(&entry, time, time, usize::MAX)?;
         let more = self.changes.rows.iter();
         let more = more.filter(|(other, row)| *other == entry && row.time == time);
         rows.extend(more.map(|(_, row)| *row));
@@ -418,9 +418,9 @@ impl Indexer<'_> {
         if fits && !has_room {
             self.commit_durably()?;
         }
-        if let Some(moves) = again.moves.filter(|_| fits) {
+        if fits && let Some((from, to)) = again.moves {
             // Move the gap now: the next overflow may discard these same references.
-            self.store.move_gap(task, entry, moves);
+            self.store.move_gap(task, entry, from, to);
             lock(&self.store.rings[task]).count(entry, |it| it.lose(Loss::Trimmed, again.trimmed));
             self.is_dirty = true;
         }
@@ -440,7 +440,7 @@ impl Indexer<'_> {
     pub(super) fn flush(&mut self) -> Result<(), Trouble> {
         let queued = std::mem::take(&mut self.queued);
         self.make_room(&queued)?;
-        self.look = None;
+        self.snapshot = None;
         self.fresh.clear();
         let changes = std::mem::take(&mut self.changes);
         if !changes.is_empty() {
@@ -496,17 +496,17 @@ impl Indexer<'_> {
             return Ok(());
         }
         let offsets = self.store.index(|index| {
-            let look = index.look()?;
+            let snapshot = index.snapshot()?;
             let mut offsets = Vec::new();
             for lost in lost {
-                let rows = look.rows(entry, lost.time_us, lost.time_us, usize::MAX)?;
+                let rows = snapshot.rows(entry, lost.time_us, lost.time_us, usize::MAX)?;
                 let of_lost = rows.iter().filter(|row| row.operation == lost.operation);
                 offsets.extend(of_lost.map(|row| row.place.offset));
             }
             Ok(offsets)
         })?;
         if let (Some(first), Some(last)) = (offsets.iter().min(), offsets.iter().max()) {
-            self.store.open_gap(task, entry, (*first, last + 1));
+            self.store.open_gap(task, entry, *first, last + 1);
         }
         Ok(())
     }

@@ -23,9 +23,13 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
     let store = indexer.store;
     let entries = entries(store)?;
     for place in 0..store.base.tasks.len() {
+        // For a task without ring files, the indexer has queued every record already.
+        if !indexer.had_rings[place] {
+            continue;
+        }
         let name = &store.base.tasks[place].config.name;
         let has_ring = |entry: &&Arc<str>| path_of(&store.base.folder, entry, name).exists();
-        for entry in entries.iter().filter(|_| indexer.had_rings[place]) {
+        for entry in &entries {
             let shard = store.shard_of(entry);
             let oldest = store.start(place, shard).min(indexer.next_of(shard));
             let adopted = if has_ring(&entry) {
@@ -36,8 +40,8 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
             let offset = match adopted {
                 Adopted::UpTo(newest) => {
                     let time = newest.time_us;
-                    let rows =
-                        store.index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+                    let rows = store
+                        .index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
                     // The reference may stand for any of several updates, so assume the first.
                     // Requeuing the later updates is harmless.
                     let mut rows = rows.iter();
@@ -49,7 +53,7 @@ pub(super) fn finish(indexer: &mut Indexer<'_>) -> Result<(), Trouble> {
             };
             let queued_to = RecordPosition { shard, offset };
             let from = lock(&store.marks).requeue_from(name, entry, queued_to);
-            store.open_gap(place, entry, (from, indexer.next_of(shard)));
+            store.open_gap(place, entry, from, indexer.next_of(shard));
         }
     }
     indexer.commit_durably()?;
@@ -85,7 +89,7 @@ fn entries_with_folders(base: &Base) -> Result<Vec<Arc<str>>, Trouble> {
 fn entries(store: &Store) -> Result<Vec<Arc<str>>, Trouble> {
     let mut found = entries_with_folders(&store.base)?;
     let mut behind: Arc<str> = "".into();
-    while let Some(next) = store.index(|index| index.look()?.next_entry(&behind))? {
+    while let Some(next) = store.index(|index| index.snapshot()?.next_entry(&behind))? {
         found.push(next.clone());
         behind = next;
     }

@@ -24,9 +24,9 @@ pub type Labels = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A record with its current labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// Its labels, updates included.
+    /// The labels after all updates.
     pub labels: Labels,
-    /// Its value.
+    /// The value as first written; an update never changes it.
     pub value: Vec<u8>,
 }
 
@@ -94,10 +94,10 @@ impl Records {
                 other => return Ok(other),
             }
         }
-        Ok(match all.labels.is_empty() {
-            true => At::Trimmed,
-            false => At::There(all),
-        })
+        if all.labels.is_empty() {
+            return Ok(At::Trimmed);
+        }
+        Ok(At::There(all))
     }
 
     /// The batch at a place; none if retention removed it, or it is not known to be committed.

@@ -20,7 +20,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How often to poll for work.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Rows handed over at once.
 const STEP: usize = 4_096;
 
@@ -77,7 +77,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         }
         is_idle &= !requeue.copy()?;
         if is_idle {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
     Err(Trouble::Closed)
@@ -137,12 +137,14 @@ impl Requeue<'_> {
 
     /// Visits the rows of a gap, in the order of their times.
     fn visit(&self, gap: &Gap, mut visit: impl FnMut(&Row)) -> Result<(), Trouble> {
-        let (range, all) = (gap.first.offset..gap.end, (0, u64::MAX));
+        let range = gap.first.offset..gap.end;
         let mut last = None;
         loop {
-            let rows = self
-                .store
-                .index(|index| index.look()?.page(&gap.entry, last.as_ref(), all, STEP))?;
+            let rows = self.store.index(|index| {
+                index
+                    .snapshot()?
+                    .page(&gap.entry, last.as_ref(), 0, u64::MAX, STEP)
+            })?;
             let inside = rows.iter().filter(|row| range.contains(&row.place.offset));
             inside.for_each(&mut visit);
             if rows.len() < STEP {
@@ -249,7 +251,7 @@ impl Requeue<'_> {
         let time = row.time;
         let rows = self
             .store
-            .index(|index| index.look()?.rows(entry, time, time, usize::MAX))?;
+            .index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
         match self.records.read(entry, &rows)? {
             At::There(found) if task.passes(entry, &found.labels) => Ok(true),
             At::There(_) if is_gap && rows.len() > 1 => {
@@ -285,7 +287,7 @@ impl Requeue<'_> {
         let Some(entry) = copying.entry.clone() else {
             let next = self
                 .store
-                .index(|index| index.look()?.next_entry(&copying.behind))?;
+                .index(|index| index.snapshot()?.next_entry(&copying.behind))?;
             copying.is_queued = next.is_none();
             copying.behind = next.clone().unwrap_or_default();
             let wanted = copying.entries.as_ref();
@@ -296,10 +298,12 @@ impl Requeue<'_> {
         let Some(room) = self.room(copying.task, &entry) else {
             return Ok(false);
         };
-        let (last, times) = (copying.row, copying.times);
-        let rows = self
-            .store
-            .index(|index| index.look()?.page(&entry, last.as_ref(), times, room))?;
+        let (last, (from, to)) = (copying.row, copying.times);
+        let rows = self.store.index(|index| {
+            index
+                .snapshot()?
+                .page(&entry, last.as_ref(), from, to, room)
+        })?;
         let start = self.start(self.store.shard_of(&entry));
         let writes = rows.iter().filter(|row| row.operation == Operation::Write);
         let writes = writes.filter(|row| row.place.offset >= start);

@@ -1,4 +1,4 @@
-//! The ring files of one task: carries out on disk what `forward/ring.rs` decides.
+//! The ring files of one task: carries out on disk what `rules/ring.rs` decides.
 //!
 //! Each entry has a ring at `<bucket>/<entry>/<task>.log`. The indexer appends references and the
 //! task's sender removes them, each holding the task's lock for one ring at a time. There may be
@@ -466,7 +466,7 @@ impl Rings {
                 entry,
                 pending,
                 tally: &queue.state.tally,
-                first_us: queue.first_us.filter(|_| pending > 0),
+                first_us: if pending > 0 { queue.first_us } else { None },
                 oldest: queue.state.oldest,
             }
         })

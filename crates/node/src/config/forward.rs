@@ -1,8 +1,8 @@
 //! `[[forward]]`: the tasks that send records of this node's bucket to other stores.
 //!
-//! Defines [`Forward`] and validates its keys. `crates/forward/src/rules/filter.rs` checks the contents of
-//! `entries` and `when`. Tasks can be configured only in the file. Read `source.rs` next, which
-//! finds their line numbers.
+//! Defines [`Forward`] and validates its keys. `crates/forward/src/rules/filter.rs` checks the
+//! contents of `entries` and `when`. Tasks can be configured only in the file. Read `source.rs`
+//! next, which finds their line numbers.
 
 use super::bucket::{is_name, no_bucket, path};
 use super::check::{Checked, missing, or};
@@ -19,7 +19,7 @@ use toml::{Table, Value};
 /// One `[[forward]]`.
 #[derive(Clone, Debug)]
 pub struct Forward {
-    /// Its name, also that of its queue files.
+    /// Names the task in commands and metrics, and its ring files.
     pub name: String,
     /// The target: scheme, host, port and path prefix, without a slash at the end.
     pub url: String,
@@ -86,9 +86,9 @@ pub(super) const PATHS: [&str; 2] = ["token_file", "ca_file"];
 /// One `[[forward]]` as it is written.
 #[derive(Clone, Debug)]
 pub(super) struct Task {
-    /// Its keys, all of them known ones.
+    /// The keys of the task. Unknown keys have been refused already.
     pub(super) table: Table,
-    /// Its file and line.
+    /// The file and line of the task, for errors.
     pub(super) source: Source,
 }
 
@@ -292,7 +292,9 @@ impl Reader<'_> {
 
     fn ca_file(&self, url: &str) -> Checked<Option<PathBuf>> {
         let file = self.path("ca_file")?;
-        if let Some(file) = file.as_ref().filter(|_| !url.starts_with("https://")) {
+        if let Some(file) = &file
+            && !url.starts_with("https://")
+        {
             let keys = format!("ca_file and {}", full_name(self.index, "url"));
             let value = format!("{} and {url}", file.display());
             let rule = "only https has certificates to check";
@@ -304,10 +306,10 @@ impl Reader<'_> {
 
 /// Whether this is a host by name or address, with or without a port.
 fn is_host(text: &str) -> bool {
-    let has_port = !text.ends_with(']');
-    let (host, port) = match text.rsplit_once(':').filter(|_| has_port) {
-        Some((host, port)) => (host, port),
-        None => (text, "443"),
+    let (host, port) = match text.rsplit_once(':') {
+        // A colon inside brackets belongs to an IPv6 address.
+        Some((host, port)) if !text.ends_with(']') => (host, port),
+        _ => (text, "443"),
     };
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
     let is_port = digits && port.parse::<u16>().is_ok_and(|port| port > 0);

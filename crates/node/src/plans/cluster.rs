@@ -23,7 +23,7 @@ pub struct Wanted {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Node {
-    /// Its `node.id`.
+    /// The `node.id` in the node's own configuration.
     pub id: u32,
     /// `host:port`.
     pub address: String,
@@ -83,7 +83,7 @@ impl Wanted {
 /// The cluster that a file describes. An error names the cause and the fix.
 pub fn parse(bytes: &[u8]) -> Result<Wanted, String> {
     let fix = "list the `nodes`; `millrace resize` without a file prints the present ones";
-    from_toml::<Wanted>(bytes, ("a cluster file", fix))?.checked()
+    from_toml::<Wanted>(bytes, "a cluster file", fix)?.checked()
 }
 
 #[cfg(test)]

@@ -68,13 +68,10 @@ struct Alarm {
 pub(crate) enum Transfer {
     /// Writes memory to a file.
     Write {
-        /// The file.
         fd: RawFd,
-        /// First byte.
         from: *const u8,
-        /// Bytes.
         len: u32,
-        /// Where in the file.
+        /// Byte position in the file.
         position: u64,
         /// Whether the write completes only once its data and the metadata needed to read it are
         /// durable. If false, the file's open flags decide.
@@ -82,20 +79,14 @@ pub(crate) enum Transfer {
     },
     /// Reads a file to memory.
     Read {
-        /// The file.
         fd: RawFd,
-        /// First byte.
         to: *mut u8,
-        /// Bytes.
         len: u32,
-        /// Where in the file.
+        /// Byte position in the file.
         position: u64,
     },
     /// Makes a file durable, its size included.
-    Sync {
-        /// The file.
-        fd: RawFd,
-    },
+    Sync { fd: RawFd },
 }
 
 impl Ring {
@@ -307,15 +298,16 @@ impl Ring {
                 }
             }
             SEND => {
-                let news = match cqueue::notif(flags) {
-                    // `IORING_NOTIF_USAGE_ZC_COPIED` is the top bit.
-                    true => SendNews::Notified {
+                let news = if cqueue::notif(flags) {
+                    SendNews::Notified {
+                        // `IORING_NOTIF_USAGE_ZC_COPIED` is the top bit.
                         was_copied: result < 0,
-                    },
-                    false => SendNews::Taken {
+                    }
+                } else {
+                    SendNews::Taken {
                         result,
                         is_notified: cqueue::more(flags),
-                    },
+                    }
                 };
                 self.send_news.push_back((name, news));
             }

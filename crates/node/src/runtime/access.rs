@@ -2,7 +2,9 @@
 //!
 //! A client without any right is closed after its first request, and never counts as heard: at the
 //! connection limit it is the first to go. A client with some right keeps its connection when a
-//! request is denied. Every check comes before a payload takes memory. `security/pass.rs` decides.
+//! request is denied. Each request is checked, so a removed right needs no new connection. The
+//! check comes before the payload is read, so a refused append takes no buffer. `security/pass.rs`
+//! decides.
 
 use super::connection::Connection;
 use super::driver::Core;
@@ -137,15 +139,13 @@ pub(super) fn enforce_changes(core: &Core, seen: &mut Option<u64>) {
     if std::mem::replace(seen, version) == version {
         return;
     }
-    for connection in core.connections.borrow().values() {
+    for connection in core.connections.all().values() {
         let Err(denial) = connection.pass.borrow_mut().check_lasting(security) else {
             continue;
         };
         let (code, details) = denial.on_wire();
-        // Appends and cursor requests have bytes. They may be in the log, so they must not be
-        // refused.
-        let unanswered = connection.unanswered.borrow().clone().into_iter();
-        for (correlation, _) in unanswered.filter(|(_, bytes)| *bytes == 0) {
+        // Appends and cursor requests may be in the log already, so they must not be refused.
+        for correlation in connection.unanswered_reads() {
             connection.refuse(code, details, correlation, LogId::default());
         }
         connection.refuse(code, details, 0, LogId::default());

@@ -6,15 +6,16 @@
 //! host name has several addresses, they share one timeout. Read `reactor/names.rs` and `peer.rs`
 //! next.
 
-use super::connection::{Connection, write_all};
+use super::connection::Connection;
 use super::driver::Core;
-use super::peer::{self, hello, no_log};
+use super::hello::{hello, no_log};
+use super::peer;
 use super::reader::{ReadError, Reader};
-use super::refusals::Stage;
-use super::server::tune;
+use super::throttle::{self, Stage};
 use super::trust::{self, HandshakeError};
-use super::{access, handshake};
+use super::{access, connections, handshake};
 use crate::config::TlsMode;
+use crate::reactor::local::Signal;
 use crate::reactor::names;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
@@ -56,8 +57,23 @@ pub(super) enum Target {
     Star(Peer, Option<String>),
 }
 
+/// The data connections that logs have asked for, until a task dials them.
+#[derive(Debug, Default)]
+pub(super) struct Dials {
+    queue: RefCell<Vec<(usize, Target)>>,
+    signal: Signal,
+}
+
+impl Dials {
+    /// The log later gets an event with the connection, or with the failure.
+    pub(super) fn request(&self, log: usize, target: Target) {
+        self.queue.borrow_mut().push((log, target));
+        self.signal.notify();
+    }
+}
+
 /// Why a dial failed.
-enum Refusal {
+enum DialError {
     Io(io::Error),
     /// The log lives on another port.
     Port(u16),
@@ -67,22 +83,22 @@ enum Refusal {
     Here(Refused),
 }
 
-impl From<io::Error> for Refusal {
-    fn from(error: io::Error) -> Refusal {
-        Refusal::Io(error)
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> DialError {
+        DialError::Io(error)
     }
 }
 
-impl From<HandshakeError> for Refusal {
-    fn from(why: HandshakeError) -> Refusal {
+impl From<HandshakeError> for DialError {
+    fn from(why: HandshakeError) -> DialError {
         match why {
-            HandshakeError::Ended(ReadError::Io(error)) => Refusal::Io(error),
-            HandshakeError::Ended(other) => Refusal::Io(io::Error::other(other.to_string())),
+            HandshakeError::Ended(ReadError::Io(error)) => DialError::Io(error),
+            HandshakeError::Ended(other) => DialError::Io(io::Error::other(other.to_string())),
             HandshakeError::There((Code::WrongCore, [port @ 1..=65_535, _])) => {
-                Refusal::Port(port as u16)
+                DialError::Port(port as u16)
             }
-            HandshakeError::There(why) => Refusal::There(why),
-            HandshakeError::Here(why) => Refusal::Here(why),
+            HandshakeError::There(why) => DialError::There(why),
+            HandshakeError::Here(why) => DialError::Here(why),
         }
     }
 }
@@ -104,7 +120,7 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
         Target::Star(peer, name) if peer.cluster.0 == 0 => (NodeId(0), Channel::Star, name.clone()),
         Target::Star(peer, name) => (peer.node, Channel::Star, name.clone()),
     };
-    let log = core.logs()[local];
+    let log = core.logs.ids()[local];
     let (mut port, mut why) = (None, None);
     for _ in 0..=REDIRECTIONS {
         match dial(&core, hello(&core, node, channel), name.clone(), log, port).await {
@@ -118,20 +134,20 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                 if peer.cluster.0 != 0
                     && let Err(refused) = access::check_mirror(&core, connection, peer.cluster)
                 {
-                    super::server::end(&core, connection, reader, Ok(())).await;
+                    connections::end(&core, connection, reader, Ok(())).await;
                     why = Some(refused);
                     break;
                 }
                 let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
-                return super::server::end(&core, connection, reader, ended).await;
+                return connections::end(&core, connection, reader, ended).await;
             }
-            Err(Refusal::Port(other)) => port = Some(other),
-            Err(Refusal::Io(error)) => {
+            Err(DialError::Port(other)) => port = Some(other),
+            Err(DialError::Io(error)) => {
                 tracing::debug!(%node, %log, %error, "no connection");
                 break;
             }
             // The shard shows the refusal in the status of its link.
-            Err(Refusal::There(refused) | Refusal::Here(refused)) => {
+            Err(DialError::There(refused) | DialError::Here(refused)) => {
                 why = Some(refused);
                 break;
             }
@@ -147,14 +163,15 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
 /// What one core knows of the cores of a peer.
 #[derive(Default)]
 pub(super) struct PeerCores {
-    /// Their number, as last reported.
+    /// How many cores the peer last reported.
     count: Cell<usize>,
-    /// Those after the first that have a task.
+    /// The peer's cores, other than its first, that a task is dialing or serving.
     dialed: RefCell<BTreeSet<usize>>,
 }
 
-/// The task that keeps one control connection to a core of a peer open. The peer's first core tells
-/// how many it has. Any other is dialed only while it shares a log with this core.
+/// The task that keeps one control connection to a core of a peer open. The peer's first core is
+/// always dialed, because it tells how many cores the peer has. Any other is dialed only while it
+/// shares a log with this core.
 pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer: Rc<PeerCores>) {
     let longest = Duration::from_millis(core.node.config.link.retry_backoff_ms);
     let mut backoff = FIRST_BACKOFF.min(longest);
@@ -165,11 +182,12 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
         match dial(&core, hello(&core, node, Channel::Control), None, log, port).await {
             Ok(dialed) => {
                 backoff = FIRST_BACKOFF.min(longest);
-                core.refusals.clear(Stage::Dialing, node, None);
+                core.throttle.clear_refusal(Stage::Dialing, node, None);
                 let cores = dialed.cores.max(1);
                 peer.count.set(cores);
                 for more in core
-                    .logs()
+                    .logs
+                    .ids()
                     .iter()
                     .map(|log| usize::from(log.shard.0) % cores)
                 {
@@ -182,9 +200,9 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
                 let logs = peer::shared_logs(&core, cores, peer_core);
                 run(&core, dialed, node, Channel::Control, logs).await;
             }
-            Err(refusal) => {
-                control_refused(&core, node, &refusal);
-                if matches!(refusal, Refusal::There(_) | Refusal::Here(_)) {
+            Err(failure) => {
+                control_failed(&core, node, &failure);
+                if matches!(failure, DialError::There(_) | DialError::Here(_)) {
                     // A refusal lasts until an operator acts, so retry slowly.
                     backoff = longest;
                 }
@@ -213,9 +231,9 @@ pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
         };
         if let Ok(mut dialed) = dial(&core, own, None, no_log(&core), None).await {
             let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-            let peer = (node, members.announced(node));
-            let _ = super::meeting::agree(&core, connection, reader, peer, true).await;
-            super::server::end(&core, connection, reader, Ok(())).await;
+            let can = members.announced(node);
+            let _ = super::meeting::agree(&core, connection, reader, node, can, true).await;
+            connections::end(&core, connection, reader, Ok(())).await;
         }
     }
 }
@@ -227,8 +245,8 @@ async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, lo
         mut reader,
         ..
     } = dialed;
-    let ended = peer::serve(core, &connection, &mut reader, (node, channel, true), logs).await;
-    super::server::end(core, &connection, &mut reader, ended).await;
+    let ended = peer::serve_dialed(core, &connection, &mut reader, node, channel, logs).await;
+    connections::end(core, &connection, &mut reader, ended).await;
 }
 
 /// Connects to one of a node's addresses. If all fail, returns an explicit refusal rather than a
@@ -239,44 +257,45 @@ async fn dial(
     name: Option<String>,
     log: LogId,
     port: Option<u16>,
-) -> Result<Dialed, Refusal> {
+) -> Result<Dialed, DialError> {
     let (node, channel) = (hello.target, hello.channel);
     let name = name.or_else(|| core.node.address(node));
-    let name = name.ok_or(Refusal::Here((Code::NotJoined, [0, 0])))?;
+    let name = name.ok_or(DialError::Here((Code::NotJoined, [0, 0])))?;
     let addresses = names::addresses(&name).await.map_err(|error| {
         tracing::debug!(%node, %name, %error, "no address");
-        Refusal::Here((Code::NameUnknown, [0, 0]))
+        DialError::Here((Code::NameUnknown, [0, 0]))
     })?;
     let share = Duration::from_millis(limits::HANDSHAKE_MS) / addresses.len() as u32;
-    let mut refusal = Refusal::Io(io::ErrorKind::NotFound.into());
+    let mut failure = DialError::Io(io::ErrorKind::NotFound.into());
     for mut address in addresses {
         if let Some(port) = port {
             address.set_port(port);
         }
-        match dial_address(core, hello.clone(), log, &name, (address, share)).await {
-            Err(Refusal::Io(error)) => {
+        match dial_address(core, hello.clone(), log, &name, address, share).await {
+            Err(DialError::Io(error)) => {
                 tracing::debug!(%node, %address, %error, "no connection");
-                if matches!(refusal, Refusal::Io(_)) && channel != Channel::Star {
-                    let unreachable = unreachable(core, node, address.port()).map(Refusal::Here);
-                    refusal = unreachable.unwrap_or(Refusal::Io(error));
+                if matches!(failure, DialError::Io(_)) && channel != Channel::Star {
+                    let unreachable = unreachable(core, node, address.port()).map(DialError::Here);
+                    failure = unreachable.unwrap_or(DialError::Io(error));
                 }
             }
-            Err(said @ (Refusal::There(_) | Refusal::Here(_))) => refusal = said,
+            Err(said @ (DialError::There(_) | DialError::Here(_))) => failure = said,
             reached => {
                 names::note_reached(&name, address.ip());
                 return reached;
             }
         }
     }
-    Err(refusal)
+    Err(failure)
 }
 
 /// The problem to report to operators for an unreachable port. None if the node may just be down.
 fn unreachable(core: &Core, node: NodeId, port: u16) -> Option<Refused> {
     let name = core.node.address(node)?;
-    let may_be_down = match base_port(core, node) == Some(port) {
-        true => names::was_reached(&name) || core.node.started.elapsed() < FIRST_START,
-        false => !core.is_connected_to(node),
+    let may_be_down = if base_port(core, node) == Some(port) {
+        names::was_reached(&name) || core.node.started.elapsed() < FIRST_START
+    } else {
+        !core.connections.has_member(node)
     };
     (!may_be_down).then_some((Code::PortUnreachable, [u64::from(port), 0]))
 }
@@ -286,10 +305,11 @@ async fn dial_address(
     hello: Hello,
     log: LogId,
     name: &str,
-    (address, longest): (SocketAddr, Duration),
-) -> Result<Dialed, Refusal> {
+    address: SocketAddr,
+    longest: Duration,
+) -> Result<Dialed, DialError> {
     let (connection, mut reader) = connect(core, name, address, longest).await?;
-    match greet(core, &connection, &mut reader, name, (hello, log)).await {
+    match greet(core, &connection, &mut reader, name, hello, log).await {
         Ok(cores) => Ok(Dialed {
             connection,
             reader,
@@ -300,7 +320,7 @@ async fn dial_address(
                 connection.refuse(code, details, 0, log);
                 connection.close_after_queue(core.close_deadline());
             }
-            super::server::end(core, &connection, &mut reader, Ok(())).await;
+            connections::end(core, &connection, &mut reader, Ok(())).await;
             Err(why.into())
         }
     }
@@ -313,45 +333,32 @@ async fn connect(
     name: &str,
     address: SocketAddr,
     longest: Duration,
-) -> Result<(Rc<Connection>, Reader), Refusal> {
+) -> Result<(Rc<Connection>, Reader), DialError> {
     let mode = core.node.config.tls.mode;
-    let mut keys = core.node.security.keys().filter(|_| mode != TlsMode::Off);
+    // A node may have keys only for its clients.
+    let mut keys = if mode == TlsMode::Off {
+        None
+    } else {
+        core.node.security.keys()
+    };
     loop {
         let socket = Socket::connect(&core.ring, address, longest).await?;
-        let (connection, mut reader) = open(core, socket, address);
+        let (connection, mut reader) = connections::open(core, socket, address);
         let Some(keys) = keys.take() else {
             return Ok((connection, reader));
         };
         let Err(error) = handshake::dial(core, &connection, keys, name).await else {
             return Ok((connection, reader));
         };
-        super::server::end(core, &connection, &mut reader, Ok(())).await;
+        connections::end(core, &connection, &mut reader, Ok(())).await;
         // A lost connection or a timeout does not show that the node lacks TLS.
         if error.kind() != io::ErrorKind::InvalidData {
             return Err(error.into());
         }
         if mode == TlsMode::Require {
-            return Err(Refusal::Here((Code::TlsRequired, [0, 0])));
+            return Err(DialError::Here((Code::TlsRequired, [0, 0])));
         }
     }
-}
-
-/// Registers a connection and starts its writing task. Every connection, dialed or accepted, passes
-/// here before its first byte.
-pub(super) fn open(
-    core: &Rc<Core>,
-    socket: Socket,
-    address: SocketAddr,
-) -> (Rc<Connection>, Reader) {
-    tune(core, &socket);
-    let by = core.clock.now().plus_us(limits::HANDSHAKE_MS * 1000);
-    let id = core.new_connection_id();
-    let connection = Connection::new(id, address, socket, (by, core.queued_bytes.clone()));
-    let connection = Rc::new(connection);
-    core.connections.borrow_mut().insert(id, connection.clone());
-    spawn(write_all(core.clone(), connection.clone()));
-    let reader = Reader::new(core.clone(), connection.clone());
-    (connection, reader)
 }
 
 /// Sends Hello and authenticates if challenged. Returns the peer's core count.
@@ -360,15 +367,15 @@ async fn greet(
     connection: &Connection,
     reader: &mut Reader,
     name: &str,
-    (hello, log): (Hello, LogId),
+    hello: Hello,
+    log: LogId,
 ) -> Result<usize, HandshakeError> {
     let security = &core.node.security;
     security.check_node(connection.session(), Some(name))?;
     connection.send_body(hello.clone(), 0, log);
     let (node, channel) = (hello.target, hello.channel);
     let first = trust::next(reader).await?;
-    let Body::HelloOk(ok) = trust::prove(core, connection, reader, (hello, log), first).await?
-    else {
+    let Body::HelloOk(ok) = trust::prove(core, connection, reader, hello, log, first).await? else {
         return Err(Code::WrongDirection.into());
     };
     if ok.protocol != PROTOCOL {
@@ -391,25 +398,25 @@ async fn greet(
 }
 
 /// A control connection could not be opened.
-fn control_refused(core: &Core, node: NodeId, refusal: &Refusal) {
-    match refusal {
-        Refusal::Io(error) => {
-            core.refusals.clear(Stage::Dialing, node, None);
+fn control_failed(core: &Core, node: NodeId, failure: &DialError) {
+    match failure {
+        DialError::Io(error) => {
+            core.throttle.clear_refusal(Stage::Dialing, node, None);
             tracing::debug!(%node, %error, "no control connection");
         }
-        Refusal::Port(port) if core.may_log_remote_error() => {
+        DialError::Port(port) if throttle::may_log_remote_error(core) => {
             tracing::warn!(%node, port, "too many redirects between cores");
         }
-        Refusal::Port(_) => {}
-        Refusal::There(why) | Refusal::Here(why) => {
+        DialError::Port(_) => {}
+        DialError::There(why) | DialError::Here(why) => {
             core.notify_refused(node, *why);
             let (code, details) = *why;
-            let said = match (refusal, code) {
+            let said = match (failure, code) {
                 (_, Code::NameUnknown | Code::PortUnreachable) => "the peer cannot be reached",
-                (Refusal::Here(_), _) => "peer refused",
+                (DialError::Here(_), _) => "peer refused",
                 _ => "the peer refuses this node",
             };
-            if core.should_log_refusal(Stage::Dialing, node, None, code) {
+            if throttle::should_log_refusal(core, Stage::Dialing, node, None, code) {
                 let address = core.node.address(node);
                 tracing::warn!(%node, address, "{said}: {}", code.explain(details));
             }

@@ -1,13 +1,15 @@
 //! Compares the disk ids and member lists of two nodes, on each new connection.
 //!
-//! `wire/disks.rs` has the rules. Both sides exchange their lists until the lists are equal. A node
-//! saves each update to disk before it sends its list again. The exchange is skipped if the peer
-//! lacks the capability `DiskNumbers`. Read `peer.rs` for the whole handshake.
+//! Nodes accept one disk for each node id, because a replaced disk that came back could complete a
+//! second majority. `wire/src/disks.rs` has the rules. Both sides exchange their lists until the
+//! lists are equal. A node saves each update to disk before it sends its list again. The exchange
+//! is skipped if the peer lacks the capability `DiskNumbers`. Read `hello.rs` for the whole
+//! handshake.
 
 use super::connection::Connection;
 use super::driver::Core;
+use super::hello::no_log;
 use super::node::Node;
-use super::peer::no_log;
 use super::reader::{ReadError, Reader};
 use super::trust::{self, HandshakeError};
 use crate::datadir::identity;
@@ -32,7 +34,8 @@ pub(super) async fn agree(
     core: &Rc<Core>,
     connection: &Connection,
     reader: &mut Reader,
-    (peer, can): (NodeId, Capabilities),
+    peer: NodeId,
+    can: Capabilities,
     dialed: bool,
 ) -> Result<Agreed, HandshakeError> {
     let members = &core.node.members;

@@ -1,6 +1,6 @@
 //! A node's part in resizing: it follows the node list, and takes an operator's changes of it.
 //!
-//! Only the leader of shard 0 changes the list (`wire/node_list.rs`). The change closes its
+//! Only the leader of shard 0 changes the list (`wire/src/node_list.rs`). The change closes its
 //! connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
 //! (`replica/moves.rs`). A wrong list can stall a log, but changes no majority.
 
@@ -45,9 +45,7 @@ pub(super) fn follow_list(core: &Rc<Core>) {
         if listed.nodes().is_empty() && config.cluster.join && core.index == 0 {
             tracing::info!("waiting until the cluster lists this node: see `millrace resize`");
         }
-        for log in 0..core.logs().len() {
-            core.deliver(log, Event::Listed(listed.clone()));
-        }
+        core.deliver_to_all(|| Event::Listed(listed.clone()));
     }
     for node in members.known(config) {
         if node == config.node.id || !core.followed.dialed.borrow_mut().insert(node) {
@@ -55,12 +53,11 @@ pub(super) fn follow_list(core: &Rc<Core>) {
         }
         // Only the node with the lower id dials, so two cores share one control connection. With
         // two, each side could pick a different one as current and miss the other's heartbeats.
-        let task: std::pin::Pin<Box<dyn Future<Output = ()>>> = match node > config.node.id {
-            true => Box::pin(dial::control(core.clone(), node, 0, Rc::default())),
-            false if core.index == 0 => Box::pin(dial::compare_lists(core.clone(), node)),
-            false => continue,
-        };
-        spawn(task);
+        if node > config.node.id {
+            spawn(dial::control(core.clone(), node, 0, Rc::default()));
+        } else if core.index == 0 {
+            spawn(dial::compare_lists(core.clone(), node));
+        }
     }
 }
 
@@ -78,9 +75,7 @@ pub(super) fn share_pace(core: &Core) {
         active => rate.div_ceil(active as u64),
     };
     if core.followed.share.replace(bytes_per_s) != bytes_per_s {
-        for log in 0..core.logs().len() {
-            core.deliver(log, Event::CatchUp { bytes_per_s });
-        }
+        core.deliver_to_all(|| Event::CatchUp { bytes_per_s });
     }
 }
 
@@ -182,6 +177,7 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<String, String
     if standing.is_lost() || standing.membership.is_none() && config.cluster.nodes.len() > 1 {
         return Err("the nodes have never all met; fix: start them all".to_owned());
     }
+    // A node is removed only when no roster names it, because a log cannot reach an unlisted node.
     let is_free = |log: &LogStatus| {
         log.roster.as_ref().is_some_and(|it| {
             let is_current = Some(it.stamp.epoch) == log.open_epoch && it.step == Step::Stable;
@@ -244,7 +240,9 @@ pub(super) fn status(node: &Node, logs: &[LogStatus]) -> json::Resize {
 pub(super) fn roster(log: &LogStatus) -> Option<json::Roster> {
     let roster = log.roster.as_ref()?;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|it| it.0).collect();
-    let waits_for = match log.obstacle.filter(|_| roster.step != Step::Stable) {
+    let waits_for = match log.obstacle {
+        // Only a move waits for anything.
+        _ if roster.step == Step::Stable => String::new(),
         None => String::new(),
         Some(Obstacle::Majority) => "waiting for a majority".to_owned(),
         Some(Obstacle::Silent(node)) => format!("node {node} does not answer"),

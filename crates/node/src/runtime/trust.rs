@@ -1,8 +1,10 @@
 //! The handshake in which two nodes prove that they know the cluster's secret.
 //!
-//! `wire/trust.rs` defines the proofs and their order. An unexpected frame or a payload closes the
-//! connection, so an unproven peer gets no memory beyond its read buffer. The connection's
-//! `deadline` limits the whole handshake. Read `peer.rs` and `dial.rs` for the two sides.
+//! `wire/src/trust.rs` defines the proofs and their order. The dialing node proves first, so a
+//! stranger who connects gets nothing derived from the secret. An unexpected frame or a payload
+//! closes the connection, so an unproven peer gets no memory beyond its read buffer. The
+//! connection's `deadline` limits the whole handshake. Read `hello.rs` and `dial.rs` for the two
+//! sides.
 
 use super::connection::Connection;
 use super::driver::Core;
@@ -73,7 +75,8 @@ pub(super) async fn prove(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
-    (hello, log): (Hello, LogId),
+    hello: Hello,
+    log: LogId,
     first: Body,
 ) -> Result<Body, HandshakeError> {
     let missing = |here, there| Err(HandshakeError::Here((Code::SecretMissing, [here, there])));
@@ -103,7 +106,8 @@ pub(super) async fn demand(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
-    (hello, log): (&Hello, LogId),
+    hello: &Hello,
+    log: LogId,
 ) -> Result<(), HandshakeError> {
     let Some(secrets) = core.node.security.secrets() else {
         return Ok(());

@@ -3,7 +3,7 @@
 //! Entry names contain `/`, so paths are parsed by hand. A final `batch` or `q` belongs to the API,
 //! as in ReductStore, unless the request names a record's time. `api.rs` lists the routes.
 
-use super::answer::Refusal;
+use super::answer::ApiError;
 use percent_encoding::percent_decode_str;
 
 const ROOT: &str = "/api/v1/";
@@ -116,7 +116,7 @@ fn decode(path: &str) -> Option<String> {
 }
 
 /// Parses a numeric query parameter.
-pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Refusal> {
+pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiError> {
     let mut pairs = query.unwrap_or("").split('&');
     let found = pairs.find_map(|pair| match pair.split_once('=') {
         Some((known, value)) if known == name => Some(value),
@@ -125,14 +125,15 @@ pub(super) fn number(query: Option<&str>, name: &str) -> Result<Option<u64>, Ref
     let Some(text) = found else {
         return Ok(None);
     };
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    match text.parse().ok().filter(|_| digits) {
-        Some(number) => Ok(Some(number)),
-        None if name == "ts" => {
+    // `parse` alone would accept a leading `+`.
+    let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    match text.parse() {
+        Ok(number) if is_digits => Ok(Some(number)),
+        _ if name == "ts" => {
             let text = "'ts' must be an unix timestamp in microseconds";
-            Err(Refusal::new(422, text))
+            Err(ApiError::new(422, text))
         }
-        None => Err(Refusal::new(422, format!("'{name}' must be a number"))),
+        _ => Err(ApiError::new(422, format!("'{name}' must be a number"))),
     }
 }
 
