@@ -15,31 +15,32 @@ use millrace_client::transport::Flags;
 use millrace_wire::types::whole;
 
 use crate::Failure;
-use crate::credentials::load;
-use crate::damage;
-use crate::lab;
+use crate::disk::damage;
+use crate::disk::tamper::{self, Change, TamperError};
+use crate::disk::writelog::WriteLog;
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
 use crate::lab::chaos::{self, ChaosArgs};
 use crate::lab::reach::{self, ReachArgs};
-use crate::lab::reconnect::{self, ReconnectArgs};
+use crate::lab::reconnect::ReconnectArgs;
 use crate::lab::rolling::{self, RollingArgs};
-use crate::lab::stall::{self, StallArgs};
+use crate::lab::stall::StallArgs;
 use crate::lab::star::{self, stall::StarStallArgs, switches::SwitchesArgs};
 use crate::lab::star::{tour::TourArgs, wan::WanArgs};
 use crate::lab::sweep::{self, SweepArgs};
 use crate::lab::tokens::{self, TokensArgs};
-use crate::ledger::Ledger;
-use crate::nodes;
-use crate::proxy::{Proxy, Route, Trouble};
+use crate::lab::{self, experiment};
+use crate::load::readers::command::{self as read, ReadArgs};
+use crate::load::report::Report;
+use crate::load::run::{self, RunArgs};
+use crate::net::credentials::load;
+use crate::net::nodes;
+use crate::net::proxy::{Proxy, Route, Trouble};
+use crate::output::print;
 use crate::random::Random;
-use crate::readers::command::{self as read, ReadArgs};
-use crate::report::Report;
-use crate::run::{self, RunArgs};
+use crate::records::ledger::Ledger;
 use crate::summary;
-use crate::tamper::{self, Change, TamperError};
 use crate::verify::{self, reader::Progress};
-use crate::writelog::WriteLog;
 
 /// How long the lock of a data directory may outlive its node.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
@@ -243,8 +244,8 @@ pub fn main() -> ExitCode {
         Command::Bench(args) => bench::bench(&args),
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),
-        Command::Stall(args) => stall::stall(&args),
-        Command::Reconnect(args) => reconnect::reconnect(&args),
+        Command::Stall(args) => experiment::run(&args, &args.common),
+        Command::Reconnect(args) => experiment::run(&args, &args.common),
         Command::Rolling(args) => rolling::rolling(&args),
         Command::Catchup(args) => catchup::catchup(&args),
         Command::Reach(args) => reach::reach(&args),
@@ -397,7 +398,7 @@ fn wait(args: &WaitArgs) -> Result<bool, Failure> {
 
 /// Proxies connections between the nodes until a signal arrives.
 fn proxy(args: &ProxyArgs) -> Result<bool, Failure> {
-    crate::run::catch_signals();
+    crate::signals::catch_signals();
     let trouble = Trouble {
         delay: Duration::from_millis(args.delay_ms),
         client_delay: Duration::from_micros(args.client_delay_us),
@@ -408,8 +409,7 @@ fn proxy(args: &ProxyArgs) -> Result<bool, Failure> {
     let mut cuts = 0_u64;
     let step = Duration::from_millis(args.cut_every_ms.unwrap_or(100));
     while lab::rest(step).is_ok() {
-        let oldest = proxy.links().first().map(|link| link.id);
-        if args.cut_every_ms.is_some() && oldest.is_some_and(|id| proxy.cut(id)) {
+        if args.cut_every_ms.is_some() && proxy.cut_oldest() {
             cuts += 1;
         }
     }
@@ -437,10 +437,4 @@ fn summary(args: &SummaryArgs) -> Result<bool, Failure> {
             .map_err(|error| Failure::Failed(format!("{}: {error}", path.display())))?;
     }
     Ok(holds)
-}
-
-fn print(text: &str) -> Result<(), Failure> {
-    io::stdout()
-        .write_all(text.as_bytes())
-        .map_err(Failure::failed)
 }

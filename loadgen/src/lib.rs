@@ -10,32 +10,23 @@
 //! - `cut` builds the disk image that a power loss would leave.
 //! - `damage` damages a file of a crashed node, for its set to heal.
 //!
-//! The verifier uses only the engine's formats, so its proof does not depend on the code under
-//! test. Read `cli.rs` next.
+//! `load` sends the records of `records` over `net`, and `measure` counts them. `verify` reads the
+//! nodes' files, and `disk` damages them. `lab` builds experiments from all of these. The verifier
+//! uses only the engine's formats, so its proof does not depend on the code under test. Read
+//! `cli.rs` next.
 
 pub mod cli;
-pub mod credentials;
-pub mod damage;
-pub mod driver;
-pub mod exchange;
-pub mod keys;
+pub mod disk;
 pub mod lab;
-pub mod ledger;
-pub mod nodes;
-pub mod payload;
-pub mod proxy;
+pub mod load;
+pub mod measure;
+pub mod net;
+pub mod output;
 pub mod random;
-pub mod readers;
-pub mod report;
-pub mod run;
-pub mod schedule;
-pub mod stats;
+pub mod records;
+pub mod signals;
 pub mod summary;
-pub mod tamper;
-pub mod timeline;
 pub mod verify;
-pub mod window;
-pub mod writelog;
 
 /// Why a command ends without a verdict.
 #[derive(Debug)]
@@ -49,5 +40,12 @@ pub enum Failure {
 impl Failure {
     fn failed(error: impl std::fmt::Display) -> Failure {
         Failure::Failed(error.to_string())
+    }
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Failure::BadInput(text) | Failure::Failed(text)) = self;
+        formatter.write_str(text)
     }
 }

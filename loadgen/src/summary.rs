@@ -8,7 +8,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::report::{Report, grouped};
+use crate::load::report::Report;
+use crate::output::grouped;
 use crate::verify::Verdict;
 
 const PASSED: &str = "ok          every acknowledged record is there once and in order\n";
@@ -25,7 +26,7 @@ pub fn write_verdict(path: &Path, verdict: &Verdict) -> io::Result<()> {
     fs::write(path, text)
 }
 
-/// What does not hold, in sentences; empty if everything does.
+/// One sentence for each failed check.
 pub fn failures(report: &Report, verdict: &Verdict) -> Vec<String> {
     let mut failures = Vec::new();
     if !verdict.holds() {

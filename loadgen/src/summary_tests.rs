@@ -1,7 +1,7 @@
 //! Tests that the verdict names each failed check.
 
 use super::*;
-use crate::report::ShardReport;
+use crate::load::report::ShardReport;
 use crate::verify::{NodeVerdict, Totals};
 
 fn good() -> (Report, Verdict) {

@@ -6,24 +6,25 @@
 
 use std::fmt::Write as _;
 
+use millrace_node::status_json::LinkState;
 use millrace_wire::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
 use serde::Serialize;
 
 use crate::Failure;
-use crate::nodes::{Books, NodeStatus};
-use crate::report::grouped;
+use crate::net::nodes::{Books, NodeStatus};
+use crate::output::grouped;
 
 /// One link at the end, as both of its ends see it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Account {
-    /// Its log.
+    /// The shard whose log the link carries.
     pub shard: u64,
-    /// Who sends.
+    /// The sending node.
     pub leader: u64,
-    /// Who receives.
+    /// The receiving node.
     pub follower: u64,
     /// What the leader calls its state.
-    pub status: String,
+    pub status: LinkState,
     /// Data connections since the start.
     pub connections: u64,
     /// What the leader has spent and may spend on this connection.
@@ -59,7 +60,7 @@ pub fn all(addresses: &[String]) -> Result<Vec<Account>, Failure> {
 }
 
 impl Account {
-    /// What is wrong with it, or nothing.
+    /// The first check that this link fails, as a sentence.
     pub fn failure(&self) -> Option<String> {
         let link = format!(
             "shard {} of node {} to node {}",
@@ -71,7 +72,7 @@ impl Account {
         };
         let window = [INITIAL_CREDIT, INITIAL_CREDIT_BYTES];
         let room = [0, 1].map(|unit| sender.limit[unit].wrapping_sub(sender.used[unit]));
-        if self.status != "replicating" {
+        if self.status != LinkState::Replicating {
             return Some(format!("{link}: {} at the end", self.status));
         }
         if sender != receiver {

@@ -7,21 +7,21 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::io::{self, Write as _};
-use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use millrace_node::status_json::LinkState;
 use millrace_wire::types::whole;
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};
-use super::{Load, Paths, go_on, median, say, space, write_json};
+use super::experiment::{Common, set_up};
+use super::load::Load;
+use super::{go_on, median, say};
 use crate::Failure;
-use crate::nodes::NodeStatus;
-use crate::report::grouped;
-use crate::run::catch_signals;
+use crate::net::nodes::NodeStatus;
+use crate::output::{grouped, print, write_json};
 
 /// The node that leads the only shard, and the one that is emptied.
 const LEADER: u64 = 1;
@@ -39,7 +39,7 @@ const LONGEST: Duration = Duration::from_secs(300);
 #[derive(Args, Clone, Debug)]
 pub struct CatchupArgs {
     #[command(flatten)]
-    paths: Paths,
+    common: Common,
     /// Pairs of windows
     #[arg(long, default_value_t = 5, value_parser = whole(1_u64, 50))]
     pairs: u64,
@@ -52,9 +52,6 @@ pub struct CatchupArgs {
     /// Catch-up rate limit, bytes a second (link.catch_up_bytes_per_s); default: the node's
     #[arg(long)]
     pace: Option<u64>,
-    /// Where to write all figures
-    #[arg(long)]
-    json: Option<PathBuf>,
 }
 
 /// One pair of windows.
@@ -62,7 +59,7 @@ pub struct CatchupArgs {
 struct Pair {
     /// p99 of appends with all nodes up, milliseconds.
     alone_ms: f64,
-    /// The same beside a catch-up.
+    /// p99 of appends during a catch-up, milliseconds.
     beside_ms: f64,
     /// Bytes a second that the follower took in during the window.
     caught_bytes_per_s: f64,
@@ -70,12 +67,8 @@ struct Pair {
     took_s: f64,
 }
 
-/// Runs it; whether the median of the ratios is within the bound.
+/// Runs the experiment. Returns whether the median ratio is within the bound.
 pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
-    let paths = args.paths.checked()?;
-    // The files of three nodes, and those that a follower had before.
-    space::check(&paths.work, 3, 4 * KEPT_BYTES)?;
-    catch_signals();
     let mut settings = vec![
         "log.retention=\"fifo\"".to_owned(),
         format!("log.retention_bytes={KEPT_BYTES}"),
@@ -89,11 +82,12 @@ pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
         settings,
         ..Setup::default()
     };
-    let cluster = Cluster::up(&paths, &setup, setup.free_base_port()?)?;
+    // The files of three nodes, and those that a follower had before.
+    let cluster = set_up(&args.common.paths, &setup, 4 * KEPT_BYTES)?;
     say("filling the log, as fast as it goes");
     let mut most = f64::INFINITY;
     while log_bytes(&cluster)? < KEPT_BYTES * 9 / 10 {
-        let report = load("max".to_owned(), FILL_S, 60).run(&cluster)?;
+        let report = load("max", FILL_S, 60).run(&cluster)?;
         most = most.min(report.records_per_s.unwrap_or_default());
     }
     let rate = (most * args.percent as f64 / 100.0).max(100.0);
@@ -110,32 +104,23 @@ pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
     let ratios: Vec<f64> = pairs.iter().map(Pair::ratio).collect();
     let holds = median(&ratios) <= MOST_RATIO;
     show(args, &rate, &pairs, median(&ratios), holds)?;
-    if let Some(path) = &args.json {
-        let all = serde_json::json!({ "rate": rate, "pairs": pairs, "median": median(&ratios) });
-        write_json(path, &all)?;
-    }
+    let all = serde_json::json!({ "rate": rate, "pairs": pairs, "median": median(&ratios) });
+    write_json(args.common.json.as_deref(), &all)?;
     Ok(holds)
 }
 
-fn load(rate: String, seconds: f64, settle_s: u64) -> Load {
-    Load {
-        record_bytes: 1024,
-        batch_records: 100,
-        rate,
-        connections: 16,
-        warmup_s: 2.0,
-        seconds,
-        more: vec!["--settle".to_owned(), settle_s.to_string()],
-    }
+fn load(rate: &str, seconds: f64, settle_s: u64) -> Load {
+    let flags = format!("--record-bytes 1024 --rate {rate} --settle {settle_s}");
+    Load::new(&flags, 2.0, seconds)
 }
 
 fn pair(args: &CatchupArgs, cluster: &Cluster, rate: &str) -> Result<Pair, Failure> {
-    let window = |settle_s| load(rate.to_owned(), args.seconds as f64, settle_s);
+    let window = |settle_s| load(rate, args.seconds as f64, settle_s);
     let alone = window(60).run(cluster)?;
     let aside = cluster.restart_emptied(EMPTIED)?;
     let began = Instant::now();
     while lacks(cluster)?.is_none_or(|records| records == 0) {
-        patient(began, "the erased follower is not catching up")?;
+        pause_or_time_out(began, "the erased follower is not catching up")?;
     }
     let before = held(cluster)?;
     let window_began = Instant::now();
@@ -147,7 +132,7 @@ fn pair(args: &CatchupArgs, cluster: &Cluster, rate: &str) -> Result<Pair, Failu
         return Err(Failure::failed(text));
     }
     while lacks(cluster)? != Some(0) {
-        patient(began, "the catch-up did not finish in time")?;
+        pause_or_time_out(began, "the catch-up did not finish in time")?;
     }
     Ok(Pair {
         alone_ms: alone.latency_ms(|latency| latency.p99),
@@ -157,7 +142,7 @@ fn pair(args: &CatchupArgs, cluster: &Cluster, rate: &str) -> Result<Pair, Failu
     })
 }
 
-fn patient(began: Instant, what: &str) -> Result<(), Failure> {
+fn pause_or_time_out(began: Instant, what: &str) -> Result<(), Failure> {
     go_on()?;
     if began.elapsed() > LONGEST {
         return Err(Failure::failed(format!("{what} within {LONGEST:?}")));
@@ -171,7 +156,7 @@ fn lacks(cluster: &Cluster) -> Result<Option<u64>, Failure> {
     let status = ask(cluster, LEADER)?;
     let links = status.links();
     let link = links.iter().find(|link| link.peer == EMPTIED);
-    let connected = link.filter(|link| link.status != "disconnected");
+    let connected = link.filter(|link| link.status != LinkState::Disconnected);
     Ok(connected.map(|link| link.lag_records))
 }
 
@@ -190,8 +175,10 @@ fn log_bytes(cluster: &Cluster) -> Result<u64, Failure> {
     let logs = fs::read_dir(&cluster.data()[LEADER as usize - 1]).map_err(Failure::failed)?;
     for log in logs {
         let path = log.map_err(Failure::failed)?.path();
-        let is_log = path.join("checkpoint").is_file();
-        for file in fs::read_dir(&path).into_iter().flatten().filter(|_| is_log) {
+        if !path.join("checkpoint").is_file() {
+            continue;
+        }
+        for file in fs::read_dir(&path).into_iter().flatten() {
             // A file may be trimmed meanwhile.
             bytes += file
                 .and_then(|file| file.metadata())
@@ -242,10 +229,10 @@ fn show(
         args.seconds,
         pairs.len()
     );
-    out.push_str(match holds {
-        true => "ok          a catch-up leaves live appends within twice their p99\n",
-        false => "FAILED      a catch-up slows live appends too much: set a lower pace\n",
+    out.push_str(if holds {
+        "ok          a catch-up leaves live appends within twice their p99\n"
+    } else {
+        "FAILED      a catch-up slows live appends too much: set a lower pace\n"
     });
-    let done = io::stdout().write_all(out.as_bytes());
-    done.map_err(Failure::failed)
+    print(&out)
 }

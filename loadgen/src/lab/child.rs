@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::go_on;
 use crate::Failure;
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 /// How long a child that was asked to end may take.
 const END: Duration = Duration::from_secs(20);
@@ -78,7 +78,7 @@ impl Child {
         })
     }
 
-    /// Its process id.
+    /// The process id, valid until the child is waited for.
     pub fn pid(&self) -> u32 {
         self.process.id()
     }
@@ -99,7 +99,7 @@ impl Child {
             if Instant::now() >= self.until {
                 return Err(Failure::Failed(format!("{} takes too long", self.name)));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL);
         }
     }
 
@@ -122,7 +122,7 @@ impl Child {
             if !matches!(self.process.try_wait(), Ok(None)) {
                 return;
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL);
         }
         // An error means that it has ended meanwhile.
         let _ = self.process.kill();

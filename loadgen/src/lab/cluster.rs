@@ -1,7 +1,7 @@
 //! A cluster of processes for one experiment, through `scripts/cluster`.
 //!
 //! [`Cluster::up`] starts it on free ports. Dropping the value stops it and deletes its files, also
-//! after an error or a signal. Read `space.rs` next.
+//! after an error or a signal. Read `load.rs` next.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,10 +18,10 @@ use super::child::{Child, Ended};
 use super::star::disaster::Processes;
 use super::{Paths, go_on, rest};
 use crate::Failure;
-use crate::proxy::{Proxy, Route, Trouble};
+use crate::net::proxy::{Proxy, Route, Trouble};
 
 /// How far above a node its proxy listens, if there is one.
-pub const PEER_PORTS: u16 = 50;
+const PEER_PORTS: u16 = 50;
 
 /// Base ports that are tried; a node listens at 100 x id above one of them.
 const BASES: [u16; 5] = [7100, 12_100, 17_100, 22_100, 27_100];
@@ -32,7 +32,7 @@ const SCRIPT: Duration = Duration::from_secs(120);
 /// How long a node may take to stop.
 const STOP: Duration = Duration::from_secs(30);
 
-/// What kind of cluster.
+/// The shape and the settings of a cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Nodes.
@@ -43,9 +43,9 @@ pub struct Setup {
     pub cores: u16,
     /// Settings, `section.key=value`.
     pub settings: Vec<String>,
-    /// How far above its own port a node is reached by the others; 0: they come directly.
-    pub peer_ports: u16,
-    /// Whether the nodes form two equal clusters. `peer_ports` then applies only between them.
+    /// Makes the nodes reach each other through a proxy, with this delay each way.
+    pub proxy_delay: Option<Duration>,
+    /// Whether the nodes form two equal clusters. The proxy is then only between them.
     pub is_star: bool,
     /// Whether the cluster takes batches in the compact record encoding.
     pub is_compact: bool,
@@ -62,7 +62,7 @@ impl Default for Setup {
             shards: None,
             cores: 1,
             settings: Vec::new(),
-            peer_ports: 0,
+            proxy_delay: None,
             is_star: false,
             is_compact: false,
             is_tls: false,
@@ -79,16 +79,17 @@ pub struct Cluster {
     /// Nodes of one cluster; a star has twice as many.
     size: u16,
     fault: Option<String>,
+    base_port: u16,
+    /// The proxy between the nodes, if the setup asked for one.
+    pub proxy: Option<Proxy>,
 }
 
 impl Setup {
-    /// Starts a proxy for every node, at the node's port plus `peer_ports`. It delays traffic
-    /// between nodes by `delay` each way.
-    pub fn proxy(&self, base_port: u16, delay: Duration) -> Result<Proxy, Failure> {
+    fn proxy(&self, base_port: u16, delay: Duration) -> Result<Proxy, Failure> {
         let route = |id: u16| {
             let at = |more: u16| ([127, 0, 0, 1], base_port + 100 * id + more).into();
             Route {
-                listen: at(self.peer_ports),
+                listen: at(PEER_PORTS),
                 target: at(0),
             }
         };
@@ -100,16 +101,14 @@ impl Setup {
         Proxy::start(&routes, trouble).map_err(Failure::failed)
     }
 
-    /// A base port at whose nodes' ports nobody listens.
-    pub fn free_base_port(&self) -> Result<u16, Failure> {
+    /// A base port above which all ports of the nodes and the proxy are free.
+    fn free_base_port(&self) -> Result<u16, Failure> {
+        let mut offsets = Vec::from_iter(0..self.cores);
+        offsets.extend(self.proxy_delay.map(|_| PEER_PORTS));
+        let offsets = &offsets;
         let ports = |base: u16| {
-            let of = move |id: u16| base + 100 * id;
-            let nodes = 1..=self.nodes;
-            let own = nodes
-                .clone()
-                .flat_map(move |id| (0..self.cores).map(move |k| of(id) + k));
-            let others = nodes.map(move |id| of(id) + self.peer_ports);
-            own.chain(others.filter(|_| self.peer_ports > 0))
+            let nodes = (1..=self.nodes).map(move |id| base + 100 * id);
+            nodes.flat_map(move |port| offsets.iter().map(move |offset| port + offset))
         };
         let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
         let found = BASES.into_iter().find(|base| ports(*base).all(free));
@@ -119,12 +118,16 @@ impl Setup {
 
 impl Cluster {
     /// Starts the nodes in a new folder and waits until every shard is led.
-    pub fn up(paths: &Paths, setup: &Setup, base_port: u16) -> Result<Cluster, Failure> {
+    pub fn up(paths: &Paths, setup: &Setup) -> Result<Cluster, Failure> {
         static NUMBER: AtomicU32 = AtomicU32::new(1);
+        let base_port = setup.free_base_port()?;
+        let proxy = setup.proxy_delay.map(|delay| setup.proxy(base_port, delay));
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let size = setup.nodes / if setup.is_star { 2 } else { 1 };
         let cluster = Cluster {
             size,
+            base_port,
+            proxy: proxy.transpose()?,
             fault: setup.fault.clone(),
             paths: paths.clone(),
             dir: paths.work.join(format!("cluster-{number}")),
@@ -142,8 +145,8 @@ impl Cluster {
         if let Some(shards) = setup.shards {
             flag("--shards", shards.to_string());
         }
-        if setup.peer_ports > 0 {
-            flag("--peer-ports", setup.peer_ports.to_string());
+        if cluster.proxy.is_some() {
+            flag("--peer-ports", PEER_PORTS.to_string());
         }
         for setting in &setup.settings {
             flag("--set", setting.clone());
@@ -174,12 +177,12 @@ impl Cluster {
         command
     }
 
-    /// Programs and folders that it was made with.
+    /// The programs and folders that it was started with.
     pub fn paths(&self) -> &Paths {
         &self.paths
     }
 
-    /// Its folder.
+    /// The folder with the configuration, data and log of each node.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -207,6 +210,11 @@ impl Cluster {
     /// Base address of each node, by id.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
+    }
+
+    /// An address beside those of the nodes, for a gateway.
+    pub fn spare_address(&self) -> String {
+        format!("127.0.0.1:{}", self.base_port)
     }
 
     /// The addresses for `loadgen run`, which does not follow a star: those of its first cluster.
@@ -241,6 +249,13 @@ impl Cluster {
         };
         let pid = pids.split(',').find_map(own);
         pid.ok_or_else(|| Failure::Failed(format!("node {node} does not run")))
+    }
+
+    /// The process of each node, by id.
+    pub fn node_pids(&self) -> Result<Vec<u32>, Failure> {
+        (1..=self.addresses.len() as u64)
+            .map(|node| self.pid(node))
+            .collect()
     }
 
     /// Kills a node and restarts it with an empty disk, which forces a full catch-up. Returns the

@@ -1,22 +1,21 @@
-//! Experiments on clusters of real processes on this machine: `bench` and `sweep` measure
-//! performance; `stall`, `reconnect`, `rolling` and `catchup` inject faults and check the outcome.
-//! `star` has the experiments on two clusters.
+//! Experiments on clusters of real processes on this machine.
 //!
-//! They share the paths of the programs, a temporary cluster, the load, and checks of the disk's
-//! space and speed. Nodes and load are processes of their own, started through `scripts/cluster`
-//! and `run`, so that a figure is what a user would see. Read `cluster.rs` next.
+//! `bench` and `sweep` measure performance. `stall`, `reconnect`, `rolling`, `catchup` and `chaos`
+//! inject faults and check the outcome. `tokens` and `reach` measure the cost of one feature, and
+//! `star` has the experiments on two clusters. They share `cluster.rs`, which starts nodes through
+//! `scripts/cluster`, `load.rs`, and this file's helpers. Read `experiment.rs` next.
 
 pub mod accounts;
 pub mod bench;
-pub mod cases;
 pub mod catchup;
 pub mod chaos;
 pub mod child;
 pub mod cluster;
+pub mod experiment;
+pub mod load;
 pub mod reach;
 pub mod reconnect;
 pub mod rolling;
-pub mod space;
 pub mod stall;
 pub mod star;
 pub mod sweep;
@@ -31,19 +30,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use serde_json::Value;
 
 use crate::Failure;
-use crate::driver::INTERRUPTED;
-use crate::ledger::Ledger;
-use crate::report::Report;
+use crate::load::report::Report;
+use crate::records::ledger::Ledger;
+use crate::signals::INTERRUPTED;
 use crate::summary;
 use crate::verify::{self, Verdict, reader::Progress};
-use child::Child;
 use cluster::Cluster;
-
-/// How long a load may take beyond its own time: connecting, settling, writing the ledger.
-const LOAD_GRACE: Duration = Duration::from_secs(120);
 
 /// Where an experiment finds its programs and puts its files.
 #[derive(Args, Clone, Debug)]
@@ -76,91 +70,11 @@ impl Paths {
         })
     }
 
-    /// The same with other programs.
+    /// These paths with the programs of another folder.
     pub fn with_bin(&self, bin: &Path) -> Paths {
         Paths {
             bin: bin.to_owned(),
             ..self.clone()
-        }
-    }
-}
-
-/// One load as `run` takes it.
-#[derive(Clone, Debug)]
-pub struct Load {
-    /// Bytes of a record's value.
-    pub record_bytes: u64,
-    /// Records in a batch.
-    pub batch_records: u64,
-    /// `max`, or records a second.
-    pub rate: String,
-    /// Connections.
-    pub connections: u64,
-    /// Before measuring.
-    pub warmup_s: f64,
-    /// Of measuring.
-    pub seconds: f64,
-    /// Further flags of `run`.
-    pub more: Vec<String>,
-}
-
-/// A load on its way.
-pub struct Running {
-    child: Child,
-    json: PathBuf,
-}
-
-impl Load {
-    /// Starts it against a cluster.
-    pub fn start(&self, cluster: &Cluster) -> Result<Running, Failure> {
-        self.start_from(&cluster.paths().bin, cluster)
-    }
-
-    /// The same with the load generator of the folder `bin`.
-    pub fn start_from(&self, bin: &Path, cluster: &Cluster) -> Result<Running, Failure> {
-        let json = cluster.dir().join("run.json");
-        let mut command = Command::new(bin.join("loadgen"));
-        command
-            .args(["run", "--nodes", &cluster.seeds().join(",")])
-            .args(["--pids", &cluster.pids()?])
-            .args(["--record-bytes", &self.record_bytes.to_string()])
-            .args(["--batch-records", &self.batch_records.to_string()])
-            .args(["--rate", &self.rate])
-            .args(["--connections", &self.connections.to_string()])
-            .args(["--warmup", &self.warmup_s.to_string()])
-            .args(["--seconds", &self.seconds.to_string()])
-            .arg("--ledger")
-            .arg(cluster.ledger())
-            .arg("--json")
-            .arg(&json)
-            .arg("--disk")
-            .arg(cluster.dir())
-            .args(&self.more);
-        without_credentials(&mut command);
-        let limit = Duration::from_secs_f64(self.warmup_s + self.seconds) + LOAD_GRACE;
-        let child = Child::start(&mut command, cluster.dir(), "load", limit)?;
-        Ok(Running { child, json })
-    }
-
-    /// Runs it to its end.
-    pub fn run(&self, cluster: &Cluster) -> Result<Report, Failure> {
-        self.start(cluster)?.finish()
-    }
-}
-
-impl Running {
-    /// Whether it has ended by itself.
-    pub fn has_ended(&mut self) -> Result<bool, Failure> {
-        self.child.has_ended()
-    }
-
-    /// Waits for its end; the report, or what it said instead.
-    pub fn finish(self) -> Result<Report, Failure> {
-        let ended = self.child.wait()?;
-        match ended.code {
-            0 => Report::read(&self.json).map_err(Failure::failed),
-            2 => Err(Failure::BadInput(ended.last_line())),
-            _ => Err(Failure::Failed(ended.tail(5))),
         }
     }
 }
@@ -172,27 +86,20 @@ fn without_credentials(command: &mut Command) {
     }
 }
 
-/// Stops the nodes and holds their files against the ledger of the last load.
+/// Stops the nodes and compares their files with the ledger of the last load.
 pub fn verify_files(cluster: &Cluster) -> Result<Verdict, Failure> {
     cluster.stop()?;
     let ledger = Ledger::read(&cluster.ledger()).map_err(Failure::failed)?;
     verify::verify(&ledger, &cluster.data(), &Progress::default()).map_err(Failure::failed)
 }
 
-/// Whether [`verify_files`] proves the load of this report; what is wrong is printed.
+/// Whether [`verify_files`] finds every record that this report acked. Prints each failure.
 pub fn prove(cluster: &Cluster, report: &Report) -> Result<bool, Failure> {
     let verdict = verify_files(cluster)?;
     let failures = summary::failures(report, &verdict);
     say(verdict.text().trim_end());
     failures.iter().for_each(|failure| say(failure));
     Ok(failures.is_empty())
-}
-
-/// Writes the figures of an experiment.
-pub fn write_json(path: &Path, all: &Value) -> Result<(), Failure> {
-    let text = serde_json::to_string_pretty(all).map_err(Failure::failed)? + "\n";
-    let failed = |error| Failure::Failed(format!("{}: {error}", path.display()));
-    std::fs::write(path, text).map_err(failed)
 }
 
 /// Saves the output of the nodes in `dir` for debugging.
@@ -211,7 +118,7 @@ fn keep_logs(experiment: &str, dir: &Path, mut nodes: RangeInclusive<u16>) {
     }
 }
 
-/// A line of progress; a closed stderr is no reason to stop.
+/// Writes a line of progress to stderr. A closed stderr is no reason to stop.
 fn say(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
@@ -235,7 +142,7 @@ pub fn go_on() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The middle of the numbers, or the mean of the middle two; 0 of none.
+/// The middle of the numbers, or the mean of the middle two; 0 without numbers.
 pub fn median(numbers: &[f64]) -> f64 {
     let mut sorted = numbers.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -248,5 +155,5 @@ pub fn median(numbers: &[f64]) -> f64 {
 }
 
 #[cfg(test)]
-#[path = "../lab_tests.rs"]
+#[path = "lab_tests.rs"]
 mod tests;

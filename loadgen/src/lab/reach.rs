@@ -5,7 +5,6 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,10 +18,13 @@ use millrace_wire::types::whole;
 use super::bench::paired::Ratio;
 use super::child::Child;
 use super::cluster::{Cluster, Setup};
-use super::{Load, Paths, go_on, median, rest, say, without_credentials, write_json};
+use super::experiment::Common;
+use super::load::Load;
+use super::{go_on, median, rest, say, without_credentials};
 use crate::Failure;
-use crate::nodes::Process;
-use crate::run::catch_signals;
+use crate::net::nodes::Process;
+use crate::output::write_json;
+use crate::signals::catch_signals;
 
 /// The least share of the Rust client's rate that the gateway must reach.
 const GATEWAY_LEAST: f64 = 0.5;
@@ -45,18 +47,15 @@ const WARMUP: Duration = Duration::from_secs(6);
 #[derive(Args, Clone, Debug)]
 pub struct ReachArgs {
     #[command(flatten)]
-    paths: Paths,
+    common: Common,
     /// Pairs of turns in each of the two measurements, of 1 s each
     #[arg(long, default_value_t = 60, value_parser = whole(6_u32, 1_000))]
     pairs: u32,
-    /// Where to write all figures
-    #[arg(long)]
-    json: Option<PathBuf>,
 }
 
-/// Runs it; whether the goals are met.
+/// Runs the experiment. Returns whether the goals are met.
 pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
-    let paths = args.paths.checked()?;
+    let paths = args.common.paths.checked()?;
     catch_signals();
     let settings = ["log.retention=fifo", "log.retention_bytes=268435456"];
     let setup = Setup {
@@ -65,9 +64,8 @@ pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
         settings: settings.map(str::to_owned).to_vec(),
         ..Setup::default()
     };
-    let base_port = setup.free_base_port()?;
-    let cluster = Cluster::up(&paths, &setup, base_port)?;
-    let (gateway, cpu_s) = gateway(&cluster, &format!("127.0.0.1:{base_port}"), args.pairs)?;
+    let cluster = Cluster::up(&paths, &setup)?;
+    let (gateway, cpu_s) = gateway(&cluster, &cluster.spare_address(), args.pairs)?;
     let http = report(
         ["Rust transactions", "through the gateway"],
         &gateway,
@@ -88,10 +86,8 @@ pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
     } else {
         "verdict: DOES NOT HOLD"
     });
-    if let Some(path) = &args.json {
-        let all = serde_json::json!({ "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors });
-        write_json(path, &all)?;
-    }
+    let all = serde_json::json!({ "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors });
+    write_json(args.common.json.as_deref(), &all)?;
     Ok(holds)
 }
 
@@ -213,15 +209,7 @@ fn post(stream: &mut BufReader<TcpStream>, shard: u16, body: &[u8]) -> io::Resul
 fn cursors(cluster: &Cluster, pairs: u32) -> Result<Rates, Failure> {
     let cursors = Cursors::connect(cluster.seeds(), &CursorsConfig::new());
     let cursors = cursors.map_err(Failure::failed)?;
-    let load = Load {
-        record_bytes: VALUE.len() as u64,
-        batch_records: 100,
-        rate: "max".to_owned(),
-        connections: 16,
-        warmup_s: 0.0,
-        seconds: 2.0 * f64::from(pairs) + 60.0,
-        more: Vec::new(),
-    };
+    let load = Load::new("", 0.0, 2.0 * f64::from(pairs) + 60.0);
     let mut running = load.start(cluster)?;
     rest(WARMUP)?;
     let committed = || {
@@ -247,11 +235,9 @@ fn cursors(cluster: &Cluster, pairs: u32) -> Result<Rates, Failure> {
         let (after, ended) = committed()?;
         Ok((after - before) as f64 / (ended - began).as_secs_f64())
     })?;
-    match running.has_ended()? {
-        true => Err(running
-            .finish()
-            .err()
-            .unwrap_or_else(|| Failure::failed("the load ended early"))),
-        false => Ok(rates),
+    if running.has_ended()? {
+        running.finish()?;
+        return Err(Failure::failed("the load ended early"));
     }
+    Ok(rates)
 }

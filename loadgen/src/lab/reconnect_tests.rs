@@ -1,9 +1,10 @@
 //! Tests that the verdict names each failed check.
 
+use millrace_node::status_json::LinkState;
 use millrace_wire::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
 
 use super::*;
-use crate::nodes::Books;
+use crate::net::nodes::Books;
 
 fn good() -> Seen {
     let books = Books {
@@ -14,7 +15,7 @@ fn good() -> Seen {
         shard: 0,
         leader: 1,
         follower,
-        status: "replicating".to_owned(),
+        status: LinkState::Replicating,
         connections: 6,
         sender: Some(books),
         receiver: Some(books),
@@ -26,14 +27,12 @@ fn good() -> Seen {
         accounts: vec![account(2), account(3)],
         rate: 5_990.0,
         gaps_ms: vec![120, 4_999],
-        settled: true,
-        proven: true,
     }
 }
 
 #[test]
 fn exact_accounts_hold() {
-    assert_eq!(failures(&good()), Vec::<String>::new());
+    assert_eq!(ReconnectArgs::failures(&good()), Vec::<String>::new());
 }
 
 #[test]
@@ -41,7 +40,7 @@ fn each_failure_is_named() {
     let fails = |change: fn(&mut Seen), words: &str| {
         let mut seen = good();
         change(&mut seen);
-        let failures = failures(&seen);
+        let failures = ReconnectArgs::failures(&seen);
         assert_eq!(failures.len(), 1, "{failures:?}");
         assert!(failures[0].contains(words), "{failures:?}");
     };
@@ -65,7 +64,7 @@ fn each_failure_is_named() {
         "reports no credit counters",
     );
     fails(
-        |seen| seen.accounts[0].status = "paused".to_owned(),
+        |seen| seen.accounts[0].status = LinkState::Paused,
         "paused at the end",
     );
     fails(
@@ -78,6 +77,4 @@ fn each_failure_is_named() {
         |seen| seen.gaps_ms[1] = 5_000,
         "shard 1 was without an ack for 5000 ms",
     );
-    fails(|seen| seen.settled = false, "lacked records");
-    fails(|seen| seen.proven = false, "do not hold");
 }

@@ -22,12 +22,16 @@ use millrace_wire::types::{Level, whole};
 use serde::Serialize;
 
 use super::cluster::{Cluster, Setup};
-use super::{Paths, rest, say, space, write_json};
-use crate::ledger::Ledger;
-use crate::nodes::{wait_until_equal, wait_until_led, wait_until_near};
-use crate::run::catch_signals;
+use super::experiment::{Common, set_up};
+use super::{rest, say};
+use crate::Failure;
+use crate::disk::space;
+use crate::net::credentials;
+use crate::net::exchange;
+use crate::net::nodes::{wait_until_equal, wait_until_led, wait_until_near};
+use crate::output::write_json;
+use crate::records::ledger::Ledger;
 use crate::verify::{self, reader::Progress};
-use crate::{Failure, credentials, exchange};
 
 const SHARDS: u16 = 3;
 const RECORD_BYTES: usize = 100;
@@ -43,7 +47,7 @@ const RENEWED: Duration = Duration::from_secs(60);
 #[derive(Args, Clone, Debug)]
 pub struct RollingArgs {
     #[command(flatten)]
-    paths: Paths,
+    common: Common,
     /// A folder with the binaries to upgrade from; each restart upgrades one node
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
@@ -59,9 +63,6 @@ pub struct RollingArgs {
     /// The longest time that a shard may go without an ack, milliseconds; 0 for no limit
     #[arg(long, default_value_t = 200)]
     gap_ms: u64,
-    /// Where to write all figures
-    #[arg(long)]
-    json: Option<PathBuf>,
 }
 
 /// What the client of one shard saw.
@@ -91,16 +92,11 @@ struct Orders {
     is_over: AtomicBool,
 }
 
-/// Runs it; whether everything holds.
+/// Runs the experiment. Returns whether every check passed.
 pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
-    let paths = args.paths.checked()?;
+    let paths = args.common.paths.checked()?;
     let seconds = u64::from(args.rounds) * 3 * 15;
-    space::check(
-        &paths.work,
-        3,
-        space::written(3, 4096, Some(args.rate as f64), seconds as f64),
-    )?;
-    catch_signals();
+    let written = space::written(3, 4096, Some(args.rate as f64), seconds as f64);
     // The programs that the nodes run, in a folder where they can be exchanged.
     let programs = paths.work.join("programs");
     fs::create_dir_all(&programs).map_err(Failure::failed)?;
@@ -113,7 +109,7 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
         settings: Vec::from_iter(args.tls.then(|| "tls.mode=off".to_owned())),
         ..Setup::default()
     };
-    let cluster = Cluster::up(&paths.with_bin(&programs), &setup, setup.free_base_port()?)?;
+    let cluster = set_up(&paths.with_bin(&programs), &setup, written)?;
     let orders = Arc::new(Orders::default());
     let start = |shard| load(&cluster, shard, args.rate / u64::from(SHARDS), &orders);
     let loads = (0..SHARDS).map(start).collect::<Result<Vec<_>, _>>()?;
@@ -121,9 +117,10 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
     let restarted = rest(CALM).and_then(|()| {
         if args.tls {
             switch_tls_on(args, &cluster, &orders)?;
-        }
-        for round in (1..=args.rounds).filter(|_| !args.tls) {
-            restart_all(args, &cluster, &format!("round {round}"), upgrade)?;
+        } else {
+            for round in 1..=args.rounds {
+                restart_all(args, &cluster, &format!("round {round}"), upgrade)?;
+            }
         }
         rest(CALM)
     });
@@ -137,12 +134,10 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
     let identical = wait_until_equal(cluster.addresses(), CAUGHT_UP) && compare(&cluster)?;
     let failures = failures(args, &seen, identical);
     show(&seen, &failures);
-    if let Some(path) = &args.json {
-        let all = serde_json::json!({
-            "shards": seen, "identical": identical, "failures": failures,
-        });
-        write_json(path, &all)?;
-    }
+    let all = serde_json::json!({
+        "shards": seen, "identical": identical, "failures": failures,
+    });
+    write_json(args.common.json.as_deref(), &all)?;
     Ok(failures.is_empty())
 }
 
@@ -195,7 +190,7 @@ fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Resu
 
 /// Replaces the certificate. Every node must show the new one, and no link may reconnect.
 fn renew(cluster: &Cluster) -> Result<(), Failure> {
-    let look = |address: &String| {
+    let serial_and_links = |address: &String| {
         let status = exchange::status(address).map_err(Failure::failed)?;
         let links = status.links.into_iter();
         let links = links.map(|link| (link.status, link.connections));
@@ -210,7 +205,7 @@ fn renew(cluster: &Cluster) -> Result<(), Failure> {
         cluster
             .addresses()
             .iter()
-            .map(look)
+            .map(serial_and_links)
             .collect::<Result<Vec<_>, Failure>>()
     };
     let (before, began) = (all()?, Instant::now());
@@ -294,9 +289,10 @@ fn take(shard: u16, outcomes: mpsc::Receiver<Pending>) -> Shard {
         if seen.problem.is_empty() {
             seen.problem = error.to_string();
         }
-        match error.is_unknown() {
-            true => seen.unknown += 1,
-            false => seen.failed += 1,
+        if error.is_unknown() {
+            seen.unknown += 1;
+        } else {
+            seen.failed += 1;
         }
         seen.offsets.push(None);
     }
@@ -340,7 +336,7 @@ fn compare(cluster: &Cluster) -> Result<bool, Failure> {
     Ok(verdict.holds())
 }
 
-/// What does not hold, in sentences; empty if everything does.
+/// One sentence for each failed check.
 fn failures(args: &RollingArgs, seen: &[Shard], identical: bool) -> Vec<String> {
     let mut failures = Vec::new();
     for shard in seen {
@@ -377,8 +373,9 @@ fn show(seen: &[Shard], failures: &[String]) {
         ));
     }
     failures.iter().for_each(|failure| say(failure));
-    say(match failures.is_empty() {
-        true => "verdict     holds",
-        false => "verdict     DOES NOT HOLD",
+    say(if failures.is_empty() {
+        "verdict     holds"
+    } else {
+        "verdict     DOES NOT HOLD"
     });
 }

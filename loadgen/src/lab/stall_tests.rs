@@ -10,25 +10,23 @@ fn good() -> Seen {
         second,
         rss: 150_000_000,
         status: if second < 3 {
-            "replicating"
+            LinkState::Replicating
         } else {
-            "waiting_for_credit"
-        }
-        .to_owned(),
+            LinkState::WaitingForCredit
+        },
         lag_records: 50_000 * second,
     };
     Seen {
         rss_at_stop: 120_000_000,
         seconds: (1..=20).map(second).collect(),
         rates: [50_000.0, 41_000.0],
-        settled: true,
-        proven: true,
+        times_ms: [0; 3],
     }
 }
 
 #[test]
 fn a_good_stall_holds() {
-    assert_eq!(failures(&good()), Vec::<String>::new());
+    assert_eq!(StallArgs::failures(&good()), Vec::<String>::new());
 }
 
 #[test]
@@ -36,7 +34,7 @@ fn each_failure_is_named() {
     let fails = |change: fn(&mut Seen), words: &str| {
         let mut seen = good();
         change(&mut seen);
-        let failures = failures(&seen);
+        let failures = StallArgs::failures(&seen);
         assert_eq!(failures.len(), 1, "{failures:?}");
         assert!(failures[0].contains(words), "{failures:?}");
     };
@@ -47,18 +45,16 @@ fn each_failure_is_named() {
     let late = |seen: &mut Seen| {
         seen.seconds[..10]
             .iter_mut()
-            .for_each(|row| row.status = "replicating".to_owned());
+            .for_each(|row| row.status = LinkState::Replicating);
     };
     fails(late, "disconnected after 11 s, not within 10 s");
     let never = |seen: &mut Seen| {
         seen.seconds
             .iter_mut()
-            .for_each(|row| row.status = "paused".to_owned());
+            .for_each(|row| row.status = LinkState::Paused);
     };
     fails(never, "never");
     fails(|seen| seen.rates[1] = 39_999.0, "39,999 records/s");
-    fails(|seen| seen.settled = false, "lacked records");
-    fails(|seen| seen.proven = false, "do not hold");
 }
 
 #[test]

@@ -9,7 +9,6 @@
 mod search;
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -19,10 +18,13 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Setup};
-use super::{Load, Paths, median, say, space, write_json};
+use super::load::Load;
+use super::{Paths, median, say};
 use crate::Failure;
-use crate::report::{Report, grouped};
-use crate::run::catch_signals;
+use crate::disk::space;
+use crate::load::report::Report;
+use crate::output::{grouped, print, write_json};
+use crate::signals::catch_signals;
 use search::{Figures, Search};
 
 /// Seconds that a point takes besides its load: start, leaders, settling, stop.
@@ -85,7 +87,7 @@ pub struct SweepArgs {
     record_bytes: u64,
     /// Records a second (open loop), or max (closed loop)
     #[arg(long, default_value = "max")]
-    rate: crate::schedule::Rate,
+    rate: crate::load::schedule::Rate,
     /// Connections
     #[arg(long, default_value_t = 16, value_parser = whole(0, u64::MAX))]
     connections: u64,
@@ -119,7 +121,7 @@ struct Point {
     write_depth: Option<u64>,
 }
 
-/// What came of a point.
+/// The result of one combination of settings.
 #[derive(Clone, Debug, Serialize)]
 struct Row {
     point: Point,
@@ -172,8 +174,8 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
     }
     let paths = args.paths.checked()?;
     let rate = match args.rate {
-        crate::schedule::Rate::Max => None,
-        crate::schedule::Rate::Records(rate) => Some(rate),
+        crate::load::schedule::Rate::Max => None,
+        crate::load::schedule::Rate::Records(rate) => Some(rate),
     };
     let nodes = u64::from(args.nodes);
     let written = space::written(nodes, args.record_bytes, rate, lasts);
@@ -193,11 +195,8 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
         say(&format!("  {}", row.text()));
         Ok(Some(row))
     })?;
-    let shown = io::stdout().write_all(outcome.text.as_bytes());
-    shown.map_err(Failure::failed)?;
-    if let Some(path) = &args.json {
-        write_json(path, &outcome.json)?;
-    }
+    print(&outcome.text)?;
+    write_json(args.json.as_deref(), &outcome.json)?;
     Ok(outcome.is_success)
 }
 
@@ -411,17 +410,16 @@ fn measure(args: &SweepArgs, paths: &Paths, point: Point) -> Result<Row, Failure
         settings: named.chain(args.set.iter().cloned()).collect(),
         ..Setup::default()
     };
-    let load = Load {
-        record_bytes: args.record_bytes,
-        batch_records: point.batch_records.unwrap_or(100),
-        rate: args.rate.to_string(),
-        connections: args.connections,
-        warmup_s: args.warmup,
-        seconds: args.seconds,
-        more: Vec::new(),
-    };
+    let flags = format!(
+        "--record-bytes {} --batch-records {} --rate {} --connections {}",
+        args.record_bytes,
+        point.batch_records.unwrap_or(100),
+        args.rate,
+        args.connections
+    );
+    let load = Load::new(&flags, args.warmup, args.seconds);
     let run = || {
-        let cluster = Cluster::up(paths, &setup, setup.free_base_port()?)?;
+        let cluster = Cluster::up(paths, &setup)?;
         let report = load.run(&cluster)?;
         cluster.stop()?;
         Ok(report)

@@ -3,7 +3,7 @@
 use clap::Parser;
 
 use super::*;
-use crate::report::Latency;
+use crate::measure::stats::Latency;
 
 #[derive(Parser)]
 struct Line {

@@ -7,12 +7,11 @@
 
 use std::fs;
 use std::io::Write;
-use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace_client::Failure as Refused;
+use millrace_client::Failure as ClientFailure;
 use millrace_client::driver::blocking::Client;
 use millrace_client::driver::{ClientError, Credentials};
 use millrace_wire::body::Append;
@@ -23,9 +22,12 @@ use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
 
 use super::bench::paired::Ratio;
 use super::cluster::{Cluster, Setup};
-use super::{Paths, go_on, median, rest, say, write_json};
-use crate::run::catch_signals;
-use crate::{Failure, exchange};
+use super::experiment::Common;
+use super::{Paths, go_on, median, rest, say};
+use crate::Failure;
+use crate::net::exchange;
+use crate::output::write_json;
+use crate::signals::catch_signals;
 
 /// The largest factor on the p99 of other clients that passes.
 const P99_MOST: f64 = 1.1;
@@ -43,7 +45,7 @@ const CALM: Duration = Duration::from_secs(3);
 #[derive(Args, Clone, Debug)]
 pub struct TokensArgs {
     #[command(flatten)]
-    paths: Paths,
+    common: Common,
     /// Wrong tokens a second
     #[arg(long, default_value_t = 1_000, value_parser = whole(4_u32, 10_000))]
     rate: u32,
@@ -53,9 +55,6 @@ pub struct TokensArgs {
     /// Whether each wrong token follows a TLS handshake
     #[arg(long, default_value = "no", value_parser = ["yes", "no"])]
     tls: String,
-    /// Where to write all figures
-    #[arg(long)]
-    json: Option<PathBuf>,
 }
 
 /// A cluster, and the credentials that it refuses.
@@ -64,9 +63,9 @@ struct Target {
     wrong: Credentials,
 }
 
-/// Runs it; whether the goal is met.
+/// Runs the experiment. Returns whether the goal is met.
 pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
-    let paths = args.paths.checked()?;
+    let paths = args.common.paths.checked()?;
     catch_signals();
     let targets = [target(args, &paths, 1)?, target(args, &paths, 3)?];
     rest(CALM)?;
@@ -95,10 +94,8 @@ pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
         ratio.range(),
         if holds { "holds" } else { "DOES NOT HOLD" }
     ));
-    if let Some(path) = &args.json {
-        let all = serde_json::json!({ "p99_ms": p99_ms, "ratio": ratio, "tokens_per_s": rate });
-        write_json(path, &all)?;
-    }
+    let all = serde_json::json!({ "p99_ms": p99_ms, "ratio": ratio, "tokens_per_s": rate });
+    write_json(args.common.json.as_deref(), &all)?;
     Ok(holds)
 }
 
@@ -115,7 +112,7 @@ fn target(args: &TokensArgs, paths: &Paths, nodes: u16) -> Result<Target, Failur
         ],
         ..Setup::default()
     };
-    let cluster = Cluster::up(paths, &setup, setup.free_base_port()?)?;
+    let cluster = Cluster::up(paths, &setup)?;
     let base = match &args.tls[..] {
         "yes" => cluster.tls()?,
         _ => Credentials::default(),
@@ -167,7 +164,7 @@ fn flood(
         go_on()?;
         let target = &targets[side_at(time)];
         match Client::connect_with(&target.cluster.addresses()[0], &target.wrong) {
-            Err(ClientError::Failed(Refused::Refused {
+            Err(ClientError::Failed(ClientFailure::Refused {
                 code: Some(Code::WrongToken),
                 ..
             })) => Ok(time),

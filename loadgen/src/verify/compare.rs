@@ -25,9 +25,9 @@ const CHUNK: u64 = 1 << 20;
 /// One node as walked.
 #[derive(Debug)]
 pub struct Walked<'a> {
-    /// Its data directory.
+    /// The node's data directory.
     pub data: &'a Path,
-    /// Its logs.
+    /// The shape of each of the node's logs.
     pub shapes: &'a BTreeMap<LogId, Shape>,
     /// The logs that it need not hold.
     pub idle: &'a BTreeSet<LogId>,

@@ -21,9 +21,9 @@ use millrace_wire::types::{LogId, Offset};
 use super::finding::{Findings, Kind, Location};
 use super::records;
 use super::walk::{Damage, Shape, Visitor};
-use crate::ledger::{ANY_SHARD, Entry, Ledger, State};
+use crate::records::ledger::{ANY_SHARD, Entry, Ledger, State};
 
-/// What is known of a batch of the ledger on this node.
+/// The state of one batch of the ledger on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Seen {
     No,
@@ -40,7 +40,7 @@ pub struct Content<'a> {
     seen: Vec<Seen>,
     /// In a ledger by record: where each entry begins in `seen`.
     starts: Vec<usize>,
-    /// What is wrong.
+    /// The defects found so far.
     pub findings: Findings,
     /// Acked records proven: there once, whole, in order, at their offset.
     pub checked: u64,
@@ -69,10 +69,10 @@ pub struct Content<'a> {
 /// A batch's position.
 struct At<'b> {
     file: &'b Path,
-    /// Of the block.
+    /// The block's position in its file.
     position: u64,
     header: &'b BlockHeader,
-    /// Of the batch in the block.
+    /// The batch's start in the block.
     start: usize,
 }
 
@@ -280,7 +280,9 @@ impl<'a> Content<'a> {
         let mut text = "the batch does not match its client's CRC".to_owned();
         let packed = half.flags & batch::FLAG_ZSTD != 0;
         let bad = records::first_bad(self.ledger.payload, record::read_body(&half, body));
-        if let Some(bad) = bad.filter(|_| !packed) {
+        if let Some(bad) = bad
+            && !packed
+        {
             let index = bad.index as u32;
             let offset = prefix.base_offset.0 + u64::from(index);
             let within = (BATCH_HEADER + bad.start) as u64;

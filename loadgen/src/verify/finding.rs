@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// Findings of one kind on one node that are listed; the rest is counted.
 const LISTED: u64 = 20;
 
-/// What is wrong.
+/// The kind of a defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -120,7 +120,7 @@ pub struct Finding {
     /// Where.
     #[serde(flatten)]
     pub place: Location,
-    /// In words.
+    /// A description for people.
     pub text: String,
 }
 
@@ -151,7 +151,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What was found on one node: counts by kind, and a list that is bounded.
+/// The defects of one node: counts by kind, and a bounded list.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// The first of each kind.

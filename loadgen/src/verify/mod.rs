@@ -21,8 +21,8 @@ use std::thread;
 use millrace_wire::types::LogId;
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, State};
-use crate::report::grouped;
+use crate::output::grouped;
+use crate::records::ledger::{Ledger, State};
 use compare::{Compared, Walked};
 use content::Content;
 use finding::{Finding, Findings, Kind};
@@ -55,12 +55,12 @@ pub struct Totals {
     pub compared_bytes: u64,
 }
 
-/// What was found of one node.
+/// The result for one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeVerdict {
-    /// Its data directory.
+    /// The node's data directory.
     pub data: String,
-    /// Its counts.
+    /// The node's records and defects, counted.
     #[serde(flatten)]
     pub totals: Totals,
     /// Whether its files equal those of the other nodes.
@@ -84,7 +84,7 @@ pub struct NodeVerdict {
     pub log_bytes: u64,
 }
 
-/// What was found in all.
+/// The result for all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// Acked records of the ledger.

@@ -11,9 +11,9 @@ use millrace_wire::record::{Record, Records};
 use millrace_wire::types::ShardId;
 
 use super::finding::{Findings, Kind, Location};
-use crate::keys;
-use crate::ledger::{Entry, Ledger};
-use crate::payload::{Payload, Stamp};
+use crate::records::keys;
+use crate::records::ledger::{Entry, Ledger};
+use crate::records::payload::{Payload, Stamp};
 
 /// A record that does not fit its own CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,7 +36,7 @@ pub struct Damage {
     pub block: BlockNo,
     /// Offsets that cannot be read because of it; empty if all can.
     pub lost: Range<u64>,
-    /// What is wrong.
+    /// A description of the damage.
     pub text: String,
 }
 
@@ -53,7 +53,7 @@ pub trait Visitor {
 pub struct Segment {
     /// The file.
     pub path: PathBuf,
-    /// Its first block.
+    /// The segment's first block.
     pub base: BlockNo,
     /// Position after its last block.
     pub end_position: u64,
@@ -77,7 +77,7 @@ pub struct Shape {
     pub committed_end: BlockNo,
     /// Blocks that were sound.
     pub blocks: u64,
-    /// Its files that hold blocks, in order.
+    /// The log's files that hold blocks, in order.
     pub segments: Vec<Segment>,
 }
 
@@ -95,7 +95,9 @@ pub fn logs(data: &Path) -> io::Result<BTreeMap<LogId, PathBuf>> {
         for entry in fs::read_dir(folder).map_err(named)? {
             let entry = entry.map_err(named)?;
             let log = entry.file_name().to_str().and_then(log_of);
-            if let Some(log) = log.filter(|_| entry.path().is_dir()) {
+            if let Some(log) = log
+                && entry.path().is_dir()
+            {
                 logs.insert(log, entry.path());
             }
         }

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use loadgen::keys;
-use loadgen::ledger::{Entry, Ledger, State};
-use loadgen::payload::{Payload, PayloadMaker, Texts};
+use loadgen::records::keys;
+use loadgen::records::ledger::{Entry, Ledger, State};
+use loadgen::records::payload::{Payload, PayloadMaker, Texts};
 use millrace_client::codec::{self, Codec};
 use millrace_wire::batch::{self, Kind, LeaderHalf};
 use millrace_wire::block::{self, BatchesCrc, BlockHeader};

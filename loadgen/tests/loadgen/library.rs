@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use loadgen::ledger::{ANY_SHARD, State};
-use loadgen::readers::ReadReport;
-use loadgen::report::Report;
+use loadgen::load::readers::ReadReport;
+use loadgen::load::report::Report;
+use loadgen::records::ledger::{ANY_SHARD, State};
 
 use crate::fake_node::{FakeNode, Manner};
 use crate::run::run;

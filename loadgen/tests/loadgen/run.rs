@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::fake_node::{FakeNode, Manner};
-use loadgen::ledger::{Ledger, State};
-use loadgen::report::Report;
+use loadgen::load::report::Report;
+use loadgen::records::ledger::{Ledger, State};
 
 pub struct Run {
     pub code: i32,
@@ -31,11 +31,7 @@ pub fn run(nodes: &[&FakeNode], flags: &[&str]) -> Run {
         .args(["--ledger", &text(&ledger), "--json", &text(&json)])
         .args(["--warmup", "0.2"])
         .args((!flags.contains(&"--timeout-ms")).then_some("--timeout-ms=500"))
-        .args(
-            ["--seconds", "0.8"]
-                .iter()
-                .filter(|_| !flags.contains(&"--seconds")),
-        )
+        .args((!flags.contains(&"--seconds")).then_some("--seconds=0.8"))
         .args(flags)
         .output()
         .expect("it runs");
@@ -138,8 +134,8 @@ fn keys_payloads_and_codec_are_as_asked_for() {
     for (shard, body) in batches {
         for record in millrace_wire::record::read_all(&body) {
             let key = record.expect("sound").key;
-            assert!(loadgen::keys::number(key).is_some_and(|number| number < 50));
-            assert_eq!(loadgen::keys::shard_of(key, 3).0, shard);
+            assert!(loadgen::records::keys::number(key).is_some_and(|number| number < 50));
+            assert_eq!(loadgen::records::keys::shard_of(key, 3).0, shard);
         }
     }
 }

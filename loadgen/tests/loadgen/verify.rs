@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 
 use crate::cluster_files::{Cluster, Look, Outcome};
-use loadgen::ledger::{Entry, State};
-use loadgen::payload::Payload;
+use loadgen::records::ledger::{Entry, State};
+use loadgen::records::payload::Payload;
 use millrace_client::codec::Codec;
 use millrace_wire::types::Offset;
 
@@ -136,7 +136,7 @@ fn an_invented_ack_is_missing() {
     let mut ledger = cluster.ledger.clone();
     let mut entry = *ledger.entries.last().expect("some");
     entry.first += 1_000 * entry.count;
-    entry.state = loadgen::ledger::State::Acked(millrace_wire::types::Offset(5));
+    entry.state = loadgen::records::ledger::State::Acked(millrace_wire::types::Offset(5));
     ledger.entries.push(entry);
     ledger.write(&cluster.ledger_path()).expect("written");
     let (producer, sequence) = (entry.producer, entry.first);
@@ -156,7 +156,7 @@ fn an_invented_ack_is_missing() {
 fn a_batch_that_was_refused_and_is_there_is_unexpected() {
     let mut cluster = Cluster::new();
     let code = millrace_wire::code::Code::Overloaded;
-    cluster.ledger.entries[7].state = loadgen::ledger::State::Failed(code.number());
+    cluster.ledger.entries[7].state = loadgen::records::ledger::State::Failed(code.number());
     cluster
         .ledger
         .write(&cluster.ledger_path())

@@ -13,11 +13,11 @@ const BOTTOM: f64 = 164.0;
 
 /// One line. A point that is not finite leaves a gap.
 pub struct Line {
-    /// In the legend.
+    /// The label in the legend.
     pub name: String,
-    /// Its classes.
+    /// CSS classes.
     pub class: String,
-    /// Of x and y.
+    /// Pairs of x and y.
     pub points: Vec<(f64, f64)>,
 }
 

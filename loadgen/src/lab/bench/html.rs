@@ -5,24 +5,24 @@
 
 use std::fmt::Write as _;
 
+use super::cases::NODES;
 use super::chart::{Axis, Line, chart, escape, values};
-use super::results::{Results, Row};
-use super::table::{self, FIGURES, NOT_COMPACT};
-use crate::lab::cases::{NODES, Run, Standing};
+use super::figures::Run;
+use super::results::{Outcome, Results, Series};
+use super::table::{self, NOT_COMPACT};
 use crate::lab::median;
-use crate::report::{Latency, grouped};
-use crate::timeline::Slice;
-use crate::window::figure;
+use crate::measure::stats::Latency;
+use crate::measure::timeline::Slice;
 
 /// The labels of the percentile curve, one for each further nine.
 const NINES: [&str; 6] = ["p0", "p90", "p99", "p99.9", "p99.99", "p99.999"];
 /// Sides with a colour of their own in `page.css`.
 const COLOURS: usize = 4;
 
-const TERMS: &str = "x3 / disk, loopback, CRC: three times the acked value bytes, as a share of \
-    that limit. written/byte: what a node writes for an acked value byte. CPU s/million: CPU \
-    seconds of all nodes for a million records. idle: the machine's idle share. spread: the \
-    highest rate less the lowest. Latency counts from when a batch was due.";
+const TERMS: &str = "x3 / disk: three times the acked value bytes, as a share of the disk's \
+    limit. Bytes written a byte: what a node writes for an acked value byte. Node CPU is that of \
+    all three nodes. spread: the highest rate less the lowest. Latency counts from when a batch \
+    was due.";
 
 /// The whole page.
 pub fn page(results: &Results) -> String {
@@ -42,9 +42,7 @@ pub fn page(results: &Results) -> String {
         let _ = writeln!(out, "<dt>{name}</dt><dd>{}</dd>", escape(text));
     }
     let _ = writeln!(out, "</dl>{}", verdicts(results));
-    for rows in results.cases.chunk_by(|one, next| one.case == next.case) {
-        out.push_str(&section(rows));
-    }
+    out.extend(results.cases.iter().map(section));
     out + &format!("<p class='note'>{}</p></html>\n", escape(TERMS))
 }
 
@@ -53,8 +51,7 @@ fn verdicts(results: &Results) -> String {
     let mut add = |case: &str, verdict: &str, claim: &str, note: &str| {
         let class = match verdict {
             "no difference" | "faster" => "good",
-            "not decided" | "NOT DECIDED" => "open",
-            met if met.starts_with("met") => "good",
+            "not decided" => "open",
             _ => "bad",
         };
         let [case, verdict, claim, note] = [case, verdict, claim, note].map(escape);
@@ -64,32 +61,18 @@ fn verdicts(results: &Results) -> String {
              <span class='note'>{note}</span></li>"
         );
     };
-    for row in &results.comparisons {
-        let (verdict, figures) = table::comparison(row);
-        add(
-            row.case,
-            verdict,
-            &format!("{} against {}", row.second, row.first),
-            &figures,
-        );
-    }
-    for row in &results.checks {
-        let check = &row.check;
-        let claim = format!(
-            "{}: {} (goal {})",
-            check.what,
-            figure(check.value, 3),
-            check.goal
-        );
-        add(row.case, check.standing.text(), &claim, &check.note);
-    }
-    for row in &results.cases {
-        let is_checked = results.checks.iter().any(|check| check.case == row.case);
-        if row.standing == Standing::Cut || (row.standing != Standing::Shown && !is_checked) {
-            add(row.case, row.standing.text(), &row.goal, &row.side);
+    for outcome in &results.cases {
+        if let Some(it) = &outcome.comparison {
+            let claim = format!("{} against {}", it.second, it.first);
+            add(outcome.case, it.verdict, &claim, &table::comparison(it));
         }
-        if let Some(failures) = row.failures.as_ref().filter(|all| !all.is_empty()) {
-            add(row.case, "FAILED", "verify", &failures.join("; "));
+        for series in outcome.variants.iter().filter(|it| !it.failures.is_empty()) {
+            add(
+                outcome.case,
+                "FAILED",
+                &series.variant,
+                &series.failures.join("; "),
+            );
         }
     }
     if out.is_empty() {
@@ -99,54 +82,44 @@ fn verdicts(results: &Results) -> String {
 }
 
 /// One case with all its sides.
-fn section(rows: &[Row]) -> String {
-    let (case, load) = (escape(rows[0].case), &rows[0].runs[0].report);
-    let pace = match load.rate.parse::<f64>() {
-        Ok(rate) => format!("{} records/s", grouped(rate as u64)),
-        Err(_) => "as fast as possible".to_owned(),
-    };
-    let load = format!(
-        "{} B of {} a record, {} a batch, {pace}, level {}; {} x {} s",
-        grouped(load.record_bytes),
-        load.payload,
-        grouped(load.batch_records),
-        load.level,
-        rows[0].runs.len(),
-        rows[0].runs[0].seconds
-    );
-    let mut out = format!(
-        "<h2 id='{case}'>{case}</h2><p class='note'>{}</p>",
-        escape(&load)
-    );
-    let _ = writeln!(out, "<div class='charts'>{}</div>", charts(rows));
-    for (index, row) in rows.iter().enumerate() {
-        let (side, colour) = (escape(&row.side), index % COLOURS);
+fn section(outcome: &Outcome) -> String {
+    let (case, about) = (escape(outcome.case), escape(outcome.about));
+    let mut out = format!("<h2 id='{case}'>{case}</h2><p class='note'>{about}</p>");
+    let loaded: Vec<&Series> = outcome.loaded().collect();
+    if !loaded.is_empty() {
+        let _ = writeln!(out, "<div class='charts'>{}</div>", charts(&loaded));
+    }
+    for (index, series) in loaded.iter().enumerate() {
+        let (side, colour) = (escape(&series.variant), index % COLOURS);
         let _ = write!(
             out,
             "<div class='side side{colour}'><h3>{side}</h3><ul class='figures'>"
         );
-        for (name, cell) in FIGURES.iter().zip(table::figures(row)) {
+        for (name, cell) in table::headline(series) {
             let _ = write!(out, "<li><b>{}</b>{}</li>", escape(&cell), escape(name));
         }
         out.push_str("</ul>");
-        if row.lacks_compact {
+        if outcome.lacks_compact(series) {
             let _ = write!(out, "<p>{side} {NOT_COMPACT}.</p>");
         }
-        if let Some(verified) = table::verified(row) {
+        if let Some(verified) = table::verified(series) {
+            let verified = escape(&verified);
             let _ = write!(
                 out,
-                "<p><code>verify</code> of the last load {}</p>",
-                escape(&verified)
+                "<p><code>verify</code> of the last load {verified}</p>"
             );
         }
-        let keys: Vec<String> = row.keys.lines().map(key_line).collect();
-        let keys = escape(&keys.join("\n"));
-        let _ = writeln!(
-            out,
-            "<details><summary>Keys in force</summary><pre>{keys}</pre></details></div>"
-        );
+        let keys: Vec<String> = series.keys.lines().map(key_line).collect();
+        let _ = writeln!(out, "{}</div>", details("Keys in force", &keys.join("\n")));
     }
-    out
+    out + &details("All figures", &table::figures(outcome))
+}
+
+fn details(title: &str, text: &str) -> String {
+    format!(
+        "<details><summary>{title}</summary><pre>{}</pre></details>",
+        escape(text)
+    )
 }
 
 /// A line of `millrace config` without its padding.
@@ -154,19 +127,25 @@ fn key_line(line: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn charts(rows: &[Row]) -> String {
+fn charts(rows: &[&Series]) -> String {
     let (mut rates, mut latencies, mut curves) = (Vec::new(), Vec::new(), Vec::new());
     for (index, row) in rows.iter().enumerate() {
         let line = |name: &str, class: &str, points| Line {
             name: if rows.len() > 1 {
-                format!("{} {name}", row.side)
+                format!("{} {name}", row.variant)
             } else {
                 name.to_owned()
             },
             class: format!("side{} {class}", index % COLOURS),
             points,
         };
-        let mb = row.runs[0].report.record_bytes as f64 / 1e6;
+        let mb = row
+            .runs()
+            .next()
+            .expect("it has a load")
+            .report
+            .record_bytes as f64
+            / 1e6;
         let rate = over_time(row, |slice| slice.acked as f64 * mb / slice.seconds);
         rates.push(line("acked", "", rate));
         let ms = |pick: fn(Latency) -> u64| {
@@ -181,14 +160,14 @@ fn charts(rows: &[Row]) -> String {
         if rows.len() == 1 {
             latencies.push(line("max", "dotted", ms(|latency| latency.max)));
         }
-        curves.push(line("latency", "", curve(&row.runs)));
+        curves.push(line("latency", "", curve(&Vec::from_iter(row.runs()))));
     }
     let last_x = |lines: &[Line]| {
         let ends = lines.iter().filter_map(|line| line.points.last());
         ends.map(|(x, _)| *x).fold(0.0, f64::max)
     };
     let seconds = last_x(&rates);
-    let disk = rows.iter().flat_map(|row| &row.runs).map(Run::disk_limit);
+    let disk = rows.iter().flat_map(|row| row.runs()).map(Run::disk_limit);
     let disk = median(&disk.collect::<Vec<_>>()) / NODES as f64 / 1e6;
     // A limit far above the rate would flatten the picture.
     if values(&rates).any(|rate| rate > disk / 5.0) {
@@ -202,7 +181,7 @@ fn charts(rows: &[Row]) -> String {
     let mb = Axis::linear(values(&rates).fold(0.0, f64::max));
     let nines = (last_x(&curves).ceil() as usize).clamp(1, NINES.len() - 1);
     let nines = Axis::labelled(&NINES[..=nines]);
-    let curve = if rows[0].runs.len() > 1 {
+    let curve = if rows[0].runs().count() > 1 {
         "percentile, median of the runs"
     } else {
         "percentile"
@@ -223,21 +202,20 @@ fn charts(rows: &[Row]) -> String {
 }
 
 /// A figure of each slice, at the slice's middle.
-fn over_time(row: &Row, figure: impl Fn(&Slice) -> f64) -> Vec<(f64, f64)> {
+fn over_time(row: &Series, figure: impl Fn(&Slice) -> f64) -> Vec<(f64, f64)> {
     let mut end = 0.0;
     let point = |slice: &Slice| {
         end += slice.seconds;
         (end - slice.seconds / 2.0, figure(slice))
     };
-    row.runs
-        .iter()
+    row.runs()
         .flat_map(|run| &run.report.timeline)
         .map(point)
         .collect()
 }
 
 /// Nines and milliseconds, as far as every run has samples.
-fn curve(runs: &[Run]) -> Vec<(f64, f64)> {
+fn curve(runs: &[&Run]) -> Vec<(f64, f64)> {
     let curves = || runs.iter().map(|run| &run.report.latency_curve);
     let point = |index: usize| {
         let ms: Vec<f64> = curves().map(|curve| curve[index].1 as f64 / 1e3).collect();
@@ -250,7 +228,3 @@ fn curve(runs: &[Run]) -> Vec<(f64, f64)> {
         .map(point)
         .collect()
 }
-
-#[cfg(test)]
-#[path = "html_tests.rs"]
-mod tests;

@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::cases::NODES;
 use crate::Failure;
 use crate::lab::Paths;
-use crate::lab::cases::{Floor, NODES};
 use crate::lab::child::Child;
-use crate::stats::histogram;
+use crate::measure::stats::histogram;
 
 /// Seconds of one measurement of the disk's bandwidth.
 const DISK_SECONDS: u64 = 2;
@@ -38,9 +38,9 @@ const GRACE: Duration = Duration::from_secs(60);
 pub struct Machine {
     /// CPUs, memory, kernel and file system.
     pub hardware: String,
-    /// Of one TCP connection.
+    /// The rate of one TCP connection.
     pub loopback_bytes_per_s: f64,
-    /// Of one core.
+    /// The rate of one core.
     pub crc_bytes_per_s: f64,
 }
 
@@ -67,6 +67,22 @@ impl Machine {
     }
 }
 
+/// The parts of the least latency of a durable, replicated append, each at p50 and p99.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Floor {
+    /// A durable write of 4 KiB, with three writers.
+    pub write_us: [f64; 2],
+    /// A round trip over loopback.
+    pub round_trip_us: [f64; 2],
+}
+
+impl Floor {
+    /// One write and two round trips, at p50 and p99.
+    pub fn latency_ms(&self) -> [f64; 2] {
+        [0, 1].map(|index| (self.write_us[index] + 2.0 * self.round_trip_us[index]) / 1000.0)
+    }
+}
+
 fn chunks_per_s(mut one: impl FnMut() -> io::Result<()>) -> io::Result<f64> {
     let (began, mut chunks) = (Instant::now(), 0.0);
     while began.elapsed() < BRIEF {
@@ -79,7 +95,7 @@ fn chunks_per_s(mut one: impl FnMut() -> io::Result<()>) -> io::Result<f64> {
 /// Runs both ends of a new connection. `serve` must return when the connection ends.
 fn over_loopback<T>(
     serve: impl FnOnce(TcpStream) + Send,
-    ask: impl FnOnce(TcpStream) -> io::Result<T>,
+    call: impl FnOnce(TcpStream) -> io::Result<T>,
 ) -> Result<T, Failure> {
     let run = || {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
@@ -89,7 +105,7 @@ fn over_loopback<T>(
         server.set_nodelay(true)?;
         thread::scope(|scope| {
             scope.spawn(move || serve(server));
-            ask(client)
+            call(client)
         })
     };
     run().map_err(|error| Failure::Failed(format!("cannot measure loopback: {error}")))
@@ -132,7 +148,7 @@ pub(super) fn flush(work: &Path) {
 
 /// Runs a measuring program on a quiet disk, and picks figures from the JSON at the end of its
 /// output.
-pub(super) fn ask<T>(
+pub(super) fn run_for_json<T>(
     command: &mut Command,
     work: &Path,
     seconds: f64,
@@ -143,13 +159,13 @@ pub(super) fn ask<T>(
     let ended = Child::start(command, work, "limit", limit)?.wait()?;
     flush(work);
     let from = ended.stdout.rfind("\n{").unwrap_or(0);
-    let said: Option<Value> = serde_json::from_str(&ended.stdout[from..]).ok();
+    let output: Option<Value> = serde_json::from_str(&ended.stdout[from..]).ok();
     let program = command.get_program().to_string_lossy();
     let failed = || Failure::Failed(format!("{program}: {}", ended.tail(5)));
-    said.as_ref().and_then(pick).ok_or_else(failed)
+    output.as_ref().and_then(pick).ok_or_else(failed)
 }
 
-/// What three writers reach together on the disk of `paths.work`, bytes a second.
+/// The rate of three writers together on the disk of `paths.work`, bytes a second.
 pub fn disk(paths: &Paths) -> Result<f64, Failure> {
     let mut command = Command::new(paths.bin.join("millrace"));
     command
@@ -157,8 +173,8 @@ pub fn disk(paths: &Paths) -> Result<f64, Failure> {
         .args(["--seconds", &DISK_SECONDS.to_string()])
         .arg("--data-dir")
         .arg(&paths.work);
-    let pick = |said: &Value| said["disk"]["total_bytes_per_s"].as_f64();
-    ask(&mut command, &paths.work, DISK_SECONDS as f64, pick)
+    let pick = |output: &Value| output["disk"]["total_bytes_per_s"].as_f64();
+    run_for_json(&mut command, &paths.work, DISK_SECONDS as f64, pick)
 }
 
 /// Acknowledged bytes a second of the program of `benches/limit.rs`.
@@ -174,8 +190,8 @@ pub fn reference(
         .args(["--batch-bytes", &batch_bytes.to_string()])
         .arg("--dir")
         .arg(work);
-    ask(&mut command, work, seconds, |said| {
-        said["bytes_per_s"].as_f64()
+    run_for_json(&mut command, work, seconds, |output| {
+        output["bytes_per_s"].as_f64()
     })
 }
 
@@ -197,11 +213,11 @@ fn small_writes(work: &Path, rate: f64, seconds: f64) -> Result<[f64; 2], Failur
         .arg(format!("--numjobs={NODES}"))
         .arg(format!("--rate_iops={rate:.0}"))
         .arg(format!("--runtime={:.0}ms", seconds * 1000.0));
-    let pick = |said: &Value| {
-        let ns = |key: &str| said["jobs"][0]["write"]["clat_ns"]["percentile"][key].as_f64();
+    let pick = |output: &Value| {
+        let ns = |key: &str| output["jobs"][0]["write"]["clat_ns"]["percentile"][key].as_f64();
         Some([ns("50.000000")? / 1000.0, ns("99.000000")? / 1000.0])
     };
-    ask(&mut command, work, seconds, pick)
+    run_for_json(&mut command, work, seconds, pick)
 }
 
 fn round_trips(rate: f64, bytes: usize) -> Result<[f64; 2], Failure> {

@@ -3,7 +3,7 @@
 //! The estimate is that of Hodges and Lehmann: the median of the means of every two log ratios. Its
 //! interval is that of Wilcoxon's signed-rank test. Both tolerate the few wild turns that a shared
 //! machine produces. A verdict needs evidence, so a wide interval is `not decided`, never `no
-//! difference`. Read `checks.rs` next.
+//! difference`. `results.rs` uses it.
 
 use serde::Serialize;
 
@@ -17,11 +17,11 @@ const Z_95: f64 = 1.96;
 pub struct Ratio {
     /// The best guess.
     pub estimate: f64,
-    /// Its interval of 95 percent; none with fewer than six pairs.
+    /// The interval of 95 percent; none with fewer than six pairs.
     pub interval: Option<[f64; 2]>,
 }
 
-/// What the second side is, compared with the first.
+/// How the second side performs, compared with the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Proven to be within the noise floor.
@@ -35,7 +35,7 @@ pub enum Verdict {
 }
 
 impl Ratio {
-    /// Of the pairs' ratios. Pairs that lack a figure are left out.
+    /// Estimates it from the ratios of all pairs. Pairs that lack a figure are left out.
     pub fn of(ratios: &[f64]) -> Ratio {
         let logs = ratios.iter().map(|ratio| ratio.ln());
         let logs: Vec<f64> = logs.filter(|log| log.is_finite()).collect();
@@ -103,7 +103,7 @@ impl Verdict {
         }
     }
 
-    /// In the table and in the JSON.
+    /// The words in the table and in the JSON.
     pub fn text(self) -> &'static str {
         match self {
             Verdict::NoDifference => "no difference",

@@ -1,206 +1,332 @@
-//! Everything that `bench` found, summed up. This is also its JSON, whose keys are never renamed.
+//! Sums up the runs of `bench`: medians, ratios and comparisons. Also builds its JSON.
 //!
-//! A figure of a side is the median of its runs. A missing figure is NaN here and null in the JSON.
-//! `table.rs` and `html.rs` show the results.
+//! A figure of a side is the median of its rounds, and a ratio is the median of the ratios within
+//! each round. A missing figure is NaN here and null in the JSON. `table.rs` and `html.rs` show the
+//! results.
 
 use serde::Serialize;
+use serde_json::{Value, json};
 
-use super::checks::{Check, check, ratios};
+use super::cases::{Case, Group};
+use super::figures::{Figure, Figures, Run, SHARES};
 use super::limits::Machine;
-use super::measure::Series;
 use super::paired::{Ratio, Verdict};
-use crate::lab::cases::{Case, Kind, Run, Standing};
+use crate::Failure;
 use crate::lab::median;
+use crate::measure::window::Window;
 use crate::summary;
-use crate::window::Window;
 
-/// The results so far.
-#[derive(Debug, Serialize)]
-pub struct Results {
-    /// What was typed.
-    pub command: String,
-    /// Of the tree.
-    pub commit: String,
-    /// Repetitions and noise floor, as printed before the first run.
-    pub plan: String,
-    /// Hardware and limits.
-    pub machine: Machine,
-    /// One for each side of each case.
-    pub cases: Vec<Row>,
-    /// One for each case whose sides are compared.
-    pub comparisons: Vec<Comparison>,
-    /// One for each bound of each case.
-    pub checks: Vec<CaseCheck>,
-}
-
-/// One case of one side.
-#[derive(Debug, Serialize)]
-#[allow(missing_docs)]
-pub struct Row {
-    pub case: &'static str,
-    pub side: String,
-    pub goal: String,
-    pub standing: Standing,
-    pub records_per_s: f64,
-    pub mb_per_s: f64,
-    /// The highest rate less the lowest, as a share of the median.
-    pub spread: f64,
-    /// Three times the acked bytes, as shares of the machine's limits.
-    pub disk_share: f64,
-    pub loopback_share: f64,
-    pub crc_share: f64,
-    pub written_per_byte: f64,
-    pub cpu_s_per_million: f64,
-    pub idle_share: f64,
-    /// Whether the case asks for the compact encoding, and the side's build has none.
-    pub lacks_compact: bool,
-    /// What `verify` found wrong with the last load; none if that was not verified.
-    pub failures: Option<Vec<String>>,
+/// One long run or one turn of a side.
+#[derive(Debug, Default)]
+pub struct Round {
+    /// The figures of all steps but the measured load.
+    pub figures: Figures,
+    /// The measured load.
+    pub run: Option<Run>,
     /// Every configuration key of the first node.
     pub keys: String,
-    /// Each run in full.
-    pub runs: Vec<Run>,
+}
+
+/// All rounds of one side. Rounds of two sides with the same index are a pair.
+#[derive(Debug, Default, Serialize)]
+pub struct Series {
+    /// The side's name.
+    pub variant: String,
+    /// Whether it needs an old build, and none was given.
+    pub left_out: bool,
+    rounds: Vec<Figures>,
+    pub medians: Figures,
+    pub failures: Vec<String>,
+    /// The failures that `verify` found; none if no load was verified.
+    #[serde(skip)]
+    pub verify_failures: Option<Vec<String>>,
+    /// Every configuration key of the first node.
+    #[serde(skip)]
+    pub keys: String,
+    /// The measured load of each round.
+    #[serde(skip)]
+    loads: Vec<Option<Run>>,
+}
+
+impl Series {
+    pub fn new(variant: &str, left_out: bool) -> Series {
+        Series {
+            variant: variant.to_owned(),
+            left_out,
+            ..Series::default()
+        }
+    }
+
+    pub fn add(&mut self, round: Round, machine: &Machine) {
+        let mut figures = round.figures;
+        if let Some(run) = &round.run {
+            figures.extend(run.figures(machine));
+            if let Some(verdict) = &run.report.verify {
+                let failures = summary::failures(&run.report, verdict);
+                self.failures.extend(failures.iter().cloned());
+                self.verify_failures = Some(failures);
+            }
+        }
+        figures.retain(|_, value| value.is_finite());
+        self.rounds.push(figures);
+        self.loads.push(round.run);
+        self.keys = round.keys;
+    }
+
+    pub fn fail(&mut self, failure: &Failure) {
+        self.failures.push(failure.to_string());
+    }
+
+    /// Call this after the last round.
+    fn sum_up(&mut self) {
+        let names = self.rounds.iter().flat_map(Figures::keys);
+        let middle = |name: &Figure| (*name, median(&Vec::from_iter(self.values(*name))));
+        self.medians = names.map(middle).collect();
+        if self.is_cut_short() {
+            let text = "the load was cut short, and its figures do not count; is the disk full?";
+            self.failures.push(text.to_owned());
+        }
+    }
+
+    /// Whether at least half of the loads were cut short.
+    fn is_cut_short(&self) -> bool {
+        let cut = self.runs().filter(|run| run.is_cut_short()).count();
+        cut > 0 && 2 * cut >= self.runs().count()
+    }
+
+    fn values(&self, figure: Figure) -> impl Iterator<Item = f64> {
+        let rounds = self.rounds.iter();
+        rounds.filter_map(move |round| round.get(&figure).copied())
+    }
+
+    /// The figure in the last round that has it.
+    pub fn latest(&self, figure: Figure) -> Option<f64> {
+        self.values(figure).last()
+    }
+
+    pub fn median(&self, figure: Figure) -> f64 {
+        self.medians.get(&figure).copied().unwrap_or(f64::NAN)
+    }
+
+    /// The highest rate less the lowest, as a share of the median.
+    pub fn spread(&self) -> f64 {
+        let extreme = |pick| self.values(Figure::RecordsPerS).fold(f64::NAN, pick);
+        let [highest, lowest] = [f64::max, f64::min].map(extreme);
+        (highest - lowest) / self.median(Figure::RecordsPerS).max(1.0)
+    }
+
+    pub fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.loads.iter().flatten()
+    }
+}
+
+/// A figure divided by another. It is reported, not judged.
+#[derive(Debug)]
+pub struct Quotient {
+    pub what: String,
+    pub value: f64,
+}
+
+/// The median quotient of the rounds that have both figures; none if no round has both.
+fn quotient(above: (&Series, Figure), below: (&Series, Figure)) -> Option<f64> {
+    let rounds = above.0.rounds.iter().zip(&below.0.rounds);
+    let values = rounds.filter_map(|(one, other)| Some(one.get(&above.1)? / other.get(&below.1)?));
+    let values: Vec<f64> = values.filter(|value| value.is_finite()).collect();
+    (!values.is_empty()).then(|| median(&values))
 }
 
 /// Two sides in one case. Every ratio is the second side's figure divided by the first side's.
 #[derive(Debug, Serialize)]
-#[allow(missing_docs)]
 pub struct Comparison {
-    pub case: &'static str,
+    case: &'static str,
     pub first: String,
     pub second: String,
-    /// Of the records a second, pair by pair, and their median.
+    /// The ratios of the records a second, pair by pair, and their median.
     pub ratios: Vec<f64>,
-    pub median: f64,
+    median: f64,
     /// The median of the p99 latencies' ratios.
     pub p99: f64,
-    /// Whether that reaches the goal, if the case is about two sides.
-    pub holds: Option<bool>,
+    /// Always null. Scripts may still read the key.
+    holds: (),
     /// The noise floor as a share.
-    pub noise: f64,
+    noise: f64,
     pub rate: Ratio,
     pub rate_verdict: &'static str,
-    /// Of the nodes' CPU time per record.
+    /// The ratio of the nodes' CPU time per record.
     pub cpu: Ratio,
     pub cpu_verdict: &'static str,
-    /// Of both together.
+    /// The verdict on rate and CPU time together.
     pub verdict: &'static str,
 }
 
-/// A check with the name of its case.
-#[derive(Debug, Serialize)]
-#[allow(missing_docs)]
-pub struct CaseCheck {
-    pub case: &'static str,
-    #[serde(flatten)]
-    pub check: Check,
-}
-
-impl Results {
-    /// No case yet.
-    pub fn new(command: String, commit: String, plan: String, machine: Machine) -> Results {
-        Results {
-            command,
-            commit,
-            plan,
-            machine,
-            cases: Vec::new(),
-            comparisons: Vec::new(),
-            checks: Vec::new(),
-        }
-    }
-
-    /// Adds a case with its sides; `noise` is the noise floor as a share.
-    pub fn add(&mut self, case: &Case, sides: Vec<Series>, noise: f64) {
-        let (first, second) = (&sides[0], sides.get(1).unwrap_or(&sides[0]));
-        if sides.len() > 1 && matches!(case.kind, Kind::Plain | Kind::Fresh | Kind::Tls) {
-            self.comparisons.push(compare(case, first, second, noise));
-        }
-        // Builds are compared in turns, whose pauses for background work flatter the bounds.
-        let compares_builds = sides.len() > 1 && case.kind == Kind::Plain;
-        let mut worst = Standing::Shown;
-        for bound in case.bounds.iter().filter(|_| !compares_builds) {
-            let check = check(*bound, &first.runs, &second.runs);
-            worst = worst.max(check.standing);
-            let case = case.name;
-            self.checks.push(CaseCheck { case, check });
-        }
-        for side in sides {
-            let mut row = row(case, side, &self.machine);
-            row.standing = row.standing.max(worst);
-            self.cases.push(row);
-        }
-    }
-
-    /// Whether every goal is reached and every verified load is whole.
-    pub fn holds(&self) -> bool {
-        let is_whole = |row: &Row| row.failures.as_ref().is_none_or(Vec::is_empty);
-        self.comparisons.iter().all(|row| row.holds != Some(false))
-            && self
-                .cases
-                .iter()
-                .all(|row| !row.standing.fails() && is_whole(row))
-    }
-}
-
-fn row(case: &Case, series: Series, machine: &Machine) -> Row {
-    let Series { side, runs, keys } = series;
-    let middle = |of: &dyn Fn(&Run) -> f64| median(&runs.iter().map(of).collect::<Vec<_>>());
-    let rates = || runs.iter().map(|run| run.rates()[0]);
-    let spread = rates().fold(0.0, f64::max) - rates().fold(f64::INFINITY, f64::min);
-    let records_per_s = middle(&|run| run.rates()[0]);
-    // Of an even number of standings, the worse middle one counts.
-    let mut standings: Vec<Standing> = runs.iter().map(|run| run.standing(case)).collect();
-    standings.sort_unstable();
-    let last = &runs[runs.len() - 1].report;
-    Row {
-        case: case.name,
-        side,
-        goal: case.goal.text(),
-        standing: standings[standings.len() / 2],
-        records_per_s,
-        mb_per_s: middle(&|run| run.rates()[1]),
-        spread: spread / records_per_s.max(1.0),
-        disk_share: middle(&|run| run.disk_share),
-        loopback_share: middle(&|run| run.share_of(machine.loopback_bytes_per_s)),
-        crc_share: middle(&|run| run.share_of(machine.crc_bytes_per_s)),
-        written_per_byte: middle(&Run::written_per_byte),
-        cpu_s_per_million: middle(&cpu_s_per_million),
-        idle_share: middle(&|run| run.of_window(|window| window.idle_share)),
-        lacks_compact: case.is_compact && !runs[0].is_compact,
-        failures: last
-            .verify
-            .as_ref()
-            .map(|verdict| summary::failures(last, verdict)),
-        keys,
-        runs,
-    }
-}
-
-fn cpu_s_per_million(run: &Run) -> f64 {
-    run.of_window(Window::cpu_s_per_million)
-}
-
-fn compare(case: &Case, first: &Series, second: &Series, noise: f64) -> Comparison {
-    let of = |figure: fn(&Run) -> f64| ratios(&first.runs, &second.runs, figure);
+/// None if no round has a load of both sides.
+fn compare(case: &Case, first: &Series, second: &Series, noise: f64) -> Option<Comparison> {
+    let of = |figure: fn(&Run) -> f64| -> Vec<f64> {
+        let pairs = first.loads.iter().zip(&second.loads);
+        let pairs = pairs.filter_map(|(one, two)| one.as_ref().zip(two.as_ref()));
+        pairs.map(|(one, two)| figure(two) / figure(one)).collect()
+    };
     let ratios = of(|run| run.rates()[0]);
-    let p99 = median(&of(|run| run.report.latency_ms(|latency| latency.p99)));
-    let (rate, cpu) = (Ratio::of(&ratios), Ratio::of(&of(cpu_s_per_million)));
+    if ratios.is_empty() {
+        return None;
+    }
+    let rate = Ratio::of(&ratios);
+    let cpu = Ratio::of(&of(|run| run.of_window(Window::cpu_s_per_million)));
     let (rate_verdict, cpu_verdict) = (rate.verdict(noise), cpu.cost_verdict(noise));
-    let median = median(&ratios);
-    Comparison {
+    Some(Comparison {
         case: case.name,
-        first: first.side.clone(),
-        second: second.side.clone(),
+        first: first.variant.clone(),
+        second: second.variant.clone(),
+        median: median(&ratios),
         ratios,
-        median,
-        p99,
-        holds: case.goal.holds(median, p99),
+        p99: median(&of(|run| run.report.latency_ms(|latency| latency.p99))),
+        holds: (),
         noise,
         rate,
         rate_verdict: rate_verdict.text(),
         cpu,
         cpu_verdict: cpu_verdict.text(),
         verdict: Verdict::overall(rate_verdict, cpu_verdict).text(),
+    })
+}
+
+/// The results of one case.
+#[derive(Debug)]
+pub struct Outcome {
+    pub case: &'static str,
+    group: Group,
+    pub about: &'static str,
+    /// The settings of all variants.
+    pub settings: &'static str,
+    pub variants: Vec<Series>,
+    pub ratios: Vec<Quotient>,
+    /// Compares the first two sides, unless the case has more than two variants.
+    pub comparison: Option<Comparison>,
+}
+
+impl Outcome {
+    /// `noise` is the noise floor as a share.
+    pub fn new(case: &Case, mut sides: Vec<Series>, noise: f64) -> Outcome {
+        sides.iter_mut().for_each(Series::sum_up);
+        let named = |name| sides.iter().find(|series| series.variant == name);
+        let mut ratios = Vec::new();
+        for &(name, over, figure) in &case.ratios {
+            let both = named(name).zip(named(over));
+            let value = both.and_then(|(one, other)| quotient((one, figure), (other, figure)));
+            ratios.push(Quotient {
+                what: format!("{name} / {over}: {}", figure.text()),
+                value: value.unwrap_or(f64::NAN),
+            });
+        }
+        for series in &sides {
+            for (figure, over) in SHARES {
+                if let Some(value) = quotient((series, figure), (series, over)) {
+                    let what = format!("{}: {} / {}", series.variant, figure.text(), over.text());
+                    ratios.push(Quotient { what, value });
+                }
+            }
+        }
+        let comparison = match &sides[..] {
+            [first, second, ..] if case.variants.len() <= 2 => compare(case, first, second, noise),
+            _ => None,
+        };
+        Outcome {
+            case: case.name,
+            group: case.group,
+            about: case.about,
+            settings: case.settings,
+            variants: sides,
+            ratios,
+            comparison,
+        }
+    }
+
+    /// Whether no side failed.
+    pub fn is_sound(&self) -> bool {
+        self.variants.iter().all(|it| it.failures.is_empty())
+    }
+
+    /// The sides that have a measured load.
+    pub fn loaded(&self) -> impl Iterator<Item = &Series> {
+        self.variants.iter().filter(|it| it.runs().next().is_some())
+    }
+
+    /// Whether the case asks for the compact encoding, and the side's build has none.
+    pub fn lacks_compact(&self, series: &Series) -> bool {
+        self.group == Group::Speed && series.runs().any(|run| !run.is_compact)
+    }
+
+    fn side_json(&self, series: &Series) -> Value {
+        json!({
+            "case": self.case,
+            "side": series.variant,
+            "goal": "-",
+            "standing": if series.is_cut_short() { "cut" } else { "shown" },
+            "records_per_s": series.median(Figure::RecordsPerS),
+            "mb_per_s": series.median(Figure::MbPerS),
+            "spread": series.spread(),
+            "disk_share": series.median(Figure::DiskShare),
+            "loopback_share": series.median(Figure::LoopbackShare),
+            "crc_share": series.median(Figure::CrcShare),
+            "written_per_byte": series.median(Figure::WrittenPerByte),
+            "cpu_s_per_million": series.median(Figure::CpuUsPerRecord),
+            "idle_share": series.median(Figure::MachineIdlePercent) / 100.0,
+            "medians": series.medians,
+            "lacks_compact": self.lacks_compact(series),
+            "failures": series.verify_failures,
+            "keys": series.keys,
+            "runs": Vec::from_iter(series.runs()),
+        })
+    }
+
+    fn ratios_json(&self) -> impl Iterator<Item = Value> {
+        self.ratios.iter().map(|Quotient { what, value }| {
+            json!({
+                "case": self.case, "what": what, "value": value,
+                "goal": "", "standing": "shown", "note": "",
+            })
+        })
+    }
+
+    fn used_json(&self) -> Value {
+        json!({
+            "case": self.case, "about": self.about, "settings": self.settings,
+            "variants": self.variants, "checks": Vec::from_iter(self.ratios_json()),
+        })
     }
 }
+
+/// The results of all cases so far.
+#[derive(Debug)]
+pub struct Results {
+    /// The command line that the user typed.
+    pub command: String,
+    pub commit: String,
+    /// Repetitions and noise floor, as printed before the first run.
+    pub plan: String,
+    pub machine: Machine,
+    pub cases: Vec<Outcome>,
+}
+
+impl Results {
+    /// Keys are never renamed or removed, so `goal` and `standing` remain without any goals.
+    pub fn json(&self) -> Value {
+        let cases = || self.cases.iter();
+        let sides = cases().flat_map(|case| case.loaded().map(|side| case.side_json(side)));
+        let used = cases().filter(|case| case.group == Group::Used);
+        json!({
+            "command": self.command,
+            "commit": self.commit,
+            "plan": self.plan,
+            "machine": self.machine,
+            "cases": Vec::from_iter(sides),
+            "comparisons": Vec::from_iter(cases().flat_map(|case| &case.comparison)),
+            "checks": Vec::from_iter(cases().flat_map(Outcome::ratios_json)),
+            "used": Vec::from_iter(used.map(Outcome::used_json)),
+        })
+    }
+}
+
+#[cfg(test)]
+#[path = "results_tests.rs"]
+mod tests;

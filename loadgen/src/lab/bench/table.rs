@@ -1,42 +1,41 @@
-//! The results as text: figures, the last run of each side, comparisons, and the goals.
+//! The results as text: a table for each case, and a summary of all cases.
 //!
 //! `html.rs` shows the same cells and sentences on a page.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use super::results::{Comparison, Results, Row};
-use crate::lab::cases::{NODES, Run};
-use crate::report::grouped;
-use crate::window::figure;
+use super::cases::NODES;
+use super::figures::Figure::*;
+use super::figures::Run;
+use super::results::{Comparison, Outcome, Results, Series};
+use crate::output::{figure, grouped};
 
 /// Follows the name of a side.
 pub(super) const NOT_COMPACT: &str = "has no compact record encoding and runs without it";
 
-/// The names of the [`figures`].
-pub(super) const FIGURES: [&str; 9] = [
-    "records/s",
-    "MB/s",
-    "spread",
-    "x3 / disk",
-    "x3 / loopback",
-    "x3 / CRC",
-    "written/byte",
-    "CPU s/million",
-    "idle",
-];
+fn number(value: f64) -> String {
+    if value >= 1000.0 {
+        grouped(value.round() as u64)
+    } else {
+        figure(value, if value.fract() == 0.0 { 0 } else { 3 })
+    }
+}
 
-pub(super) fn figures(row: &Row) -> [String; 9] {
-    [
-        grouped(row.records_per_s.round() as u64),
-        figure(row.mb_per_s, 1),
-        figure(100.0 * row.spread, 1) + "%",
-        figure(row.disk_share, 2),
-        figure(row.loopback_share, 2),
-        figure(row.crc_share, 2),
-        figure(row.written_per_byte, 3),
-        figure(row.cpu_s_per_million, 3),
-        figure(100.0 * row.idle_share, 0) + "%",
-    ]
+/// The main figures of a side, with their labels.
+pub(super) fn headline(series: &Series) -> Vec<(&'static str, String)> {
+    let main = [
+        RecordsPerS,
+        MbPerS,
+        P50Ms,
+        P99Ms,
+        DiskShare,
+        WrittenPerByte,
+        CpuUsPerRecord,
+    ];
+    let cells = main.map(|name| (name.text(), number(series.median(name))));
+    let spread = ("spread", figure(100.0 * series.spread(), 1) + "%");
+    cells.into_iter().chain([spread]).collect()
 }
 
 /// One run in a line.
@@ -59,8 +58,8 @@ pub(super) fn line(run: &Run) -> String {
     )
 }
 
-/// Who used how much CPU time, and what went over which link.
-pub fn links(run: &Run) -> String {
+/// The CPU time of each node, and the bytes on each of its links.
+fn links(run: &Run) -> String {
     let mut out = String::new();
     for node in &run.report.nodes {
         let cpu_s = node.cpu_s.unwrap_or(f64::NAN);
@@ -77,26 +76,27 @@ pub fn links(run: &Run) -> String {
 
 /// The machine's limits in a sentence.
 pub(super) fn limits(results: &Results) -> String {
-    let runs = || results.cases.iter().flat_map(|row| &row.runs);
-    let disk = || runs().flat_map(|run| run.disk_bytes_per_s);
-    let each = |bytes_per_s: f64| bytes_per_s / NODES as f64 / 1e6;
+    let sides = || results.cases.iter().flat_map(|it| &it.variants);
+    let disk = || {
+        sides()
+            .flat_map(Series::runs)
+            .flat_map(|run| run.disk_bytes_per_s)
+    };
+    let each = |bytes_per_s: f64| figure(bytes_per_s / NODES as f64 / 1e6, 0);
     format!(
-        "disk {:.0} to {:.0} MB/s for each of three writers; loopback {} MB/s; CRC {} MB/s a core",
-        each(disk().fold(f64::INFINITY, f64::min)),
-        each(disk().fold(0.0, f64::max)),
+        "disk {} to {} MB/s for each of three writers; loopback {} MB/s; CRC {} MB/s a core",
+        each(disk().fold(f64::NAN, f64::min)),
+        each(disk().fold(f64::NAN, f64::max)),
         grouped((results.machine.loopback_bytes_per_s / 1e6) as u64),
         grouped((results.machine.crc_bytes_per_s / 1e6) as u64)
     )
 }
 
-/// What `verify` said of a side's last load, if it ran.
-pub(super) fn verified(row: &Row) -> Option<String> {
-    let (failures, verdict) = (
-        row.failures.as_ref()?,
-        row.runs.last()?.report.verify.as_ref()?,
-    );
-    if !failures.is_empty() {
-        return Some(format!("{}FAILED: {}", verdict.text(), failures.join("; ")));
+/// The result of verifying a side's last load, if that was done.
+pub(super) fn verified(series: &Series) -> Option<String> {
+    let verdict = series.runs().last()?.report.verify.as_ref()?;
+    if !series.verify_failures.as_ref()?.is_empty() {
+        return Some(format!("{}FAILED", verdict.text()));
     }
     Some(format!(
         "holds: {} acked records found in order, {} trimmed by retention, replicas identical",
@@ -105,92 +105,113 @@ pub(super) fn verified(row: &Row) -> Option<String> {
     ))
 }
 
-/// The verdict of a comparison, and the figures behind it.
-pub(super) fn comparison(row: &Comparison) -> (&'static str, String) {
-    let pairs = row.ratios.len();
-    if let Some(holds) = row.holds {
-        let figures = format!(
-            "rate x {:.3}, p99 x {:.2}, median of {pairs}",
-            row.median, row.p99
-        );
-        return (if holds { "met" } else { "MISSED" }, figures);
-    }
-    let figures = format!(
-        "rate x {:.3} ({}): {}; CPU a record x {:.3} ({}): {}; p99 x {:.2}; {pairs} pairs",
+/// The figures behind the verdict of a comparison.
+pub(super) fn comparison(row: &Comparison) -> String {
+    format!(
+        "rate x {:.3} ({}): {}; CPU a record x {:.3} ({}): {}; p99 x {:.2}; {} pairs",
         row.rate.estimate,
         row.rate.range(),
         row.rate_verdict,
         row.cpu.estimate,
         row.cpu.range(),
         row.cpu_verdict,
-        row.p99
-    );
-    (row.verdict, figures)
+        row.p99,
+        row.ratios.len()
+    )
 }
 
-/// All results.
-pub(super) fn text(results: &Results) -> String {
+/// A column for each side and a row for each figure, then the ratios.
+pub(super) fn figures(outcome: &Outcome) -> String {
+    let mut out = String::new();
+    let mut row = |title: &str, cell: &dyn Fn(&Series) -> String| {
+        let cells = outcome
+            .variants
+            .iter()
+            .map(|it| format!(" {:>14}", cell(it)));
+        let _ = writeln!(out, "{title:<28}{}", cells.collect::<String>());
+    };
+    row("", &|series| series.variant.clone());
+    let names = outcome.variants.iter().flat_map(|it| it.medians.keys());
+    for name in BTreeSet::from_iter(names) {
+        row(name.text(), &|series| number(series.median(*name)));
+    }
+    for ratio in &outcome.ratios {
+        let _ = writeln!(out, "  {:<54} {:>10}", ratio.what, number(ratio.value));
+    }
+    out
+}
+
+/// Everything about one case but its comparison, which the summary has.
+pub(super) fn case(outcome: &Outcome) -> String {
+    let mut out = format!("\n== {}: {}\n", outcome.case, outcome.about);
+    if !outcome.settings.is_empty() {
+        let _ = writeln!(out, "all variants set {}", outcome.settings);
+    }
+    out.push_str(&figures(outcome));
+    for series in &outcome.variants {
+        let name = &series.variant;
+        if series.left_out {
+            let _ = writeln!(
+                out,
+                "{name}: left out; --compare OLD NEW supplies the old build"
+            );
+        }
+        // With more shards, the links would fill the screen.
+        let has_few_logs = |run: &&Run| run.report.shards.len() <= NODES as usize;
+        if let Some(run) = series.runs().last().filter(has_few_logs) {
+            let _ = write!(out, "{name}, last run:\n{}", links(run));
+        }
+        if let Some(verified) = verified(series) {
+            let _ = writeln!(out, "{name}: verify {verified}");
+        }
+        if outcome.lacks_compact(series) {
+            let _ = writeln!(out, "{name} {NOT_COMPACT}");
+        }
+    }
+    out
+}
+
+/// The machine, a line for each side with a load, the comparisons, and the failures.
+pub(super) fn summary(results: &Results) -> String {
     let mut out = format!(
-        "machine  {}\nlimits   {}\ncommit   {}\n",
+        "\nmachine  {}\nlimits   {}\ncommit   {}\n\n",
         results.machine.hardware,
         limits(results),
         results.commit
     );
-    for row in &results.cases {
-        let Some(run) = row.runs.last() else { continue };
-        let _ = writeln!(out, "\n{} {}: {}", row.case, row.side, line(run));
-        let cpu_s_per_gb = row.cpu_s_per_million * row.records_per_s / row.mb_per_s / 1000.0;
-        let _ = writeln!(out, "  all nodes: {} CPU s a GB", figure(cpu_s_per_gb, 2));
-        out.push_str(&links(run));
-        if let Some(verified) = verified(row) {
-            let _ = writeln!(out, "  verify {verified}");
+    let mut row = |case: &str, side: &str, cells: Vec<(&str, String)>| {
+        let _ = write!(out, "{case:<12} {side:<12}");
+        for (name, cell) in cells {
+            let _ = write!(out, "  {cell:>width$}", width = name.len().max(8));
         }
-        if row.lacks_compact {
-            let _ = writeln!(out, "  {} {NOT_COMPACT}", row.side);
-        }
-    }
-    out.push('\n');
-    let mut add = |[case, side, goal, standing]: [&str; 4], cells: [String; 9]| {
-        let _ = write!(out, "{case:<12} {side:<10}");
-        for (cell, name) in cells.iter().zip(FIGURES) {
-            let _ = write!(out, "  {cell:>width$}", width = name.len().max(6));
-        }
-        let _ = writeln!(out, "  {goal:<21} {standing}");
-    };
-    add(
-        ["case", "side", "goal", "standing"],
-        FIGURES.map(str::to_owned),
-    );
-    for row in &results.cases {
-        add(
-            [row.case, &row.side, &row.goal, row.standing.text()],
-            figures(row),
-        );
-    }
-    for row in &results.comparisons {
-        let (verdict, figures) = comparison(row);
-        let (case, second, first) = (row.case, &row.second, &row.first);
-        let _ = writeln!(
-            out,
-            "\n{case:<12} {second} / {first}: {verdict}\n{:<12} {figures}",
-            ""
-        );
-    }
-    if !results.checks.is_empty() {
         out.push('\n');
+    };
+    let labels = headline(&Series::default()).into_iter();
+    row(
+        "case",
+        "side",
+        labels.map(|(name, _)| (name, name.to_owned())).collect(),
+    );
+    for outcome in &results.cases {
+        for series in outcome.loaded() {
+            row(outcome.case, &series.variant, headline(series));
+        }
     }
-    for row in &results.checks {
-        let check = &row.check;
-        let _ = writeln!(
-            out,
-            "{:<12} {:<27} {:>7} {:<7}  {:<11}  {}",
-            row.case,
-            check.what,
-            figure(check.value, 3),
-            check.goal,
-            check.standing.text(),
-            check.note
-        );
+    for outcome in &results.cases {
+        let case = outcome.case;
+        if let Some(it) = &outcome.comparison {
+            let _ = writeln!(
+                out,
+                "\n{case:<12} {} / {}: {}",
+                it.second, it.first, it.verdict
+            );
+            let _ = writeln!(out, "{:<12} {}", "", comparison(it));
+        }
+        for series in &outcome.variants {
+            for failure in &series.failures {
+                let _ = writeln!(out, "\n{case:<12} {}: FAILED: {failure}", series.variant);
+            }
+        }
     }
     out
 }

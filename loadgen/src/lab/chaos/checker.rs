@@ -17,7 +17,7 @@ use super::history::{Append, Content, Cut, End, History};
 /// Findings that are spelled out, of each kind.
 const TOLD: usize = 3;
 
-/// What can be wrong.
+/// A kind of broken guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// An acknowledged record is nowhere.
@@ -39,7 +39,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// In a word.
+    /// The word in the report.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Missing => "missing",
@@ -54,7 +54,7 @@ impl Kind {
     }
 }
 
-/// What was found.
+/// The violations that the checker found.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     counts: BTreeMap<Kind, u64>,

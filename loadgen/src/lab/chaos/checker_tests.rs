@@ -63,7 +63,7 @@ fn content(producer: u32, sequence: u32) -> Content {
     }
 }
 
-/// The same at every node.
+/// Applies a change at every node.
 fn everywhere(history: &mut History, change: impl Fn(&mut Vec<(u64, Content)>)) {
     for readback in &mut history.readbacks {
         change(&mut readback.records);

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use millrace_node::status_json::LinkState;
 use millrace_node::status_json::Role;
 
 use super::fleet::Fleet;
@@ -20,12 +21,12 @@ use crate::Failure;
 use crate::lab::child::Child;
 use crate::lab::star::{self, Star, disaster::Tail};
 use crate::lab::{Paths, rest};
-use crate::proxy::{Proxy, Trouble};
+use crate::net::proxy::{Proxy, Trouble};
 use crate::random::Random;
 
 const STEP: Duration = Duration::from_millis(50);
 /// Between two looks at nodes that are to catch up, and the lag at which they have.
-const LOOK: Duration = Duration::from_millis(400);
+const REFRESH_EVERY: Duration = Duration::from_millis(400);
 const CAUGHT_UP_RECORDS: u64 = 4_000;
 /// How long one change of leader may take on average when nothing else is done.
 const CHANGE: Duration = Duration::from_secs(6);
@@ -47,12 +48,12 @@ const CLOCKS_MS: [i64; 8] = [
     86_400_000,
 ];
 
-/// What can be done.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// SIGKILL and, some time later, a start.
     Kill,
-    /// The same to the leader of a shard.
+    /// Kills and restarts the leader of a shard.
     LeaderKill,
     /// A node is killed, and one of its newest files is damaged.
     Damage,
@@ -80,7 +81,7 @@ pub enum Kind {
     Switch,
     /// A node is killed, and starts with an empty data directory.
     BlankDisk,
-    /// The same at a new address, with `millrace replace`.
+    /// A node returns with a blank disk at a new address, with `millrace replace`.
     Replace,
     /// All nodes of the secondary lose their disks, and one is restored from a backup.
     Restore,
@@ -120,7 +121,7 @@ impl Kind {
         Kind::Promotion,
     ];
 
-    /// In words.
+    /// The name in the report.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Kill => "kill and restart",
@@ -240,7 +241,7 @@ impl Active {
     }
 }
 
-/// What is done, and what was.
+/// Injects faults, and keeps the active and the past ones.
 pub struct Faults<'a> {
     fleet: &'a mut Fleet,
     net: &'a Net,
@@ -256,7 +257,7 @@ pub struct Faults<'a> {
     blank: Vec<u16>,
     /// The one node whose disk gets damaged.
     damaged: Option<u16>,
-    looked: Instant,
+    refreshed: Instant,
     /// When all nodes were last well.
     calm_us: u64,
     /// What each running node last said about its reused files.
@@ -292,7 +293,7 @@ impl<'a> Faults<'a> {
             behind: Vec::new(),
             blank: Vec::new(),
             damaged: setting.damaged,
-            looked: setting.start,
+            refreshed: setting.start,
             calm_us: 0,
             reused_by: BTreeMap::new(),
             reused: 0,
@@ -310,7 +311,7 @@ impl<'a> Faults<'a> {
             rest(STEP)?;
             self.fleet.fallen()?;
             self.undo_due(false)?;
-            self.look()?;
+            self.refresh_status()?;
             if Instant::now() >= next && self.deal()? {
                 let pause_ms = match self.events.last().map(|event| event.kind) {
                     // Leave the next leader alone until the gap has been measured.
@@ -345,7 +346,7 @@ impl<'a> Faults<'a> {
             rest(STEP)?;
             self.fleet.fallen()?;
             self.undo_due(false)?;
-            self.look()?;
+            self.refresh_status()?;
             if self.active.is_empty() && self.behind.is_empty() {
                 let kind = match self.events.len() % 10 {
                     9 => Kind::LeaderKill,
@@ -766,15 +767,15 @@ impl<'a> Faults<'a> {
         }
     }
 
-    /// Which nodes have caught up, and how many files they have reused.
-    fn look(&mut self) -> Result<(), Failure> {
+    /// Notes which nodes have caught up, and how many files they have reused.
+    fn refresh_status(&mut self) -> Result<(), Failure> {
         if self.active.is_empty() && self.behind.is_empty() {
             self.calm_us = self.now_us();
         }
-        if self.looked.elapsed() < LOOK {
+        if self.refreshed.elapsed() < REFRESH_EVERY {
             return Ok(());
         }
-        self.looked = Instant::now();
+        self.refreshed = Instant::now();
         let there = self.unimpaired();
         let mut late: Vec<u16> = self.fleet.ids().filter(|it| !there.contains(it)).collect();
         let (mut led, mut logs) = (0, 0);
@@ -789,7 +790,8 @@ impl<'a> Faults<'a> {
             // Who is disturbed now is nobody else's delay.
             for link in status.links() {
                 let peer = self.fleet.cluster_of(*node).start() - 1 + link.peer as u16;
-                let lags = link.status != "replicating" || link.lag_records > CAUGHT_UP_RECORDS;
+                let lags =
+                    link.status != LinkState::Replicating || link.lag_records > CAUGHT_UP_RECORDS;
                 // A node that a shard is moving to counts for no majority yet.
                 let voters = status.voters(link.shard as u16);
                 let learns = !voters.is_empty() && !voters.contains(&(link.peer as u32));

@@ -17,12 +17,13 @@ use std::time::{Duration, Instant};
 
 use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
-use crate::damage;
+use crate::disk::damage;
+use crate::disk::space;
 use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
-use crate::lab::{Paths, go_on, space};
-use crate::nodes::NodeStatus;
-use crate::proxy::{Proxy, Trouble};
+use crate::lab::{Paths, go_on};
+use crate::net::nodes::NodeStatus;
+use crate::net::proxy::{Proxy, Trouble};
 use crate::random::Random;
 use crate::verify::walk;
 
@@ -39,7 +40,7 @@ const KEPT_SEGMENTS_OF_STAR: u64 = 128;
 const STOP: Duration = Duration::from_secs(30);
 /// How long `replace`, `backup` or `restore` may take.
 const COMMAND: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 const BALLAST: &str = "ballast";
 
 /// All nodes, by id from 1 on.
@@ -301,7 +302,7 @@ impl Fleet {
             .open(self.file(node, "log"))
             .map_err(Failure::failed)?;
         let own = self.paths.bin.join("millrace");
-        let faulty = self.faulty.as_ref().filter(|_| clock_ms.is_some());
+        let faulty = clock_ms.and(self.faulty.as_ref());
         let program = faulty.unwrap_or(&own);
         let mut command = self.net.command(node, program);
         command
@@ -426,7 +427,7 @@ impl Processes for Fleet {
                     let text = format!("node {node} did not exit within {STOP:?}");
                     return Err(Failure::Failed(text));
                 }
-                thread::sleep(LOOK);
+                thread::sleep(POLL);
             }
             *self.child(node) = None;
         }

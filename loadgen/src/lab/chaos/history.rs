@@ -8,16 +8,16 @@ use std::ops::Range;
 
 use millrace_wire::types::Level;
 
-use crate::payload::Payload;
+use crate::records::payload::Payload;
 
 /// What a record says of itself, and a digest of all its bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Content {
-    /// Who made it; 0 if the value names nobody.
+    /// The producer's number; 0 if the value names none.
     pub producer: u32,
-    /// Its place among all that this producer made.
+    /// The record's position among those of its producer.
     pub sequence: u32,
-    /// Of the whole value.
+    /// The digest of the whole value.
     pub digest: u64,
 }
 
@@ -53,9 +53,9 @@ pub enum End {
 pub struct Append {
     /// The log that it was for.
     pub shard: u16,
-    /// Its place among all of its producer.
+    /// The record's position among those of its producer.
     pub sequence: u32,
-    /// Of its value.
+    /// The digest of the record's value.
     pub digest: u64,
     /// What an acknowledgement of it promises.
     pub level: Level,
@@ -70,7 +70,7 @@ pub struct Append {
 /// All appends of one producer, in the order in which they were made.
 #[derive(Clone, Debug, Default)]
 pub struct Producer {
-    /// Its number, from 1 on.
+    /// Producers count from 1.
     pub number: u32,
     /// What it appended.
     pub appends: Vec<Append>,
@@ -133,13 +133,13 @@ impl Cut {
 /// Everything.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Of each producer.
+    /// The appends of each producer.
     pub producers: Vec<Producer>,
-    /// Of each reader.
+    /// The records that each reader got.
     pub reads: Vec<Reads>,
-    /// Of each log at each node, at both levels.
+    /// The final content of each log at each node, at both levels.
     pub readbacks: Vec<Readback>,
-    /// Of every node.
+    /// The truncations that any node logged.
     pub cuts: Vec<Cut>,
     /// For each damage to a disk: the times of the acks that only this disk may have held.
     pub damages_us: Vec<Range<u64>>,

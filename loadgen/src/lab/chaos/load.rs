@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use millrace_client::driver::blocking::{self, Pending};
 use millrace_client::driver::{ClientError, ProducerConfig, ReaderConfig};
-use millrace_client::{Failure as Refusal, NewRecord, Start};
+use millrace_client::{Failure as ClientFailure, NewRecord, Start};
 use millrace_wire::types::{Level, Offset, ReadLevel};
 
 use super::history::{Append, Content, End, Producer, Readback, Reads};
 use crate::Failure;
 use crate::lab::go_on;
-use crate::payload::{Payload, PayloadMaker, Texts};
 use crate::random::Random;
+use crate::records::payload::{Payload, PayloadMaker, Texts};
 
 /// Between two looks at the timetable and at what has ended.
 const STEP: Duration = Duration::from_millis(4);
@@ -48,9 +48,9 @@ pub struct Setting {
     pub damaged: Option<u16>,
     /// Shards.
     pub shards: u16,
-    /// In every value.
+    /// The run's id, which every value carries.
     pub run: u32,
-    /// Of the values, and of who does what.
+    /// Decides the values and the actions of each client.
     pub seed: u64,
     /// When the load began.
     pub start: Instant,
@@ -291,7 +291,7 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                 }
                 Ok(None) => thread::sleep(PAUSE),
                 // Retention does not wait for a reader.
-                Err(ClientError::Failed(Refusal::OutOfRange { offset, start, .. }))
+                Err(ClientError::Failed(ClientFailure::OutOfRange { offset, start, .. }))
                     if offset < start =>
                 {
                     reader.seek(Start::Offset(Offset(start)));
@@ -304,7 +304,7 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                     // Goes on all the same: what comes then is held against the log too. A seek
                     // after a mere timeout would make the reader forget its last batch.
                     if let ClientError::Failed(
-                        Refusal::Truncated { .. } | Refusal::OutOfRange { .. },
+                        ClientFailure::Truncated { .. } | ClientFailure::OutOfRange { .. },
                     ) = error
                     {
                         reader.seek(Start::Offset(Offset(next)));
@@ -322,8 +322,8 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
 /// the log again ("Reads" in `docs/guarantees.md`).
 fn refused(reads: &mut Reads, error: &ClientError, may_lose_disk: bool) {
     let cut = match error {
-        ClientError::Failed(Refusal::Truncated { .. }) => true,
-        ClientError::Failed(Refusal::OutOfRange { .. }) => !may_lose_disk,
+        ClientError::Failed(ClientFailure::Truncated { .. }) => true,
+        ClientError::Failed(ClientFailure::OutOfRange { .. }) => !may_lose_disk,
         _ => false,
     };
     if cut {

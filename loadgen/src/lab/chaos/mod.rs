@@ -22,15 +22,16 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use millrace_node::status_json::LinkState;
 use millrace_wire::types::{ReadLevel, whole};
 
 use super::accounts::{self, Account};
 use super::star::{self, Star, disaster::Tail};
 use super::{Paths, keep_logs, rest, say};
 use crate::Failure;
-use crate::ledger::Ledger;
-use crate::nodes;
-use crate::run::catch_signals;
+use crate::net::nodes;
+use crate::records::ledger::Ledger;
+use crate::signals::catch_signals;
 use crate::verify::{self, reader::Progress};
 use checker::Verdict;
 use faults::{Event, Faults, Kind};
@@ -54,7 +55,7 @@ const REST: Duration = Duration::from_secs(60);
 /// `--leader-changes`.
 const GAP_MS: u64 = 3_000;
 const CHANGES_GAP_MS: u64 = 5_000;
-/// Of all appends so many percent have to be acked.
+/// The least percentage of all appends that must be acked.
 const ACKED_PERCENT: u64 = 60;
 
 /// Flags of `chaos`.
@@ -110,7 +111,7 @@ impl ChaosArgs {
 /// All that was seen.
 struct Seen {
     seed: u64,
-    /// Of logs.
+    /// The number of logs.
     shards: u16,
     /// The kinds of faults in the deck.
     kinds: &'static [Kind],
@@ -141,11 +142,11 @@ struct Seen {
     failures: Vec<String>,
     /// Bytes of segment files held against each other.
     compared_bytes: u64,
-    /// Of credit, at the end.
+    /// The credit counters of each link at the end.
     accounts: Vec<Account>,
 }
 
-/// Runs it; whether everything holds.
+/// Runs the experiment. Returns whether every check passed.
 pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     let paths = args.paths.checked()?;
     catch_signals();
@@ -422,7 +423,7 @@ fn unrest(fleet: &Fleet) -> Option<String> {
         led += status.leads().len();
         for link in status.links() {
             links += 1;
-            if link.status != "replicating" || link.lag_records > 0 {
+            if link.status != LinkState::Replicating || link.lag_records > 0 {
                 return Some(format!(
                     "shard {} of node {node} to node {}: {}, {} records behind",
                     link.shard, link.peer, link.status, link.lag_records

@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use crate::Failure;
-use crate::proxy::{Proxy, Route, Trouble};
+use crate::net::proxy::{Proxy, Route, Trouble};
 
 /// Base port of every node, until it is replaced.
 pub const PORT: u16 = 7000;

@@ -11,7 +11,7 @@ use super::history::{End, History};
 use super::{ACKED_PERCENT, Seen};
 use crate::Failure;
 use crate::lab::accounts;
-use crate::report::grouped;
+use crate::output::grouped;
 
 /// How long after its end a disturbance may still cost time.
 const AFTERMATH_US: u64 = 5_000_000;
@@ -64,7 +64,7 @@ impl Acks {
     }
 }
 
-/// What does not hold, in sentences.
+/// One sentence for each failed check.
 #[derive(Debug, Default)]
 struct Findings {
     /// Records and answers that contradict each other. The checker lists them.
@@ -88,7 +88,7 @@ impl Findings {
     }
 }
 
-/// What does not hold, in sentences; empty if everything does.
+/// One sentence for each failed check.
 pub(super) fn failures(seen: &Seen) -> Vec<String> {
     let findings = findings(seen);
     let wrong = "the logs contradict the answers to clients, see above";
@@ -247,7 +247,7 @@ fn done(seen: &Seen, acks: &Acks) -> String {
     out
 }
 
-/// What was appended, read and compared.
+/// The counts of appended, read and compared records, as text.
 fn figures(seen: &Seen) -> String {
     let [made, acked, failed, unknown] = seen.history.counts();
     let verdict = &seen.verdict;

@@ -9,13 +9,14 @@ use std::time::Instant;
 use millrace_wire::types::{LogId, Offset, OriginId, ShardId};
 
 use super::{PATIENCE, SIZE, Star};
+use crate::Failure;
 use crate::lab::chaos::history::{End, History};
 use crate::lab::chaos::load::{Clients, Setting};
 use crate::lab::{child::Child, cluster::Cluster, say};
-use crate::ledger::{Entry, Ledger, State};
-use crate::payload::Payload;
+use crate::records::ledger::{Entry, Ledger, State};
+use crate::records::payload::Payload;
+use crate::summary;
 use crate::verify::Verdict;
-use crate::{Failure, summary};
 
 /// The id in every value. The clusters are new, so they hold no other run.
 pub const RUN: u32 = 1;

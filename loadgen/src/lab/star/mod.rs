@@ -13,7 +13,6 @@ pub mod tour;
 pub mod wan;
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,12 +21,13 @@ use std::time::{Duration, Instant};
 use millrace_node::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
-use super::cluster::{Cluster, PEER_PORTS, Setup};
-use super::{Paths, keep_logs, rest, say, space};
+use super::cluster::{Cluster, Setup};
+use super::experiment::set_up;
+use super::{Paths, keep_logs, rest, say};
 use crate::Failure;
-use crate::exchange;
-use crate::proxy::Proxy;
-use crate::run::catch_signals;
+use crate::net::exchange;
+use crate::net::proxy::Proxy;
+use crate::output::print;
 
 /// Nodes of each cluster, and shards.
 pub const SIZE: u16 = 3;
@@ -246,21 +246,17 @@ fn run(
     bytes: u64,
     experiment: impl FnOnce(&mut Cluster, &Star) -> Result<Vec<Check>, Failure>,
 ) -> Result<bool, Failure> {
-    let paths = paths.checked()?;
     let setup = Setup {
         nodes: 2 * SIZE,
         settings: settings.iter().map(ToString::to_string).collect(),
-        peer_ports: PEER_PORTS,
+        proxy_delay: Some(ONE_WAY),
         is_star: true,
         ..Setup::default()
     };
-    space::check(&paths.work, setup.nodes.into(), bytes)?;
-    catch_signals();
     say("== starting two clusters of three nodes");
-    let base_port = setup.free_base_port()?;
-    let line = setup.proxy(base_port, ONE_WAY)?;
-    let mut nodes = Cluster::up(&paths, &setup, base_port)?;
-    let result = Star::found(&paths, nodes.dir(), nodes.addresses().to_vec(), line)
+    let mut nodes = set_up(paths, &setup, bytes)?;
+    let line = nodes.proxy.take().expect("the setup has a proxy");
+    let result = Star::found(nodes.paths(), nodes.dir(), nodes.addresses().to_vec(), line)
         .and_then(|star| experiment(&mut nodes, &star))
         .and_then(|checks| show(&checks));
     if !matches!(result, Ok(true)) {
@@ -281,9 +277,7 @@ fn show(checks: &[Check]) -> Result<bool, Failure> {
     let failed = failed(checks).len();
     let word = if failed == 0 { "ok" } else { "NOT OK" };
     let _ = writeln!(out, "{word:<11} {failed} of {} checks failed", checks.len());
-    io::stdout()
-        .write_all(out.as_bytes())
-        .map_err(Failure::failed)?;
+    print(&out)?;
     Ok(failed == 0)
 }
 

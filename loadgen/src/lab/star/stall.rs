@@ -12,9 +12,10 @@ use millrace_wire::types::whole;
 use super::wan::{all_acked, steady_load};
 use super::{Check, PATIENCE, files_check, nodes_of, run};
 use crate::Failure;
+use crate::disk::space;
 use crate::lab::stall::{MORE_BYTES, Stopped, rss};
-use crate::lab::{Paths, prove, rest, say, space};
-use crate::nodes::Process;
+use crate::lab::{Paths, prove, rest, say};
+use crate::net::nodes::Process;
 
 /// Seconds of load before the stop, and after it.
 const AROUND_S: u64 = 10;
@@ -32,7 +33,7 @@ pub struct StarStallArgs {
     rate: u64,
 }
 
-/// Runs it; whether everything holds.
+/// Runs the experiment. Returns whether every check passed.
 pub fn stall(args: &StarStallArgs) -> Result<bool, Failure> {
     let load = steady_load(args.rate, args.seconds + 2 * AROUND_S);
     let bytes = space::written(6, 100, Some(args.rate as f64), load.seconds);
@@ -91,7 +92,7 @@ fn bounded(before: &[u64], peaks: &[u64]) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Report;
+    use crate::load::report::Report;
 
     #[test]
     fn growing_memory_and_missing_acks_fail() {

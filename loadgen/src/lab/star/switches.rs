@@ -16,9 +16,11 @@ use millrace_wire::record::{BatchBuilder, Record};
 use millrace_wire::types::{Epoch, Level, LogId, OriginId, ShardId, whole};
 
 use super::{Check, SIZE, SMALL_SEGMENTS, files_check, load, run};
+use crate::Failure;
+use crate::disk::space;
 use crate::lab::chaos::{history::History, load::Setting, report::Acks};
-use crate::lab::{Paths, median, rest, say, space};
-use crate::{Failure, exchange};
+use crate::lab::{Paths, median, rest, say};
+use crate::net::exchange;
 
 /// Pause between two appends of a probe.
 const PROBE: Duration = Duration::from_millis(20);
@@ -39,7 +41,7 @@ pub struct SwitchesArgs {
     rate: u64,
 }
 
-/// Runs it; whether everything holds.
+/// Runs the experiment. Returns whether every check passed.
 pub fn switches(args: &SwitchesArgs) -> Result<bool, Failure> {
     let lasts_s = 2.0 * f64::from(args.count);
     let bytes = space::written(6, load::RECORD_BYTES, Some(args.rate as f64), lasts_s);

@@ -12,7 +12,8 @@ use millrace_wire::types::whole;
 use super::disaster::Tail;
 use super::{SMALL_SEGMENTS, files_check, load, run};
 use crate::Failure;
-use crate::lab::{Paths, rest, say, space};
+use crate::disk::space;
+use crate::lab::{Paths, rest, say};
 
 /// Flags of `star`.
 #[derive(Args, Clone, Debug)]
@@ -27,7 +28,7 @@ pub struct TourArgs {
     rate: u64,
 }
 
-/// Runs it; whether everything holds.
+/// Runs the experiment. Returns whether every check passed.
 pub fn tour(args: &TourArgs) -> Result<bool, Failure> {
     let lasts_s = (4 * args.seconds + 20) as f64;
     let bytes = space::written(6, load::RECORD_BYTES, Some(args.rate as f64), lasts_s);

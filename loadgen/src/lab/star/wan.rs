@@ -12,10 +12,12 @@ use millrace_wire::types::whole;
 
 use super::{Check, PATIENCE, Star, apart, files_check, run};
 use crate::Failure;
-use crate::exchange;
+use crate::disk::space;
 use crate::lab::cluster::{Cluster, Setup};
-use crate::lab::{Load, Paths, median, prove, rest, say, space};
-use crate::report::Report;
+use crate::lab::load::Load;
+use crate::lab::{Paths, median, prove, rest, say};
+use crate::load::report::Report;
+use crate::net::exchange;
 
 const PRESET: &str = "link.preset=wan";
 const LAG_MS: f64 = 60.0;
@@ -49,14 +51,14 @@ struct Seen {
     lag_ms: f64,
     /// The feeds' backlog in milliseconds of load, in the first and last third of each turn.
     backlog_ms: [Vec<f64>; 2],
-    /// Of each round: alone, with the mirror, and the control.
+    /// The p99 of each round: alone, with the mirror, and the control.
     p99_ms: [Vec<f64>; 3],
     /// Both directions, heartbeats included.
     line_bytes: u64,
     log_bytes: u64,
 }
 
-/// Runs it; whether everything holds.
+/// Runs the experiment. Returns whether every check passed.
 pub fn wan(args: &WanArgs) -> Result<bool, Failure> {
     let lasts_s = (args.rounds * (args.seconds + 1)) as f64;
     // A round writes 12 copies, and the plain clusters need their own first segments.
@@ -78,7 +80,7 @@ pub fn wan(args: &WanArgs) -> Result<bool, Failure> {
             settings: vec![PRESET.to_owned()],
             ..Setup::default()
         };
-        let up = || Cluster::up(nodes.paths(), &setup, setup.free_base_port()?);
+        let up = || Cluster::up(nodes.paths(), &setup);
         let (plain, second) = (up()?, up()?);
         apart::split_cpus(&[nodes, &plain, &second])?;
         let load = steady_load(args.rate, args.seconds);
@@ -119,15 +121,11 @@ pub fn wan(args: &WanArgs) -> Result<bool, Failure> {
 
 /// Records of 100 bytes at a fixed rate, after one second of warm-up.
 pub(super) fn steady_load(rate: u64, seconds: u64) -> Load {
-    Load {
-        record_bytes: 100,
-        batch_records: 100,
-        rate: rate.to_string(),
-        connections: 6,
-        warmup_s: 1.0,
-        seconds: seconds as f64,
-        more: Vec::new(),
-    }
+    Load::new(
+        &format!("--rate {rate} --connections 6"),
+        1.0,
+        seconds as f64,
+    )
 }
 
 /// Whether a [`steady_load`] sent its records on time and got an ack for each.

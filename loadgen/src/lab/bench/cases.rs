@@ -1,0 +1,419 @@
+//! The cases of `bench`, as data.
+//!
+//! A case has variants, and a variant runs its steps on a fresh cluster: three nodes with three
+//! shards, one core each and default settings, unless the variant says otherwise. Load flags are
+//! those of `loadgen run`, whose default is 16 connections with 8 batches of 100 JSON records of
+//! 100 B in flight, at level `quorum`. `measure.rs` runs a case, and `steps.rs` one variant.
+
+use super::figures::Figure::{self, *};
+use Step::*;
+
+/// Nodes of every cluster.
+pub const NODES: u64 = 3;
+
+/// One action of a variant.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    /// A measured load with these flags.
+    Load(&'static str),
+    /// A load of one second without warm-up.
+    BriefLoad(&'static str),
+    /// A closed loop that finds the highest rate.
+    HighestRate(&'static str),
+    /// A measured load at half of the highest rate that the case's first variant found.
+    HalfLoad(&'static str),
+    /// A load that writes this many bytes to each shard.
+    Fill(u64),
+    /// Times the build's own `millrace read` on shard 0, with this round trip in microseconds.
+    Read(u64),
+    /// Waits until the nodes have stopped writing.
+    Settle,
+    /// Waits this many seconds and until the nodes stop writing, then measures their idle use.
+    Idle(u64),
+    /// Stops and starts all nodes.
+    Restart,
+    /// No cluster: three writers of fio overwrite `files` files each, direct and with dsync. Their
+    /// writes are as large as the blocks of the variant `like`.
+    Fio { like: &'static str, files: u64 },
+}
+
+/// One way to run a case.
+#[derive(Clone, Debug)]
+pub struct Variant {
+    /// Empty in a case with one variant, which takes the name of its build.
+    pub name: &'static str,
+    /// Whether the nodes are those of the first of two builds.
+    pub is_old: bool,
+    /// Whether the load and the links between the nodes use TLS.
+    pub is_tls: bool,
+    pub shards: u16,
+    /// Cores of each node. They share the CPUs of the machine.
+    pub cores: u16,
+    /// `section.key=value`, separated by spaces.
+    pub settings: &'static str,
+    pub steps: Vec<Step>,
+}
+
+fn variant(name: &'static str, steps: &[Step]) -> Variant {
+    Variant {
+        name,
+        is_old: false,
+        is_tls: false,
+        shards: 3,
+        cores: 1,
+        settings: "",
+        steps: steps.to_vec(),
+    }
+}
+
+impl Variant {
+    fn old(mut self) -> Variant {
+        self.is_old = true;
+        self
+    }
+
+    fn tls(mut self) -> Variant {
+        self.is_tls = true;
+        self
+    }
+
+    fn shards(mut self, shards: u16) -> Variant {
+        self.shards = shards;
+        self
+    }
+
+    fn cores(mut self, cores: u16) -> Variant {
+        self.cores = cores;
+        self
+    }
+
+    fn set(mut self, settings: &'static str) -> Variant {
+        self.settings = settings;
+        self
+    }
+
+    /// The flags of its load, if that load is its only step. Only such a variant can take turns.
+    pub fn only_load(&self) -> Option<&'static str> {
+        match self.steps[..] {
+            [Load(flags)] => Some(flags),
+            _ => None,
+        }
+    }
+}
+
+/// Cases that `--only` can name together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Group {
+    /// The nodes with their defaults. This group has no name.
+    Basic,
+    /// The nodes beside the limits of the machine, with the compact record encoding.
+    Speed,
+    /// millrace as applications use it. These cases run only if they are named.
+    Used,
+}
+
+impl Group {
+    /// The name for `--only`.
+    pub fn name(self) -> Option<&'static str> {
+        match self {
+            Group::Basic => None,
+            Group::Speed => Some("speed"),
+            Group::Used => Some("used"),
+        }
+    }
+}
+
+/// The same work without millrace, measured beside a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Baseline {
+    /// The least latency of a durable, replicated append at the rate of the load.
+    Floor,
+    /// The rate of `benches/limit.rs`. It runs only if the CPU limited the load.
+    Reference,
+}
+
+/// One case.
+#[derive(Clone, Debug)]
+pub struct Case {
+    pub name: &'static str,
+    pub group: Group,
+    pub about: &'static str,
+    /// Settings of all variants.
+    pub settings: &'static str,
+    /// The delay of each direction between two nodes.
+    pub delay_ms: Option<u64>,
+    /// Raises `--warmup`.
+    pub least_warmup_s: f64,
+    /// Whether the variants alternate in short turns. Turns resolve a few percent, but do not fill
+    /// a disk's cache.
+    pub in_turns: bool,
+    pub baseline: Option<Baseline>,
+    pub variants: Vec<Variant>,
+    /// Ratios to report: a figure of one variant, divided by that figure of another.
+    pub ratios: Vec<(&'static str, &'static str, Figure)>,
+}
+
+fn case(name: &'static str, about: &'static str) -> Case {
+    Case {
+        name,
+        group: Group::Basic,
+        about,
+        settings: "",
+        delay_ms: None,
+        least_warmup_s: 0.0,
+        in_turns: false,
+        baseline: None,
+        variants: Vec::new(),
+        ratios: Vec::new(),
+    }
+}
+
+impl Case {
+    fn with(mut self, variant: Variant) -> Case {
+        self.variants.push(variant);
+        self
+    }
+
+    fn load(self, flags: &'static str) -> Case {
+        self.with(variant("", &[Load(flags)]))
+    }
+
+    fn set(mut self, settings: &'static str) -> Case {
+        self.settings = settings;
+        self
+    }
+
+    fn delay_ms(mut self, delay_ms: u64) -> Case {
+        self.delay_ms = Some(delay_ms);
+        self
+    }
+
+    /// At 200 MB/s, three shards need 6 s until they trim their first segments.
+    fn warm_up_until_trimmed(mut self) -> Case {
+        self.least_warmup_s = 6.0;
+        self
+    }
+
+    fn in_turns(mut self) -> Case {
+        self.in_turns = true;
+        self
+    }
+
+    fn beside(mut self, baseline: Baseline) -> Case {
+        self.baseline = Some(baseline);
+        self
+    }
+
+    fn ratio(mut self, variant: &'static str, over: &'static str, figure: Figure) -> Case {
+        self.ratios.push((variant, over, figure));
+        self
+    }
+}
+
+/// Each log preallocates two segments, so hundreds of default ones would fill the disk.
+const SMALL_SEGMENTS: &str = "log.segment_bytes=4194304";
+/// Retention of four default segments.
+const FIFO: &str = "log.retention=fifo log.retention_bytes=268435456";
+/// Small segments, early retention and a scrub that never rests.
+const BACKGROUND_WORK: &str = "log.segment_bytes=16777216 log.retention=fifo \
+                               log.retention_bytes=50331648 log.scrub_interval_s=1";
+
+const FULL_1K: &str = "--record-bytes 1024";
+const FULL_16K: &str = "--record-bytes 16384 --batch-records 8";
+const RANDOM_1K: &str = "--payload random --record-bytes 1024";
+const SINGLE_100B: &str = "--rate 1000 --batch-records 1";
+const SINGLE_1K: &str = "--rate 1000 --batch-records 1 --payload random --record-bytes 1024";
+const AWAITED: &str = "--shards 0 --connections 1 --in-flight 1 --batch-records 1";
+
+/// All cases, in the order in which they run.
+pub fn all() -> Vec<Case> {
+    let of = |group, cases: Vec<Case>| cases.into_iter().map(move |case| Case { group, ..case });
+    of(Group::Basic, basic())
+        .chain(of(Group::Speed, speed()))
+        .chain(of(Group::Used, [clients(), storage(), scale()].concat()))
+        .collect()
+}
+
+#[rustfmt::skip]
+fn basic() -> Vec<Case> {
+    let fresh = |name, about, flags| {
+        case(name, about)
+            .with(variant("ready", &[Settle, Load(flags)]))
+            .with(variant("fresh", &[Load(flags)]))
+    };
+    vec![
+        case("100b", "full load of 100 B in batches of 100").load(""),
+        case("1k", "full load of 1 KiB in batches of 100").load(FULL_1K),
+        case("1k-zstd", "`1k` with batches that the client compresses")
+            .load("--record-bytes 1024 --codec zstd"),
+        case("16k", "full load of 16 KiB in batches of 8").load(FULL_16K),
+        case("single", "full load of single records of 100 B").load("--batch-records 1"),
+        case("open", "50,000 records/s of 100 B").load("--rate 50000"),
+        case("shanghai", "`open` with the preset `shanghai`")
+            .set("link.preset=shanghai")
+            .load("--rate 50000"),
+        case("wan", "5,000 records/s of 100 B, with 15 ms each way between the nodes")
+            .set("link.preset=wan")
+            .delay_ms(15)
+            .load("--rate 5000"),
+        fresh("fresh-1k", "`1k` on nodes that have prepared their files, and on new ones", FULL_1K),
+        fresh("fresh-one", "1,000 single records/s on prepared nodes and on new ones", SINGLE_100B),
+        case("tls", "`1k` without and with TLS")
+            .in_turns()
+            .with(variant("plain", &[Load(FULL_1K)]))
+            .with(variant("tls", &[Load(FULL_1K)]).tls()),
+    ]
+}
+
+#[rustfmt::skip]
+fn speed() -> Vec<Case> {
+    vec![
+        case("100b-1000", "full load of 100 B in batches of 1,000").load("--batch-records 1000"),
+        case("1k-random", "full load of random 1 KiB in batches of 100")
+            .beside(Baseline::Reference)
+            .load(RANDOM_1K),
+        case("16k-random", "full load of random 16 KiB in batches of 8")
+            .beside(Baseline::Reference)
+            .load("--payload random --record-bytes 16384 --batch-records 8"),
+        case("256k-random", "full load of single random records of 256 KiB")
+            .beside(Baseline::Reference)
+            .load("--payload random --record-bytes 262144 --batch-records 1"),
+        case("auto-json", "JSON of 1 KiB without a codec and with `auto`")
+            .with(variant("none", &[Load(FULL_1K)]))
+            .with(variant("auto", &[Load("--record-bytes 1024 --codec auto")]))
+            .ratio("none", "auto", WrittenPerByte)
+            .ratio("none", "auto", SentPerByte),
+        case("auto-random", "random 1 KiB without a codec and with `auto`")
+            .in_turns()
+            .with(variant("none", &[Load(RANDOM_1K)]))
+            .with(variant("auto", &[Load("--payload random --record-bytes 1024 --codec auto")])),
+        case("1k-single", "1,000 single records/s of 1 KiB, beside the machine's least latency")
+            .beside(Baseline::Floor)
+            .load(SINGLE_1K),
+        case("idle", "nodes without load")
+            .with(variant("", &[BriefLoad(SINGLE_1K), Idle(0)])),
+        case("half", "1 KiB at half of the highest rate, without and with background work")
+            .with(variant("defaults", &[HighestRate(RANDOM_1K), HalfLoad(RANDOM_1K)]))
+            .with(variant("background", &[HalfLoad(RANDOM_1K)]).set(BACKGROUND_WORK))
+            .ratio("background", "defaults", P999Ms),
+    ]
+}
+
+#[rustfmt::skip]
+fn clients() -> Vec<Case> {
+    // So many records may be unanswered that the library's own buffer is the limit.
+    let keyed = [Load("--library --key-count 20000 --connections 1 --in-flight 2560")];
+    let thousand =
+        [Load("--library --shards 0,1,2 --connections 1000 --in-flight 1 --batch-records 1")];
+    vec![
+        case("reads", "`millrace read` on single records: direct, and over a round trip of 1 ms")
+            .with(variant("old", &[Load(AWAITED), Read(0)]).shards(1).old())
+            .with(variant("new", &[Load(AWAITED), Read(0)]).shards(1))
+            .with(variant("old-1ms", &[Load(AWAITED), Read(1000)]).shards(1).old())
+            .with(variant("new-1ms", &[Load(AWAITED), Read(1000)]).shards(1))
+            .ratio("new", "old", ReadRecordsPerS)
+            .ratio("new-1ms", "old-1ms", ReadRecordsPerS),
+        case("follow", "full load of 1 KiB with 0, 1 and 20 following readers a shard")
+            .with(variant("none", &[Load(FULL_1K)]))
+            .with(variant("one", &[Load("--record-bytes 1024 --readers 1")]))
+            .with(variant("twenty", &[Load("--record-bytes 1024 --readers 20")]))
+            .ratio("one", "none", RecordsPerS),
+        case("read-latency", "1,000 single appends/s to one shard, with a following reader")
+            .with(variant("own", &[Load("--rate 1000 --batch-records 1 --shards 0 --connections 1 \
+                                         --in-flight 64 --readers 1")]))
+            .with(variant("library", &[Load("--rate 1000 --batch-records 1 --shards 0 --library \
+                                             --connections 1 --in-flight 64 --readers 1")])),
+        case("awaited", "one producer that awaits each record: loadgen's own and the library's")
+            .with(variant("own", &[Load(AWAITED)]))
+            .with(variant("library", &[Load("--shards 0 --connections 1 --in-flight 1 \
+                                             --batch-records 1 --library")]))
+            .ratio("library", "own", P50Ms),
+        case("keys", "one library producer with keys on 3, 64 and 1,024 shards; loadgen's own on 3")
+            .set(SMALL_SEGMENTS)
+            .with(variant("own-3", &[Load("--key-count 20000")]))
+            .with(variant("library-3", &keyed))
+            .with(variant("library-64", &keyed).shards(64))
+            .with(variant("library-1024", &keyed).shards(1024))
+            .ratio("library-3", "own-3", RecordsPerS)
+            .ratio("library-64", "library-3", RecordsPerS)
+            .ratio("library-1024", "library-3", RecordsPerS),
+        case("producers", "1,000 and 10,000 library producers that await each record")
+            .with(variant("old-1000", &thousand).old())
+            .with(variant("1000", &thousand))
+            .with(variant("10000", &[Load("--library --shards 0,1,2 --connections 10000 \
+                                           --in-flight 1 --batch-records 1")]))
+            .ratio("1000", "old-1000", CpuUsPerRecord),
+        case("headline", "16 library producers, retention, and one following reader a shard")
+            .set(FIFO)
+            .warm_up_until_trimmed()
+            .with(variant("100b", &[Load("--library --readers 1")]))
+            .with(variant("1k", &[Load("--library --readers 1 --record-bytes 1024")]))
+            .with(variant("16k", &[Load("--library --readers 1 --record-bytes 16384 \
+                                         --batch-records 8")])),
+    ]
+}
+
+#[rustfmt::skip]
+fn storage() -> Vec<Case> {
+    let fifo = |name, about, flags| {
+        case(name, about)
+            .warm_up_until_trimmed()
+            .with(variant("none", &[Load(flags)]))
+            .with(variant("fifo", &[Load(flags)]).set(FIFO))
+            .with(variant("fio", &[Fio { like: "fifo", files: 3 }]))
+            .ratio("fifo", "none", MbPerS)
+            .ratio("fifo", "fio", MbPerS)
+            .ratio("fifo", "none", P99Ms)
+    };
+    vec![
+        fifo("fifo-1k", "1 KiB without retention, with fifo of 4 segments, and fio", FULL_1K),
+        fifo("fifo-16k", "16 KiB without retention, with fifo of 4 segments, and fio", FULL_16K),
+        case("zero-copy", "full load of 16 KiB with each value of link.zero_copy, on loopback")
+            .with(variant("off", &[Load(FULL_16K)]).set("link.zero_copy=off"))
+            .with(variant("auto", &[Load(FULL_16K)]).set("link.zero_copy=auto"))
+            .with(variant("on", &[Load(FULL_16K)]).set("link.zero_copy=on"))
+            .ratio("auto", "off", MbPerS)
+            .ratio("auto", "off", CpuUsPerRecord)
+            .ratio("on", "off", MbPerS)
+            .ratio("on", "off", CpuUsPerRecord),
+    ]
+}
+
+#[rustfmt::skip]
+fn scale() -> Vec<Case> {
+    vec![
+        case("shards", "3, 64 and 1,024 shards on one core: idle, then full load; fio on 64 files")
+            .set(SMALL_SEGMENTS)
+            .with(variant("3", &[Idle(0), Load("")]))
+            .with(variant("64", &[Idle(0), Load("")]).shards(64))
+            .with(variant("fio-64", &[Fio { like: "64", files: 64 }]))
+            .with(variant("1024", &[Idle(0), Load("")]).shards(1024))
+            .ratio("64", "3", MbPerS)
+            .ratio("64", "fio-64", MbPerS)
+            .ratio("1024", "3", MbPerS),
+        case("busy-shard", "full load on one shard among 3 and among 1,024")
+            .set(SMALL_SEGMENTS)
+            .with(variant("3", &[Load("--shards 0")]))
+            .with(variant("1024", &[Load("--shards 0")]).shards(1024))
+            .ratio("1024", "3", RecordsPerS),
+        case("memory", "256 shards that took 12 MB each, idle for 25 s; 1,024 within 256 MiB")
+            .set(SMALL_SEGMENTS)
+            .with(variant("idle-256", &[Fill(12_000_000), Idle(25)]).shards(256))
+            .with(variant("budget-1024", &[Load("--record-bytes 1024 --in-flight 4"), Restart])
+                .shards(1024)
+                .set("node.memory_bytes=268435456")),
+        case("cores", "1 and 8 cores that share the CPUs: 8 shards, 1,000 batches/s of 100")
+            .with(variant("1", &[Load("--rate 100000")]).shards(8))
+            .with(variant("8", &[Load("--rate 100000")]).shards(8).cores(8))
+            .ratio("8", "1", CpuUsPerRecord),
+        case("idle-cores", "idle nodes of 32 and 64 cores that share the CPUs, a shard on each")
+            .set(SMALL_SEGMENTS)
+            .with(variant("32", &[Idle(0)]).shards(32).cores(32))
+            .with(variant("64", &[Idle(0)]).shards(64).cores(64))
+            .ratio("64", "32", Sockets),
+    ]
+}
+
+#[cfg(test)]
+#[path = "cases_tests.rs"]
+mod tests;

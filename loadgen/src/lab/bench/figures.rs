@@ -1,0 +1,254 @@
+//! The figures that `bench` reports, and how a load's report gives them.
+//!
+//! A figure that was not measured is absent, never 0. The names in the JSON are never changed.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::cases::NODES;
+use super::limits::{Floor, Machine};
+use crate::load::report::Report;
+use crate::measure::stats::Latency;
+use crate::measure::window::Window;
+use Figure::*;
+
+/// A load that lasted less than this share of its time met a full disk.
+const TIME_SHARE: f64 = 0.9;
+
+/// The figures of one run of a variant.
+pub type Figures = BTreeMap<Figure, f64>;
+
+/// A measured quantity. For memory and idle use, the node with the highest value counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Figure {
+    RecordsPerS,
+    MbPerS,
+    HighestRecordsPerS,
+    ReferenceMbPerS,
+    /// Three times the acked bytes, as a share of the machine's limit. So are the next two.
+    DiskShare,
+    LoopbackShare,
+    CrcShare,
+    P50Ms,
+    P99Ms,
+    P999Ms,
+    /// The part of the latency before the load generator sent the batch.
+    LateP99Ms,
+    FloorP50Ms,
+    FloorP99Ms,
+    /// Replication lag of the slowest link. So are the next two.
+    LagP50Ms,
+    LagP95Ms,
+    LagP99Ms,
+    /// Records that failed or have an unknown outcome, warm-up included.
+    Failed,
+    CpuUsPerRecord,
+    MachineIdlePercent,
+    WrittenPerByte,
+    SentPerByte,
+    CodecRatio,
+    BlockBytes,
+    Rolls,
+    ScrubbedMb,
+    TrimmedBlocks,
+    /// 1 if all nodes gave their status at both ends of the measured time, else 0.
+    StatusAnswers,
+    ReadRecordsPerS,
+    ReadMbPerS,
+    ReadP50Ms,
+    ReadP99Ms,
+    BehindRecords,
+    DiskReadMbPerS,
+    /// From the start of `scripts/cluster up`, which adds about half a second.
+    LedS,
+    IdlePercent,
+    ResidentMb,
+    ResidentMib,
+    PeakMb,
+    RestartPeakMb,
+    Sockets,
+}
+
+/// Ratios of two figures, reported for every variant that has both.
+pub const SHARES: [(Figure, Figure); 6] = [
+    (MbPerS, ReferenceMbPerS),
+    (P50Ms, FloorP50Ms),
+    (P99Ms, FloorP99Ms),
+    (ReadMbPerS, MbPerS),
+    (ReadP50Ms, P50Ms),
+    (DiskReadMbPerS, ReadMbPerS),
+];
+
+impl Figure {
+    /// The label in tables.
+    pub fn text(self) -> &'static str {
+        match self {
+            RecordsPerS => "records/s",
+            MbPerS => "MB/s",
+            HighestRecordsPerS => "highest records/s",
+            ReferenceMbPerS => "reference MB/s",
+            DiskShare => "x3 / disk",
+            LoopbackShare => "x3 / loopback",
+            CrcShare => "x3 / CRC",
+            P50Ms => "append p50 ms",
+            P99Ms => "append p99 ms",
+            P999Ms => "append p99.9 ms",
+            LateP99Ms => "sent late, p99 ms",
+            FloorP50Ms => "floor p50 ms",
+            FloorP99Ms => "floor p99 ms",
+            LagP50Ms => "lag p50 ms",
+            LagP95Ms => "lag p95 ms",
+            LagP99Ms => "lag p99 ms",
+            Failed => "failed or unknown records",
+            CpuUsPerRecord => "node CPU us a record",
+            MachineIdlePercent => "machine idle, %",
+            WrittenPerByte => "bytes written a byte",
+            SentPerByte => "bytes on a link a byte",
+            CodecRatio => "codec ratio",
+            BlockBytes => "bytes a block",
+            Rolls => "segments begun",
+            ScrubbedMb => "MB scrubbed",
+            TrimmedBlocks => "blocks trimmed",
+            StatusAnswers => "status answers (1: yes)",
+            ReadRecordsPerS => "read records/s",
+            ReadMbPerS => "read MB/s",
+            ReadP50Ms => "append to read p50 ms",
+            ReadP99Ms => "append to read p99 ms",
+            BehindRecords => "records behind at the end",
+            DiskReadMbPerS => "disk read MB/s",
+            LedS => "seconds until led",
+            IdlePercent => "idle, % of a core",
+            ResidentMb => "idle, resident MB",
+            ResidentMib => "idle, resident MiB",
+            PeakMb => "peak resident MB",
+            RestartPeakMb => "peak MB at a restart",
+            Sockets => "sockets",
+        }
+    }
+}
+
+/// One measured load.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Run {
+    pub report: Report,
+    /// The disk's limit before and after the load, bytes a second.
+    pub disk_bytes_per_s: [f64; 2],
+    /// Three times the acked bytes, as a share of the larger limit.
+    pub disk_share: f64,
+    /// Seconds asked for.
+    pub seconds: f64,
+    /// Whether the nodes took the compact encoding.
+    pub is_compact: bool,
+    /// Acked bytes a second of the reference program, if it ran after this load.
+    pub reference_bytes_per_s: Option<f64>,
+    /// The machine's least latency, if the case measures it.
+    pub floor: Option<Floor>,
+    /// Percent of a core that the busiest node used without load, if the case measures it.
+    pub idle_percent: Option<f64>,
+}
+
+impl Run {
+    /// Enters the disk's limit before and after the load.
+    pub fn set_disk(&mut self, bytes_per_s: [f64; 2]) {
+        self.disk_bytes_per_s = bytes_per_s;
+        self.disk_share = self.share_of(self.disk_limit());
+    }
+
+    /// The larger of the disk's two measurements, bytes a second.
+    pub fn disk_limit(&self) -> f64 {
+        self.disk_bytes_per_s[0].max(self.disk_bytes_per_s[1])
+    }
+
+    /// The share of a limit that every acked value byte passes once for each node.
+    fn share_of(&self, bytes_per_s: f64) -> f64 {
+        self.rates()[1] * 1e6 * NODES as f64 / bytes_per_s
+    }
+
+    /// Records and MB a second. Those of the window are exact even for a short load; the report's
+    /// own omit the batches that were in flight when the warm-up ended.
+    pub fn rates(&self) -> [f64; 2] {
+        self.report.window.map_or(self.report.rates(), |window| {
+            let per_s = window.acked as f64 / window.seconds;
+            [per_s, per_s * self.report.record_bytes as f64 / 1e6]
+        })
+    }
+
+    /// A figure of the window; NaN without a window.
+    pub fn of_window(&self, figure: impl Fn(&Window) -> f64) -> f64 {
+        self.report.window.as_ref().map_or(f64::NAN, figure)
+    }
+
+    /// Whether the acks ended well before the measured time did.
+    pub fn is_cut_short(&self) -> bool {
+        self.report.seconds < TIME_SHARE * self.seconds
+    }
+
+    /// All figures of the load. A missing one is NaN or absent.
+    pub fn figures(&self, machine: &Machine) -> Figures {
+        let (report, [records_per_s, mb_per_s]) = (&self.report, self.rates());
+        let known = |value: Option<f64>| value.unwrap_or(f64::NAN);
+        let ms = |latency: Option<Latency>, pick: fn(Latency) -> u64| {
+            known(latency.map(|us| pick(us) as f64 / 1000.0))
+        };
+        let peak = report.nodes.iter().filter_map(|node| node.rss_max).max();
+        let mut figures = Figures::from([
+            (RecordsPerS, records_per_s),
+            (MbPerS, mb_per_s),
+            (ReferenceMbPerS, known(self.reference_bytes_per_s) / 1e6),
+            (DiskShare, self.share_of(self.disk_limit())),
+            (LoopbackShare, self.share_of(machine.loopback_bytes_per_s)),
+            (CrcShare, self.share_of(machine.crc_bytes_per_s)),
+            (P50Ms, ms(report.latency_us, |us| us.p50)),
+            (P99Ms, ms(report.latency_us, |us| us.p99)),
+            (P999Ms, ms(report.latency_us, |us| us.p999)),
+            (LagP50Ms, report.lag_us.p50 as f64 / 1000.0),
+            (LagP95Ms, report.lag_us.p95 as f64 / 1000.0),
+            (LagP99Ms, report.lag_us.p99 as f64 / 1000.0),
+            (Failed, (report.failed + report.unknown) as f64),
+            (PeakMb, known(peak.map(|bytes| bytes as f64 / 1e6))),
+            (StatusAnswers, f64::from(report.window.is_some())),
+        ]);
+        if report.rate != "max" {
+            figures.insert(LateP99Ms, ms(report.late_us, |us| us.p99));
+        }
+        if report.raw_bytes != report.stored_bytes {
+            let ratio = report.raw_bytes as f64 / report.stored_bytes as f64;
+            figures.insert(CodecRatio, ratio);
+        }
+        if let Some(floor) = self.floor {
+            figures.extend([FloorP50Ms, FloorP99Ms].into_iter().zip(floor.latency_ms()));
+        }
+        if let Some(window) = &report.window {
+            figures.extend(costs(window, report.record_bytes));
+        }
+        if let Some(read) = &report.read {
+            figures.extend([
+                (ReadRecordsPerS, known(read.records_per_s)),
+                (ReadMbPerS, known(read.mb_per_s)),
+                (ReadP50Ms, ms(read.latency_us, |us| us.p50)),
+                (ReadP99Ms, ms(read.latency_us, |us| us.p99)),
+                (BehindRecords, read.behind_records as f64),
+            ]);
+        }
+        figures
+    }
+}
+
+fn costs(window: &Window, record_bytes: u64) -> Figures {
+    let log_bytes = window.link_bytes as f64 / (NODES - 1) as f64;
+    let blocks = window.blocks as f64 / NODES as f64;
+    let read_mb = window.read_bytes as f64 / 1e6;
+    Figures::from([
+        (CpuUsPerRecord, window.cpu_s_per_million()),
+        (MachineIdlePercent, 100.0 * window.idle_share),
+        (WrittenPerByte, window.written_per_byte(record_bytes)),
+        (SentPerByte, window.sent_per_byte(record_bytes)),
+        (BlockBytes, log_bytes / blocks),
+        (Rolls, window.rolls as f64),
+        (ScrubbedMb, window.scrub_bytes as f64 / 1e6),
+        (TrimmedBlocks, window.trimmed_blocks as f64),
+        (DiskReadMbPerS, read_mb / window.seconds),
+    ])
+}

@@ -1,0 +1,206 @@
+//! `loadgen bench`: measures the cases of `cases.rs`. It reports figures, and judges only
+//! comparisons of two sides.
+//!
+//! This file has the flags and the order of the work. `measure.rs` and `steps.rs` run the loads,
+//! and `limits.rs` measures the machine. `results.rs` sums up the `figures.rs` of all runs, with
+//! the verdicts of `paired.rs`. `table.rs` and `html.rs` show the results.
+
+mod cases;
+mod chart;
+mod figures;
+mod html;
+mod limits;
+mod measure;
+pub(super) mod paired;
+mod results;
+mod steps;
+mod table;
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use clap::Args;
+use millrace_wire::types::whole;
+
+use super::{Paths, go_on, say};
+use crate::Failure;
+use crate::disk::space;
+use crate::output::{print, write_json};
+use crate::signals::catch_signals;
+use cases::{Case, Group, NODES};
+use limits::Machine;
+use measure::{Build, Runner, TURN_S};
+use results::{Outcome, Results};
+
+/// About the bytes that the largest variant of the group `used` writes or preallocates.
+const USED_BYTES: u64 = 40_000_000_000;
+
+/// Flags of `bench`.
+#[derive(Args, Clone, Debug)]
+pub struct BenchArgs {
+    #[command(flatten)]
+    paths: Paths,
+    /// Only the cases or groups (speed, used) of these names, separated by commas. The group used
+    /// runs only if it or its cases are named; scripts/bench --help describes all cases
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Runs of each case; the median counts
+    #[arg(long, default_value_t = 1, value_parser = whole(1_u32, 100))]
+    repeat: u32,
+    /// Seconds to measure
+    #[arg(long, default_value_t = 20.0)]
+    seconds: f64,
+    /// Seconds of load before measuring
+    #[arg(long, default_value_t = 5.0)]
+    warmup: f64,
+    /// Differences below this percentage count as noise
+    #[arg(long, default_value_t = 3.0)]
+    noise: f64,
+    /// Compare the programs with themselves to measure the noise
+    #[arg(long, conflicts_with = "side")]
+    control: bool,
+    /// Builds whose nodes are compared in short turns, NAME=FOLDER; the load comes from --bin.
+    /// For the group used: the old build, then the new one
+    #[arg(long, value_parser = parse_pair)]
+    side: Vec<(String, String)>,
+    /// Switch on a deliberate fault in a side that was built with the feature `faults`, NAME=FAULT
+    #[arg(long, value_parser = parse_pair)]
+    fault: Vec<(String, String)>,
+    /// The program of benches/limit.rs, for cases that the CPU limits
+    #[arg(long)]
+    reference: Option<PathBuf>,
+    /// Where to write all figures
+    #[arg(long)]
+    json: Option<PathBuf>,
+    /// Where to write a page with charts; also verifies the last load of every case
+    #[arg(long)]
+    html: Option<PathBuf>,
+    /// The command that the results name [default: this one]
+    #[arg(long)]
+    command: Option<String>,
+    /// The commit that the results name
+    #[arg(long, default_value = "unknown")]
+    commit: String,
+}
+
+fn parse_pair(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err("not NAME=VALUE".to_owned()),
+    }
+}
+
+/// Runs the cases. Returns whether every load ran to its end and passed its verification.
+pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
+    let cases = chosen(&args.only)?;
+    check_flags(args)?;
+    let (builds, paths) = (builds(args)?, args.paths.checked()?);
+    catch_signals();
+    let mut written = space::written(NODES, 1024, None, args.seconds + args.warmup);
+    if cases.iter().any(|case| case.group == Group::Used) {
+        written = written.max(USED_BYTES);
+    }
+    space::check(&paths.work, NODES, written)?;
+    let plan = format!(
+        "{} x {} s after {} s of warm-up, or {} pairs of {TURN_S} s a side; noise floor {} %, \
+         intervals of 95 %",
+        args.repeat,
+        args.seconds,
+        args.warmup,
+        args.repeat * measure::pairs(args.seconds),
+        args.noise
+    );
+    say(&format!("before the first run: {plan}"));
+    let own_command = || std::env::args().collect::<Vec<_>>().join(" ");
+    let mut results = Results {
+        command: args.command.clone().unwrap_or_else(own_command),
+        commit: args.commit.clone(),
+        plan,
+        machine: Machine::measure(&paths.work)?,
+        cases: Vec::new(),
+    };
+    let mut runner = Runner::new(args, paths, results.machine.clone());
+    for case in cases.iter().take_while(|_| go_on().is_ok()) {
+        let outcome = Outcome::new(case, runner.run(case, &builds), args.noise / 100.0);
+        print(&table::case(&outcome))?;
+        results.cases.push(outcome);
+        // After each case, so that an interrupted run keeps its figures.
+        save(args, &results)?;
+    }
+    print(&table::summary(&results))?;
+    go_on()?;
+    Ok(results.cases.iter().all(Outcome::is_sound))
+}
+
+fn check_flags(args: &BenchArgs) -> Result<(), Failure> {
+    let bad = |text: &str| Err(Failure::BadInput(text.to_owned()));
+    let valid = |seconds: f64| (0.0..=3600.0).contains(&seconds);
+    if !valid(args.seconds) || !valid(args.warmup) || args.seconds < 1.0 {
+        return bad("--seconds, --warmup: at most 3600; --seconds at least 1");
+    }
+    if !(0.0..=100.0).contains(&args.noise) {
+        return bad("--noise: a percentage from 0 to 100");
+    }
+    for path in [&args.json, &args.html].into_iter().flatten() {
+        if let Err(error) = File::options().append(true).create(true).open(path) {
+            let path = path.display();
+            return bad(&format!("{path}: {error}; name a file that can be written"));
+        }
+    }
+    Ok(())
+}
+
+fn chosen(only: &[String]) -> Result<Vec<Case>, Failure> {
+    let mut cases = cases::all();
+    let means = |name: &str, case: &Case| name == case.name || Some(name) == case.group.name();
+    let is_unknown = |name: &&String| !cases.iter().any(|case| means(name, case));
+    if let Some(other) = only.iter().find(is_unknown) {
+        let names: Vec<_> = cases.iter().map(|case| case.name).collect();
+        return Err(Failure::BadInput(format!(
+            "--only {other}: no such case; there are {}, and the groups speed and used",
+            names.join(", ")
+        )));
+    }
+    if only.is_empty() {
+        cases.retain(|case| case.group != Group::Used);
+    } else {
+        cases.retain(|case| only.iter().any(|name| means(name, case)));
+    }
+    Ok(cases)
+}
+
+fn builds(args: &BenchArgs) -> Result<Vec<Build>, Failure> {
+    let named: Vec<(&str, Paths)> = if args.control {
+        vec![("A", args.paths.clone()), ("A-again", args.paths.clone())]
+    } else if args.side.is_empty() {
+        vec![("here", args.paths.clone())]
+    } else {
+        let sides = args.side.iter();
+        Vec::from_iter(sides.map(|(name, bin)| (&name[..], args.paths.with_bin(bin.as_ref()))))
+    };
+    let mut builds = Vec::new();
+    for (name, paths) in named {
+        builds.push(Build {
+            name: name.to_owned(),
+            paths: paths.checked()?,
+            fault: None,
+        });
+    }
+    for (name, fault) in &args.fault {
+        let Some(build) = builds.iter_mut().find(|build| build.name == *name) else {
+            let text = format!("--fault {name}={fault}: no such side; use a name from --side");
+            return Err(Failure::BadInput(text));
+        };
+        build.fault = Some(fault.clone());
+    }
+    Ok(builds)
+}
+
+fn save(args: &BenchArgs, results: &Results) -> Result<(), Failure> {
+    write_json(args.json.as_deref(), &results.json())?;
+    if let Some(path) = &args.html {
+        let failed = |error| Failure::Failed(format!("{}: {error}", path.display()));
+        fs::write(path, html::page(results)).map_err(failed)?;
+    }
+    Ok(())
+}

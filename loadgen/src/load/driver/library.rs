@@ -1,0 +1,379 @@
+//! Drives the load through the public client library, on one thread of tokio.
+//!
+//! A producer sends *groups* of `batch_records` records and awaits their outcomes in the order of
+//! sending. The clock is read and the latency is sampled once a group: from its due time to its
+//! last ack. The library forms the batches and retries as it does for any application.
+//!
+//! Records are numbered by *stream*: a producer has one for each shard if the generator knows a
+//! record's shard, and otherwise one in all. So the records of a batch have consecutive numbers and
+//! offsets, and take one entry in the ledger. Read `pacer.rs` next.
+
+use std::io;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use futures_lite::future::zip;
+use millrace_client::NewRecord;
+use millrace_client::driver::tokio::{Pending, Producer};
+use millrace_client::driver::{Ack, ClientError as Error, ProducerConfig};
+use millrace_wire::body::MetadataOk;
+use millrace_wire::types::LogId;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::{LocalSet, spawn_local, unconstrained, yield_now};
+
+use super::pacer::Pacer;
+use super::{Outcome, Plan, Run, watch};
+use crate::load::schedule::Schedule;
+use crate::measure::progress::Progress;
+use crate::net::credentials;
+use crate::net::nodes;
+use crate::random::Random;
+use crate::records::keys;
+use crate::records::ledger::{ANY_SHARD, Entry, State};
+use crate::records::payload::PayloadMaker;
+use crate::signals::INTERRUPTED;
+
+/// Producers that connect at the same time: fewer than a node's listen queue holds.
+const CONNECTING: usize = 64;
+/// Records that a producer sends before it lets the library's tasks write them.
+const TURN_RECORDS: u32 = 1024;
+
+/// What the library's producers need beyond the plan.
+#[derive(Clone, Debug)]
+pub struct Library {
+    /// Whether records without a key name their shard; otherwise the library chooses it.
+    pub names_shards: bool,
+    /// Replaces the library's timeout.
+    pub timeout: Option<Duration>,
+    /// The cluster before the load.
+    pub metadata: MetadataOk,
+}
+
+/// Connects all producers, then carries out the plan. Returns once every record has an outcome.
+pub fn drive(plan: Plan, library: Library, progress: Arc<Progress>) -> io::Result<Outcome> {
+    let run = move || {
+        if let Some(cpu) = plan.cpu {
+            pin(cpu).map_err(|error| io::Error::other(format!("--cpu {cpu}: {error}")))?;
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        LocalSet::new().block_on(&runtime, supervise(plan, library, progress))
+    };
+    let thread = thread::Builder::new().name("load".to_owned()).spawn(run)?;
+    let failed = |_| Err(io::Error::other("the load failed: see the panic above"));
+    thread.join().unwrap_or_else(failed)
+}
+
+fn pin(cpu: usize) -> io::Result<()> {
+    let mut cpus = CpuSet::new();
+    if cpu < CpuSet::MAX_CPU {
+        cpus.set(cpu);
+    }
+    Ok(sched_setaffinity(None, &cpus)?)
+}
+
+async fn supervise(plan: Plan, library: Library, progress: Arc<Progress>) -> io::Result<Outcome> {
+    let routes = (0..plan.connections).map(|index| Route::new(&plan, &library, index));
+    let routes: Vec<Route> = routes.collect();
+    // Keep every producer until the end: a node must hold all connections at once.
+    let clients = connect(&plan, &library, &routes).await?;
+    let pacer = Rc::new(Pacer::new(plan.connections)?);
+    let run = Rc::new(Run::new(plan, progress));
+    let mut tasks = Vec::new();
+    for ((route, client), index) in routes.into_iter().zip(&clients).zip(0..) {
+        let writer = Writer {
+            run: run.clone(),
+            client: client.clone(),
+            index,
+            room: Semaphore::new(run.plan.in_flight),
+            route,
+        };
+        let pacer = pacer.clone();
+        tasks.push(spawn_local(async move {
+            let (groups, sent) = mpsc::unbounded_channel();
+            zip(writer.send(&pacer, groups), writer.collect(sent)).await;
+        }));
+    }
+    let load = async {
+        let mut result = pacer.run(&run).await;
+        for task in tasks {
+            result = result.and(task.await.map_err(io::Error::other));
+        }
+        run.close();
+        result
+    };
+    let watch = watch::watch(&run, || tokio::time::sleep(watch::TICK));
+    zip(load, watch).await.0?;
+    let run = Rc::into_inner(run).expect("every task has ended");
+    Ok(run.into_outcome())
+}
+
+async fn connect(plan: &Plan, library: &Library, routes: &[Route]) -> io::Result<Vec<Producer>> {
+    let files = nodes::raise_open_files();
+    let mut config = ProducerConfig::new()
+        .level(plan.level)
+        .codec(plan.codec)
+        .credentials(credentials::current());
+    if let Some(timeout) = library.timeout {
+        config = config.timeout(timeout);
+    }
+    let mut clients = Vec::new();
+    for routes in routes.chunks(CONNECTING) {
+        if INTERRUPTED.load(Ordering::Relaxed) {
+            return Err(io::Error::other("interrupted"));
+        }
+        let start = |route: &Route| {
+            let (seeds, config) = (route.seeds(plan, &library.metadata), config.clone());
+            spawn_local(async move { Producer::connect(seeds, &config).await })
+        };
+        for task in routes.iter().map(start).collect::<Vec<_>>() {
+            let number = clients.len() + 1;
+            clients.push(task.await?.map_err(|error| {
+                io::Error::other(format!(
+                    "producer {number} cannot connect (this process may open {files} files): \
+                     {error}"
+                ))
+            })?);
+        }
+    }
+    Ok(clients)
+}
+
+/// How a record gets its shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Choice {
+    Library,
+    Key,
+    /// The generator, for a whole group.
+    Named,
+}
+
+/// Where one producer's records go.
+struct Route {
+    choice: Choice,
+    /// The stream's logs, as indices into the plan. They have one origin.
+    logs: Range<usize>,
+}
+
+impl Route {
+    fn new(plan: &Plan, library: &Library, index: u32) -> Route {
+        let origin = plan.logs[0].origin;
+        let shards = plan.logs.partition_point(|log| log.origin == origin);
+        let (index, all) = (index as usize, plan.logs.len());
+        let first = index % (all / shards) * shards;
+        let (choice, logs) = if !plan.keys.is_empty() {
+            (Choice::Key, first..first + shards)
+        } else if !library.names_shards {
+            (Choice::Library, first..first + shards)
+        } else if plan.connections as usize >= all {
+            (Choice::Named, index % all..index % all + 1)
+        } else {
+            (Choice::Named, first..first + shards)
+        };
+        Route { choice, logs }
+    }
+
+    fn streams(&self) -> usize {
+        match self.choice {
+            Choice::Library => 1,
+            Choice::Key | Choice::Named => self.logs.len(),
+        }
+    }
+
+    /// The leader of its first log comes first, so that a producer of one log needs one socket.
+    fn seeds(&self, plan: &Plan, metadata: &MetadataOk) -> Vec<String> {
+        let mut seeds = plan.nodes[self.logs.start].clone();
+        let leader = metadata.leaders[usize::from(plan.logs[self.logs.start].shard.0)];
+        let leader = metadata.nodes.iter().find(|node| node.node == leader);
+        seeds.sort_by_key(|seed| leader.is_none_or(|leader| leader.address != *seed));
+        seeds
+    }
+}
+
+/// Records that were sent together, each with its stream.
+struct Group {
+    due_ns: u64,
+    sent_ns: u64,
+    records: Vec<(u32, Result<Pending, Box<Error>>)>,
+}
+
+/// The records of one stream that have an outcome.
+#[derive(Clone, Default)]
+struct Stream {
+    ended: u32,
+    /// The stream's last entry in the ledger.
+    entry: Option<usize>,
+}
+
+/// One producer. Its two halves, `send` and `collect`, run in one task.
+struct Writer {
+    run: Rc<Run>,
+    client: Producer,
+    index: u32,
+    route: Route,
+    /// A permit for each group that may be sent.
+    room: Semaphore,
+}
+
+impl Writer {
+    /// The producer number of a stream in payloads and in the ledger.
+    fn number(&self, stream: u32) -> u32 {
+        1 + self.index * self.route.streams() as u32 + stream
+    }
+
+    /// Waits for room and for the timetable. Returns the due time and the current time, or none if
+    /// the run is over.
+    async fn next_turn(&self, pacer: &Pacer, schedule: &Schedule) -> Option<(u64, u64)> {
+        self.room.acquire().await.ok()?.forget();
+        let due_ns = schedule.due_ns();
+        if (due_ns.is_some() && !pacer.is_due(self.index).await) || self.run.over() {
+            return None;
+        }
+        let now_ns = self.run.now_ns();
+        Some((due_ns.unwrap_or(now_ns), now_ns))
+    }
+
+    async fn send(&self, pacer: &Pacer, groups: mpsc::UnboundedSender<Group>) {
+        let (run, plan, route) = (&self.run, &self.run.plan, &self.route);
+        let count = plan.batch_records;
+        let mut schedule = Schedule::new(plan.rate, count, plan.connections, self.index);
+        let (seed, texts) = (
+            plan.seed ^ u64::from(self.index + 1) << 32,
+            run.texts.clone(),
+        );
+        let mut maker = PayloadMaker::new(plan.payload, texts, seed, plan.run, plan.record_bytes);
+        let mut random = Random::new(!seed);
+        let mut next = vec![0_u32; route.streams()];
+        let (mut stream, mut in_turn) = (0, 0);
+        while let Some((due_ns, sent_ns)) = self.next_turn(pacer, &schedule).await {
+            schedule.advance();
+            run.stats.borrow_mut().sent(count, due_ns);
+            let timestamp_us = run.record_time_us(due_ns, &mut random);
+            let mut records = Vec::with_capacity(count as usize);
+            stream = (stream + 1) % next.len();
+            for _ in 0..count {
+                let mut record = NewRecord {
+                    timestamp_us,
+                    ..NewRecord::default()
+                };
+                match route.choice {
+                    Choice::Library => {}
+                    Choice::Named => record.shard = Some(self.log(stream).shard),
+                    Choice::Key => {
+                        stream = random.below(next.len() as u64) as usize;
+                        let key = plan.keys[route.logs.start + stream].draw(&mut random);
+                        record.key = keys::name(key).to_vec();
+                    }
+                }
+                maker.producer(self.number(stream as u32));
+                record.value = maker.make(next[stream], &record.key).to_vec();
+                next[stream] += 1;
+                // A stream cannot number a further group.
+                if next[stream] >= u32::MAX - count {
+                    run.ends_early.set(true);
+                }
+                let pending = self.client.send(record).await;
+                records.push((stream as u32, pending.map_err(Box::new)));
+            }
+            let group = Group {
+                due_ns,
+                sent_ns,
+                records,
+            };
+            assert!(groups.send(group).is_ok(), "`collect` ends after `send`");
+            in_turn += count;
+            if in_turn >= TURN_RECORDS {
+                in_turn = 0;
+                yield_now().await;
+            }
+        }
+        let unsent = schedule.unsent(run.end_ns.min(run.now_ns()));
+        run.stats.borrow_mut().unsent += unsent * u64::from(count);
+    }
+
+    fn log(&self, stream: usize) -> LogId {
+        self.run.plan.logs[self.route.logs.start + stream]
+    }
+
+    async fn collect(&self, mut groups: mpsc::UnboundedReceiver<Group>) {
+        let mut streams = vec![Stream::default(); self.route.streams()];
+        let mut outcomes = Vec::new();
+        while let Some(mut group) = groups.recv().await {
+            for (stream, sent) in group.records.drain(..) {
+                // tokio would otherwise poll its sockets after every 128 finished records.
+                let outcome = match sent {
+                    Ok(pending) => unconstrained(pending).await,
+                    Err(error) => Err(*error),
+                };
+                outcomes.push((stream, outcome.map_err(|error| self.state_of(&error))));
+            }
+            self.enter(&group, &outcomes, &mut streams);
+            outcomes.clear();
+            self.room.add_permits(1);
+        }
+    }
+
+    fn state_of(&self, error: &Error) -> State {
+        let mut complaints = self.run.complaints.borrow_mut();
+        complaints.rarely(format_args!("a record was not acknowledged: {error}"));
+        match error {
+            _ if error.is_unknown() => State::Unknown(0),
+            Error::Failed(
+                millrace_client::Failure::Refused { code, .. }
+                | millrace_client::Failure::NotTaken { code, .. },
+            ) => State::Failed(code.map_or(0, |code| code.number())),
+            _ => State::Failed(0),
+        }
+    }
+
+    /// Enters the outcomes of a group into the counts and the ledger.
+    fn enter(&self, group: &Group, outcomes: &[(u32, Result<Ack, State>)], streams: &mut [Stream]) {
+        let (run, due_ns, now_ns) = (&self.run, group.due_ns, self.run.now_ns());
+        let (mut stats, mut entries) = (run.stats.borrow_mut(), run.entries.borrow_mut());
+        let mut acked = 0;
+        for &(number, outcome) in outcomes {
+            let stream = &mut streams[number as usize];
+            let (mut log, mut place) = (self.log(number as usize), number as usize);
+            // For a key, the ledger keeps the expected shard, so `verify` checks the library's.
+            if self.route.choice == Choice::Library {
+                log.shard = outcome.map_or(ANY_SHARD, |ack| ack.shard);
+                place = usize::from(log.shard.0);
+            }
+            let record = Entry {
+                producer: self.number(number),
+                first: stream.ended,
+                count: 1,
+                log,
+                state: outcome.map_or_else(|state| state, |ack| State::Acked(ack.offset)),
+            };
+            stream.ended += 1;
+            if !stream
+                .entry
+                .is_some_and(|last| entries[last].extend(&record))
+            {
+                stream.entry = Some(entries.len());
+                entries.push(record);
+            }
+            stats.count(
+                record.state,
+                self.route.logs.start + place,
+                1,
+                due_ns,
+                now_ns,
+            );
+            acked += u32::from(outcome.is_ok());
+        }
+        stats.note_lateness(due_ns, group.sent_ns);
+        if acked > 0 {
+            stats.sample(due_ns, now_ns);
+            run.progress.set_acked(stats.total.acked);
+            run.timeline.borrow_mut().acked(acked, due_ns, now_ns);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! `loadgen run` and `loadgen read`: the senders, the readers, and their report.
+//!
+//! Read `run.rs` first.
+
+pub mod driver;
+pub mod readers;
+pub mod report;
+pub mod run;
+pub mod schedule;

@@ -1,0 +1,612 @@
+//! `loadgen run`: from flags to a ledger and a report.
+//!
+//! It checks the flags against the cluster's metadata and runs the load (`driver/mod.rs`). Then it
+//! collects each node's status, waits for the followers to catch up, and writes the ledger durably.
+//! `report.rs` prints the result.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::{Args, ValueEnum};
+use millrace_client::codec::Codec;
+use millrace_wire::body::MetadataOk;
+use millrace_wire::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES};
+use millrace_wire::record;
+use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
+
+use crate::Failure;
+use crate::load::driver::library::{self, Library};
+use crate::load::driver::{self, Plan};
+use crate::load::readers::{ReadFrom, ReadPlan, Readers};
+use crate::load::report::{NodeReport, Report, SECONDS_LEAST};
+use crate::load::schedule::Rate;
+use crate::measure::progress::Progress;
+use crate::measure::window::Meter;
+use crate::net::exchange;
+use crate::net::nodes::{self, Lag, LinkReport, NodeStatus, Process};
+use crate::records::keys::{KEY_BYTES, KEYS_MAX, KeyChoice, Keys};
+use crate::records::ledger::{Entry, Ledger};
+use crate::records::payload::Payload;
+use crate::signals::{INTERRUPTED, catch_signals};
+
+/// Most connections of the generator's own sender.
+const CONNECTIONS_MAX: u32 = 4096;
+/// Most library producers. Each takes a socket and a read buffer for every node that it uses.
+const PRODUCERS_MAX: u32 = 20_000;
+/// Most unanswered records of one library producer: more than its own buffer holds.
+const UNANSWERED_MAX: usize = 1 << 22;
+
+/// Flags of `run`.
+#[derive(Args, Clone, Debug)]
+pub struct RunArgs {
+    /// Base addresses of nodes, host:port, separated by commas. Set: any node. Mesh: every node
+    /// that should take load
+    #[arg(long, required = true, value_delimiter = ',')]
+    pub nodes: Vec<String>,
+    /// Seconds to measure
+    #[arg(long, default_value_t = 20.0)]
+    pub seconds: f64,
+    /// Seconds of load before measuring
+    #[arg(long, default_value_t = 5.0)]
+    pub warmup: f64,
+    /// Seconds to wait for the readers, and then for the followers, to catch up after the load
+    #[arg(long, default_value_t = 60, value_parser = whole(0_u64, 3600))]
+    pub settle: u64,
+    /// When an append is acknowledged: local, leader or quorum [default: quorum in a set, leader in
+    /// a mesh]
+    #[arg(long)]
+    pub level: Option<String>,
+    /// Bytes of a record's value: at least 96 for json, 16 for other payloads
+    #[arg(long, default_value_t = 100, value_parser = whole(0, MAX_BUFFER_BYTES))]
+    pub record_bytes: usize,
+    /// Records in a batch. With --library: records that are sent together and give one latency;
+    /// the library forms its own batches
+    #[arg(long, default_value_t = 100, value_parser = whole(0, u32::MAX))]
+    pub batch_records: u32,
+    /// What the values look like
+    #[arg(long, value_enum, default_value_t)]
+    pub payload: Payload,
+    /// How the generator compresses batches; nodes never do
+    #[arg(long, value_enum, default_value_t)]
+    pub codec: CodecName,
+    /// Give every record one of this many keys, on the shard crc32(key) % shards [default: no keys]
+    #[arg(long, value_parser = whole(0, u32::MAX))]
+    pub key_count: Option<u32>,
+    /// Which of its shard's keys a record gets
+    #[arg(long, value_enum, default_value_t)]
+    pub key_choice: KeyChoice,
+    /// Give each batch a random record time of the last day instead of the current time
+    #[arg(long)]
+    pub random_times: bool,
+    /// Connections, spread over the logs [default: 16, or the number of logs if it is larger].
+    /// With --library: producers, at most 20,000 [default: 16]
+    #[arg(long, value_parser = whole(0, u32::MAX))]
+    pub connections: Option<u32>,
+    /// Maximum batches in flight per connection. A library producer has at most this times
+    /// --batch-records records unanswered
+    #[arg(long, default_value_t = 8, value_parser = whole(0, usize::MAX))]
+    pub in_flight: usize,
+    /// Records a second over all connections (open loop), or max (closed loop)
+    #[arg(long, default_value = "max")]
+    pub rate: Rate,
+    /// Shards to write to, separated by commas [default: all]
+    #[arg(long, value_delimiter = ',', value_parser = whole(0, u16::MAX))]
+    pub shards: Vec<u16>,
+    /// Append timeout, milliseconds; after it the node reports the outcome as unknown [default:
+    /// 10000, or the library's own]
+    #[arg(long, value_parser = whole(0, u32::MAX))]
+    pub timeout_ms: Option<u32>,
+    /// Send through the client library with its default settings. Without --key-count and --shards
+    /// the library chooses the shards
+    #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
+    pub library: bool,
+    /// Library readers for each log that is written, on a thread of their own
+    #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]
+    pub readers: Option<u32>,
+    /// Where the readers begin
+    #[arg(long, value_enum, default_value_t, requires = "readers")]
+    pub read_from: ReadFrom,
+    /// Where to write the outcome of every batch
+    #[arg(long)]
+    pub ledger: PathBuf,
+    /// Where to write the report
+    #[arg(long)]
+    pub json: Option<PathBuf>,
+    /// Where to write progress ten times a second: the time (milliseconds since 1970) and the acked
+    /// records of each log, by origin and shard
+    #[arg(long)]
+    pub acks: Option<PathBuf>,
+    /// Seed of the payloads' texts
+    #[arg(long, default_value_t = 1, value_parser = whole(0, u64::MAX))]
+    pub seed: u64,
+    /// A directory on the nodes' disk: stop the load before that disk is full
+    #[arg(long)]
+    pub disk: Option<PathBuf>,
+    /// Stop the load once it has sent this many bytes of batches, warm-up included
+    #[arg(long, value_parser = whole(1, u64::MAX))]
+    pub max_bytes: Option<u64>,
+    /// CPU to pin the executor to
+    #[arg(long, value_parser = whole(0, usize::MAX))]
+    pub cpu: Option<usize>,
+    /// Processes of the nodes, id=pid separated by commas, for CPU time, memory and bytes written
+    #[arg(long, value_delimiter = ',', value_parser = parse_pid)]
+    pub pids: Vec<(u64, u32)>,
+    /// Also report what the nodes and the machine use in the measured time alone
+    #[arg(long, requires = "pids")]
+    pub window: bool,
+    /// Take turns of 30 ms with another closed loop that names the same folder. The time of the
+    /// window is then only that of this load's turns
+    #[arg(long, requires = "window", value_name = "FOLDER")]
+    pub turns: Option<PathBuf>,
+}
+
+/// A codec by its name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum CodecName {
+    /// No compression
+    #[default]
+    None,
+    /// zstd; a batch that does not shrink is sent uncompressed
+    Zstd,
+    /// zstd at a faster setting, and only while batches shrink enough
+    Auto,
+}
+
+impl CodecName {
+    fn codec(self) -> Codec {
+        match self {
+            CodecName::None => Codec::None,
+            CodecName::Zstd => Codec::Zstd,
+            CodecName::Auto => Codec::Auto,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            CodecName::None => "none",
+            CodecName::Zstd => "zstd",
+            CodecName::Auto => "auto",
+        }
+    }
+}
+
+pub(crate) fn parse_pid(text: &str) -> Result<(u64, u32), String> {
+    let pair = text.split_once('=');
+    let pair = pair.and_then(|(id, pid)| Some((id.parse().ok()?, pid.parse().ok()?)));
+    pair.ok_or_else(|| "not id=pid".to_owned())
+}
+
+/// Runs the load; returns whether there is a rate, so whether it got as far as it was to measure.
+pub fn run(args: &RunArgs) -> Result<bool, Failure> {
+    let metadata = exchange::any_metadata(&args.nodes)
+        .map_err(|error| Failure::Failed(format!("no node answers: {error}")))?;
+    // The report needs the status of the nodes.
+    if let Err(error) = exchange::status(&args.nodes[0])
+        && error.kind() == std::io::ErrorKind::PermissionDenied
+    {
+        return Err(Failure::failed(error));
+    }
+    let plan = plan(args, &metadata)?;
+    // Before the load: a place that cannot be written is a bad flag, not a lost run.
+    for path in [Some(&args.ledger), args.acks.as_ref()]
+        .into_iter()
+        .flatten()
+    {
+        std::fs::File::create(path)
+            .map_err(|error| Failure::BadInput(format!("{}: {error}", path.display())))?;
+    }
+    let before = processes(args)?;
+    let addresses: Vec<String> = metadata
+        .nodes
+        .iter()
+        .map(|node| node.address.clone())
+        .collect();
+    let earlier = statuses(&addresses);
+    if args.payload == Payload::Constant {
+        let text = "--payload constant: figures of compression mean nothing with it";
+        let _ = writeln!(io::stderr(), "loadgen: {text}");
+    }
+    catch_signals();
+    let (mut report, entries) = load(args, &plan, &metadata, &addresses)?;
+    report.lag_us = slowest(&statuses(&addresses));
+    let settle = settle_time(args);
+    report.settled = nodes::wait_until_equal(&addresses, settle);
+    report.nodes = node_reports(args, &statuses(&addresses), &before, &earlier);
+    let ledger = Ledger {
+        run: plan.run,
+        shards: metadata.leaders.len() as u32,
+        record_bytes: plan.record_bytes as u32,
+        payload: plan.payload,
+        key_count: args.key_count.unwrap_or(0),
+        by_record: args.library,
+        entries,
+    };
+    let place = |error: io::Error| Failure::Failed(format!("{}: {error}", args.ledger.display()));
+    ledger.write(&args.ledger).map_err(place)?;
+    if let Some(path) = &args.json {
+        let place = |error| Failure::Failed(format!("{}: {error}", path.display()));
+        report.write(path).map_err(place)?;
+    }
+    let mut out = report.table();
+    if !report.settled {
+        let seconds = settle.as_secs();
+        out.push_str(&format!(
+            "behind      a follower lacked records after {seconds} s\n"
+        ));
+    }
+    io::stdout()
+        .write_all(out.as_bytes())
+        .map_err(Failure::failed)?;
+    if let Some(failure) = report.read.and_then(|read| read.failure) {
+        return Err(Failure::Failed(failure));
+    }
+    Ok(report.records_per_s.is_some())
+}
+
+/// Runs the senders, the readers and the meter. Returns their part of the report, and the ledger's
+/// entries.
+fn load(
+    args: &RunArgs,
+    plan: &Plan,
+    metadata: &MetadataOk,
+    addresses: &[String],
+) -> Result<(Report, Vec<Entry>), Failure> {
+    let progress: Arc<Progress> = Arc::default();
+    let read = |each| {
+        let plan = ReadPlan {
+            logs: plan.logs.iter().copied().zip(plan.nodes.clone()).collect(),
+            each,
+            from: args.read_from,
+            at_seed: false,
+            warmup: plan.warmup,
+            stops_after: None,
+        };
+        Readers::start(plan, Arc::clone(&progress))
+    };
+    let readers = args.readers.map(read).transpose()?;
+    let pids = args.pids.iter().map(|(_, pid)| *pid).collect();
+    let start = || {
+        Meter::start(
+            plan.warmup,
+            plan.seconds,
+            Arc::clone(&progress),
+            pids,
+            addresses.to_vec(),
+        )
+    };
+    let meter = args.window.then(start);
+    let outcome = if args.library {
+        let library = Library {
+            names_shards: !args.shards.is_empty(),
+            timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),
+            metadata: metadata.clone(),
+        };
+        library::drive(plan.clone(), library, progress)
+    } else {
+        driver::drive(plan.clone(), progress)
+    };
+    let outcome = outcome.map_err(Failure::failed)?;
+    let mut report = describe(args, plan);
+    readers.iter().for_each(Readers::end_measuring);
+    report.window = meter.and_then(Meter::finish);
+    report.read = readers.map(|readers| readers.finish(settle_time(args)));
+    if let Some(read) = &mut report.read {
+        read.disk_read_bytes = report.window.map(|window| window.read_bytes);
+    }
+    report.timeline = outcome.timeline;
+    report.count(&outcome.stats, &plan.logs);
+    Ok((report, outcome.entries))
+}
+
+fn settle_time(args: &RunArgs) -> Duration {
+    let interrupted = INTERRUPTED.load(Ordering::Relaxed);
+    Duration::from_secs(if interrupted { 0 } else { args.settle })
+}
+
+/// Holds the flags against each other and against what the cluster says of itself.
+fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
+    let bad = |text: String| Err(Failure::BadInput(text));
+    let level = match &args.level {
+        Some(name) => Level::from_name(name),
+        None => Level::from_number(metadata.default_level),
+    };
+    let Some(level) = level else {
+        let name = args.level.as_deref().unwrap_or("(of the node)");
+        return bad(format!("--level {name}: name local, leader or quorum"));
+    };
+    let least = args.payload.min_bytes();
+    if args.record_bytes < least {
+        return bad(format!(
+            "--record-bytes {}: a record needs {least} bytes of {} to identify itself; raise it",
+            args.record_bytes, args.payload
+        ));
+    }
+    sizes(args, metadata)?;
+    times(args)?;
+    let places = places(&args.nodes, &args.shards, metadata)?;
+    let (logs, nodes): (Vec<LogId>, Vec<_>) = places.into_iter().unzip();
+    let connections = connections(args, &logs)?;
+    Ok(Plan {
+        keys: keys(args, &logs, metadata)?,
+        random_times: args.random_times,
+        due_times: args.readers.is_some(),
+        logs,
+        nodes,
+        payload: args.payload,
+        codec: args.codec.codec(),
+        connections,
+        in_flight: args.in_flight,
+        batch_records: args.batch_records,
+        record_bytes: args.record_bytes,
+        level,
+        timeout_ms: args.timeout_ms.unwrap_or(10_000),
+        rate: args.rate,
+        warmup: Duration::from_secs_f64(args.warmup),
+        seconds: Duration::from_secs_f64(args.seconds),
+        seed: args.seed,
+        run: new_run(),
+        cpu: args.cpu,
+        acks: args.acks.clone(),
+        disk: args.disk.clone(),
+        max_bytes: args.max_bytes,
+        turns: args.turns.clone(),
+    })
+}
+
+/// Checks the size of a batch and how much may be in flight.
+fn sizes(args: &RunArgs, metadata: &MetadataOk) -> Result<(), Failure> {
+    let bad = |text: String| Err(Failure::BadInput(text));
+    let key = args.key_count.map_or(0, |_| KEY_BYTES);
+    let record = record::HEADER + key + args.record_bytes;
+    let largest = metadata.max_batch_bytes as usize;
+    let (records, in_flight) = (args.batch_records as usize, args.in_flight);
+    if args.library {
+        if BATCH_HEADER + record > largest {
+            return bad(format!(
+                "--record-bytes {}: the record does not fit a batch of {largest} bytes; lower it",
+                args.record_bytes
+            ));
+        }
+        if !(1..=UNANSWERED_MAX).contains(&records.saturating_mul(in_flight)) {
+            return bad(format!(
+                "--in-flight {in_flight}, --batch-records {records}: their product must be 1 to \
+                 {UNANSWERED_MAX}"
+            ));
+        }
+        return Ok(());
+    }
+    let batch = BATCH_HEADER + records * record;
+    if records == 0 || batch > largest {
+        return bad(format!(
+            "--batch-records {records}: a batch of 1 to {largest} bytes is needed, this makes \
+             {batch}; change it or --record-bytes"
+        ));
+    }
+    if in_flight == 0 || in_flight > CLIENT_IN_FLIGHT {
+        return bad(format!("--in-flight {in_flight}: 1 to {CLIENT_IN_FLIGHT}"));
+    }
+    Ok(())
+}
+
+/// A connection writes to one log, and a library producer to all logs of one origin.
+fn connections(args: &RunArgs, logs: &[LogId]) -> Result<u32, Failure> {
+    let (least, what, most) = if args.library {
+        let origins = logs.chunk_by(|a, b| a.origin == b.origin).count();
+        (origins as u32, "origins", PRODUCERS_MAX)
+    } else {
+        (logs.len() as u32, "logs", CONNECTIONS_MAX)
+    };
+    let connections = args.connections.unwrap_or(least.max(16));
+    if (least..=most).contains(&connections) {
+        return Ok(connections);
+    }
+    Err(Failure::BadInput(format!(
+        "--connections {connections}: need at least one for each of the {least} {what}, at most \
+         {most}"
+    )))
+}
+
+fn times(args: &RunArgs) -> Result<(), Failure> {
+    if args.turns.is_some() && args.rate != Rate::Max {
+        let text = "--turns: a timetable cannot pause; use --rate max";
+        return Err(Failure::BadInput(text.to_owned()));
+    }
+    let valid = |seconds: f64| (0.0..1e6).contains(&seconds);
+    if valid(args.warmup) && valid(args.seconds) && args.seconds >= SECONDS_LEAST {
+        return Ok(());
+    }
+    Err(Failure::BadInput(format!(
+        "--seconds {}, --warmup {}: both below 1,000,000 s, --seconds from {SECONDS_LEAST} s on",
+        args.seconds, args.warmup
+    )))
+}
+
+/// The keys of each log; none if none are asked for.
+fn keys(args: &RunArgs, logs: &[LogId], metadata: &MetadataOk) -> Result<Vec<Keys>, Failure> {
+    let Some(count) = args.key_count else {
+        return Ok(Vec::new());
+    };
+    if count == 0 || count > KEYS_MAX {
+        let text = format!("--key-count {count}: 1 to {KEYS_MAX}; leave it out for no keys");
+        return Err(Failure::BadInput(text));
+    }
+    let all = metadata.leaders.len() as u32;
+    let of = |LogId { shard, .. }: &LogId| {
+        let keys = Keys::new(count, args.key_choice, *shard, all);
+        let text = format!(
+            "--key-count {count}: none of these keys belongs to shard {shard}; ask for more, or \
+             name other --shards"
+        );
+        let some = !keys.is_empty();
+        some.then_some(keys).ok_or(Failure::BadInput(text))
+    };
+    logs.iter().map(of).collect()
+}
+
+/// The logs to write to, each with the nodes that know its leader. In a set these are the shards.
+/// In a mesh they are the logs of each listed node, because only a log's origin accepts appends.
+pub(crate) fn places(
+    listed: &[String],
+    named: &[u16],
+    metadata: &MetadataOk,
+) -> Result<BTreeMap<LogId, Vec<String>>, Failure> {
+    let mut nodes: BTreeMap<OriginId, Vec<String>> = BTreeMap::new();
+    if metadata.origins.len() == 1 {
+        nodes.insert(metadata.origin, listed.to_vec());
+    } else {
+        for address in listed {
+            let alone = std::slice::from_ref(address);
+            let answer = exchange::any_metadata(alone).map_err(|error| {
+                let text = "every listed node of a mesh takes load; start this node or leave it \
+                            out";
+                Failure::Failed(format!("--nodes {address}: {error}; {text}"))
+            })?;
+            nodes
+                .entry(answer.origin)
+                .or_default()
+                .push(address.clone());
+        }
+    }
+    let shards = shards(named, metadata)?;
+    let all = nodes.into_iter().flat_map(|(origin, nodes)| {
+        let log = move |shard: &u16| LogId {
+            origin,
+            shard: ShardId(*shard),
+        };
+        let logs = shards.iter().map(log);
+        logs.map(|log| (log, nodes.clone())).collect::<Vec<_>>()
+    });
+    Ok(all.collect())
+}
+
+/// The shards named, or all.
+fn shards(named: &[u16], metadata: &MetadataOk) -> Result<Vec<u16>, Failure> {
+    let all = metadata.leaders.len() as u16;
+    let mut shards = named.to_vec();
+    if shards.is_empty() {
+        shards = (0..all).collect();
+    }
+    shards.sort_unstable();
+    shards.dedup();
+    match shards.iter().find(|shard| **shard >= all) {
+        None => Ok(shards),
+        Some(shard) => Err(Failure::BadInput(format!(
+            "--shards {shard}: the cluster has {all}, numbered from 0"
+        ))),
+    }
+}
+
+/// An id that no earlier run on this cluster had: from the clock and the process.
+fn new_run() -> u32 {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&since.as_nanos().to_le_bytes());
+    hasher.update(&std::process::id().to_le_bytes());
+    hasher.finalize()
+}
+
+fn describe(args: &RunArgs, plan: &Plan) -> Report {
+    Report {
+        record_bytes: plan.record_bytes as u64,
+        batch_records: u64::from(plan.batch_records),
+        level: plan.level.name().to_owned(),
+        rate: plan.rate.to_string(),
+        payload: plan.payload,
+        codec: args.codec.name().to_owned(),
+        key_count: u64::from(args.key_count.unwrap_or(0)),
+        key_choice: args
+            .key_count
+            .map_or("none", |_| match args.key_choice {
+                KeyChoice::Uniform => "uniform",
+                KeyChoice::Zipf => "zipf",
+            })
+            .to_owned(),
+        library: args.library,
+        warmup_s: args.warmup,
+        asked_s: args.seconds,
+        connections: u64::from(plan.connections),
+        in_flight: plan.in_flight as u64,
+        run: format!("{:08x}", plan.run),
+        ..Report::default()
+    }
+}
+
+fn processes(args: &RunArgs) -> Result<Vec<Process>, Failure> {
+    let read = |(_, pid): &(u64, u32)| {
+        Process::read(*pid).map_err(|error| Failure::BadInput(format!("--pids: {error}")))
+    };
+    args.pids.iter().map(read).collect()
+}
+
+/// The status of each node that answers.
+fn statuses(addresses: &[String]) -> Vec<NodeStatus> {
+    let ask = |address: &String| match NodeStatus::ask(address) {
+        Ok(status) => Some(status),
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "no status of {address}: {error}");
+            None
+        }
+    };
+    addresses.iter().filter_map(ask).collect()
+}
+
+/// What each link of a node that leads sent since the load began.
+fn link_reports(status: &NodeStatus, earlier: Option<&NodeStatus>) -> Vec<LinkReport> {
+    let earlier: Vec<LinkReport> = earlier.iter().flat_map(|status| status.links()).collect();
+    let since = |link: LinkReport| {
+        let same = |other: &&LinkReport| (other.shard, other.peer) == (link.shard, link.peer);
+        let before = earlier
+            .iter()
+            .find(same)
+            .map_or(0, |other| other.sent_bytes);
+        LinkReport {
+            // A node that was started again counts from 0.
+            sent_bytes: link
+                .sent_bytes
+                .checked_sub(before)
+                .unwrap_or(link.sent_bytes),
+            ..link
+        }
+    };
+    status.links().into_iter().map(since).collect()
+}
+
+/// The lag of the link with the highest p99.
+fn slowest(statuses: &[NodeStatus]) -> Lag {
+    let links = statuses.iter().flat_map(NodeStatus::lags);
+    links.max_by_key(|lag| lag.p99).unwrap_or_default()
+}
+
+fn node_reports(
+    args: &RunArgs,
+    statuses: &[NodeStatus],
+    before: &[Process],
+    earlier: &[NodeStatus],
+) -> Vec<NodeReport> {
+    let report = |status: &NodeStatus| {
+        let id = status.node();
+        let index = args.pids.iter().position(|(of, _)| *of == id);
+        // A node that was started again meanwhile has another process: then its bytes are its own.
+        let processes =
+            index.and_then(|index| Some((before[index], Process::read(args.pids[index].1).ok()?)));
+        let cpu_s = |(was, is): (Process, Process)| is.cpu_s - was.cpu_s;
+        let written =
+            |(was, is): (Process, Process)| is.write_bytes.saturating_sub(was.write_bytes);
+        NodeReport {
+            id,
+            cpu_s: processes.map(|both| (cpu_s(both) * 100.0).round() / 100.0),
+            write_bytes: processes.map(written),
+            rss_max: processes.map(|(_, is)| is.rss_max),
+            records_encoded: status.0.counters.records_encoded,
+            crc_failures: status.0.counters.crc_failures,
+            links: link_reports(status, earlier.iter().find(|other| other.node() == id)),
+        }
+    };
+    statuses.iter().map(report).collect()
+}

@@ -1,0 +1,7 @@
+//! Connections to running nodes: single requests, their status, and proxies between them.
+
+pub mod credentials;
+pub mod exchange;
+pub mod nodes;
+pub mod proxy;
+pub mod relay;
