@@ -1,4 +1,4 @@
-//! How long a producer waits when its leader's process is killed: `scripts/kill --leaders`.
+//! How long a producer waits when its leader's process is killed: `scripts/lab kill --leaders`.
 //!
 //! The load generator keeps all shards busy. A producer of the client library appends to shard 0,
 //! one record at a time, so its longest wait is the time without an ack. The gate runs a few kills
@@ -77,7 +77,7 @@ fn followers_notice_a_killed_leader_without_a_timeout() {
 }
 
 #[test]
-#[ignore = "it judges the machine's speed; `scripts/kill --leaders 30` runs it"]
+#[ignore = "it judges the machine's speed; `scripts/lab kill --leaders 30` runs it"]
 fn a_killed_leader_is_replaced_in_300_ms() {
     let gaps = kill_leaders(setting("KILL_LEADERS", 30), setting("KILL_RATE", 30_000));
     let (median, worst) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);

@@ -1,8 +1,8 @@
 //! `kill -9` of one node after the other under load, and what the client saw of it.
 //!
-//! Owns the scenario of `three_nodes_survive_kills_under_load` and of `scripts/kill`, which only
-//! differ in numbers. One run of the load generator spans all kills. Each node is down for one to
-//! two seconds and is started again. Every other time the next node is killed as soon as the ack
+//! Owns the scenario of `three_nodes_survive_kills_under_load` and of `scripts/lab kill`, which
+//! only differ in numbers. One run of the load generator spans all kills. Each node is down for one
+//! to two seconds and is started again. Every other time the next node is killed as soon as the ack
 //! rate recovers, possibly while the previous node is still catching up. Read `support/load.rs`
 //! for how acks are measured.
 

@@ -12,10 +12,10 @@ use std::process::Command;
 fn a_node_listens_though_its_first_system_calls_are_slow() {
     need_strace();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut command = Command::new(root.join("scripts/starts"));
+    let mut command = Command::new(root.join("scripts/lab"));
     let port = ports::reserve(1).to_string();
     command
-        .args(["--delays", "4", "--calls", "2 3 4 1..20"])
+        .args(["starts", "--delays", "4", "--calls", "2 3 4 1..20"])
         .args(["--within", "20", "--port", &port])
         .env("MILLRACE_BIN", env!("CARGO_BIN_EXE_millrace"));
     let output = finish(command);

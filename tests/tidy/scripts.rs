@@ -28,10 +28,10 @@ fn tools() -> tempfile::TempDir {
     tools
 }
 
-fn run(script: &Path, flag: &str) -> Output {
+fn run(script: &Path, arguments: &[&str]) -> Output {
     let tools = tools();
     let mut command = Command::new(tools.path().join("bash"));
-    command.arg(script).arg(flag);
+    command.arg(script).args(arguments);
     command.env("PATH", tools.path()).stdin(Stdio::null());
     command.output().expect("the script runs")
 }
@@ -46,7 +46,7 @@ fn help_is_the_header_and_nothing_is_done() {
             .map(|line| format!("{}\n", line[1..].strip_prefix(' ').unwrap_or(&line[1..])))
             .collect();
         for flag in ["--help", "-h"] {
-            let output = run(&script, flag);
+            let output = run(&script, &[flag]);
             let name = script.display();
             assert_eq!(output.status.code(), Some(0), "{name}: {output:?}");
             assert_eq!(String::from_utf8_lossy(&output.stdout), header, "{name}");
@@ -59,12 +59,29 @@ fn help_is_the_header_and_nothing_is_done() {
 #[test]
 fn a_flag_that_there_is_not_is_refused() {
     for script in scripts() {
-        let output = run(&script, "--no-such-flag");
+        let output = run(&script, &["--no-such-flag"]);
         let name = script.file_name().expect("a name").to_string_lossy();
         assert_eq!(output.status.code(), Some(2), "{name}: {output:?}");
         let said = String::from_utf8_lossy(&output.stderr);
         let named = said.contains(&format!("scripts/{name}: ")) && said.contains("--no-such-flag");
         assert!(named, "{name}: {said}");
+    }
+}
+
+#[test]
+fn every_experiment_has_its_help_and_refuses_other_flags() {
+    let lab = crate::root().join("scripts/lab");
+    let names = "catchup forward kill reach reconnect rolling stall star starts sweep tokens";
+    for name in names.split(' ') {
+        let output = run(&lab, &[name, "--help"]);
+        let help = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(0), "{name}: {output:?}");
+        assert!(help.contains(&format!("scripts/lab {name} ")), "{help}");
+        assert_eq!(help.matches("Exit code: ").count(), 1, "{help}");
+        let output = run(&lab, &[name, "--no-such-flag", "1"]);
+        assert_eq!(output.status.code(), Some(2), "{name}: {output:?}");
+        let start = format!("scripts/lab {name}: --no-such-flag");
+        assert!(output.stderr.starts_with(start.as_bytes()), "{output:?}");
     }
 }
 
