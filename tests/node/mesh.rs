@@ -3,18 +3,16 @@
 //! The nodes reach each other through proxies that the test can cut. The deep checks of a mesh run
 //! in the simulator. These tests add the real protocol, configuration, files and command line.
 
-mod proxy;
-
+use crate::support::relay::{self, PIECE_BYTES, Relay};
 use crate::support::{
     Cluster, Node, assert_appended, feed, finish, millrace, refuses, text, wait_until,
 };
-use proxy::Proxy;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
 
 /// A mesh that does not run yet, and the proxies on the way from each node to each other node.
-fn mesh(nodes: usize) -> (Cluster, Vec<Proxy>) {
+fn mesh(nodes: usize) -> (Cluster, Vec<Relay>) {
     let mut mesh = Cluster::new(nodes).shards(1).with(
         "cluster.kind = 'mesh'
          log = { segment_bytes = 2097152, max_block_bytes = 65536 }
@@ -23,16 +21,16 @@ fn mesh(nodes: usize) -> (Cluster, Vec<Proxy>) {
     let mut ways = Vec::new();
     for from in mesh.ids() {
         for to in mesh.ids().filter(|to| *to != from) {
-            let way = Proxy::to(&mesh.address(to));
-            mesh.route(from, to, &way.address());
+            let way = relay::start(&mesh.address(to), |it| it.pump(PIECE_BYTES, |_, _| ()));
+            mesh.route(from, to, &way.address().to_string());
             ways.push(way);
         }
     }
     (mesh, ways)
 }
 
-fn cut(ways: &[Proxy], is_cut: bool) {
-    ways.iter().for_each(|way| way.cut(is_cut));
+fn cut(ways: &[Relay], is_cut: bool) {
+    ways.iter().for_each(|way| way.set_cut(is_cut));
 }
 
 /// Appends lines; what `append` prints.

@@ -57,9 +57,10 @@ pub fn lock_at_most(command: &mut Command, kib: u64) {
             libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) == 0
                 && (libc::geteuid() != 0 || libc::prctl(libc::PR_CAPBSET_DROP, 14, 0, 0, 0) == 0)
         };
-        match set {
-            true => Ok(()),
-            false => Err(std::io::Error::last_os_error()),
+        if set {
+            Ok(())
+        } else {
+            Err(std::io::Error::last_os_error())
         }
     };
     // SAFETY: the closure makes three system calls and touches no memory of the parent.

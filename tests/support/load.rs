@@ -30,7 +30,7 @@ pub struct Load {
 pub struct Run {
     /// Where its ledger is.
     pub ledger: PathBuf,
-    /// Its report, as `loadgen run --json` wrote it.
+    /// The report that `loadgen run --json` wrote.
     pub report: Value,
     /// The refusals it met, one line for each kind.
     pub refusals: Vec<String>,
@@ -42,7 +42,7 @@ impl Load {
         Load::start_with(cluster, name, rate, &[])
     }
 
-    /// The same with further flags.
+    /// Starts a load with further flags of `loadgen run`.
     pub fn start_with(cluster: &Cluster, name: &str, rate: u64, more: &[&str]) -> Load {
         let stem = cluster.file(name);
         let log = File::create(stem.with_extension("log")).expect("the load's log opens");
@@ -70,7 +70,7 @@ impl Load {
         Load { child, stem }
     }
 
-    /// What was acked so far.
+    /// The acks so far.
     pub fn acks(&self) -> Acks {
         Acks::read(&self.stem.with_extension("acks"))
     }

@@ -20,6 +20,7 @@ pub mod loadgen;
 mod network;
 mod node;
 pub mod ports;
+pub mod relay;
 pub mod star;
 mod wait;
 pub mod wire;

@@ -3,6 +3,7 @@
 use crate::pki;
 use crate::security::kit::{CERTIFIED, Plan, Site, free_address, http};
 use crate::support::loadgen::loadgen;
+use crate::support::relay::{self, PIECE_BYTES, Relay};
 use crate::support::{Node, text, wait_until};
 use millrace::client::driver::blocking::{Producer, Reader};
 use millrace::client::driver::{Credentials, ProducerConfig, ReaderConfig};
@@ -35,29 +36,21 @@ fn listen(serve: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) 
 struct Tap {
     address: String,
     seen: Arc<Mutex<Vec<u8>>>,
+    _relay: Relay,
 }
 
 impl Tap {
     fn before(target: &str) -> Tap {
-        let (target, seen) = (target.to_owned(), Arc::<Mutex<Vec<u8>>>::default());
+        let seen = Arc::<Mutex<Vec<u8>>>::default();
         let kept = seen.clone();
-        let pump = move |mut from: &TcpStream, mut to: &TcpStream| {
-            let mut bytes = vec![0; 64 << 10];
-            while let Ok(count @ 1..) = from.read(&mut bytes) {
-                kept.lock().unwrap().extend_from_slice(&bytes[..count]);
-                let _ = to.write_all(&bytes[..count]);
-            }
-            to.shutdown(Shutdown::Write)
-        };
-        let address = listen(move |near| {
-            let far = TcpStream::connect(&target)?;
-            near.set_nodelay(true).and(far.set_nodelay(true))?;
-            thread::scope(|scope| {
-                scope.spawn(|| pump(&far, &near));
-                pump(&near, &far)
-            })
+        let relay = relay::start(target, move |connection| {
+            connection.pump(PIECE_BYTES, |_, bytes| kept.lock().unwrap().extend(bytes));
         });
-        Tap { address, seen }
+        Tap {
+            address: relay.address().to_string(),
+            seen,
+            _relay: relay,
+        }
     }
 
     fn markers(&self) -> usize {

@@ -4,13 +4,14 @@
 //! sent to the node by type. Everything else passes unchanged. The disguise can be switched for new
 //! connections, and runs of blocks can be delayed. The threads end with the test's process.
 
+use crate::support::relay::{self, Direction};
 use millrace::limits::FRAME_HEADER;
 use millrace::wire::body::{Body, HelloOk};
 use millrace::wire::frame;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -63,44 +64,29 @@ impl Older {
     }
 
     fn open(self: &Arc<Older>, target: &str, dials: Whose) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("its address").to_string();
-        let (older, target) = (self.clone(), target.to_owned());
-        thread::spawn(move || {
-            for from in listener.incoming().flatten() {
-                if let Ok(to) = TcpStream::connect(&target) {
-                    older.clone().join(from, to, dials);
-                }
-            }
-        });
-        address
-    }
-
-    fn join(self: Arc<Older>, from: TcpStream, to: TcpStream, dials: Whose) {
-        let is_older = self.is_older.load(Ordering::SeqCst);
-        let answers = match dials {
-            Whose::Node => Whose::Others,
-            Whose::Others => Whose::Node,
-        };
-        let copy = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
-        for stream in [&from, &to] {
-            let _ = stream.set_nodelay(true);
-        }
-        for (from, to, whose) in [(copy(&from), copy(&to), dials), (to, from, answers)] {
-            let older = self.clone();
-            thread::spawn(move || {
-                let mut ends = (from, to);
-                while older.pass(&mut ends, whose, is_older).is_ok() {}
-                let _ = ends.0.shutdown(Shutdown::Both);
-                let _ = ends.1.shutdown(Shutdown::Both);
+        let older = self.clone();
+        let relay = relay::start(target, move |connection| {
+            let is_older = older.is_older.load(Ordering::SeqCst);
+            connection.both_ways(|direction, from, to| {
+                let whose = match (direction, dials) {
+                    (Direction::Up, _) => dials,
+                    (Direction::Down, Whose::Node) => Whose::Others,
+                    (Direction::Down, Whose::Others) => Whose::Node,
+                };
+                while older.pass(from, to, whose, is_older).is_ok() {}
             });
-        }
+        });
+        let address = relay.address().to_string();
+        // The proxy runs until the test's process ends.
+        std::mem::forget(relay);
+        address
     }
 
     /// Passes one frame on.
     fn pass(
         &self,
-        (from, to): &mut (TcpStream, TcpStream),
+        mut from: &TcpStream,
+        mut to: &TcpStream,
         whose: Whose,
         is_older: bool,
     ) -> io::Result<()> {
@@ -121,8 +107,7 @@ impl Older {
         let (body, payload) = rest.split_at(header.body_len);
         let body = Body::decode(header.kind, body).and_then(Result::ok);
         // An older node also ignores its peers' capabilities.
-        let changed = body.filter(|_| is_older);
-        if let Some((body, payload)) = changed.and_then(|body| as_older(body, payload)) {
+        if is_older && let Some((body, payload)) = body.and_then(|body| as_older(body, payload)) {
             head = body.encode(header.correlation, header.log, payload.len());
             rest = payload;
         }

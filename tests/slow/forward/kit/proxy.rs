@@ -1,18 +1,18 @@
 //! A link to an HTTP server with faults that a test sets while it runs: a TCP proxy on loopback.
 //!
 //! It reads the HTTP/1.1 requests that pass, so a fault hits a certain request and not a certain
-//! byte. Answers pass unread. Each connection has two threads, one for each direction; all threads
-//! and sockets end when the [`Proxy`] is dropped. It carries no TLS.
+//! byte. Answers pass unread. All connections close when the [`Proxy`] is dropped. It carries no
+//! TLS.
 //!
 //! If several faults are set, the first of these decides: swallow, answer, cut, lose the answer.
 
 use crate::support::ports;
+use crate::support::relay::{Connection, Direction, Relay};
 use socket2::{SockFilter, SockRef};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// Bytes that a thread carries at once.
@@ -27,8 +27,8 @@ const LINE_END: &[u8] = b"\r\n";
 pub struct Proxy {
     port: u16,
     link: Arc<Link>,
-    /// Accepts connections; none while they are refused.
-    accepting: Mutex<Option<JoinHandle<()>>>,
+    /// None while connections are refused.
+    relay: Mutex<Option<Relay>>,
 }
 
 impl Proxy {
@@ -38,7 +38,7 @@ impl Proxy {
         let proxy = Proxy {
             port: ports::reserve(1),
             link: Arc::new(Link::to(target)),
-            accepting: Mutex::new(None),
+            relay: Mutex::new(None),
         };
         proxy.refuse(false);
         proxy
@@ -97,17 +97,13 @@ impl Proxy {
     /// Closes the port and all connections, as if the host were up and the server down. `false`
     /// reopens the port.
     pub fn refuse(&self, refuse: bool) {
-        let mut accepting = self.accepting.lock().expect("sound");
-        if !refuse && accepting.is_none() {
-            let listener = TcpListener::bind(self.address()).expect("the port is ours");
+        let mut relay = self.relay.lock().expect("sound");
+        if refuse {
+            *relay = None;
+        } else if relay.is_none() {
             let link = self.link.clone();
-            link.refusing.store(false, SeqCst);
-            *accepting = Some(thread::spawn(move || link.accept(&listener)));
-        } else if let Some(thread) = accepting.take_if(|_| refuse) {
-            self.link.refusing.store(true, SeqCst);
-            // Wakes the thread, which waits for a connection.
-            let _ = TcpStream::connect(self.address());
-            thread.join().expect("the proxy accepts connections");
+            let started = Relay::start(self.address(), &self.link.target, move |it| link.serve(it));
+            *relay = Some(started.expect("the port is ours"));
         }
     }
 
@@ -136,12 +132,6 @@ impl Proxy {
     /// Bytes that clients have sent, headers included.
     pub fn bytes_up(&self) -> u64 {
         self.link.bytes_up.load(SeqCst)
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        self.refuse(true);
     }
 }
 
@@ -194,24 +184,9 @@ impl Faults {
     }
 }
 
-/// A client, and the connection to the target that belongs to it.
-struct Connection {
-    client: TcpStream,
-    target: TcpStream,
-}
-
-impl Connection {
-    /// Closes both sockets, which ends the threads blocked on them.
-    fn end(&self) {
-        let _ = self.client.shutdown(Shutdown::Both);
-        let _ = self.target.shutdown(Shutdown::Both);
-    }
-}
-
 /// What all connections share.
 struct Link {
     target: String,
-    refusing: AtomicBool,
     faults: Mutex<Faults>,
     bytes_per_second: AtomicU64,
     lose_one_in: AtomicU32,
@@ -227,7 +202,6 @@ impl Link {
     fn to(target: &str) -> Link {
         Link {
             target: target.to_owned(),
-            refusing: AtomicBool::new(false),
             faults: Mutex::default(),
             bytes_per_second: AtomicU64::new(0),
             lose_one_in: AtomicU32::new(0),
@@ -243,55 +217,24 @@ impl Link {
         self.faults.lock().expect("sound")
     }
 
-    /// Accepts connections until they are refused; then ends those that are open.
-    fn accept(self: Arc<Link>, listener: &TcpListener) {
-        let mut open: Vec<(Weak<Connection>, JoinHandle<()>)> = Vec::new();
-        for client in listener.incoming().flatten() {
-            if self.refusing.load(SeqCst) {
-                break;
-            }
-            open.retain(|(_, thread)| !thread.is_finished());
-            let Ok(target) = TcpStream::connect(&self.target) else {
-                continue;
-            };
-            let connection = Arc::new(Connection { client, target });
-            let weak = Arc::downgrade(&connection);
-            let link = self.clone();
-            open.push((weak, thread::spawn(move || link.serve(&connection))));
-        }
-        for (connection, _) in &open {
-            if let Some(connection) = connection.upgrade() {
-                connection.end();
-            }
-        }
-        for (_, thread) in open {
-            thread.join().expect("the proxy serves a connection");
-        }
-    }
-
     /// Serves one client until a fault or one of both ends closes the connection.
     fn serve(&self, connection: &Connection) {
-        for stream in [&connection.client, &connection.target] {
-            let _ = stream.set_nodelay(true);
+        for stream in [&connection.dialer, &connection.target] {
             if let Some(share) = u32::MAX.checked_div(self.lose_one_in.load(SeqCst)) {
                 let filter = SockRef::from(stream).attach_filter(&lossy(share));
                 filter.expect("the kernel takes the filter");
             }
         }
         let lose_answer = AtomicBool::new(false);
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                self.carry_answers(connection, &lose_answer);
-                connection.end();
-            });
+        connection.both_ways(|direction, _, _| match direction {
             // An error is a closed connection, and then both halves are closed.
-            let _ = self.carry_requests(connection, &lose_answer);
-            connection.end();
+            Direction::Up => drop(self.carry_requests(connection, &lose_answer)),
+            Direction::Down => self.carry_answers(connection, &lose_answer),
         });
     }
 
     fn carry_requests(&self, connection: &Connection, lose_answer: &AtomicBool) -> io::Result<()> {
-        let (mut client, mut target) = (&connection.client, &connection.target);
+        let (mut client, mut target) = (&connection.dialer, &connection.target);
         let mut from = BufReader::with_capacity(CHUNK_BYTES, client);
         while let Some(head) = Head::read(&mut from)? {
             self.requests.fetch_add(1, SeqCst);
@@ -380,7 +323,7 @@ impl Link {
     }
 
     fn carry_answers(&self, connection: &Connection, lose: &AtomicBool) {
-        let (mut client, mut target) = (&connection.client, &connection.target);
+        let (mut client, mut target) = (&connection.dialer, &connection.target);
         let mut bytes = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = target.read(&mut bytes[..self.chunk_bytes()]) {
             // The target answers once it has handled the request.
@@ -404,7 +347,7 @@ impl Link {
     /// Waits until a limited link has carried these bytes, after those before them.
     fn wait(&self, free: &Mutex<Instant>, bytes: usize) {
         let limit = self.bytes_per_second.load(SeqCst);
-        if limit == 0 || self.refusing.load(SeqCst) {
+        if limit == 0 {
             return;
         }
         let now = Instant::now();
