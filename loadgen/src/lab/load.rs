@@ -1,6 +1,7 @@
 //! The load of an experiment: `loadgen run` as a process of its own, so that a figure is what a
 //! user would see.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -48,6 +49,8 @@ impl Load {
     /// Starts the load with the load generator in the folder `bin`.
     pub fn start_from(&self, bin: &Path, cluster: &Cluster) -> Result<Running, Failure> {
         let json = cluster.dir().join("run.json");
+        // An error means that no earlier load left a report.
+        let _ = fs::remove_file(&json);
         let mut command = Command::new(bin.join("loadgen"));
         command
             .args(["run", "--nodes", &cluster.seeds().join(",")])
@@ -82,13 +85,16 @@ impl Running {
         self.child.has_ended()
     }
 
-    /// Waits for the end. If the load failed, the error holds its last lines.
+    /// Waits for the end. If the load failed, the error says why.
     pub fn finish(self) -> Result<Report, Failure> {
         let ended = self.child.wait()?;
         match ended.code {
             0 => Report::read(&self.json).map_err(Failure::failed),
             2 => Err(Failure::BadInput(ended.last_line())),
-            _ => Err(Failure::Failed(ended.tail(5))),
+            _ => match Report::read(&self.json).ok().and_then(|it| it.early_end()) {
+                Some(end) => Err(Failure::Failed(format!("the load ended {end}"))),
+                None => Err(Failure::Failed(ended.tail(5))),
+            },
         }
     }
 }

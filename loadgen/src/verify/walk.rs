@@ -446,7 +446,7 @@ impl Walk<'_> {
         };
         let mut model = [0; BLOCK_HEADER];
         block::write_header(&mut model, &expected);
-        // Magic, chain, number, origin and shard, as `wire/block.rs` lays them out.
+        // Magic, chain, number, origin and shard, as `wire/src/block.rs` lays them out.
         let fields = [0..4, 16..20, 36..44, 68..74];
         let equal = fields.into_iter().filter(|field| {
             let there = &head[field.clone()];
