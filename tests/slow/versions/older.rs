@@ -4,13 +4,14 @@
 //! sent to the node by type. Everything else passes unchanged. The disguise can be switched for new
 //! connections, and runs of blocks can be delayed. The threads end with the test's process.
 
+use crate::support::relay::{self, Direction};
 use millrace::limits::FRAME_HEADER;
 use millrace::wire::body::{Body, HelloOk};
 use millrace::wire::frame;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -63,45 +64,29 @@ impl Older {
     }
 
     fn open(self: &Arc<Older>, target: &str, dials: Whose) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("its address").to_string();
-        let (older, target) = (self.clone(), target.to_owned());
-        thread::spawn(move || {
-            for from in listener.incoming().flatten() {
-                if let Ok(to) = TcpStream::connect(&target) {
-                    older.clone().join(from, to, dials);
-                }
-            }
-        });
-        address
-    }
-
-    fn join(self: Arc<Older>, from: TcpStream, to: TcpStream, dials: Whose) {
-        let is_older = self.is_older.load(Ordering::SeqCst);
-        let answers = match dials {
-            Whose::Node => Whose::Others,
-            Whose::Others => Whose::Node,
-        };
-        let copy = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
-        for stream in [&from, &to] {
-            let _ = stream.set_nodelay(true);
-        }
-        for (from, to, whose) in [(copy(&from), copy(&to), dials), (to, from, answers)] {
-            let older = self.clone();
-            thread::spawn(move || {
-                let (mut from, mut to) = (from, to);
-                while older.pass(&mut from, &mut to, whose, is_older).is_ok() {}
-                let _ = from.shutdown(Shutdown::Both);
-                let _ = to.shutdown(Shutdown::Both);
+        let older = self.clone();
+        let relay = relay::start(target, move |connection| {
+            let is_older = older.is_older.load(Ordering::SeqCst);
+            connection.both_ways(|direction, from, to| {
+                let whose = match (direction, dials) {
+                    (Direction::Up, _) => dials,
+                    (Direction::Down, Whose::Node) => Whose::Others,
+                    (Direction::Down, Whose::Others) => Whose::Node,
+                };
+                while older.pass(from, to, whose, is_older).is_ok() {}
             });
-        }
+        });
+        let address = relay.address().to_string();
+        // The proxy runs until the test's process ends.
+        std::mem::forget(relay);
+        address
     }
 
     /// Passes one frame on.
     fn pass(
         &self,
-        from: &mut TcpStream,
-        to: &mut TcpStream,
+        mut from: &TcpStream,
+        mut to: &TcpStream,
         whose: Whose,
         is_older: bool,
     ) -> io::Result<()> {
