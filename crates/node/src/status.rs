@@ -8,6 +8,8 @@
 mod behind;
 mod bucket;
 pub mod health;
+#[cfg(test)]
+pub(crate) mod samples;
 
 pub use behind::Behind;
 pub use bucket::{

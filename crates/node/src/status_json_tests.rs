@@ -25,6 +25,42 @@ fn a_released_status_is_written_back_unchanged() {
     }
 }
 
+/// The keys that a330931 has beyond those of 7a0d4cd.
+#[test]
+fn the_keys_of_the_third_release_are_written_back_unchanged() {
+    let mut released = value(PRIMARY);
+    released["resize"] = json!({
+        "version": 2, "copies": 3, "removed": [4], "waiting_disk": null, "needs_join": false,
+        "has_secret": true, "refuses": "",
+    });
+    released["members"][0]["rack"] = json!("east");
+    released["shards"][0]["roster"] = json!({
+        "epoch": 2, "step": "joint", "from": [1], "to": [2], "preferred": 2, "waits_for": "",
+        "bytes_left": 0,
+    });
+    released["shards"][0]["cursors"] = json!([{
+        "name": "billing", "offset": 3, "lag": 100, "missed": 0, "moved_us": 1, "trim_after_s": 60,
+    }]);
+    released["security"]["rules_digest"] = json!("0a1b");
+    released["security"]["warnings"] = json!(["a certificate expires soon"]);
+    released["security"]["certificates"][0]["problem"] = json!("it has expired");
+    released["security"]["denials"] = json!([{ "name": "ann", "right": "read", "count": 1 }]);
+    for counter in [
+        "segments_provided_reused",
+        "zero_copy_sends_uncopied",
+        "zero_copy_sends_copied",
+        "zero_copy_sends_refused",
+    ] {
+        released["counters"][counter] = json!(1);
+    }
+    let pass = json!({ "since_us": 1, "lasted_us": 1, "bytes": 4096, "found": 1 });
+    released["shards"][0]["damage"]["running"] = pass;
+    released["shards"][0]["damage"]["faulty"] = json!([{ "from": 1, "end": 2, "since_us": 3 }]);
+    let status: Status = serde_json::from_value(released.clone()).expect("a status");
+    assert!(status.counters.other.is_empty());
+    assert_eq!(json!(status), released);
+}
+
 #[test]
 fn a_released_status_has_no_unknown_names() {
     let primary = primary();

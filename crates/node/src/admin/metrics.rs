@@ -637,3 +637,7 @@ fn usage(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     }
     Ok(())
 }
+
+#[cfg(test)]
+#[path = "metrics_tests.rs"]
+mod tests;

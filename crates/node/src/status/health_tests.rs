@@ -1,35 +1,9 @@
 //! Tests that each problem is reported, and that a healthy node reports none.
 
 use super::*;
-use crate::status::{CoreReport, Counters, Following, Resources, ShardUsage};
-use crate::status_json::{Member, Status, tests::primary};
-use millrace_wire::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
-use std::sync::Arc;
-
-fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status {
-    let real = primary();
-    let member = |(node, address): &(u32, &str)| Member {
-        node: *node,
-        address: (*address).to_owned(),
-        ..real.members[0].clone()
-    };
-    Status {
-        kind: kind.to_owned(),
-        node,
-        members: members.iter().map(member).collect(),
-        ..real
-    }
-}
-
-fn node(report: CoreReport) -> Snapshot {
-    Snapshot {
-        resources: None,
-        bucket: std::sync::Arc::default(),
-        status: document("mesh", 1, &[]),
-        shards: Vec::new(),
-        cores: vec![Arc::new(report)],
-    }
-}
+use crate::status::samples::{document, link, node, shard};
+use crate::status::{CoreReport, Following, Resources, ShardUsage};
+use millrace_wire::types::BlockNo;
 
 #[test]
 fn a_core_is_well_as_long_as_it_reports() {
@@ -66,71 +40,6 @@ fn a_node_whose_files_were_deleted_is_ill() {
         ..Resources::default()
     });
     assert!(reasons(&node, now)[0].contains("millrace backup"));
-}
-
-fn shard(role: Role) -> LogStatus {
-    LogStatus {
-        roster: None,
-        obstacle: None,
-        cursors: Vec::new(),
-        size: Default::default(),
-        log: LogId {
-            origin: OriginId(7),
-            shard: ShardId(0),
-        },
-        role,
-        leader: Some(NodeId(1)),
-        epoch: Epoch(1),
-        open_epoch: Some(Epoch(1)),
-        log_start: BlockNo(0),
-        log_start_offset: Offset(0),
-        high_watermark: BlockNo(1),
-        durable_end: BlockNo(1),
-        log_end: BlockNo(1),
-        durable_offset: Offset(1),
-        committed_offset: Offset(1),
-        is_full: false,
-        disk_waits_us: None,
-        verified_end: BlockNo(1),
-        following: None,
-        append_latency: Buckets::default(),
-        waits_for: String::new(),
-        doubt: None,
-        failed: String::new(),
-        recovered_end: None,
-        damage: Default::default(),
-        counters: Counters::default(),
-        catch_up_bytes_per_s: 0,
-        catches_up: false,
-        granted: Default::default(),
-        links: Vec::new(),
-        star: Default::default(),
-    }
-}
-
-fn link(peer: u32, status: LinkStatus, since_us: u64) -> LinkView {
-    LinkView {
-        peer: NodeId(peer),
-        status,
-        cause: String::new(),
-        diverged_at: None,
-        since_us,
-        last_error: String::new(),
-        lag_records: 0,
-        lag_bytes: None,
-        lag_us: None,
-        credit_records: 0,
-        credit_bytes: 0,
-        account: Default::default(),
-        sent: BlockNo(1),
-        matched: BlockNo(1),
-        lag_percentiles_us: [0; 3],
-        lag_buckets: Buckets::default(),
-        lag_blocks: 0,
-        connections: 1,
-        sent_bytes: 0,
-        queued_bytes: 0,
-    }
 }
 
 /// The problems reported for a node with this one log, without their fixes.
