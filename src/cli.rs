@@ -22,7 +22,6 @@ mod log;
 mod nodes;
 mod plan_file;
 mod print;
-mod problems;
 mod promote;
 mod read;
 mod replace;
@@ -329,9 +328,10 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     let admin = admin::bind(&config).map_err(|error| {
         // The port may be taken because this node is already running. If so, report the locked data
         // directory instead, which points to the real cause.
-        match config.node.data_dir.join("lock").exists() {
-            true => identity::lock(&config.node.data_dir).map_or_else(|busy| busy, |_| error),
-            false => error,
+        if config.node.data_dir.join("lock").exists() {
+            identity::lock(&config.node.data_dir).map_or_else(|busy| busy, |_| error)
+        } else {
+            error
         }
     })?;
     bucket::check_filters(&config)?;

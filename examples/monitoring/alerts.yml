@@ -203,3 +203,12 @@ groups:
         annotations:
           summary: "Retention has removed {{ $value }} records that cursor {{ $labels.name }} of shard {{ $labels.shard }} had not read"
           description: "Its reader fails until you run `millrace cursor set`. Delete the cursor if it is unused."
+
+      - alert: MillraceProblemLasts
+        # Whatever fails /healthz, also kinds that no rule above names. A later release may add some.
+        expr: millrace_problems{severity=~"unready|unhealthy"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has had the problem {{ $labels.kind }} for 15 minutes"
+          description: "/healthz of the node says what is wrong, and what to do."

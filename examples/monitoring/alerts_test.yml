@@ -151,3 +151,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="MillraceCursorLags", name="stuck"}', value: 1}
           - {labels: '{alertname="MillraceCursorMissedRecords", name="stuck"}', value: 1}
+
+  - name: a problem alerts if it lasts and fails the health check
+    interval: 1m
+    input_series:
+      - {series: 'millrace_problems{job="millrace", instance="a", kind="diverged", severity="unhealthy"}', values: '1x20'}
+      - {series: 'millrace_problems{job="millrace", instance="a", kind="log_recovering", severity="unready"}', values: '1x5 0x14'}
+      - {series: 'millrace_problems{job="millrace", instance="a", kind="task_waits", severity="elsewhere"}', values: '1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, kind) (ALERTS{alertstate="firing", kind!=""})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="MillraceProblemLasts", kind="diverged"}', value: 1}

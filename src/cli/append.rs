@@ -29,7 +29,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Poll interval for outcomes while no input arrives.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a signal is looked for while nothing is in flight.
 const IDLE: Duration = Duration::from_millis(50);
 /// How long in-flight appends may take after a signal.
@@ -306,7 +306,7 @@ fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
             counts.unknown += waiting.len() as u64;
             return;
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -358,7 +358,9 @@ fn append_if(
             }
         };
         number += 1;
-        if let Some(cause) = text::oddity(&line, true).filter(|_| number == 1 && arguments.is_raw())
+        if number == 1
+            && arguments.is_raw()
+            && let Some(cause) = text::oddity(&line, true)
         {
             warn_of_windows(number, cause);
         }
@@ -399,7 +401,11 @@ fn send_lines(
         if counts.any_bad() || is_interrupted() {
             return waiting;
         }
-        let line = match lines.next(if waiting.is_empty() { IDLE } else { LOOK }) {
+        let line = match lines.next(if waiting.is_empty() {
+            IDLE
+        } else {
+            POLL_INTERVAL
+        }) {
             Next::Line(Line::Whole(line)) => line,
             Next::Line(Line::TooLong { most }) => {
                 counts.refuse(format!(

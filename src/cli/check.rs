@@ -97,9 +97,12 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
     let plain = |result: Result<(), ConfigError>| result.map(|()| String::new());
     // A starting node creates missing directories.
     let nearest = preflight::nearest_directory(directory);
-    let data = preflight::existing_directory(nearest).map(|()| match nearest == directory {
-        true => String::new(),
-        false => format!("will be created in {}", nearest.display()),
+    let data = preflight::existing_directory(nearest).map(|()| {
+        if nearest == directory {
+            String::new()
+        } else {
+            format!("will be created in {}", nearest.display())
+        }
     });
     let mut checks = vec![
         ("io_uring", plain(preflight::io_uring())),

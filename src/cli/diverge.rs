@@ -85,7 +85,7 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
                 addresses.push(address);
                 statuses.push(status);
             }
-            Err(why) => errors.push(why),
+            Err(error) => errors.push(error.why),
         }
     }
     if statuses.is_empty() {

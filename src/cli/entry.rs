@@ -16,12 +16,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// Poll interval for a record that the node does not know as committed yet.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn read(
     nodes: &Nodes,
     entry: &str,
-    (from, to): (u64, u64),
+    from: u64,
+    to: u64,
     format: Format,
     patience: Duration,
 ) -> Result<ExitCode, Failure> {
@@ -54,8 +55,10 @@ pub(super) fn read(
                 printed += 1;
             }
         }
-        let last = rows.last().filter(|_| page.more);
-        next = last.and_then(|last| last.time.checked_add(1));
+        if !page.more {
+            break;
+        }
+        next = rows.last().and_then(|last| last.time.checked_add(1));
     }
     out.flush()?;
     if printed == 0 {
@@ -64,7 +67,8 @@ pub(super) fn read(
     Ok(ExitCode::SUCCESS)
 }
 
-fn row((time, shard, offset, is_update): (u64, u16, u64, bool)) -> Row {
+fn row(sent: (u64, u16, u64, bool)) -> Row {
+    let (time, shard, offset, is_update) = sent;
     Row {
         time,
         place: RecordPosition { shard, offset },
@@ -88,7 +92,7 @@ fn fetch(
         match records.read(entry, rows)? {
             At::There(found) => return Ok(Some(found)),
             At::Trimmed => return Ok(None),
-            At::Later if Instant::now() < until => std::thread::sleep(LOOK),
+            At::Later if Instant::now() < until => std::thread::sleep(POLL_INTERVAL),
             At::Later => break "the node does not have it as committed yet",
             At::Other => break "the bucket's index does not fit the log",
         }

@@ -10,8 +10,8 @@ use super::times::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
 use millrace::forward::ring::{HEADER, Ring};
-use millrace::status::{BackfillProgress, BucketReport};
-use millrace::status_json;
+use millrace::status::BackfillProgress;
+use millrace::status_json::{self, Subject};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Poll interval for a backfill's progress.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `forward`.
 #[derive(Args, Debug)]
@@ -116,7 +116,7 @@ fn duration(seconds: Option<f64>) -> String {
 
 fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
     let status = nodes.first()?.status;
-    let Some(bucket) = status.bucket else {
+    let Some(bucket) = &status.bucket else {
         let text = "this node has no bucket; fix: set bucket.name and restart it";
         return Err(Failure::Failed(text.to_owned()));
     };
@@ -142,9 +142,9 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
         say(format_args!("not forwarded: {count} {text}"))?;
     }
     let mut code = ExitCode::SUCCESS;
-    let reasons = status.reasons.iter();
-    for reason in reasons.filter_map(|it| it.strip_prefix(BucketReport::REASON)) {
-        eprintln!("millrace: {reason}");
+    let problems = status.health_problems();
+    for problem in problems.iter().filter(|it| it.subject == Subject::Bucket) {
+        eprintln!("millrace: {}", problem.text_and_fix());
         code = ExitCode::FAILURE;
     }
     Ok(code)
@@ -206,7 +206,7 @@ fn backfill(wanted: &Backfill) -> Result<ExitCode, Failure> {
     post(&port, &format!("{path}?{range}&entries={entries}"), "")?;
     let (name, mut said) = (&wanted.task.task, String::new());
     loop {
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
         let progress: BackfillProgress = get(&port, &path)?;
         if !progress.done {
             if progress.paused {

@@ -54,14 +54,14 @@ fn request<T: DeserializeOwned>(
     body: &str,
 ) -> Result<T, Failure> {
     #[derive(Deserialize)]
-    struct Refusal {
+    struct ErrorBody {
         error: String,
     }
     let failed = |error| Failure::Failed(format!("{address}: {}", in_time(error, TIMEOUT)));
     let (code, answer) = send(method, address, path, body).map_err(failed)?;
     let unexpected = |_| Failure::Failed(format!("{address}: unexpected answer: {answer}"));
     if code != 200 {
-        let Refusal { error } = serde_json::from_str(&answer).map_err(unexpected)?;
+        let ErrorBody { error } = serde_json::from_str(&answer).map_err(unexpected)?;
         return Err(Failure::Failed(error));
     }
     serde_json::from_str(&answer).map_err(unexpected)

@@ -6,7 +6,7 @@
 
 use super::Failure;
 use super::http::{admin_port_of, order};
-use super::nodes::{Nodes, is_refusal, status};
+use super::nodes::{Nodes, ask};
 use clap::{Args, Subcommand};
 use millrace::types::whole;
 use std::process::ExitCode;
@@ -57,7 +57,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     let (mut refusals, mut silent, mut is_done) = (Vec::new(), Vec::new(), false);
     for node in &nodes.addresses {
-        match status(node) {
+        match ask(node) {
             // A node has no link to itself, so skip the peer if several nodes are given.
             Ok(status) if nodes.addresses.len() > 1 && status.node == peer => {}
             Ok(status) => match admin_port_of(node, &status).and_then(|it| order(&it, &path)) {
@@ -65,9 +65,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 Err(Failure::Failed(why)) => refusals.push(why),
                 Err(bad_input) => return Err(bad_input),
             },
-            Err(why) if is_refusal(&why) => refusals.push(why),
+            Err(error) if error.is_refusal => refusals.push(error.why),
             // A node that is down needs no order: none outlasts a restart.
-            Err(why) => silent.push(why),
+            Err(error) => silent.push(error.why),
         }
     }
     if is_done && refusals.is_empty() {

@@ -16,7 +16,7 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Lines that may wait for standard error.
 const WAITING_LINES: usize = 4096;
 /// How often dropped lines are looked for.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a node's logging, with two threads. Dropping the guard flushes queued lines for up to a
 /// second.
@@ -91,7 +91,7 @@ where
 fn tell_of_dropped(counter: &ErrorCounter) {
     let mut told = 0;
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let dropped = counter.dropped_lines();
         if dropped > told {
             let lines = dropped - told;

@@ -7,9 +7,11 @@
 use super::credentials::credentials;
 use super::{Failure, node_address};
 use clap::Args;
+use millrace::Error;
 use millrace::client::driver::blocking::Client;
+use millrace::status::cluster::NoStatus;
 use millrace::status_json::Status;
-use millrace::wire::code::Code;
+use std::io;
 use std::sync::mpsc;
 use std::thread;
 
@@ -32,7 +34,7 @@ pub(super) struct Nodes {
 pub(super) struct Answer {
     /// Where it was asked.
     pub(super) address: String,
-    /// Its status.
+    /// What the node answered.
     pub(super) status: Status,
 }
 
@@ -83,47 +85,51 @@ impl Nodes {
     }
 }
 
-/// The status of a node as it sends it, or why there is none.
-pub(super) fn status_text(address: &str) -> Result<String, String> {
+/// The status of a node as it sends it.
+pub(super) fn status_text(address: &str) -> Result<String, NoStatus> {
     let answer =
         Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
-    answer.map_err(|error| error.to_string())
-}
-
-/// The status of a node, or why there is none.
-pub(super) fn status(address: &str) -> Result<Status, String> {
-    let text = status_text(address)?;
-    serde_json::from_str(&text).map_err(|error| {
-        format!(
-            "{address}: its status cannot be read: {error}; fix: use the `millrace` of that \
-             node's version"
-        )
+    answer.map_err(|error| NoStatus {
+        why: error.to_string(),
+        is_refusal: is_refusal(&error),
     })
 }
 
-/// Whether the node answered, and refused this command's request or credentials. `why` is an error
-/// of [`status`]. Such a node runs, so advice to start or replace it would be wrong.
-pub(super) fn is_refusal(why: &str) -> bool {
-    let has_code = |code: &Code| why.contains(&format!("{}: {}", code.name(), code.text()));
-    Code::ALL.iter().any(has_code) || why.contains("certificate") || why.contains("TLS")
+/// Whether the node answered, and refused this command's request or credentials.
+fn is_refusal(error: &Error) -> bool {
+    match error {
+        Error::Failed(_) => true,
+        Error::Io(_, error) => match error.kind() {
+            // TLS has failed.
+            io::ErrorKind::InvalidData => true,
+            // Only TLS gives the end of a connection an explanation.
+            io::ErrorKind::UnexpectedEof => error.get_ref().is_some(),
+            _ => false,
+        },
+        _ => false,
+    }
 }
 
-/// An error of [`status`] for the cell of a table.
-pub(super) fn in_short(why: &str) -> String {
-    let words = if is_refusal(why) {
-        "refused"
-    } else {
-        "no answer"
-    };
-    words.to_owned()
+/// Asks a node for its status.
+pub(super) fn ask(address: &str) -> Result<Status, NoStatus> {
+    let text = status_text(address)?;
+    serde_json::from_str(&text).map_err(|error| {
+        NoStatus::absent(format!(
+            "{address}: its status cannot be read: {error}; fix: use the `millrace` of that \
+             node's version"
+        ))
+    })
+}
+
+/// Like [`ask`], for a command that treats every failure alike.
+pub(super) fn status(address: &str) -> Result<Status, String> {
+    ask(address).map_err(|error| error.why)
 }
 
 /// The statuses of several nodes, asked at the same time, in the order of the addresses.
-pub(super) fn statuses(addresses: &[String]) -> Vec<Result<Status, String>> {
+pub(super) fn statuses(addresses: &[String]) -> Vec<Result<Status, NoStatus>> {
     thread::scope(|scope| {
-        let asked = addresses
-            .iter()
-            .map(|address| scope.spawn(|| status(address)));
+        let asked = addresses.iter().map(|address| scope.spawn(|| ask(address)));
         let asked: Vec<_> = asked.collect();
         let ended = "asking a node never panics";
         asked

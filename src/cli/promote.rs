@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// How long to wait for the new leader. Any successful hand-over takes less.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Poll interval.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `promote`.
 #[derive(Args, Debug)]
@@ -43,7 +43,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             ))?;
             return Ok(ExitCode::SUCCESS);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let text = format!(
         "node {to} did not take shard {shard} over; see the logs of both nodes, and try again"

@@ -26,7 +26,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Poll interval for a lagging node.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The flags that only a read of a shard takes. clap waives `requires` beside a flag that excludes
 /// the required one, so whatever requires `--entry` must exclude them too.
 const OF_SHARD: [&str; 8] = [
@@ -137,9 +137,16 @@ pub(super) fn position(text: &str) -> Result<Position, String> {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if let Some(entry) = &arguments.entry {
         let from = arguments.from_time.unwrap_or(0);
-        let times = (from, arguments.to_time.unwrap_or(u64::MAX));
+        let to = arguments.to_time.unwrap_or(u64::MAX);
         let patience = Duration::from_millis(arguments.timeout_ms);
-        return super::entry::read(&arguments.nodes, entry, times, arguments.format, patience);
+        return super::entry::read(
+            &arguments.nodes,
+            entry,
+            from,
+            to,
+            arguments.format,
+            patience,
+        );
     }
     let nodes = &arguments.nodes.addresses;
     let mut config = config(arguments);
@@ -160,7 +167,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 (None, _) => config.from_offset(first),
             };
             let origin = arguments.origin.unwrap_or(cluster.origin.0);
-            refuse_before_taking(arguments, name, origin, (first, &mut reader))?;
+            refuse_before_taking(arguments, name, origin, first, &mut reader)?;
             reader = Reader::connect(nodes, &config.origin(origin).cursor(name))?;
             catch_signals();
             reader.position().map_or(first, |(offset, _)| offset.0)
@@ -173,7 +180,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         arguments,
         first,
         &mut reader,
-        (&mut committed, &mut commits),
+        &mut committed,
+        &mut commits,
         &mut out,
     );
     // What was read before a failure is printed too.
@@ -187,7 +195,8 @@ fn refuse_before_taking(
     arguments: &Arguments,
     name: &str,
     origin: u32,
-    (first, reader): (u64, &mut Reader),
+    first: u64,
+    reader: &mut Reader,
 ) -> Result<(), Failure> {
     let patience = Duration::from_millis(arguments.timeout_ms);
     let config = CursorsConfig::new()
@@ -295,7 +304,8 @@ fn print_all(
     arguments: &Arguments,
     first: u64,
     reader: &mut Reader,
-    (committed, commits): (&mut Committed, &mut Commits),
+    committed: &mut Committed,
+    commits: &mut Commits,
     out: &mut impl Write,
 ) -> Result<ExitCode, Failure> {
     refuse_late_start(arguments, first)?;
@@ -362,7 +372,8 @@ fn next_batch(
             Ok(Some(batch)) => return Ok(Some(batch)),
             Ok(None) if arguments.follow => return Ok(None),
             Err(ClientError::Failed(OutOfRange { offset, start, .. }))
-                if let Some(name) = arguments.cursor.as_ref().filter(|_| offset < start) =>
+                if offset < start
+                    && let Some(name) = &arguments.cursor =>
             {
                 return Err(missed(name, arguments.shard, offset, start));
             }
@@ -392,7 +403,7 @@ fn next_batch(
             None if is_missing => {}
             None => return Ok(None),
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -25,7 +25,7 @@ const ORDER: Duration = Duration::from_secs(10);
 const ANSWER: Duration = Duration::from_secs(10);
 /// How long a star may take to list the new address. Its primary may have to elect a leader first.
 const LISTED: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `replace`.
 #[derive(Args, Debug)]
@@ -82,7 +82,7 @@ fn announce_disk(config: &Config, security: &Security) -> Result<(), Failure> {
         if Instant::now() >= until {
             break;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     for (other, (address, why)) in &refused {
         say(format_args!(
@@ -167,7 +167,7 @@ fn wait_for_star(node: NodeId, own: &str, mut last: Status) -> std::io::Result<(
                 "warning: the star lists node {node} at {address}; {fix}"
             ));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         last = status(own).unwrap_or(last);
     }
     Ok(())
@@ -205,7 +205,7 @@ fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failur
             };
             why = lacks;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let text = format!(
         "node {node} does not have all records after {} s ({why}); fix: see `millrace status \

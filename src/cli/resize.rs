@@ -7,12 +7,13 @@
 mod moving;
 mod plan;
 
-use super::cluster::Cluster;
+use super::cluster;
 use super::nodes::Nodes;
 use super::times::seconds;
 use super::{Failure, plan_file, say};
 use clap::Args;
 use millrace::plans;
+use millrace::status::cluster::Cluster;
 use plan::Plan;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -38,7 +39,7 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let read = |path| plan_file::read(path, plans::cluster::parse);
     let wanted = arguments.file.as_deref().map(read).transpose()?;
-    let cluster = look(&arguments.nodes.addresses)?;
+    let cluster = ask_newest(&arguments.nodes.addresses)?;
     let Some(wanted) = wanted else {
         say(format_args!("{}", as_file(&cluster)))?;
         return Ok(ExitCode::SUCCESS);
@@ -65,9 +66,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 }
 
 /// The cluster, as the node with the newest list has it. A node that waits to be added has none.
-fn look(addresses: &[String]) -> Result<Cluster, Failure> {
+fn ask_newest(addresses: &[String]) -> Result<Cluster, Failure> {
     let mut addresses = addresses.to_vec();
-    let cluster = Cluster::ask(&Nodes {
+    let cluster = cluster::ask(&Nodes {
         addresses: addresses.clone(),
     })?;
     let ranks = cluster.answering().map(|(member, status)| {
@@ -78,7 +79,7 @@ fn look(addresses: &[String]) -> Result<Cluster, Failure> {
     match ranks.max_by_key(|(rank, ..)| *rank) {
         Some((_, best, members)) if members != cluster.members.len() => {
             addresses.insert(0, best.address.clone());
-            Cluster::ask(&Nodes { addresses })
+            cluster::ask(&Nodes { addresses })
         }
         _ => Ok(cluster),
     }

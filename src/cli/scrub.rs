@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// Poll interval.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time between two progress lines.
 const PROGRESS: Duration = Duration::from_secs(2);
 /// How long to wait for repairs after a finished pass or a repair request.
@@ -95,7 +95,7 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
             let is_unchecked = |log: &Log| !log.failed.is_empty() || *now && is_skipped(log);
             return Ok(open || shards.iter().any(is_unchecked));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -103,7 +103,7 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
 fn follow(node: &str, before: &[u64]) -> Result<(), Failure> {
     let mut printed_at = Instant::now();
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let shards = shards(node)?;
         let mut all = shards
             .iter()

@@ -6,20 +6,24 @@
 //! warnings: a script that restarts this cluster must not wait for them.
 
 mod details;
+mod lines;
+mod overview;
 
-use super::cluster::Cluster;
+use super::cluster;
 use super::nodes::{Nodes, status, status_text};
-use super::problems::{problems, warnings};
 use super::star::problems::of_other_clusters;
 use super::times::seconds;
 use super::{Failure, say};
 use clap::Args;
+use lines::lines;
+use millrace::status::cluster::Cluster;
+use millrace::status::problems::cluster::{problems, warnings};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// Poll interval of `--watch` and `--wait`.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Clears a terminal and goes to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
@@ -55,20 +59,20 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let until = Instant::now() + Duration::from_secs(arguments.wait.unwrap_or(0));
     loop {
-        let cluster = Cluster::ask(nodes);
+        let cluster = cluster::ask(nodes);
         let is_well = |cluster: &Cluster| problems(cluster).is_empty();
         if cluster.as_ref().is_ok_and(is_well) || Instant::now() >= until {
             let is_well = show(&cluster?)?;
             return Ok(ExitCode::from(u8::from(!is_well)));
         }
-        std::thread::sleep(LOOK.min(until.saturating_duration_since(Instant::now())));
+        std::thread::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now())));
     }
 }
 
 /// Shows the cluster again and again, until the process is interrupted.
 fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
     loop {
-        let cluster = Cluster::ask(nodes);
+        let cluster = cluster::ask(nodes);
         if std::io::stdout().is_terminal() {
             say(format_args!("{CLEAR}"))?;
         }
@@ -77,15 +81,16 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
             Err(Failure::Failed(why) | Failure::Input(why)) => say(format_args!("! {why}"))?,
         }
         say(format_args!(""))?;
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Prints the cluster and its problems. Returns true if there are none.
 fn show(cluster: &Cluster) -> Result<bool, Failure> {
-    cluster.print()?;
+    overview::print(cluster)?;
     say(format_args!(""))?;
-    let (problems, mut warnings) = (problems(cluster), warnings(cluster));
+    let problems = lines(cluster, &problems(cluster));
+    let mut warnings = lines(cluster, &warnings(cluster));
     let mut in_star = cluster.answering().filter(|(_, it)| it.star.is_some());
     if let Some((member, _)) = in_star.next() {
         warnings.extend(of_other_clusters(std::slice::from_ref(&member.address)));
@@ -111,7 +116,7 @@ fn show_each(arguments: &Arguments) -> Result<ExitCode, Failure> {
         if arguments.json {
             match status_text(address) {
                 Ok(text) => say(format_args!("{text}"))?,
-                Err(why) => errors.push(why),
+                Err(error) => errors.push(error.why),
             }
             continue;
         }
@@ -120,8 +125,9 @@ fn show_each(arguments: &Arguments) -> Result<ExitCode, Failure> {
             Err(why) => errors.push(why),
         }
     }
-    match errors.is_empty() {
-        true => Ok(ExitCode::SUCCESS),
-        false => Err(Failure::Failed(errors.join("; "))),
+    if errors.is_empty() {
+        Ok(ExitCode::SUCCESS)
+    } else {
+        Err(Failure::Failed(errors.join("; ")))
     }
 }

@@ -10,9 +10,9 @@ pub(super) fn short(cause: &str) -> &str {
     let refused = cause.strip_prefix("refused: ");
     let code = refused.unwrap_or(cause);
     let is_code = code.starts_with(|first: char| first.is_ascii_uppercase());
-    match code.find(": ").filter(|_| is_code) {
-        Some(end) => &cause[..cause.len() - code.len() + end],
-        None => cause,
+    match code.find(": ") {
+        Some(end) if is_code => &cause[..cause.len() - code.len() + end],
+        _ => cause,
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) fn milliseconds(least: u64, most: u64) -> impl Fn(&str) -> Result<u64
     move |text| whole(least, most)(&in_units(text, 1000))
 }
 
-/// The same for seconds.
+/// Like [`milliseconds`], but for seconds.
 pub(super) fn seconds(least: u64, most: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
     move |text| whole(least, most)(&in_units(text, 1_000_000))
 }

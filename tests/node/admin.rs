@@ -119,6 +119,34 @@ fn metrics(page: &str) -> BTreeMap<String, f64> {
 }
 
 #[test]
+fn a_node_serves_the_released_counters_and_its_problems() {
+    let mut set = led_by_node_1(2).started();
+    append_lines(&set, 1);
+    let released = include_str!("../data/status/7a0d4cd-primary.json");
+    let released: Value = serde_json::from_str(released).unwrap();
+    let status = set.status(1);
+    for part in ["/counters", "/shards/0/counters"] {
+        for key in released.pointer(part).unwrap().as_object().unwrap().keys() {
+            assert!(!status.pointer(part).unwrap()[key].is_null(), "{key}");
+        }
+    }
+    assert!(status["counters"]["connections_accepted"].as_u64() > Some(0));
+    assert_eq!(status["counters"]["zero_copy_sends_refused"], 0);
+    assert_eq!(status["shards"][0]["whole_history"], true);
+    set.kill(2);
+    wait_until("the leader names both problems", || {
+        let problems = set.status(1)["problems"].as_array().unwrap().clone();
+        let kinds = problems.iter().map(|it| it["kind"].as_str().unwrap());
+        kinds.eq(["cannot_commit", "peer_not_connected"])
+    });
+    let page = get(&set, 1, "/metrics").1;
+    let sample = r#"millrace_problems{kind="cannot_commit",severity="unhealthy"}"#;
+    assert_eq!(metrics(&page)[sample], 1.0);
+    // Only the node's own problem fails its health check.
+    assert_eq!(get(&set, 1, "/healthz").1.lines().count(), 1);
+}
+
+#[test]
 fn a_node_alone_tells_what_it_did() {
     let set = led_by_node_1(1)
         .with("node.admin_control = false")

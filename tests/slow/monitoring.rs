@@ -85,7 +85,7 @@ fn add_a_cursor(set: &Cluster) {
 
 /// Read from the source, because a node serves some of them only while forwarding fails.
 fn bucket_metrics() -> BTreeSet<String> {
-    let source = include_str!("../../src/admin/metrics/bucket.rs");
+    let source = include_str!("../../crates/node/src/admin/metrics/bucket.rs");
     let parts: Vec<&str> = source.split('"').collect();
     let mut names = BTreeSet::new();
     for pair in parts.windows(2) {
@@ -199,7 +199,8 @@ fn the_page_shows_a_node_that_is_killed_and_back() {
     wait_until("the page shows that the node is back", is_back);
     // Untrusted text must be shown as text, even if it contains markup.
     let evil = "<img src=x onerror=alert(1)>; fix: `<b>x</b>`";
-    let script = format!("document.getElementById('all').append(reason({evil:?})); return 1");
+    let item = format!("problem({{ text: {evil:?}, fix: {evil:?} }})");
+    let script = format!("document.getElementById('all').append({item}); return 1");
     browser.run(&script);
     browser.wait_for("<img src=x onerror=alert(1)>");
     assert_eq!(browser.run("return document.images.length"), 0);

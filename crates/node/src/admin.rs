@@ -9,7 +9,7 @@
 //! | `GET /` | a page that shows the status and keeps it up to date (`admin/page.rs`) |
 //! | `GET /livez` | 200 `ok`; 503 if only a restart helps: a core has hung for a minute |
 //! | `GET /readyz` | 200 `ok`, or 503 while the node is not ready, such as starting or lagging |
-//! | `GET /healthz` | 200 `ok`, or 503 with all reasons, one a line (`status/health.rs`) |
+//! | `GET /healthz` | 200 `ok`, or 503 with all reasons, one a line (`status/problems.rs`) |
 //! | `GET /status` | the status as JSON, as `millrace status --json` prints it |
 //! | `GET /metrics` | everything that has a number, in OpenMetrics text |
 //! | `POST /finalize` | finalizes an upgrade on this node; needs `node.admin_control` |

@@ -60,7 +60,7 @@ use members::Members;
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::types::LogId;
-use node::{Counters, Node};
+use node::Node;
 use notify::Manager;
 use preflight::Connections;
 pub use signals::Signals;
@@ -272,7 +272,7 @@ fn prepare_node(
         bucket: BucketDesk::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
-        counters: Counters::default(),
+        counters: Default::default(),
         handoffs: (0..cores).map(|_| AtomicU64::new(0)).collect(),
         new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
         core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),

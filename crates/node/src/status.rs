@@ -2,12 +2,15 @@
 //!
 //! This is the only state shared between the cores and the admin thread. A core publishes and polls
 //! for orders a few times a second. It never waits for a lock: if one is held, it tries again next
-//! time. So a slow or dead reader cannot stall a core. `admin.rs` reads the status, and
-//! `runtime/status.rs` writes it.
+//! time. The admin thread never wakes a core either. So neither monitoring nor orders can stall a
+//! core. `runtime/status.rs` writes the status, `status/problems.rs` judges it, and `admin.rs`
+//! serves it.
 
 mod behind;
 mod bucket;
-pub mod health;
+pub mod cluster;
+mod counters;
+pub mod problems;
 #[cfg(test)]
 pub(crate) mod samples;
 
@@ -16,13 +19,14 @@ pub use bucket::{
     BUCKET_THREADS, BackfillProgress, BucketAnswer, BucketDesk, BucketOrder, BucketReport,
     BucketWish, EntryPage, TaskReport,
 };
+pub use counters::ProcessCounters;
 pub use millrace_engine::shard::status::{
     Counters, Following, LinkStatus, LinkView, LogStatus, Role,
 };
 use millrace_wire::capability::Capabilities;
 
 use crate::security::Security;
-use crate::status_json::{self, Status};
+use crate::status_json::{self, Severity, Status};
 use millrace_engine::star::change;
 use millrace_wire::node_list::Change;
 use millrace_wire::roster::Group;
@@ -77,6 +81,31 @@ pub struct Snapshot {
     pub resources: Option<Resources>,
     /// The bucket, if the node has one.
     pub bucket: Arc<Option<BucketReport>>,
+    /// Why the node has no member list, and the fix; `None` if it has one.
+    pub lost_member_list: Option<String>,
+}
+
+impl Snapshot {
+    /// What the cores have seen of a log's lag.
+    pub fn behind(&self, log: LogId) -> Option<&Behind> {
+        let mut cores = self.cores.iter();
+        cores.find_map(|core| core.usage.get(&log).map(|usage| &usage.behind))
+    }
+
+    /// Finds the problems at `now`, and writes them into the status document.
+    pub fn judge(&mut self, now: Instant) {
+        let found = problems::of_node(self, now);
+        self.status.problems = Some(found.iter().map(problems::Problem::report).collect());
+        let failing = self.status.health_problems();
+        self.status.reasons = failing.iter().map(ToString::to_string).collect();
+    }
+
+    /// The lines of the problems of one severity.
+    pub fn lines(&self, severity: Severity) -> Vec<String> {
+        let problems = self.status.problems.iter().flatten();
+        let chosen = problems.filter(|problem| problem.severity == severity);
+        chosen.map(ToString::to_string).collect()
+    }
 }
 
 impl From<LinkStatus> for status_json::LinkState {
@@ -110,7 +139,7 @@ pub struct Resources {
 pub struct CoreReport {
     /// Time of the report; `None` before the first report.
     pub at: Option<Instant>,
-    /// Whether it is stopping.
+    /// Whether the core has begun to stop.
     pub stopping: bool,
     /// CPU time of its thread, nanoseconds.
     pub cpu_ns: u64,

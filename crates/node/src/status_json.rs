@@ -10,16 +10,18 @@
 mod bucket;
 mod link;
 mod log;
+mod problem;
 mod resize;
 mod security;
 mod star;
 
 pub use bucket::{Bucket, Task};
-pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
+pub use link::{CauseCode, Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Doubt, Following, Granted, Log, LogCounters,
     Role, ScrubPass, Size,
 };
+pub use problem::{ReportedProblem, Severity, Subject};
 pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
@@ -55,13 +57,13 @@ pub struct Status {
     pub cores: u64,
     /// Client requests that each core has handed to another core.
     pub core_handoffs: Vec<u64>,
-    /// Whether it is stopping.
+    /// Whether the node has begun to stop.
     pub stopping: bool,
-    /// Its HTTP port, if it has one.
+    /// The admin port; `None` if `node.admin` is off.
     pub admin: Option<Admin>,
     /// Disk space and open files; `None` without a recent measurement.
     pub resources: Option<Resources>,
-    /// Its logs, sorted by origin and shard.
+    /// The node's logs, sorted by origin and shard.
     pub shards: Vec<Log>,
     /// The links from the logs that it leads to their followers.
     pub links: Vec<Link>,
@@ -79,12 +81,15 @@ pub struct Status {
     /// The node list, and whether the cluster can be resized.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resize: Option<Resize>,
-    /// Its bucket, if it has one.
+    /// The index of keyed records and its tasks; `None` without `[bucket]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
     /// Why it is unhealthy: the lines of `/healthz`.
     #[serde(default)]
     pub reasons: Vec<String>,
+    /// Everything that the node finds wrong, here or elsewhere; `None` from an older node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<ReportedProblem>>,
 }
 
 /// A node of the cluster, as the answering node sees it.
@@ -93,7 +98,7 @@ pub struct Status {
 pub struct Member {
     /// The member's id.
     pub node: u32,
-    /// Its client address.
+    /// Where clients reach the member.
     pub address: String,
     /// Whether the answering node is connected to it, or is this member.
     pub connected: bool,
@@ -103,7 +108,7 @@ pub struct Member {
     pub disk: Option<String>,
     /// How often its disk was replaced, if known.
     pub replaced: Option<u32>,
-    /// Its rack, if `millrace resize` has given it one.
+    /// The rack that `millrace resize` has given the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
 }
@@ -114,7 +119,7 @@ pub struct Member {
 pub struct Admin {
     /// The address on which it listens.
     pub address: String,
-    /// Whether it accepts orders.
+    /// Whether the port accepts orders (`node.admin_control`).
     pub control: bool,
 }
 
@@ -176,7 +181,7 @@ pub struct Counters {
     /// Zero-copy sends that the kernel refused, and that were repeated as plain ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zero_copy_sends_refused: Option<u64>,
-    /// Counters that a later version has added.
+    /// Counters without a field here: new rows of `status/counters.rs`, or of a later version.
     #[serde(flatten)]
     pub other: BTreeMap<String, Value>,
 }
@@ -190,6 +195,16 @@ impl Status {
     /// Whether the node has an HTTP port that accepts orders.
     pub fn takes_orders(&self) -> bool {
         self.admin.as_ref().is_some_and(|admin| admin.control)
+    }
+
+    /// The problems that `/healthz` lists, from a node of any version.
+    pub fn health_problems(&self) -> Vec<ReportedProblem> {
+        let Some(problems) = &self.problems else {
+            let lines = self.reasons.iter().map(String::as_str);
+            return lines.map(ReportedProblem::of_older_node).collect();
+        };
+        let failing = problems.iter().filter(|it| it.severity.fails_health());
+        failing.cloned().collect()
     }
 
     /// The client address of a member.

@@ -13,6 +13,10 @@ pub(crate) fn primary() -> Status {
     serde_json::from_str(PRIMARY).expect("a status")
 }
 
+pub(crate) fn secondary() -> Status {
+    serde_json::from_str(SECONDARY).expect("a status")
+}
+
 fn value(text: &str) -> Value {
     serde_json::from_str(text).expect("JSON")
 }
@@ -98,6 +102,35 @@ fn a_later_node_may_add_keys_and_states() {
     assert_eq!(status.shards[0].role, Role::Other("witness".to_owned()));
     assert_eq!(status.links[0].status.to_string(), "draining");
     assert_eq!(json!(status.counters)["drops"], 3);
+}
+
+#[test]
+fn a_later_node_may_add_severities_and_subjects() {
+    let mut later = value(PRIMARY);
+    later["problems"] = json!([
+        { "kind": "flood", "severity": "wet", "about": "rack", "rack": 3, "text": "a", "fix": "b" },
+        { "kind": "disk_full", "severity": "unhealthy", "about": "log", "origin": 7, "shard": 1,
+          "text": "c", "fix": null },
+        { "kind": "task_waits", "severity": "elsewhere", "about": "node", "text": "d" },
+    ]);
+    let status: Status = serde_json::from_value(later.clone()).expect("a status");
+    let [flood, full] = &status.health_problems()[..] else {
+        panic!("{:?}", status.problems);
+    };
+    assert_eq!(flood.to_string(), "a; fix: b");
+    assert_eq!(flood.subject, Subject::Node);
+    assert_eq!(json!(full), later["problems"][1]);
+}
+
+#[test]
+fn the_reasons_of_an_older_node_are_its_problems() {
+    let mut older = primary();
+    older.reasons = vec!["core 0 is stopping".into(), "bucket: a; fix: b".into()];
+    let problems = older.health_problems();
+    let lines = Vec::from_iter(problems.iter().map(ToString::to_string));
+    assert_eq!(lines, older.reasons);
+    assert_eq!(problems[1].subject, Subject::Bucket);
+    assert_eq!(problems[1].text_and_fix(), "a; fix: b");
 }
 
 #[test]

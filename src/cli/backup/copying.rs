@@ -115,12 +115,15 @@ impl OneLog {
         patience: &mut Duration,
     ) -> Result<bool, Stopped> {
         let Held { log, end, .. } = *self.held();
-        let Some(last) = end.block.previous().filter(|_| !self.copy.is_empty()) else {
+        if self.copy.is_empty() {
+            return Ok(true);
+        }
+        let Some(last) = end.block.previous() else {
             return Ok(true);
         };
         let (ok, mut run) = fetch(client, log, last, 1, patience)?;
         let has_all = ok.committed_end >= end.block;
-        if let Some(newest) = ok.committed_end.previous().filter(|_| !has_all) {
+        if !has_all && let Some(newest) = ok.committed_end.previous() {
             run = fetch(client, log, newest, 1, patience)?.1;
         }
         let differs = match block::read_header(&run) {
@@ -152,7 +155,7 @@ impl OneLog {
             leads = None;
         }
         // After a gap the target stays: retention may be faster than this copy, without end.
-        let mut target = self.target.filter(|_| self.has_new_gap);
+        let mut target = if self.has_new_gap { self.target } else { None };
         loop {
             let first = self.held().end.block;
             let (ok, run) = fetch(client, log, first, MAX_BLOCK_BYTES as u32, patience)?;
@@ -197,7 +200,7 @@ impl OneLog {
     pub(super) fn skip_gap(&mut self) -> io::Result<bool> {
         let end = self.held().end.block;
         let start = self.resumes_at.take().filter(|it| end < it.block);
-        let Some(start) = start.filter(|_| self.outcome() == Outcome::Short) else {
+        let (Some(start), Outcome::Short) = (start, self.outcome()) else {
             return Ok(false);
         };
         self.has_new_gap = true;

@@ -3,11 +3,12 @@
 //! Each stage looks at the cluster, gives the orders that are still missing, and looks again. So a
 //! lost order or a new leader costs one round.
 
-use super::look;
+use super::ask_newest;
 use super::plan::{Plan, group, led};
-use crate::cli::cluster::{Cluster, Member, progress};
+use crate::cli::cluster::progress;
 use crate::cli::http::{admin_port_of, post};
 use crate::cli::{Failure, say};
+use millrace::status::cluster::{Cluster, Member};
 use millrace::status_json::{LinkState, Log, Status};
 use millrace::types::NodeId;
 use serde_json::{Value, json};
@@ -60,7 +61,7 @@ pub(super) fn carry_out(plan: &Plan, cluster: &Cluster, patience: Duration) -> R
     run.until_done(|run, cluster| Ok(run.list(cluster, &[])))?;
     run.until_done(|run, cluster| Ok(run.shards(cluster)))?;
     let stays = |it: &&Member| !plan.removed.contains(&it.id);
-    let staying = look(&run.addresses)?;
+    let staying = ask_newest(&run.addresses)?;
     run.addresses = staying
         .members
         .iter()
@@ -71,7 +72,8 @@ pub(super) fn carry_out(plan: &Plan, cluster: &Cluster, patience: Duration) -> R
     // A new list closes all connections. `status` should not meet them closed.
     let until = Instant::now() + RECONNECT;
     std::thread::sleep(PAUSE);
-    while Instant::now() < until && look(&run.addresses).is_ok_and(|it| is_reconnecting(&it)) {
+    while Instant::now() < until && ask_newest(&run.addresses).is_ok_and(|it| is_reconnecting(&it))
+    {
         std::thread::sleep(PAUSE);
     }
     Ok(())
@@ -91,7 +93,7 @@ impl Run<'_> {
     ) -> Result<(), Failure> {
         let (mut last, mut moved_at, mut said_at) = (Waits::new(), Instant::now(), Instant::now());
         loop {
-            let waits = match look(&self.addresses) {
+            let waits = match ask_newest(&self.addresses) {
                 Ok(cluster) => stage(self, &cluster)?,
                 Err(Failure::Failed(why) | Failure::Input(why)) => vec![why],
             };
@@ -220,7 +222,7 @@ impl Run<'_> {
             } else if let Some(line) = progress(log) {
                 waits.push(format!("{name}: {line}"));
             } else {
-                later.extend(finish(cluster, (leader, log), to.leader));
+                later.extend(finish(cluster, leader, log, to.leader));
             }
         }
         for (leader, given) in targets.into_values() {
@@ -233,7 +235,7 @@ impl Run<'_> {
 
 /// After a shard's move, waits for the deletions, and hands over to the preferred leader. A node
 /// that does not answer does both when it returns.
-fn finish(cluster: &Cluster, (leader, log): (&Member, &Log), preferred: NodeId) -> Option<String> {
+fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> Option<String> {
     let (shard, roster) = (log.shard, log.roster.as_ref()?);
     let mut former = cluster
         .answering()

@@ -1,12 +1,14 @@
 //! Decides what a resize does, and refuses one that could stall or lose records. It changes
 //! nothing.
 
-use crate::cli::cluster::{Cluster, JOIN_FIX, Member, joined};
+use crate::cli::cluster::joined;
 use crate::cli::nodes::status;
 use crate::cli::star::decode;
 use millrace::placement::{self, Machine};
 use millrace::plans::cluster::{Node, Wanted};
 use millrace::star::change;
+use millrace::status::cluster::{Cluster, Member};
+use millrace::status::problems::Problem;
 use millrace::status_json::{Log, Status};
 use millrace::types::{NodeId, OriginId, ShardId};
 use millrace::wire::roster::{Group, Roster};
@@ -22,7 +24,7 @@ pub(super) struct Plan {
 }
 
 pub(super) struct Shard {
-    /// Its voters now.
+    /// The shard's voters now.
     pub(super) from: Group,
     pub(super) to: Group,
     bytes: u64,
@@ -113,10 +115,10 @@ impl Plan {
     fn check_racks(&self) -> Result<(), String> {
         let racks: BTreeSet<_> = self.wanted.nodes.iter().map(|it| &it.rack).collect();
         let copies = self.wanted.copies();
-        match self
-            .fullest_rack()
-            .filter(|_| racks.len() >= 3 && copies >= 3)
-        {
+        if racks.len() < 3 || copies < 3 {
+            return Ok(());
+        }
+        match self.fullest_rack() {
             Some((count, shard, rack)) if 2 * count > copies => Err(format!(
                 "rack {rack} would have {count} of the {copies} copies of shard {shard}; fix: \
                  lower `copies`, or add nodes in other racks"
@@ -145,10 +147,12 @@ impl Plan {
     /// A copy that leaves may be the last good one of a block that is damaged elsewhere.
     pub(super) fn check_damage(&self, cluster: &Cluster) -> Result<(), String> {
         for (shard, it) in self.shards.iter().enumerate() {
-            let moves = it.from.nodes != it.to.nodes;
+            if it.from.nodes == it.to.nodes {
+                continue;
+            }
             let keepers = cluster.answering();
             for (member, status) in keepers.filter(|(at, _)| it.keepers().any(|id| id == at.id)) {
-                let log = status.shard(shard as u16).filter(|_| moves);
+                let log = status.shard(shard as u16);
                 if log.is_some_and(|it| !it.damage.faulty.is_empty() || !it.failed.is_empty()) {
                     return Err(format!(
                         "shard {shard} is damaged or closed on node {}, which is to keep it; fix: \
@@ -244,15 +248,13 @@ impl Plan {
                 ));
             }
         }
-        for (member, status) in cluster.answering().filter(|_| nodes > 1) {
+        for (member, status) in cluster.answering() {
             let resize = status.resize.clone().unwrap_or_default();
             let is_alone =
                 resize.needs_join || cluster.members.len() == 1 && resize.version.is_none();
-            if is_alone && self.wanted.node(member.id).is_some() {
-                let (id, shards) = (member.id, self.shards.len());
-                all.push(format!(
-                    "node {id} {JOIN_FIX} and cluster.shards = {shards}"
-                ));
+            if nodes > 1 && is_alone && self.wanted.node(member.id).is_some() {
+                let (node, shards) = (member.id, self.shards.len());
+                all.push(Problem::NodeListedAlone { node, shards }.to_string());
             }
         }
         all

@@ -4,7 +4,7 @@
 //! harmless, so [`commit`] retries. A forced promotion is sent only once, because every repetition
 //! would create a new topology version.
 
-use super::watch::{GRACE, LOOK, PATIENCE, Seen, Watch};
+use super::watch::{GRACE, PATIENCE, POLL_INTERVAL, Seen, Watch};
 use crate::cli::http::{admin_port_of, post};
 use crate::cli::{Failure, say};
 use millrace::limits::STAR_START_MS;
@@ -76,7 +76,7 @@ pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Resu
     let (until, mut was_accepted) = (Instant::now() + RETRY, false);
     while watch.version() == checked {
         let (pause, failure) = match watch.leader(0).map(|leader| send(leader, order)) {
-            None => (LOOK, watch.no_leader(0)),
+            None => (POLL_INTERVAL, watch.no_leader(0)),
             Some(Ok(())) => {
                 was_accepted = true;
                 (2 * GRACE, Refusal::Busy.into())
@@ -84,7 +84,7 @@ pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Resu
             Some(Err(Failure::Failed(why)))
                 if was_accepted || transient.iter().any(|it| it.to_string() == why) =>
             {
-                (LOOK, Failure::Failed(why))
+                (POLL_INTERVAL, Failure::Failed(why))
             }
             Some(Err(failure)) => return Err(failure),
         };
@@ -164,9 +164,10 @@ pub(super) fn await_appends(
             watch.version()
         )));
     }
-    if let Some(Seen {
-        node, cluster: id, ..
-    }) = rival(watch, cluster, from).filter(|_| from.is_forced())
+    if from.is_forced()
+        && let Some(Seen {
+            node, cluster: id, ..
+        }) = rival(watch, cluster, from)
     {
         say(format_args!(
             "warning: node {node} of cluster {id} does not follow cluster {cluster} yet; if that \

@@ -33,7 +33,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let here = named_cluster(&watch, &arguments.nodes)?;
     let needed = watch.majority(here);
     watch.wait(PATIENCE, |it| {
-        let has_voters = |shard| it.lacks_majority((here, shard), |_| true).is_none();
+        let has_voters = |shard| it.lacks_majority(here, shard, |_| true).is_none();
         it.is_complete() || it.nodes(here).count() >= needed && it.shards().all(has_voters)
     });
     if arguments.yes {
@@ -154,11 +154,12 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
     // A replica that lost its data cannot vote. It regains its vote once all nodes of its cluster
     // run as mirrors, so the voters need counting only if some node does not answer.
     let all_answer = count == node.status.members.len();
-    for shard in watch.shards().filter(|_| !all_answer) {
+    let to_count = if all_answer { 0..0 } else { watch.shards() };
+    for shard in to_count {
         let can_vote = |it: &Seen| it.can_vote(shard);
         let has_roster = |it: &Seen| it.shard(shard).is_some_and(|it| it.roster.is_some());
         let voters = watch.nodes(here).filter(|it| can_vote(it)).count();
-        let needed = match watch.lacks_majority((here, shard), can_vote) {
+        let needed = match watch.lacks_majority(here, shard, can_vote) {
             Some(voters) => voters.len() / 2 + 1,
             None if voters < needed && !watch.nodes(here).any(has_roster) => needed,
             None => continue,

@@ -5,7 +5,7 @@
 //! `offline/salvage/tails.rs` finds and moves the tails, and makes an interrupted run repeatable.
 
 use super::end_preview;
-use super::watch::{GRACE, LOOK, PATIENCE, Watch};
+use super::watch::{GRACE, PATIENCE, POLL_INTERVAL, Watch};
 use crate::cli::credentials::credentials;
 use crate::cli::print::Shown;
 use crate::cli::{ConfigArguments, Failure, backup, say};
@@ -155,7 +155,7 @@ fn chain(client: &mut Client, log: LogId, end: BlockNo) -> io::Result<Chain> {
     let (ok, bytes) = loop {
         match client.blocks(log, last, 1) {
             Err(error) if backup::is_later(&error) && Instant::now() < until => {
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
             answer => break answer.map_err(io::Error::other)?,
         }

@@ -60,7 +60,7 @@ struct LogRow<'a> {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let watch = problems::look(&arguments.nodes.addresses)?;
+    let watch = problems::ask_all(&arguments.nodes.addresses)?;
     if arguments.toml {
         let text = millrace::plans::star::write(watch.topology()?);
         say(format_args!("{text}"))?;
@@ -108,7 +108,7 @@ fn node<'a>(watch: &'a Watch, cluster: OriginId, node: &'a Node) -> NodeRow<'a> 
         cluster: cluster.0,
         node: node.id.0,
         address: &node.address,
-        error: seen.is_none().then(|| watch.absence(&node.address)),
+        error: seen.is_none().then(|| watch.absence(&node.address).why),
         shards: seen
             .iter()
             .flat_map(|it| &it.status.shards)

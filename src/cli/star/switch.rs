@@ -88,7 +88,7 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     let weak = |it: &Watch| {
         let is_ready = |node: &Seen| obstacle(node, &ends).is_none();
         it.shards()
-            .find(|shard| it.lacks_majority((to, *shard), is_ready).is_some())
+            .find(|shard| it.lacks_majority(to, *shard, is_ready).is_some())
     };
     let patience = Duration::from_millis(SWITCH_LAG_MS);
     if watch.wait(patience, |it| ready(it) >= needed && weak(it).is_none()) {
@@ -98,7 +98,7 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     let causes = listed.flat_map(|it| &it.nodes).filter_map(|node| {
         let why = match watch.nodes(to).find(|it| it.node == node.id) {
             Some(seen) => obstacle(seen, &ends)?,
-            None => watch.absence(&node.address),
+            None => watch.absence(&node.address).why,
         };
         Some(format!("\n  node {}: {why}", node.id))
     });

@@ -4,8 +4,10 @@
 //! the condition that it needs, so a dead or frozen node delays nothing else.
 
 use crate::cli::Failure;
-use crate::cli::nodes::status;
+use crate::cli::nodes;
 use millrace::star::change::Refusal;
+use millrace::status::cluster::NoStatus;
+use millrace::status::problems::Problem;
 use millrace::status_json::{Log, LogStar, Role, Roster, Settings, Status};
 use millrace::types::{NodeId, OriginId};
 use millrace::wire::topology::{Topology, Version};
@@ -15,13 +17,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Poll interval. Cores publish their status at the same rate.
-pub(super) const LOOK: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for nodes that a command can do without.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for nodes that a command needs, or for an election.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
-type Polled = (String, Result<Status, String>);
+type Polled = (String, Result<Status, NoStatus>);
 
 /// A node that answers.
 #[derive(Clone)]
@@ -105,7 +107,7 @@ pub(super) struct Watch {
     /// Whether to ask the nodes that the topology names.
     follows: bool,
     asked: BTreeSet<String>,
-    answers: BTreeMap<String, Result<Seen, String>>,
+    answers: BTreeMap<String, Result<Seen, NoStatus>>,
     sender: SyncSender<Polled>,
     receiver: Receiver<Polled>,
 }
@@ -146,8 +148,8 @@ impl Watch {
         if self.asked.insert(address.to_owned()) {
             let (sender, address) = (self.sender.clone(), address.to_owned());
             thread::spawn(move || {
-                while sender.send((address.clone(), status(&address))).is_ok() {
-                    thread::sleep(LOOK);
+                while sender.send((address.clone(), nodes::ask(&address))).is_ok() {
+                    thread::sleep(POLL_INTERVAL);
                 }
             });
         }
@@ -171,14 +173,14 @@ impl Watch {
     }
 
     /// Learns a node's topology, unless the node belongs to another star.
-    fn follow(&mut self, seen: Seen) -> Result<Seen, String> {
+    fn follow(&mut self, seen: Seen) -> Result<Seen, NoStatus> {
         let first = self.first.get_or_insert_with(|| seen.clone());
         if seen.setting(|it| it.star_fingerprint) != first.setting(|it| it.star_fingerprint) {
-            return Err(format!(
+            return Err(NoStatus::absent(format!(
                 "{}: a node of another star answers there; fix: correct the address, or compare \
                  star.origin and cluster.shards",
                 seen.address
-            ));
+            )));
         }
         let home = first.cluster;
         // The topology has a replaced node's old address until the primary has committed the new.
@@ -237,7 +239,7 @@ impl Watch {
     /// The node at an address, or why there is none.
     pub(super) fn at(&self, address: &str) -> Result<&Seen, String> {
         match self.answers.get(address) {
-            Some(answer) => answer.as_ref().map_err(String::clone),
+            Some(answer) => answer.as_ref().map_err(|error| error.why.clone()),
             None => Err(format!(
                 "{address}: no answer in time; fix: check that the node runs and can be reached"
             )),
@@ -245,10 +247,13 @@ impl Watch {
     }
 
     /// Why the node that the topology lists at an address is not among [`Watch::nodes`].
-    pub(super) fn absence(&self, address: &str) -> String {
-        self.at(address).err().unwrap_or_else(|| {
+    pub(super) fn absence(&self, address: &str) -> NoStatus {
+        if let Some(Err(error)) = self.answers.get(address) {
+            return error.clone();
+        }
+        NoStatus::absent(self.at(address).err().unwrap_or_else(|| {
             format!("{address}: another node answers there; fix: correct the star's addresses")
-        })
+        }))
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Seen> {
@@ -271,7 +276,8 @@ impl Watch {
     /// The voters of a shard in a resized cluster of which too few nodes fulfil `counts`.
     pub(super) fn lacks_majority(
         &self,
-        (cluster, shard): (OriginId, u16),
+        cluster: OriginId,
+        shard: u16,
         counts: impl Fn(&Seen) -> bool,
     ) -> Option<&[u32]> {
         let rosters = self
@@ -309,15 +315,16 @@ impl Watch {
         self.newest.is_some() && self.leader(0).is_some() && self.nodes(self.primary()).all(is_new)
     }
 
-    pub(super) fn no_leader(&self, shard: u16) -> Failure {
+    /// The problem of a shard that has no leader in the primary.
+    pub(super) fn leaderless(&self, shard: u16) -> Problem {
         if self.has_lost_star() {
-            return Refusal::LostStar.into();
+            return Problem::PrimaryLostStar {};
         }
-        Failure::Failed(format!(
-            "shard {shard} has no leader with the current topology in the primary, cluster {}; \
-             fix: run `millrace status` there, and start a majority of its nodes; if it is lost, \
-             stop all its nodes, and run `millrace star promote --force` on a secondary",
-            self.primary()
-        ))
+        let cluster = self.primary().0;
+        Problem::PrimaryLeaderless { cluster, shard }
+    }
+
+    pub(super) fn no_leader(&self, shard: u16) -> Failure {
+        Failure::Failed(self.leaderless(shard).to_string())
     }
 }

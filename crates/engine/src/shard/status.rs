@@ -91,7 +91,7 @@ pub struct LogStatus {
     pub roster: Option<millrace_wire::roster::Roster>,
     /// What this leader's move waits for.
     pub obstacle: Option<Obstacle>,
-    /// Its part in a star.
+    /// The log's part in a star.
     pub star: crate::star::Status,
 }
 
@@ -136,33 +136,40 @@ pub struct ScrubView {
     pub found: u64,
 }
 
-/// Counts since the process started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
-    /// Batches accepted from clients.
-    pub appends: u64,
-    /// Retries of batches that were in the log already.
-    pub retries: u64,
-    /// Blocks sealed here as leader.
-    pub blocks_sealed: u64,
-    /// Blocks admitted here as follower.
-    pub blocks_admitted: u64,
-    /// Blocks or batches refused for a CRC.
-    pub crc_failures: u64,
-    /// Blocks truncated, torn tails included.
-    pub blocks_cut: u64,
-    /// Times that the log was discarded and reset to the leader's log start.
-    pub resets: u64,
-    /// Bytes handed to the disk, padding included.
-    pub bytes_written: u64,
-    /// Damage found: ranges of blocks, headers of segments, copies of the checkpoint.
-    pub damage_found: u64,
-    /// Blocks written again with the right bytes.
-    pub blocks_repaired: u64,
-    /// Segment headers and checkpoint copies rewritten from memory.
-    pub rewritten: u64,
-    /// Passes of the scrub that ended.
-    pub scrubs: u64,
-    /// Bytes that they read.
-    pub scrub_bytes: u64,
+/// Calls the macro `$then` with the counters of a log. A row makes the field of [`Counters`], the
+/// key in the status document, and the metric.
+///
+/// A row has the name, the type in the document, the metric's name if it has one, and the help. A
+/// new counter is an `Option<u64>` in the document, because older nodes lack it.
+#[macro_export]
+macro_rules! with_log_counters {
+    ($then:ident) => {
+        $then! {
+            appends: u64, Some("appends"), "Batches accepted from clients";
+            retries: u64, None, "Retries of batches that were in the log already";
+            blocks_sealed: u64, Some("blocks_sealed"), "Blocks sealed here as leader";
+            blocks_admitted: u64, Some("blocks_admitted"), "Blocks admitted here as follower";
+            crc_failures: u64, Some("crc_failures"), "Blocks or batches refused for a CRC";
+            blocks_cut: u64, Some("blocks_cut"), "Blocks cut off, torn or truncated";
+            resets: u64, None, "Times that the log was reset to the leader's log start";
+            bytes_written: u64, Some("written_bytes"), "Bytes handed to the disk, padding included";
+            damage_found: u64, Some("damage_found"), "Damage found in the log's files";
+            blocks_repaired: u64, Some("blocks_repaired"), "Damaged blocks repaired";
+            rewritten: u64, Some("rewritten"), "Damaged headers and checkpoint copies rewritten";
+            scrubs: u64, Some("scrubs"), "Passes of the scrub that ended";
+            scrub_bytes: u64, Some("scrubbed_bytes"), "Bytes read by the scrub";
+        }
+    };
 }
+
+macro_rules! counters {
+    ($($name:ident: $type:ty, $metric:expr, $help:literal;)*) => {
+        /// Counts since the process started.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        pub struct Counters {
+            $(#[doc = $help] pub $name: u64,)*
+        }
+    };
+}
+
+with_log_counters!(counters);

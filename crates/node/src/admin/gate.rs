@@ -30,7 +30,7 @@ pub fn check(
             return Err((403, text.to_owned()));
         }
     }
-    let Some(need) = need.filter(|_| security.rules_version().is_some()) else {
+    let (Some(need), Some(_)) = (need, security.rules_version()) else {
         return Ok(session.is_some());
     };
     let mut pass = Pass::new(session, false);
@@ -51,11 +51,10 @@ pub fn token(header: &[u8]) -> Option<Vec<u8>> {
     if scheme.eq_ignore_ascii_case(b"bearer") {
         return Some(rest.trim_ascii().to_vec());
     }
-    let is_basic = scheme.eq_ignore_ascii_case(b"basic");
-    let both = STANDARD
-        .decode(rest.trim_ascii())
-        .ok()
-        .filter(|_| is_basic)?;
+    if !scheme.eq_ignore_ascii_case(b"basic") {
+        return None;
+    }
+    let both = STANDARD.decode(rest.trim_ascii()).ok()?;
     let colon = both.iter().position(|byte| *byte == b':')?;
     Some(both[colon + 1..].to_vec())
 }

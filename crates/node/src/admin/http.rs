@@ -9,7 +9,8 @@ use super::listen::{self, Limits};
 use super::resize;
 use super::{Admin, bucket, gate, metrics, page, star};
 use crate::security::Need;
-use crate::status::{Board, Order, Role, Wish, health};
+use crate::status::{Board, Order, Role, Wish};
+use crate::status_json::Severity;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
@@ -20,7 +21,7 @@ use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::types::{LogId, NodeId, ShardId};
 use serde_json::json;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -123,11 +124,11 @@ async fn of_no_web_page(State(desk): State<Desk>, request: Request, next: Next) 
 }
 
 async fn livez(State(desk): State<Desk>) -> Response {
-    verdict(&health::hung(&desk.board.snapshot(), Instant::now()))
+    verdict(&desk.board.snapshot().lines(Severity::Fatal))
 }
 
 async fn readyz(State(desk): State<Desk>) -> Response {
-    verdict(&health::unready(&desk.board.snapshot(), Instant::now()))
+    verdict(&desk.board.snapshot().lines(Severity::Unready))
 }
 
 async fn healthz(State(desk): State<Desk>) -> Response {
@@ -179,9 +180,10 @@ async fn order(State(desk): State<Desk>, Path((peer, action)): Path<(String, Str
     let known: Vec<String> = peers.iter().map(NodeId::to_string).collect();
     let found = peer.parse().map(NodeId).ok();
     let Some(node) = found.filter(|node| peers.contains(node)) else {
-        let known = match known.is_empty() {
-            true => "it is a cluster by itself".to_owned(),
-            false => format!("its peers are {}", known.join(", ")),
+        let known = if known.is_empty() {
+            "it is a cluster by itself".to_owned()
+        } else {
+            format!("its peers are {}", known.join(", "))
         };
         let text = format!("this node has no link with node {peer}: {known}");
         return refuse(StatusCode::NOT_FOUND, text);
@@ -290,9 +292,10 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
             refuse(StatusCode::CONFLICT, text.to_owned())
         }
         Ok(logs) => {
-            let text = match read {
-                true => format!("{} logs are being read", logs.len()),
-                false => format!("repair requested for {} logs", logs.len()),
+            let text = if read {
+                format!("{} logs are being read", logs.len())
+            } else {
+                format!("repair requested for {} logs", logs.len())
             };
             json_page(StatusCode::OK, &json!({ "logs": logs.len(), "text": text }))
         }

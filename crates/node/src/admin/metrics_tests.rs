@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::status::samples::{link, node, shard};
-use crate::status::{BucketReport, CoreReport, Following, Resources, TaskReport};
+use crate::status::{
+    BucketReport, CoreReport, Following, LinkStatus, LinkUsage, LogStatus, Resources, Role,
+    ShardUsage, TaskReport,
+};
 use crate::status_json::Denials;
 use millrace_engine::star::MirrorView;
 use millrace_wire::cursors::{Entry, Name};
@@ -10,6 +13,7 @@ use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, Epoch, Offset, OriginId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The metrics of a330931, which include those of the older releases.
 const RELEASED: &str = include_str!("../../../../tests/data/status/a330931-metrics.txt");
@@ -78,7 +82,7 @@ fn bucket_with_a_task() -> BucketReport {
 fn node_with_everything() -> Snapshot {
     let now = Instant::now();
     let mut usage = ShardUsage::default();
-    usage.behind.look(now, Some((BlockNo(2), BlockNo(1))));
+    usage.behind.sample(now, Some((BlockNo(2), BlockNo(1))));
     usage.links.insert(NodeId(2), LinkUsage::default());
     let mut node = node(CoreReport {
         at: Some(now),
@@ -123,5 +127,18 @@ fn every_released_metric_keeps_its_name_type_and_labels() {
     assert!(RELEASED.lines().count() > 100);
     for family in RELEASED.lines() {
         assert!(served.contains(family), "no `{family}` in {served:#?}");
+    }
+}
+
+#[test]
+fn a_problem_is_counted_under_its_kind() {
+    let mut node = node(CoreReport::default());
+    node.judge(Instant::now());
+    let page = page(node).unwrap();
+    for line in [
+        r#"millrace_problems{kind="core_starting",severity="unready"} 1"#,
+        r#"millrace_problems{kind="disk_full",severity="unhealthy"} 0"#,
+    ] {
+        assert!(page.contains(line), "no {line} in {page}");
     }
 }

@@ -11,7 +11,9 @@ use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::Blocking;
 use crate::security::Security;
-use crate::status::{Board, BucketDesk, CoreReport, Mailbox, Slot, Snapshot, StarOrder};
+use crate::status::{
+    Board, BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, Snapshot, StarOrder,
+};
 use millrace_engine::shard::LogStatus;
 use millrace_wire::capability::Capabilities;
 use millrace_wire::node_list::Change;
@@ -49,7 +51,7 @@ pub(super) struct Node {
     pub(super) bucket: BucketDesk,
     pub(super) star_orders: Mailbox<StarOrder>,
     pub(super) started: Instant,
-    pub(super) counters: Counters,
+    pub(super) counters: ProcessCounters,
     /// For each core, the requests that it has passed on because another core owns their log.
     pub(super) handoffs: Vec<AtomicU64>,
     /// For each core, the lanes that others have opened to it and that it has not taken yet.
@@ -67,25 +69,6 @@ pub(super) struct Node {
     pub(super) cpus: Vec<usize>,
     /// The connection limits of each core.
     pub(super) connections: Connections,
-}
-
-/// Counts of the process since its start.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    /// Frames refused for their CRC or lengths.
-    pub(super) bad_frames: AtomicU64,
-    /// Frames of an unknown type.
-    pub(super) unknown_frames: AtomicU64,
-    /// Hellos refused.
-    pub(super) refused_peers: AtomicU64,
-    /// Connections accepted.
-    pub(super) accepted: AtomicU64,
-    /// Connections refused at a core's connection limit or for lack of a descriptor.
-    pub(super) refused: AtomicU64,
-    /// Zero-copy sends that the kernel made without a copy, made with one, and refused.
-    pub(super) sends_uncopied: AtomicU64,
-    pub(super) sends_copied: AtomicU64,
-    pub(super) sends_refused: AtomicU64,
 }
 
 impl Node {

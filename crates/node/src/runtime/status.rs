@@ -5,7 +5,9 @@
 
 use super::node::Node;
 use super::resources;
-use crate::status::{CoreReport, Resources, ShardUsage, Slot, Snapshot, health};
+use crate::datadir::identity;
+use crate::status::problems::node::blocks_behind;
+use crate::status::{CoreReport, Resources, ShardUsage, Slot, Snapshot};
 use crate::status_json::{self as json, Status};
 use millrace_engine::shard::LogStatus;
 use millrace_engine::shard::status::{Account, DamageView, LinkView, Role, ScrubView};
@@ -15,7 +17,6 @@ use millrace_wire::capability::Capabilities;
 use millrace_wire::record;
 use millrace_wire::topology::{Cluster, Topology};
 use millrace_wire::types::{BlockNo, LogId, OriginId};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -28,23 +29,21 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
     shards.sort_by_key(|status| status.log);
     let resources = resources::last();
     let bucket = node.bucket.report.read();
+    let is_lost = node.members.standing().is_lost();
     let mut snapshot = Snapshot {
         status: document(node, &shards, &cores, resources),
         shards,
         cores,
         resources,
         bucket,
+        lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };
     snapshot.status.bucket = (*snapshot.bucket).as_ref().map(|bucket| bucket.status());
-    snapshot.status.reasons = health::reasons(&snapshot, Instant::now());
-    if node.members.standing().is_lost() {
-        let reason = crate::datadir::identity::lost_list(&node.config);
-        snapshot.status.reasons.push(reason);
-    }
+    snapshot.judge(Instant::now());
     snapshot
 }
 
-/// The status without the bucket and without the reasons why the node is unhealthy.
+/// The status without the bucket and without the problems.
 fn document(
     node: &Node,
     logs: &[LogStatus],
@@ -104,6 +103,7 @@ fn document(
         resize: Some(super::resize::status(node, logs)),
         bucket: None,
         reasons: Vec::new(),
+        problems: None,
     }
 }
 
@@ -115,35 +115,31 @@ fn sum(cores: &[Arc<CoreReport>], of: fn(&CoreReport) -> usize) -> u64 {
     cores.iter().map(|core| of(core) as u64).sum()
 }
 
+/// The figures that other parts of the node keep, and the counters of `status/counters.rs`.
 fn counters(node: &Node, logs: &[LogStatus], cores: &[Arc<CoreReport>]) -> json::Counters {
-    json::Counters {
-        records_encoded: record::records_encoded(),
-        crc_failures: logs.iter().map(|log| log.counters.crc_failures).sum(),
-        bad_frames: count(&node.counters.bad_frames),
-        unknown_frames: count(&node.counters.unknown_frames),
-        refused_peers: count(&node.counters.refused_peers),
-        connections_accepted: count(&node.counters.accepted),
-        connections_refused: count(&node.counters.refused),
-        handoffs: node.handoffs.iter().map(count).sum(),
-        connections_open: sum(cores, |core| core.connections_open),
-        buffer_bytes: sum(cores, |core| core.buffer_bytes),
-        segments_ready: node.spares.ready() as u64,
-        disk_nearly_full: node.spares.short.load(Ordering::Relaxed),
-        segments_provided_ready: count(&node.spares.provided_ready),
-        segments_provided_cold: count(&node.spares.provided_cold),
-        segments_provided_reused: Some(count(&node.spares.provided_reused)),
-        zero_copy_sends_uncopied: Some(count(&node.counters.sends_uncopied)),
-        zero_copy_sends_copied: Some(count(&node.counters.sends_copied)),
-        zero_copy_sends_refused: Some(count(&node.counters.sends_refused)),
-        other: BTreeMap::new(),
+    let mut counters = serde_json::json!({
+        "records_encoded": record::records_encoded(),
+        "crc_failures": logs.iter().map(|log| log.counters.crc_failures).sum::<u64>(),
+        "handoffs": node.handoffs.iter().map(count).sum::<u64>(),
+        "connections_open": sum(cores, |core| core.connections_open),
+        "buffer_bytes": sum(cores, |core| core.buffer_bytes),
+        "segments_ready": node.spares.ready(),
+        "disk_nearly_full": node.spares.short.load(Ordering::Relaxed),
+        "segments_provided_ready": count(&node.spares.provided_ready),
+        "segments_provided_cold": count(&node.spares.provided_cold),
+        "segments_provided_reused": count(&node.spares.provided_reused),
+    });
+    for (name, value) in node.counters.read() {
+        counters[name] = value.into();
     }
+    serde_json::from_value(counters).expect("every released counter has a value")
 }
 
 fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
     let leader = status.leader.map(|leader| leader.0);
     let behind = |usage: &ShardUsage| {
         Some(json::Behind {
-            blocks: health::blocks_behind(status, &usage.behind)?,
+            blocks: blocks_behind(status, &usage.behind)?,
             seconds: usage.behind.age(Instant::now()).as_secs_f64(),
         })
     };
@@ -181,6 +177,7 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
             text: view.text(),
             fix: view.fix(),
         }),
+        whole_history: status.recovered_end.map(|_| status.star.can_vote),
         catch_up: json::CatchUp {
             bytes_per_s: status.catch_up_bytes_per_s,
             active: status.catches_up,
@@ -195,25 +192,7 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
         cursors: cursors(status),
         roster: super::resize::roster(status),
         cpu_s: usage.map_or(0, |usage| usage.cpu_ns) as f64 / 1e9,
-        counters: log_counters(status),
-    }
-}
-
-fn log_counters(status: &LogStatus) -> json::LogCounters {
-    json::LogCounters {
-        appends: status.counters.appends,
-        retries: status.counters.retries,
-        blocks_sealed: status.counters.blocks_sealed,
-        blocks_admitted: status.counters.blocks_admitted,
-        crc_failures: status.counters.crc_failures,
-        blocks_cut: status.counters.blocks_cut,
-        resets: status.counters.resets,
-        bytes_written: status.counters.bytes_written,
-        damage_found: status.counters.damage_found,
-        blocks_repaired: status.counters.blocks_repaired,
-        rewritten: status.counters.rewritten,
-        scrubs: status.counters.scrubs,
-        scrub_bytes: status.counters.scrub_bytes,
+        counters: status.counters.into(),
     }
 }
 

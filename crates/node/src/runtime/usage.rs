@@ -30,7 +30,7 @@ impl Usage {
     /// Samples how far a log is behind its leader.
     pub(super) fn note_lag(&self, log: usize, now: Instant, shard: &ReplicatedLog) {
         let behind = &mut self.logs.borrow_mut()[log].behind;
-        behind.look(now, shard.committed_there_and_here());
+        behind.sample(now, shard.committed_there_and_here());
     }
 
     /// Counts a frame received from a peer, and the time spent on it since `began`.

@@ -24,7 +24,7 @@ pub struct Behind {
 
 impl Behind {
     /// Takes a sample. `committed` holds the leader's high watermark, then this follower's.
-    pub fn look(&mut self, now: Instant, committed: Option<(BlockNo, BlockNo)>) {
+    pub fn sample(&mut self, now: Instant, committed: Option<(BlockNo, BlockNo)>) {
         let Some((there, here)) = committed else {
             *self = Behind::default();
             return;

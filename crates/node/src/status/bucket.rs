@@ -17,9 +17,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a loss of records makes the node unhealthy.
-const LOSS_SHOWN: Duration = Duration::from_secs(3600);
-
 /// Name prefix of the bucket's threads. A panic in one does not stop the node: these threads parse
 /// external input, they are restarted, and no core depends on them.
 pub const BUCKET_THREADS: &str = "bucket-";
@@ -27,7 +24,7 @@ pub const BUCKET_THREADS: &str = "bucket-";
 /// The bucket of a node.
 #[derive(Clone, Debug, Default)]
 pub struct BucketReport {
-    /// Its name.
+    /// The setting `bucket.name`.
     pub name: String,
     /// Where its HTTP API listens.
     pub listen: Option<String>,
@@ -49,14 +46,14 @@ pub struct BucketReport {
     pub removed: u64,
     /// Threads of the bucket that failed and were started again.
     pub restarts: u64,
-    /// Its tasks, by name.
+    /// The tasks, sorted by name.
     pub tasks: Vec<TaskReport>,
 }
 
 /// One task, which forwards records to a target.
 #[derive(Clone, Debug)]
 pub struct TaskReport {
-    /// Its name.
+    /// The `name` of the task's `[[forward]]` table.
     pub name: String,
     /// Status of the link to the target.
     pub status: LinkStatus,
@@ -88,7 +85,7 @@ pub struct TaskReport {
     pub requeues: bool,
     /// What the last loss was.
     pub last_loss: String,
-    /// Refusals of the target, by HTTP status; 0 for no answer.
+    /// The target's error responses, by HTTP status; 0 for no answer.
     pub errors: BTreeMap<u16, u64>,
     /// Pending references, by entry.
     pub pending: BTreeMap<Arc<str>, u64>,
@@ -117,32 +114,6 @@ impl TaskReport {
         self.is_half_gone && !(self.status == LinkStatus::Replicating && is_in_time)
     }
 
-    fn reasons(&self) -> impl Iterator<Item = String> {
-        let name = &self.name;
-        let fix = match self.status {
-            LinkStatus::Paused => format!("`millrace forward resume {name}`"),
-            LinkStatus::Replicating => "use a faster line, or send fewer records".to_owned(),
-            _ => format!("{} ({})", self.fix, self.cause),
-        };
-        let lost = self.since_loss.filter(|since| *since < LOSS_SHOWN);
-        let lost = lost.map(|since| {
-            format!(
-                "task {name} has lost {} records, the last {} s ago; fix: see `millrace forward \
-                 list` for the cause; this line stays for an hour after a loss",
-                self.lost_for_good,
-                since.as_secs()
-            )
-        });
-        let near = self.is_loss_near().then(|| {
-            format!(
-                "task {name} has {} records pending, and retention will soon remove the oldest; \
-                 fix: {fix}, or keep more (log.retention_bytes, log.retention_age_s)",
-                self.pending()
-            )
-        });
-        lost.into_iter().chain(near)
-    }
-
     fn status(&self) -> Task {
         let entries = self.pending.iter().filter(|(_, pending)| **pending > 0);
         Task {
@@ -169,31 +140,6 @@ impl TaskReport {
 }
 
 impl BucketReport {
-    /// How every line of [`BucketReport::reasons`] begins.
-    pub const REASON: &str = "bucket: ";
-
-    /// Why the bucket makes the node unhealthy. A target that is away does not, until records are
-    /// about to be lost: an edge node is made for that.
-    pub fn reasons(&self) -> Vec<String> {
-        let closed = self.problem.iter().map(|problem| {
-            format!(
-                "the index of the bucket is closed, and nothing is forwarded: {problem}; fix: see \
-                 the node's log for why"
-            )
-        });
-        let stuck = self.stuck.iter().map(|why| {
-            format!("{why}, so later records are not forwarded; fix: see `millrace status`")
-        });
-        let left_out = self.last_left_out.iter();
-        let left_out = left_out.filter(|(since, _)| *since < LOSS_SHOWN);
-        let all = closed
-            .chain(stuck)
-            .chain(left_out.map(|(_, why)| why.clone()));
-        let all = all.chain(self.tasks.iter().flat_map(TaskReport::reasons));
-        all.map(|reason| format!("{}{reason}", Self::REASON))
-            .collect()
-    }
-
     /// The part `bucket` of the node's status.
     pub fn status(&self) -> Bucket {
         Bucket {

@@ -23,6 +23,7 @@ pub(crate) fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status
 pub(crate) fn node(report: CoreReport) -> Snapshot {
     Snapshot {
         resources: None,
+        lost_member_list: None,
         bucket: Arc::default(),
         status: document("mesh", 1, &[]),
         shards: Vec::new(),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Bucket {
-    /// Its name.
+    /// The setting `bucket.name`.
     pub name: String,
     /// The address of its HTTP API, if it has one.
     pub listen: Option<String>,
@@ -27,7 +27,7 @@ pub struct Bucket {
     pub left_out: BTreeMap<String, u64>,
     /// Threads of the bucket that failed and were started again.
     pub restarts: u64,
-    /// Its tasks.
+    /// The tasks that forward records.
     pub tasks: Vec<Task>,
 }
 
@@ -35,7 +35,7 @@ pub struct Bucket {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Task {
-    /// Its name.
+    /// The `name` of the task's `[[forward]]` table.
     pub name: String,
     /// The state of the link to the target.
     pub status: LinkState,
@@ -71,4 +71,11 @@ pub struct Task {
     pub errors: BTreeMap<u16, u64>,
     /// Pending records of each entry that has any.
     pub entries: BTreeMap<String, u64>,
+}
+
+impl Task {
+    /// Whether the task has pending records that it does not send.
+    pub fn is_waiting(&self) -> bool {
+        self.pending > 0 && self.status != LinkState::Replicating
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! The sending node measures everything here, the lag included.
 
+use millrace_engine::shard::status::{PAUSED_THERE, PEER_FULL};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -76,6 +77,32 @@ impl fmt::Display for LinkState {
     }
 }
 
+/// The values of a link's `cause` that are fixed words. Any other value is only for people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CauseCode {
+    /// An operator paused the link at the node that reports it.
+    PausedHere,
+    /// An operator paused the link at its other end.
+    PausedThere,
+    /// The follower's disk is full.
+    PeerFull,
+    /// The other end refused the connection. The explanation follows the code.
+    Refused,
+}
+
+impl CauseCode {
+    /// The code in a `cause`, at either end of a link. Every release spells the codes alike.
+    pub fn of(cause: &str) -> Option<CauseCode> {
+        match cause {
+            "manual" => Some(CauseCode::PausedHere),
+            "follower: manual" | PAUSED_THERE => Some(CauseCode::PausedThere),
+            PEER_FULL => Some(CauseCode::PeerFull),
+            _ => cause.starts_with("refused: ").then_some(CauseCode::Refused),
+        }
+    }
+}
+
 /// What the receiver of a link lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
@@ -86,6 +113,13 @@ pub struct Lag {
     pub bytes: Option<u64>,
     /// Age of the oldest record that it lacks, if known.
     pub seconds: Option<f64>,
+}
+
+impl Lag {
+    /// Whether the receiver lacks a record that is older than `seconds`, or of unknown age.
+    pub fn exceeds(&self, seconds: f64) -> bool {
+        self.records > 0 && self.seconds.is_none_or(|age| age > seconds)
+    }
 }
 
 /// A sender's account of the credit on its present connection.

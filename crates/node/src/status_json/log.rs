@@ -57,6 +57,10 @@ pub struct Log {
     /// What the node may have acknowledged and no longer holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<Doubt>,
+    /// Whether the node has all its votes and acknowledged blocks. If not, it may not vote or lead
+    /// until it has caught up. `None` during recovery, and from an older node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub whole_history: Option<bool>,
     /// The limit on the catch-up rate.
     pub catch_up: CatchUp,
     /// Damage on the disk, and the state of the scrub.
@@ -70,10 +74,10 @@ pub struct Log {
     /// What its files hold, and may hold. Older nodes do not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<Size>,
-    /// Its cursors, by name.
+    /// The log's cursors, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cursors: Vec<Cursor>,
-    /// Which nodes hold it, in a resized cluster.
+    /// Which nodes hold the log, in a resized cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roster: Option<super::Roster>,
 }
@@ -89,7 +93,7 @@ pub struct Doubt {
     pub end: u64,
     /// The end of those that are known to be committed; 0 if none is.
     pub committed_end: u64,
-    /// The same in words, as the rest of a sentence about the node.
+    /// The doubt in words, as the rest of a sentence about the node.
     pub text: String,
     /// What to do if no leader is elected.
     pub fix: String,
@@ -111,7 +115,7 @@ pub struct Size {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Cursor {
-    /// Its name.
+    /// The name that its reader chose.
     pub name: String,
     /// The next record to read.
     pub offset: u64,
@@ -171,7 +175,7 @@ pub struct Following {
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Behind {
-    /// Their number.
+    /// How many blocks the node lacks.
     pub blocks: u64,
     /// How long ago the node learned of the oldest one.
     pub seconds: f64,
@@ -209,9 +213,9 @@ pub struct Damage {
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct DamagedRange {
-    /// Its first block.
+    /// The first damaged block.
     pub from: u64,
-    /// The block after its last.
+    /// The block after the last damaged one.
     pub end: u64,
     /// Time since the damage was found.
     pub since_us: u64,
@@ -223,7 +227,7 @@ pub struct DamagedRange {
 pub struct ScrubPass {
     /// Time since the pass ended, or since it began if it is still running.
     pub since_us: u64,
-    /// Its duration so far.
+    /// How long the pass has taken so far.
     pub lasted_us: u64,
     /// Bytes read.
     pub bytes: u64,
@@ -243,37 +247,24 @@ pub struct Granted {
     pub held: Units,
 }
 
-/// The counters of a log, since the start of the process.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct LogCounters {
-    /// Batches accepted from clients.
-    pub appends: u64,
-    /// Retries of batches that were in the log already.
-    pub retries: u64,
-    /// Blocks sealed as leader.
-    pub blocks_sealed: u64,
-    /// Blocks admitted as follower.
-    pub blocks_admitted: u64,
-    /// Blocks or batches refused for a CRC.
-    pub crc_failures: u64,
-    /// Blocks truncated, torn tails included.
-    pub blocks_cut: u64,
-    /// Times that the log was discarded and reset to the leader's log start.
-    pub resets: u64,
-    /// Bytes handed to the disk, padding included.
-    pub bytes_written: u64,
-    /// Damaged ranges of blocks, segment headers and checkpoint copies.
-    pub damage_found: u64,
-    /// Blocks written again with the right bytes.
-    pub blocks_repaired: u64,
-    /// Segment headers and checkpoint copies rewritten from memory.
-    pub rewritten: u64,
-    /// Passes of the scrub that ended.
-    pub scrubs: u64,
-    /// Bytes that these passes read.
-    pub scrub_bytes: u64,
+macro_rules! log_counters {
+    ($($name:ident: $type:ty, $metric:expr, $help:literal;)*) => {
+        /// The counters of a log, since the start of the process.
+        #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
+        #[non_exhaustive]
+        pub struct LogCounters {
+            $(#[doc = $help] pub $name: $type,)*
+        }
+
+        impl From<millrace_engine::shard::status::Counters> for LogCounters {
+            fn from(counters: millrace_engine::shard::status::Counters) -> LogCounters {
+                LogCounters { $($name: counters.$name.into(),)* }
+            }
+        }
+    };
 }
+
+millrace_engine::with_log_counters!(log_counters);
 
 impl Log {
     /// The log's origin and shard.

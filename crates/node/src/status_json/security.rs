@@ -46,11 +46,14 @@ impl Security {
 
     /// Why no client can connect: clients must use TLS, and refuse the node's certificate.
     pub fn lockout(&self) -> Option<&String> {
+        if self.tls_clients != "require" {
+            return None;
+        }
         let mut files = self.certificates.iter();
-        let own = files.find(|it| it.file == "tls.cert_file")?;
-        own.problem
+        files
+            .find(|it| it.file == "tls.cert_file")?
+            .problem
             .as_ref()
-            .filter(|_| self.tls_clients == "require")
     }
 }
 

@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Star {
-    /// Its version.
+    /// The version, as `BRANCH.NUMBER`.
     pub version: String,
     /// The cluster that takes appends.
     pub primary: u32,
@@ -25,11 +25,11 @@ pub struct Star {
 pub struct StarCluster {
     /// The cluster's id.
     pub id: u32,
-    /// Whether it was removed from the star.
+    /// Whether the cluster was removed from the star.
     pub removed: bool,
     /// Where its copy of the logs begins: `start` or `now`.
     pub from: String,
-    /// Its nodes.
+    /// The cluster's nodes, as the topology lists them.
     pub nodes: Vec<StarNode>,
 }
 
@@ -39,7 +39,7 @@ pub struct StarCluster {
 pub struct StarNode {
     /// The node's id.
     pub id: u32,
-    /// Its client address.
+    /// Where the other clusters reach the node.
     pub address: String,
 }
 
@@ -79,7 +79,7 @@ pub struct LogStar {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Mirror {
-    /// Its state.
+    /// Whether the mirror receives blocks, or why not.
     pub state: MirrorState,
     /// What the state means, and the fix; empty if nothing is wrong.
     pub cause: String,
@@ -105,11 +105,11 @@ pub enum MirrorState {
     NoSource,
     /// Has a source, but makes no progress.
     Stalled,
-    /// Its source has trimmed blocks that it lacks.
+    /// The source has trimmed blocks that it lacks.
     Gap,
     /// Holds blocks that the primary does not have.
     Diverged,
-    /// Its cluster was removed from the star.
+    /// The mirror's cluster was removed from the star.
     Removed,
     /// A name that a later version has added.
     #[serde(untagged)]

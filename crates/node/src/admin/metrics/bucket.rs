@@ -85,8 +85,8 @@ fn of_task(task: &TaskReport) -> Labels {
     vec![("task", task.name.clone())]
 }
 
-pub(super) fn bucket(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
-    let Some(bucket) = &*look.bucket else {
+pub(super) fn bucket(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+    let Some(bucket) = &*snapshot.bucket else {
         return Ok(());
     };
     whole(page, bucket)?;

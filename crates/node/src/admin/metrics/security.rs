@@ -5,8 +5,8 @@ use crate::status::Snapshot;
 use prometheus_client::registry::Unit;
 use std::fmt;
 
-pub(super) fn security(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
-    let Some(status) = &look.status.security else {
+pub(super) fn security(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+    let Some(status) = &snapshot.status.security else {
         return Ok(());
     };
     let one = |value: u64| vec![(Vec::new(), Sample::Whole(value))];

@@ -76,23 +76,23 @@ const STATES: [MirrorState; 6] = [
     MirrorState::Removed,
 ];
 
-pub(super) fn star(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
+pub(super) fn star(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     for (name, help, value) in LOG_GAUGES {
         let row = |log: &LogStatus| Some((of_log(log.log), Sample::Whole(value(&log.star)?)));
         page.gauge(
             name,
             None,
             help,
-            look.shards.iter().filter_map(row).collect(),
+            snapshot.shards.iter().filter_map(row).collect(),
         )?;
     }
-    mirrors(page, look)?;
-    secondaries(page, look)?;
-    feeds(page, look)
+    mirrors(page, snapshot)?;
+    secondaries(page, snapshot)?;
+    feeds(page, snapshot)
 }
 
-fn mirrors(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
-    let logs = look.shards.iter();
+fn mirrors(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+    let logs = snapshot.shards.iter();
     let mirrors = logs.filter_map(|log| Some((log.log, log.star.mirror.as_ref()?)));
     let rows = mirrors.clone().flat_map(|(log, mirror)| {
         STATES.map(MirrorState::name).map(|name| {
@@ -114,11 +114,15 @@ fn mirrors(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
 }
 
 /// A secondary that is down or has a gap has no feed, and so no other metric at the primary.
-fn secondaries(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
+fn secondaries(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let mut rows = Vec::new();
-    for log in look.shards.iter().filter(|log| log.role == Role::Leader) {
+    for log in snapshot
+        .shards
+        .iter()
+        .filter(|log| log.role == Role::Leader)
+    {
         let clusters = log.star.topology.iter().flat_map(|it| &it.clusters);
-        for cluster in clusters.filter(|it| !it.removed && it.id.0 != look.status.cluster) {
+        for cluster in clusters.filter(|it| !it.removed && it.id.0 != snapshot.status.cluster) {
             let feeds = log.star.feeds.iter().filter(|(to, _)| *to == cluster.id);
             let mut labels = of_log(log.log);
             labels.push(("cluster", cluster.id.to_string()));
@@ -129,9 +133,9 @@ fn secondaries(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
     page.gauge("star_feeds", None, help, rows)
 }
 
-fn feeds(page: &mut Page<'_>, look: &Snapshot) -> fmt::Result {
+fn feeds(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let each = || {
-        look.shards.iter().flat_map(|log| {
+        snapshot.shards.iter().flat_map(|log| {
             log.star.feeds.iter().map(|(cluster, feed)| {
                 let mut labels = of_link(log.log, feed.peer);
                 labels.push(("cluster", cluster.to_string()));

@@ -3,7 +3,30 @@
 use super::*;
 use crate::status::samples::{document, link, node, shard};
 use crate::status::{CoreReport, Following, Resources, ShardUsage};
+use crate::status_json::Severity;
+use millrace_engine::shard::status::PAUSED_THERE;
 use millrace_wire::types::BlockNo;
+
+fn lines(node: &Snapshot, now: Instant, is_listed: fn(Severity) -> bool) -> Vec<String> {
+    let found = find(node, now).into_iter();
+    let listed = found.filter(|problem| is_listed(problem.report().severity));
+    listed.map(|problem| problem.to_string()).collect()
+}
+
+/// The lines of `/healthz`.
+fn reasons(node: &Snapshot, now: Instant) -> Vec<String> {
+    lines(node, now, Severity::fails_health)
+}
+
+/// The lines of `/readyz`.
+fn unready(node: &Snapshot, now: Instant) -> Vec<String> {
+    lines(node, now, |severity| severity == Severity::Unready)
+}
+
+/// The lines of `/livez`.
+fn hung(node: &Snapshot, now: Instant) -> Vec<String> {
+    lines(node, now, |severity| severity == Severity::Fatal)
+}
 
 #[test]
 fn a_core_is_well_as_long_as_it_reports() {
@@ -174,7 +197,7 @@ fn a_follower_that_lacks_what_was_committed_is_unwell() {
         };
         let mut usage = ShardUsage::default();
         let then = now - Duration::from_secs(seconds);
-        usage.behind.look(then, Some((BlockNo(9), BlockNo(2))));
+        usage.behind.sample(then, Some((BlockNo(9), BlockNo(2))));
         let report = CoreReport {
             at: Some(now),
             usage: [(shard.log, usage)].into(),

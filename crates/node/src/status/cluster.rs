@@ -1,0 +1,151 @@
+//! The status of all nodes of a cluster, as a command has collected it.
+//!
+//! Each node knows only its own logs and links. This puts them together: who leads a log, who
+//! votes, and how each follower is doing. `problems/cluster.rs` judges the result.
+
+use crate::status_json::{Cursor, Link, Log, Role, Status};
+use std::collections::BTreeSet;
+
+/// A follower counts as behind if it lags by more than this many seconds. A smaller lag is normal
+/// for records in flight.
+pub const BEHIND_S: f64 = 3.0;
+
+/// A log's origin and shard.
+pub type LogKey = (u32, u16);
+
+/// Every member of a cluster, with its status.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// The members, in the order of the node list.
+    pub members: Vec<Member>,
+    /// Messages about command-line addresses that match no member. Either another cluster answered
+    /// there, or nothing answered and no member has that address.
+    pub strangers: Vec<String>,
+    /// Whether the cluster is a set, which commits by majority.
+    pub is_set: bool,
+}
+
+/// A node of the cluster.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// The node's id.
+    pub id: u32,
+    /// Where the node was asked.
+    pub address: String,
+    /// The node's status, or why there is none.
+    pub status: Result<Status, NoStatus>,
+    /// Whether another node is connected to this one.
+    pub is_connected: bool,
+}
+
+/// Why a node gave no status.
+#[derive(Clone, Debug)]
+pub struct NoStatus {
+    /// The cause and the fix.
+    pub why: String,
+    /// Whether the node refused the request or the credentials. Such a node runs, so advice to
+    /// start or replace it would be wrong.
+    pub is_refusal: bool,
+}
+
+impl NoStatus {
+    /// The wanted node did not answer.
+    pub fn absent(why: String) -> NoStatus {
+        NoStatus {
+            why,
+            is_refusal: false,
+        }
+    }
+}
+
+impl Cluster {
+    /// Members that answered, with their status.
+    pub fn answering(&self) -> impl Iterator<Item = (&Member, &Status)> {
+        let members = self.members.iter();
+        members.filter_map(|member| Some((member, member.status.as_ref().ok()?)))
+    }
+
+    /// Every log that an answering node has.
+    pub fn logs(&self) -> BTreeSet<LogKey> {
+        let shards = self.answering().flat_map(|(_, status)| &status.shards);
+        shards.map(Log::id).collect()
+    }
+
+    /// A member's copy of a log.
+    pub fn replica<'a>(&self, member: &'a Member, log: LogKey) -> Option<&'a Log> {
+        member.status.as_ref().ok()?.log(log)
+    }
+
+    /// The leader of a log. If several members claim to lead, the highest epoch wins.
+    pub fn leader(&self, log: LogKey) -> Option<&Member> {
+        let replicas = self
+            .members
+            .iter()
+            .filter_map(|member| Some((member, self.replica(member, log)?)));
+        let leaders = replicas.filter(|(_, replica)| replica.role == Role::Leader);
+        let latest = leaders.max_by_key(|(_, replica)| replica.epoch);
+        latest.map(|(member, _)| member)
+    }
+
+    /// The replicas of a log that mirror it from the primary cluster.
+    pub fn mirrors(&self, log: LogKey) -> impl Iterator<Item = &Log> {
+        let replicas = self
+            .members
+            .iter()
+            .filter_map(move |it| self.replica(it, log));
+        replicas.filter(|replica| replica.role == Role::Mirror)
+    }
+
+    /// The link from a log's leader to a follower, as the leader sees it.
+    pub fn link(&self, log: LogKey, to: &Member) -> Option<&Link> {
+        let status = self.leader(log)?.status.as_ref().ok()?;
+        let mut links = status.links.iter();
+        links.find(|link| link.log() == log && link.peer == to.id)
+    }
+
+    /// A log's display name. In a set it is just the shard.
+    pub fn name(&self, log: LogKey) -> String {
+        log_name(self.is_set, log)
+    }
+
+    /// The groups of nodes of which a log needs a majority each, as far as any node knows.
+    pub fn voters(&self, log: LogKey) -> Vec<Vec<u32>> {
+        let members = self.leader(log).into_iter().chain(&self.members);
+        let mut rosters = members.filter_map(|it| self.replica(it, log)?.roster.as_ref());
+        match rosters.next() {
+            Some(roster) => roster.voters().into_iter().map(Vec::from).collect(),
+            None => vec![self.members.iter().map(|it| it.id).collect()],
+        }
+    }
+
+    /// Each cursor with its log, as the log's leader has it, or else its furthest mirror.
+    pub fn cursors(&self) -> impl Iterator<Item = (LogKey, &Cursor)> {
+        self.logs().into_iter().flat_map(|log| {
+            let leader = self.leader(log).and_then(|it| self.replica(it, log));
+            let best = leader.or_else(|| self.mirrors(log).max_by_key(|it| it.log_end));
+            best.into_iter()
+                .flat_map(|it| &it.cursors)
+                .map(move |it| (log, it))
+        })
+    }
+
+    /// Whether a node votes in a log.
+    pub fn is_voter(&self, log: LogKey, node: u32) -> bool {
+        self.voters(log).iter().any(|half| half.contains(&node))
+    }
+}
+
+/// A log's display name. In a set it is just the shard.
+pub(super) fn log_name(is_set: bool, log: LogKey) -> String {
+    let (origin, shard) = log;
+    if is_set {
+        shard.to_string()
+    } else {
+        format!("{origin}-{shard}")
+    }
+}
+
+/// Whether a follower lacks records that it should have by now.
+pub fn is_behind(link: &Link) -> bool {
+    link.lag.exceeds(BEHIND_S)
+}

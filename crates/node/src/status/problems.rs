@@ -1,0 +1,413 @@
+//! Everything that can be wrong, with its facts, its text and its fix.
+//!
+//! The probes, the page, the metric `problems` and the commands all show these problems, and judge
+//! nothing themselves. A new problem is a row here, and the condition that finds it:
+//!
+//! | file | judges | shown by |
+//! |---|---|---|
+//! | `problems/node.rs` | a node itself | the probes, the page, the metric |
+//! | `problems/peers.rs` | the others, as one node sees them | the page, the metric |
+//! | `problems/cluster.rs` | the status of all nodes of a cluster | `millrace status` |
+//! | `problems/star.rs` | the status of all nodes of a star | `millrace star show` |
+
+pub mod cluster;
+mod facts;
+pub mod node;
+mod peers;
+pub mod star;
+
+pub use facts::{Lacks, Lag, NodeFlag, Remedy, StarNode, Tally};
+
+use super::Snapshot;
+use crate::status_json::{LinkState, ReportedProblem, Severity, Subject};
+use facts::{counted, or, unless_empty};
+use millrace_wire::code::Code;
+use millrace_wire::message::Message;
+use millrace_wire::types::{BlockNo, LogId, NodeId};
+use std::fmt;
+use std::time::Instant;
+
+/// Declares [`Problem`]. A row has the name, the facts, the severity, the subject unless that is
+/// the node, and the arguments of `format!` for the text and for the fix.
+macro_rules! problems {
+    (nodes { $($nodes:tt)* } commands { $($commands:tt)* }) => {
+        problems!(@kinds $($nodes)*);
+        problems!(@enum $($nodes)* $($commands)*);
+    };
+    (@kinds $($name:ident $facts:tt => $severity:ident $(about $subject:expr)?,
+        text $text:tt $(, fix $fix:tt)?;)*
+    ) => {
+        const FOUND_BY_NODES: &[(&str, Severity)] =
+            &[$((stringify!($name), Severity::$severity)),*];
+    };
+    (@enum $($name:ident { $($fact:ident: $type:ty),* $(,)? } => $severity:ident
+        $(about $subject:expr)?, text $text:tt $(, fix $fix:tt)?;)*
+    ) => {
+        /// Something that is wrong. `Display` gives the text and the fix.
+        #[derive(Clone, Debug, PartialEq)]
+        #[allow(missing_docs, reason = "the text of a problem explains it and its facts")]
+        pub enum Problem {
+            $($name { $($fact: $type),* },)*
+        }
+
+        impl Problem {
+            /// The problem as the status document has it.
+            #[allow(unused_variables, reason = "a text need not name every fact")]
+            pub fn report(&self) -> ReportedProblem {
+                match self {
+                    $(Problem::$name { $($fact),* } => ReportedProblem {
+                        kind: snake_case(stringify!($name)),
+                        severity: Severity::$severity,
+                        subject: problems!(@or Subject::Node $(, Subject::from($subject))?),
+                        text: format! $text,
+                        fix: problems!(@or None $(, Some(format! $fix))?),
+                    },)*
+                }
+            }
+        }
+    };
+    (@or $default:expr) => { $default };
+    (@or $default:expr, $given:expr) => { $given };
+}
+
+problems! {
+    // What a node finds and reports. A kind's name is a JSON value and a label: never rename one.
+    nodes {
+        // The process.
+        CoreStuck { core: usize, seconds: u64 } => Fatal,
+            text("core {core} has not reported for {seconds} s");
+        CoreStarting { core: usize } => Unready,
+            text("core {core} has not reported yet");
+        CoreSilent { core: usize, seconds: f64 } => Unready,
+            text("core {core} has not reported for {seconds:.1} s");
+        CoreStopping { core: usize } => Unready,
+            text("core {core} is stopping");
+        DataGone {} => Unhealthy,
+            text("{}", Message::DataGone.meaning()),
+            fix("{}", Message::DataGone.fix());
+        MemberListLost { why: String } => Unhealthy,
+            text("{why}");
+
+        // TLS and the access rules.
+        ClientsLockedOut { why: String } => Unready,
+            text("{why}");
+        SecurityFileUnusable { why: String } => Unhealthy,
+            text("{why}");
+        SecurityWarning { why: String } => Warning,
+            text("{why}");
+
+        // A log's role.
+        LogClosed { log: LogId, why: String } => Unready about log,
+            text("log {log} is closed: {why}");
+        LogRecovering { log: LogId } => Unready about log,
+            text("log {log} is recovering");
+        EpochOpening { log: LogId } => Unready about log,
+            text("log {log} has no open epoch yet");
+        EpochWaits { log: LogId, why: String } => Unready about log,
+            text("log {log} has no open epoch: {why}");
+        NoRoster { log: LogId } => Unready about log,
+            text("log {log} has not heard which nodes hold it"),
+            fix("start the other nodes, or add this one with `millrace resize`");
+
+        // A leader.
+        StarRefusesAppends { log: LogId, why: String } => Unready about log,
+            text("log {log} refuses appends: {why}");
+        CannotCommit { log: LogId, voters: Tally, remedy: Remedy } => Unhealthy about log,
+            text("log {log} cannot commit: {voters} nodes take blocks, it needs {}",
+                 voters.needed()),
+            fix("{remedy}");
+        LogAtLimit { log: LogId, bytes: u64, limit: u64 } => Unhealthy about log,
+            text("log {log} refuses appends: it holds {bytes} bytes, and its limit is {limit}"),
+            fix("{}", Code::RetentionFull.fix());
+        Diverged { log: LogId, peer: NodeId, block: BlockNo, here: NodeFlag, there: NodeFlag }
+            => Unhealthy about log,
+            text("log {log}: node {peer} holds other blocks at {block} or before"),
+            fix("see `millrace diverge show{here}{there}`");
+
+        // A follower.
+        LeaderSilent { log: LogId, leader: NodeId, seconds: u64, there: NodeFlag }
+            => Unready about log,
+            text("log {log} follows node {leader}, which has not been heard for {seconds} s"),
+            fix("start that node, or see `millrace status{there}`");
+        LeaderRefuses { log: LogId, seconds: u64, why: String } => Unready about log,
+            text("log {log} has no leader here for {seconds} s: {why}");
+        NoLeader { log: LogId, seconds: u64 } => Unready about log,
+            text("log {log} has no leader: none was heard for {seconds} s"),
+            fix("start more nodes, as an election needs a majority; if a majority is up, read this \
+                 node's log lines");
+        DoubtWithoutLeader { log: LogId, doubt: String, remedy: String } => Unhealthy about log,
+            text("log {log} has no leader, and {doubt}"),
+            fix("{remedy}");
+        Behind { log: LogId, lag: Lag, there: NodeFlag } => Unready about log,
+            text("log {log} {lag}"),
+            fix("see `millrace status{there}`");
+        CatchingUp { log: LogId, lag: Lag } => Unready about log,
+            text("log {log} {lag}: it is catching up");
+        BehindPausedHere { log: LogId, lag: Lag, remedy: Remedy } => Unready about log,
+            text("log {log} {lag}: the link was paused here"),
+            fix("{remedy}");
+        BehindPausedAtLeader { log: LogId, lag: Lag, remedy: Remedy } => Unready about log,
+            text("log {log} {lag}: its leader was told to pause the link"),
+            fix("{remedy}");
+        BehindWithCause { log: LogId, lag: Lag, why: String } => Unready about log,
+            text("log {log} {lag}: {why}");
+
+        // A mirror.
+        MirrorBehind { log: LogId, seconds: u64, here: NodeFlag } => Unready about log,
+            text("log {log} is {seconds} s behind the primary, so reads here return old records"),
+            fix("see `millrace star show{here}`");
+        MirrorStopped { log: LogId, seconds: u64, state: &'static str, why: String }
+            => Unready about log,
+            text("log {log} has not mirrored for {seconds} s ({state}): {why}");
+        MirrorStalled { log: LogId, seconds: u64, why: String, here: NodeFlag }
+            => Unready about log,
+            text("log {log} has not mirrored for {seconds} s (stalled): {why}"),
+            fix("see `millrace star show{here}`");
+
+        // A log's disk.
+        Damaged {
+            log: LogId, blocks: u64, first: BlockNo, seconds: u64, why: String, here: NodeFlag,
+        } => Unhealthy about log,
+            text("log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{}",
+                 unless_empty(": ", why, "")),
+            fix("if it lasts, start the other nodes, then `millrace scrub --repair{here}`");
+        DiskHangs { log: LogId, seconds: u64 } => Unhealthy about log,
+            text("log {log}: its disk has not finished an operation for {seconds} s, and nothing \
+                  can be written meanwhile"),
+            fix("see the kernel's log (dmesg); if it does not recover, stop this node and replace \
+                 the disk");
+        DiskFull { log: LogId } => Unhealthy about log,
+            text("log {log} has no space: its disk is full and appends are refused"),
+            fix("{}", Code::NoSpace.fix());
+
+        // The bucket.
+        BucketUnready { why: String } => Unready,
+            text("the HTTP API of the bucket answers 503: {why}");
+        IndexClosed { why: String } => Unhealthy about Subject::Bucket,
+            text("the index of the bucket is closed, and nothing is forwarded: {why}"),
+            fix("see the node's log for why");
+        IndexStuck { why: String } => Unhealthy about Subject::Bucket,
+            text("{why}, so later records are not forwarded"),
+            fix("see `millrace status`");
+        RecordsLeftOut { why: String } => Unhealthy about Subject::Bucket,
+            text("{why}");
+        TaskLostRecords { task: String, records: u64, seconds: u64 }
+            => Unhealthy about Subject::Bucket,
+            text("task {task} has lost {records} records, the last {seconds} s ago"),
+            fix("see `millrace forward list` for the cause; this line stays for an hour after a \
+                 loss");
+        TaskLossNear { task: String, pending: u64, remedy: Remedy }
+            => Unhealthy about Subject::Bucket,
+            text("task {task} has {pending} records pending, and retention will soon remove the \
+                  oldest"),
+            fix("{remedy}, or keep more (log.retention_bytes, log.retention_age_s)");
+
+        // The others, as this node sees them.
+        PeerNotConnected { peer: u32, lacks: Lacks, there: NodeFlag } => Elsewhere,
+            text("node {peer} is not connected{lacks}"),
+            fix("start it, or see in its log why it ended; then `millrace status{there}`");
+        PeerPausedHere { peer: u32, lacks: Lacks, remedy: Remedy } => Elsewhere,
+            text("this node’s links with node {peer} were paused by hand{lacks}"),
+            fix("{remedy}");
+        PeerPausedThere { peer: u32, lacks: Lacks, remedy: Remedy } => Elsewhere,
+            text("node {peer} had its links with this node paused by hand{lacks}"),
+            fix("{remedy}");
+        PeerTakesNothing { peer: u32, lacks: Lacks, why: String } => Elsewhere,
+            text("node {peer} takes no records: {why}{lacks}");
+        SecondaryUnfed { cluster: u32, logs: u64, here: NodeFlag }
+            => Elsewhere about Subject::Cluster { cluster: *cluster },
+            text("cluster {cluster} does not mirror {} of this node", counted(*logs, "log")),
+            fix("`millrace star show{here}` names the cause");
+        SecondaryBehind { cluster: u32, records: u64, here: NodeFlag }
+            => Elsewhere about Subject::Cluster { cluster: *cluster },
+            text("cluster {cluster} lacks {}", counted(*records, "record")),
+            fix("`millrace star show{here}` names the cause");
+        CursorMissed { cursor: String, shard: String, records: u64 } => Elsewhere,
+            text("cursor {cursor} of shard {shard} has missed {}", counted(*records, "record")),
+            fix("set it to the log's start with `millrace cursor set`, or delete it");
+        TaskWaits { task: String, state: LinkState, pending: u64, here: NodeFlag } => Elsewhere,
+            text("task {task} is {} with {} pending",
+                 state.to_string().replace('_', " "), counted(*pending, "record")),
+            fix("`millrace forward list{here}` says why");
+    }
+
+    // What a command finds in the status of many nodes. A text about a log omits the log's name, so
+    // that logs with the same problem can share a line.
+    commands {
+        // The nodes of a cluster.
+        Stranger { why: String } => Unhealthy,
+            text("{why}");
+        NodeRefuses { node: u32, why: String } => Unhealthy,
+            text("node {node} runs, but cannot be asked: {why}");
+        NodeUnreachable { node: u32, why: String } => Unhealthy,
+            text("node {node} runs and other nodes are connected to it, but it does not answer \
+                  here: {why}");
+        NodeDown { node: u32, why: String } => Unhealthy,
+            text("node {node} does not answer: {why}; if its disk is lost, run `millrace replace \
+                  {node} --config FILE` on the new machine");
+        NodeStopping { node: u32 } => Unhealthy,
+            text("node {node} is stopping");
+        NodeListedAlone { node: u32, shards: usize } => Unhealthy,
+            text("node {node} would found a second cluster if it lost its disk"),
+            fix("in its configuration, list all nodes in [[cluster.nodes]], and set cluster.join = \
+                 true and cluster.shards = {shards}");
+        NodeNearlyFull { node: u32 } => Unhealthy,
+            text("the disk of node {node} is nearly full: free space, or use a larger disk");
+        NodeWithoutRules { node: u32 } => Unhealthy,
+            text("node {node} has no access rules, unlike other nodes, so anyone can use it: set \
+                  access.file and restart it");
+        NodeWithOtherRules { node: u32 } => Unhealthy,
+            text("the access rules of node {node} differ from those of other nodes: compare them \
+                  with `millrace token list`, and copy the right access.file to every node");
+        NodeReports { node: u32, problem: ReportedProblem } => Unhealthy,
+            text("node {node}: {problem}");
+
+        // A node's copy of a log.
+        ReplicaClosed { log: LogId, node: u32, why: String } => Unhealthy about log,
+            text("closed on node {node}: {}", or(why, "see the log of the node"));
+        ReplicaRecovering { log: LogId, node: u32 } => Unhealthy about log,
+            text("node {node} is still recovering after its start");
+        ReplicaWaits { log: LogId, node: u32, why: String } => Unhealthy about log,
+            text("node {node} {why}");
+        ReplicaOpening { log: LogId, node: u32 } => Unhealthy about log,
+            text("node {node} is opening its epoch");
+        ReplicaInDoubt { log: LogId, node: u32, doubt: String, remedy: String }
+            => Unhealthy about log,
+            text("node {node} {doubt}"),
+            fix("{remedy}");
+        ReplicaDoesNotMirror { log: LogId, node: u32, why: String } => Unhealthy about log,
+            text("node {node} does not mirror: {}", or(why, "-"));
+        ReplicaRefuses { log: LogId, node: u32, why: String } => Unhealthy about log,
+            text("node {node} refuses appends: {why}");
+        ReplicaFull { log: LogId, node: u32 } => Unhealthy about log,
+            text("the disk of node {node} is full, so it takes no records: {}",
+                 Code::NoSpace.fix());
+        ReplicaAtLimit { log: LogId, node: u32 } => Unhealthy about log,
+            text("node {node} refuses appends: {}", Code::RetentionFull.text()),
+            fix("{}", Code::RetentionFull.fix());
+        ReplicaDamaged { log: LogId, node: u32, blocks: u64, why: String, there: NodeFlag }
+            => Unhealthy about log,
+            text("{blocks} blocks are damaged on node {node} and not repaired yet{}: `millrace \
+                  scrub --repair{there}` asks the other nodes for them again",
+                 unless_empty(" (", why, ")"));
+
+        // A log's leader, and the links to its followers.
+        TooFewReplicate { log: LogId, voters: Tally } => Unhealthy about log,
+            text("nothing can be committed, so appends wait: {voters} nodes take its records, {} \
+                  are needed", voters.needed());
+        LinkDiverged { log: LogId, from: u32, to: u32, leader: NodeFlag, follower: NodeFlag }
+            => Unhealthy about log,
+            text("nodes {from} and {to} hold different records: `millrace diverge \
+                  show{leader}{follower}` shows the first difference");
+        LinkPausedByHand { log: LogId, from: u32, to: u32, why: String, remedy: Remedy }
+            => Unhealthy about log,
+            text("replication from node {from} to node {to} is paused ({why}): {remedy} resumes \
+                  it");
+        LinkPaused { log: LogId, from: u32, to: u32, why: String } => Unhealthy about log,
+            text("replication from node {from} to node {to} is paused ({})", or(why, "-"));
+        LinkDown { log: LogId, from: u32, to: u32, why: String } => Unhealthy about log,
+            text("node {from} has no connection to node {to}: {}", or(why, "-"));
+        LinkLags { log: LogId, from: u32, to: u32 } => Unhealthy about log,
+            text("node {to} lacks records that node {from} has; it is catching up, see the table");
+
+        // A log without a leader.
+        TooFewAnswer { log: LogId, voters: Tally } => Unhealthy about log,
+            text("no leader, so appends fail: {voters} nodes answer, {} must run and reach each \
+                  other; start the others", voters.needed());
+        VoterLostHistory { log: LogId } => Unhealthy about log,
+            text("no leader, so appends fail: a node with damage may not vote until it has caught \
+                  up; start the nodes that do not answer");
+        LeaderlessAfterResize { log: LogId } => Unhealthy about log,
+            text("no leader, so appends fail; if this persists, read the nodes' log lines: all \
+                  nodes of a new cluster need the same cluster.copies, a restore must run on each, \
+                  and a shard that lost most of its copies needs --new-member=SHARD");
+        Leaderless { log: LogId } => Unhealthy about log,
+            text("no leader, so appends fail; an election takes a few seconds: if this persists, \
+                  read the nodes' log lines (after a restore, one new node must be started with \
+                  --new-member)");
+
+        // Warnings about a cluster.
+        NodeWarns { node: u32, why: String } => Warning,
+            text("{why}");
+        NodeTaskWaits { node: u32, task: String, state: LinkState, pending: u64, there: NodeFlag }
+            => Warning,
+            text("task {task} of node {node} is {state} with {pending} records pending: `millrace \
+                  forward list{there}` says why");
+        DoubtEnding { node: u32, shard: String, doubt: String } => Warning,
+            text("node {node} {doubt}, in shard {shard}; it is catching up");
+        ShardNearLimit { shard: String, percent: u64 } => Warning,
+            text("shard {shard} has reached {percent} percent of its limit, at which it refuses \
+                  appends"),
+            fix("{}", Code::RetentionFull.fix());
+        ShardCursorMissed { cursor: String, shard: String, records: u64, flags: String }
+            => Warning,
+            text("cursor {cursor} of shard {shard} has missed {records} records, which retention \
+                  removed"),
+            fix("`millrace cursor set {cursor}{flags} --from start` goes on without them, and \
+                 `cursor delete` removes an unused cursor");
+
+        // The nodes of a star.
+        StarNodeDown { node: StarNode, why: String } => Unhealthy,
+            text("{node} does not answer: {why}");
+        StarNodeRefuses { node: StarNode, why: String } => Unhealthy,
+            text("{node} runs, but cannot be asked: {why}");
+        StarNodeReports { node: StarNode, problem: ReportedProblem } => Unhealthy,
+            text("{node}: {problem}");
+        StarLogStarting { node: StarNode, shard: u16 } => Unhealthy,
+            text("{node}, shard {shard}: it has not reported yet");
+        StarLogOutside { node: StarNode, shard: u16 } => Unhealthy,
+            text("{node}, shard {shard}: it knows of no star"),
+            fix("if this persists, set star.join and star.origin there");
+        StarLogStopped { node: StarNode, shard: u16, why: String } => Unhealthy,
+            text("{node}, shard {shard}: {why}");
+        StarLogCannotVote { node: StarNode, shard: u16 } => Unhealthy,
+            text("{node}, shard {shard}: it cannot vote yet"),
+            fix("start all nodes of its cluster, and let it catch up");
+        PrimaryLostStar {} => Unhealthy,
+            text("{}", millrace_engine::star::change::Refusal::LostStar);
+        PrimaryLeaderless { cluster: u32, shard: u16 } => Unhealthy,
+            text("shard {shard} has no leader with the current topology in the primary, cluster \
+                  {cluster}"),
+            fix("run `millrace status` there, and start a majority of its nodes; if it is lost, \
+                 stop all its nodes, and run `millrace star promote --force` on a secondary");
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.report().fmt(f)
+    }
+}
+
+/// Everything that a node finds at `now`: first about itself, then about the others.
+pub fn of_node(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
+    let mut found = node::find(snapshot, now);
+    found.extend(peers::find(&snapshot.status));
+    found
+}
+
+/// The kind and the severity of every problem that a node can find.
+pub fn kinds_of_nodes() -> impl Iterator<Item = (String, Severity)> {
+    let all = FOUND_BY_NODES.iter();
+    all.map(|(name, severity)| (snake_case(name), *severity))
+}
+
+impl From<&LogId> for Subject {
+    fn from(log: &LogId) -> Subject {
+        Subject::Log {
+            origin: log.origin.0,
+            shard: log.shard.0,
+        }
+    }
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
+}

@@ -1,0 +1,347 @@
+//! Finds the problems of a cluster in the status of all its nodes.
+//!
+//! The nodes may be of any release, as in a rolling upgrade. So these checks read the facts that
+//! every release reports, and use a newer key only where it is present.
+
+use super::{NodeFlag, Problem, Remedy, Tally};
+use crate::status::cluster::{Cluster, LogKey, Member, is_behind};
+use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Status, Subject};
+use millrace_wire::limits::NEAR_LIMIT_PERCENT;
+use millrace_wire::types::{LogId, OriginId, ShardId};
+use std::collections::BTreeMap;
+
+/// Every problem; none if all is well.
+pub fn problems(cluster: &Cluster) -> Vec<Problem> {
+    let strangers = cluster.strangers.iter().cloned();
+    let mut found = Vec::from_iter(strangers.map(|why| Problem::Stranger { why }));
+    for member in &cluster.members {
+        whole_node(&mut found, member);
+    }
+    missing_rules(&mut found, cluster);
+    different_rules(&mut found, cluster);
+    for log in cluster.logs() {
+        for member in &cluster.members {
+            if let Some(copy) = cluster.replica(member, log) {
+                replica(&mut found, member, copy);
+            }
+        }
+        match cluster.leader(log) {
+            Some(leader) => replication(&mut found, cluster, log, leader),
+            None => found.extend(no_leader(cluster, log)),
+        }
+    }
+    // The checks above see all nodes, and so name the cause. A node's own problems with its logs
+    // are then mostly its effects.
+    let is_explained = !found.is_empty();
+    for (member, status) in cluster.answering() {
+        for problem in status.health_problems() {
+            if !(is_explained && matches!(problem.subject, Subject::Log { .. })) {
+                let node = member.id;
+                found.push(Problem::NodeReports { node, problem });
+            }
+        }
+    }
+    found
+}
+
+/// What needs attention but works for now.
+pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for (member, status) in cluster.answering() {
+        let node = member.id;
+        // An edge is often offline. That is a problem only when a loss is near.
+        let tasks = status.bucket.iter().flat_map(|bucket| &bucket.tasks);
+        for task in tasks.filter(|task| task.is_waiting()) {
+            found.push(Problem::NodeTaskWaits {
+                node,
+                task: task.name.clone(),
+                state: task.status.clone(),
+                pending: task.pending,
+                there: NodeFlag::at(&member.address),
+            });
+        }
+        for log in status.shards.iter().filter(|log| log.open) {
+            if let Some(doubt) = &log.doubt {
+                let (shard, doubt) = (cluster.name(log.id()), doubt.text.clone());
+                found.push(Problem::DoubtEnding { node, shard, doubt });
+            }
+        }
+        let warnings = status.security.iter().flat_map(|it| it.warnings.clone());
+        found.extend(warnings.map(|why| Problem::NodeWarns { node, why }));
+    }
+    for log in cluster.logs() {
+        let leader = cluster.leader(log).and_then(|it| cluster.replica(it, log));
+        if let Some(percent @ NEAR_LIMIT_PERCENT..100) = leader.and_then(percent_of_limit) {
+            let shard = cluster.name(log);
+            found.push(Problem::ShardNearLimit { shard, percent });
+        }
+    }
+    for (log @ (origin, shard), cursor) in cluster.cursors().filter(|(_, it)| it.missed > 0) {
+        let mut flags = format!(" --shard {shard}");
+        if !cluster.is_set {
+            flags += &format!(" --origin {origin}");
+        }
+        found.push(Problem::ShardCursorMissed {
+            cursor: cursor.name.clone(),
+            shard: cluster.name(log),
+            records: cursor.missed,
+            flags,
+        });
+    }
+    found
+}
+
+fn log_id(key: LogKey) -> LogId {
+    let (origin, shard) = key;
+    LogId {
+        origin: OriginId(origin),
+        shard: ShardId(shard),
+    }
+}
+
+/// How much of the limit of `hard` retention a leader has used.
+fn percent_of_limit(replica: &Log) -> Option<u64> {
+    if replica.role != Role::Leader {
+        return None;
+    }
+    let size = replica.size?;
+    let hundredfold = size.record_bytes.saturating_mul(100);
+    hundredfold.checked_div(size.refuse_bytes?)
+}
+
+/// Finds the problems that concern a whole node instead of one log.
+fn whole_node(found: &mut Vec<Problem>, member: &Member) {
+    let node = member.id;
+    let status = match &member.status {
+        Ok(status) => status,
+        Err(error) => {
+            let why = error.why.clone();
+            found.push(if error.is_refusal {
+                Problem::NodeRefuses { node, why }
+            } else if member.is_connected {
+                Problem::NodeUnreachable { node, why }
+            } else {
+                Problem::NodeDown { node, why }
+            });
+            return;
+        }
+    };
+    if status.stopping {
+        found.push(Problem::NodeStopping { node });
+    }
+    if status.resize.as_ref().is_some_and(|it| it.needs_join) {
+        let shards = status.shards.len();
+        found.push(Problem::NodeListedAlone { node, shards });
+    }
+    if status.counters.disk_nearly_full {
+        found.push(Problem::NodeNearlyFull { node });
+    }
+}
+
+/// Finds the nodes without access rules in a cluster in which others have them.
+fn missing_rules(found: &mut Vec<Problem>, cluster: &Cluster) {
+    let has_rules = |status: &Status| {
+        let security = status.security.as_ref();
+        security.is_some_and(|it| it.rules_version.is_some())
+    };
+    if !cluster.answering().any(|(_, status)| has_rules(status)) {
+        return;
+    }
+    for (member, _) in cluster.answering().filter(|(_, status)| !has_rules(status)) {
+        found.push(Problem::NodeWithoutRules { node: member.id });
+    }
+}
+
+/// Finds the nodes whose access rules differ from those of most nodes. In a tie it names all.
+fn different_rules(found: &mut Vec<Problem>, cluster: &Cluster) {
+    let mut groups: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+    for (member, status) in cluster.answering() {
+        let security = status.security.as_ref();
+        if let Some(digest) = security.and_then(|it| it.rules_digest.as_deref()) {
+            groups.entry(digest).or_default().push(member.id);
+        }
+    }
+    let all: usize = groups.values().map(Vec::len).sum();
+    for &node in groups.values().filter(|ids| 2 * ids.len() <= all).flatten() {
+        found.push(Problem::NodeWithOtherRules { node });
+    }
+}
+
+/// Finds why a node's copy of a log is incomplete or closed.
+fn replica(found: &mut Vec<Problem>, member: &Member, replica: &Log) {
+    let (log, node) = (log_id(replica.id()), member.id);
+    match replica.role {
+        Role::Failed => {
+            let why = replica.failed.clone();
+            found.push(Problem::ReplicaClosed { log, node, why });
+        }
+        Role::Recovering => found.push(Problem::ReplicaRecovering { log, node }),
+        _ if !replica.waits_for.is_empty() => {
+            let why = replica.waits_for.clone();
+            found.push(Problem::ReplicaWaits { log, node, why });
+        }
+        Role::Opening => found.push(Problem::ReplicaOpening { log, node }),
+        _ => {}
+    }
+    if let Some(doubt) = &replica.doubt
+        && !replica.open
+    {
+        found.push(Problem::ReplicaInDoubt {
+            log,
+            node,
+            doubt: doubt.text.clone(),
+            remedy: doubt.fix.clone(),
+        });
+    }
+    if replica.role == Role::Mirror && !replica.mirror_is(MirrorState::Replicating) {
+        let why = replica
+            .mirror()
+            .map_or(String::new(), |it| it.cause.clone());
+        found.push(Problem::ReplicaDoesNotMirror { log, node, why });
+    }
+    if let Some(star) = replica.star.as_ref().filter(|it| !it.refuses.is_empty()) {
+        let why = star.refuses.clone();
+        found.push(Problem::ReplicaRefuses { log, node, why });
+    }
+    if replica.disk_full {
+        found.push(Problem::ReplicaFull { log, node });
+    }
+    if percent_of_limit(replica).is_some_and(|percent| percent >= 100) {
+        found.push(Problem::ReplicaAtLimit { log, node });
+    }
+    let ranges = replica.damage.faulty.iter();
+    let blocks: u64 = ranges.map(|range| range.end - range.from).sum();
+    if blocks > 0 {
+        found.push(Problem::ReplicaDamaged {
+            log,
+            node,
+            blocks,
+            why: replica.damage.waits_for.clone(),
+            there: NodeFlag::at(&member.address),
+        });
+    }
+}
+
+/// Checks that a log's leader can commit, and that each follower keeps up with it.
+fn replication(found: &mut Vec<Problem>, cluster: &Cluster, key: LogKey, leader: &Member) {
+    let takes_records = |member: &Member| {
+        let state = cluster.link(key, member).map(|link| &link.status);
+        let is_stopped = matches!(
+            state,
+            None | Some(LinkState::Disconnected | LinkState::Paused)
+        );
+        member.id == leader.id || !is_stopped
+    };
+    let voters = tally(cluster, key, takes_records);
+    if cluster.is_set && !voters.is_majority() {
+        let log = log_id(key);
+        found.push(Problem::TooFewReplicate { log, voters });
+    }
+    let followers = cluster.members.iter().filter(|it| it.id != leader.id);
+    found.extend(followers.filter_map(|follower| link(cluster, key, leader, follower)));
+}
+
+fn link(cluster: &Cluster, key: LogKey, leader: &Member, follower: &Member) -> Option<Problem> {
+    let link = cluster.link(key, follower)?;
+    let (log, from, to, why) = (log_id(key), leader.id, follower.id, link.cause.clone());
+    match link.status {
+        _ if link.diverged_at.is_some() => Some(Problem::LinkDiverged {
+            log,
+            from,
+            to,
+            leader: NodeFlag::at(&leader.address),
+            follower: NodeFlag::at(&follower.address),
+        }),
+        LinkState::Paused => {
+            let (peer, paused_by) = match CauseCode::of(&why) {
+                Some(CauseCode::PausedHere) => (to, leader),
+                Some(CauseCode::PausedThere) => (from, follower),
+                _ => return Some(Problem::LinkPaused { log, from, to, why }),
+            };
+            let at = NodeFlag::at(&paused_by.address);
+            let remedy = Remedy::ResumeLink { peer, at };
+            Some(Problem::LinkPausedByHand {
+                log,
+                from,
+                to,
+                why,
+                remedy,
+            })
+        }
+        // A node that is down is reported once, not for each link.
+        LinkState::Disconnected if follower.status.is_err() && !follower.is_connected => None,
+        LinkState::Disconnected => Some(Problem::LinkDown { log, from, to, why }),
+        // A learner is behind by nature. The line about its move shows how far.
+        _ if !cluster.is_voter(key, to) => None,
+        _ => is_behind(link).then_some(Problem::LinkLags { log, from, to }),
+    }
+}
+
+/// Counts the voters of a log that are able.
+fn tally(cluster: &Cluster, key: LogKey, is_able: impl Fn(&Member) -> bool) -> Tally {
+    let of_half = |voters: Vec<u32>| {
+        let members = cluster.members.iter().filter(|it| voters.contains(&it.id));
+        Tally {
+            able: members.filter(|it| is_able(it)).count(),
+            all: voters.len(),
+        }
+    };
+    Tally::weakest(cluster.voters(key).into_iter().map(of_half)).unwrap_or_default()
+}
+
+/// Why a log has no leader. `None` if it needs none, or may have one that cannot be asked.
+fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
+    let members = || cluster.members.iter();
+    let replicas = Vec::from_iter(members().filter_map(|it| cluster.replica(it, key)));
+    let has_role = |role: Role| replicas.iter().any(|replica| replica.role == role);
+    // A secondary has no leaders. In a mesh each node leads its own logs, and a node that is down
+    // is already reported. So are a log that is opening, and a closed one.
+    if has_role(Role::Mirror) && !has_role(Role::Follower)
+        || !cluster.is_set
+        || has_role(Role::Opening)
+        || has_role(Role::Failed) && replicas.len() == 1
+    {
+        return None;
+    }
+    let follows = |replica: &&&Log| {
+        let link = replica.following.as_ref();
+        link.is_some_and(|link| link.status == LinkState::Replicating)
+    };
+    let followed = replicas.iter().find(follows).and_then(|it| it.leader);
+    let may_lead_unseen = |member: &Member| {
+        let is_followed = Some(member.id) == followed && member.is_connected;
+        let error = member.status.as_ref().err();
+        error.is_some_and(|error| error.is_refusal || is_followed)
+    };
+    if members().any(may_lead_unseen) {
+        return None;
+    }
+    let (log, voters) = (log_id(key), tally(cluster, key, |it| it.status.is_ok()));
+    let is_lost_voter = |member: &Member| {
+        let replica = cluster.replica(member, key);
+        replica.is_some_and(has_lost_history) && cluster.is_voter(key, member.id)
+    };
+    let mut logs = cluster.answering().flat_map(|(_, status)| &status.shards);
+    Some(if !voters.is_majority() {
+        Problem::TooFewAnswer { log, voters }
+    } else if voters.able < voters.all && members().any(is_lost_voter) {
+        Problem::VoterLostHistory { log }
+    } else if logs.any(|it| it.role == Role::Idle) {
+        Problem::LeaderlessAfterResize { log }
+    } else {
+        Problem::Leaderless { log }
+    })
+}
+
+fn has_lost_history(replica: &Log) -> bool {
+    match replica.whole_history {
+        // A replica without blocks is new, or has a new disk.
+        Some(is_whole) => !is_whole && replica.log_end > 0,
+        // An older node does not say. Damage is the usual cause.
+        None => !replica.damage.faulty.is_empty(),
+    }
+}
+
+#[cfg(test)]
+#[path = "cluster_tests.rs"]
+mod tests;

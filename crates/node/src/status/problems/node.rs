@@ -1,0 +1,349 @@
+//! Finds the problems of a node itself.
+//!
+//! A node is healthy if every core reports and every log is open and has room. In a set (a cluster
+//! that commits by majority), each log on the node must also be able to commit as a leader, or hear
+//! its leader and keep up as a follower. In a mesh, each node accepts appends alone, so a lost link
+//! does not make it unhealthy. Neither does another node's lag. In a star, a mirror (a secondary
+//! cluster's copy of a log) must replicate and keep up, and a leader must be allowed to append.
+
+use super::{Lag, NodeFlag, Problem, Remedy, Tally};
+use crate::status::{
+    Behind, BucketReport, LinkStatus, LinkView, LogStatus, Role, Snapshot, TaskReport,
+};
+use crate::status_json::{CauseCode, Security, Status};
+use millrace_engine::star::MirrorState;
+use std::time::{Duration, Instant};
+
+/// A core reports ten times a second. After this long without a report it counts as hung.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// A core that is silent for this long will not recover without a restart.
+const STUCK: Duration = Duration::from_secs(60);
+
+/// How long a link or leader may be down before the node is unhealthy. Restarts take less.
+const GONE_US: u64 = 3_000_000;
+
+/// How long an operation of the disk may take before the disk is taken to hang.
+const HANGS_US: u64 = 3_000_000;
+
+/// How long this node may lack a committed record before it counts as behind.
+const BEHIND: Duration = Duration::from_secs(5);
+
+/// How long a loss of forwarded records makes the node unhealthy.
+const LOSS_SHOWN: Duration = Duration::from_secs(3600);
+
+/// The node's problems at `now`. Those that make it unready come first.
+pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
+    let mut found = Vec::new();
+    let (security, bucket) = (&snapshot.status.security, &*snapshot.bucket);
+    cores(&mut found, snapshot, now);
+    if let Some(why) = security.as_ref().and_then(Security::lockout).cloned() {
+        found.push(Problem::ClientsLockedOut { why });
+    }
+    let shards = snapshot.shards.iter();
+    found.extend(shards.filter_map(|shard| unready_log(snapshot, shard, now)));
+    if let Some(why) = bucket.as_ref().and_then(|it| it.unready.clone()) {
+        found.push(Problem::BucketUnready { why });
+    }
+    if snapshot.resources.is_some_and(|it| it.data_gone) {
+        found.push(Problem::DataGone {});
+    }
+    if let Some(security) = security {
+        security_files(&mut found, security);
+    }
+    if let Some(bucket) = bucket {
+        forwarding(&mut found, bucket);
+    }
+    for shard in &snapshot.shards {
+        unhealthy_log(&mut found, &snapshot.status, shard);
+    }
+    if let Some(why) = snapshot.lost_member_list.clone() {
+        found.push(Problem::MemberListLost { why });
+    }
+    found
+}
+
+fn cores(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
+    for (core, report) in snapshot.cores.iter().enumerate() {
+        // A core that has never reported is not stuck: its recovery may take long.
+        let Some(at) = report.at else {
+            found.push(Problem::CoreStarting { core });
+            continue;
+        };
+        let age = now.saturating_duration_since(at);
+        if age > SILENCE {
+            let seconds = age.as_secs_f64();
+            found.push(Problem::CoreSilent { core, seconds });
+        } else if report.stopping {
+            found.push(Problem::CoreStopping { core });
+        }
+        if age > STUCK {
+            let seconds = age.as_secs();
+            found.push(Problem::CoreStuck { core, seconds });
+        }
+    }
+}
+
+fn security_files(found: &mut Vec<Problem>, security: &Security) {
+    // A lockout is a problem of its own.
+    let unusable = security.reasons();
+    let unusable = unusable.filter(|why| Some(why) != security.lockout());
+    found.extend(unusable.map(|why| Problem::SecurityFileUnusable { why }));
+    let warnings = security.warnings.iter().cloned();
+    found.extend(warnings.map(|why| Problem::SecurityWarning { why }));
+}
+
+/// A target that is away is no problem until records are about to be lost: an edge node is made
+/// for that.
+fn forwarding(found: &mut Vec<Problem>, bucket: &BucketReport) {
+    if let Some(why) = bucket.problem.clone() {
+        found.push(Problem::IndexClosed { why });
+    }
+    if let Some(why) = bucket.stuck.clone() {
+        found.push(Problem::IndexStuck { why });
+    }
+    if let Some((since, why)) = bucket.last_left_out.clone()
+        && since < LOSS_SHOWN
+    {
+        found.push(Problem::RecordsLeftOut { why });
+    }
+    for task in &bucket.tasks {
+        if let Some(since) = task.since_loss.filter(|since| *since < LOSS_SHOWN) {
+            found.push(Problem::TaskLostRecords {
+                task: task.name.clone(),
+                records: task.lost_for_good,
+                seconds: since.as_secs(),
+            });
+        }
+        if task.is_loss_near() {
+            found.push(Problem::TaskLossNear {
+                task: task.name.clone(),
+                pending: task.pending(),
+                remedy: speed_up(task),
+            });
+        }
+    }
+}
+
+fn speed_up(task: &TaskReport) -> Remedy {
+    match task.status {
+        LinkStatus::Paused => Remedy::ResumeTask {
+            task: task.name.clone(),
+        },
+        LinkStatus::Replicating => Remedy::SendLess,
+        _ => Remedy::RepairTarget {
+            fix: task.fix.clone(),
+            cause: task.cause.clone(),
+        },
+    }
+}
+
+/// Why a log cannot play its role.
+fn unready_log(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<Problem> {
+    let log = shard.log;
+    match shard.role {
+        Role::Failed => {
+            let why = shard.failed.clone();
+            Some(Problem::LogClosed { log, why })
+        }
+        Role::Recovering => Some(Problem::LogRecovering { log }),
+        Role::Opening if shard.waits_for.is_empty() => Some(Problem::EpochOpening { log }),
+        Role::Opening => {
+            let why = shard.waits_for.clone();
+            Some(Problem::EpochWaits { log, why })
+        }
+        Role::Follower if snapshot.status.is_set() => {
+            silent_leader(&snapshot.status, shard).or_else(|| stale_follower(snapshot, shard, now))
+        }
+        Role::Mirror => stale_mirror(snapshot, shard, now),
+        Role::Leader if !shard.star.refuses.is_empty() => {
+            let why = shard.star.refuses.clone();
+            Some(Problem::StarRefusesAppends { log, why })
+        }
+        Role::Idle if shard.roster.is_none() => Some(Problem::NoRoster { log }),
+        Role::Leader | Role::Follower | Role::Idle => None,
+    }
+}
+
+/// The problems of a log that a restart of another node would not worsen.
+fn unhealthy_log(found: &mut Vec<Problem>, status: &Status, shard: &LogStatus) {
+    let log = shard.log;
+    if shard.role == Role::Leader && status.is_set() {
+        found.extend(cannot_commit(status, shard));
+    }
+    found.extend(damage(status, shard));
+    // With a leader the doubt ends by itself. A sole candidate reports what it waits for.
+    if let Some(doubt) = &shard.doubt
+        && shard.role == Role::Follower
+        && shard.open_epoch.is_none()
+    {
+        let (doubt, remedy) = (doubt.text(), doubt.fix());
+        found.push(Problem::DoubtWithoutLeader { log, doubt, remedy });
+    }
+    for link in &shard.links {
+        if let Some(block) = link.diverged_at {
+            found.push(Problem::Diverged {
+                log,
+                peer: link.peer,
+                block,
+                here: NodeFlag::here(status),
+                there: NodeFlag::of(status, link.peer.0),
+            });
+        }
+    }
+    // A write that lacks space is retried, so a full disk looks like one that hangs.
+    if shard.is_full {
+        found.push(Problem::DiskFull { log });
+    } else if let Some(us) = shard.disk_waits_us.filter(|us| *us >= HANGS_US) {
+        let seconds = us / 1_000_000;
+        found.push(Problem::DiskHangs { log, seconds });
+    }
+    let bytes = shard.size.record_bytes;
+    if let Some(limit) = shard.size.refuse_bytes
+        && shard.role == Role::Leader
+        && bytes >= limit
+    {
+        found.push(Problem::LogAtLimit { log, bytes, limit });
+    }
+}
+
+fn damage(status: &Status, shard: &LogStatus) -> Option<Problem> {
+    let ranges = &shard.damage.ranges;
+    let since_us = ranges.iter().map(|(.., since_us)| *since_us).max()?;
+    Some(Problem::Damaged {
+        log: shard.log,
+        blocks: ranges.iter().map(|(from, end, _)| end.0 - from.0).sum(),
+        first: ranges.first()?.0,
+        seconds: since_us / 1_000_000,
+        why: shard.damage.waits_for.clone(),
+        here: NodeFlag::here(status),
+    })
+}
+
+/// Checks whether this leader has too few replicating followers to commit.
+fn cannot_commit(status: &Status, shard: &LogStatus) -> Option<Problem> {
+    let is_full = |link: &LinkView| CauseCode::of(&link.cause) == Some(CauseCode::PeerFull);
+    let is_gone = |link: &&LinkView| {
+        let takes_nothing = matches!(link.status, LinkStatus::Disconnected | LinkStatus::Paused);
+        (takes_nothing || is_full(link)) && link.since_us >= GONE_US
+    };
+    let tally = |votes: &dyn Fn(&&LinkView) -> bool, all: usize| Tally {
+        able: all - shard.links.iter().filter(votes).filter(is_gone).count(),
+        all,
+    };
+    let halves = shard.roster.iter().flat_map(|it| it.halves());
+    let halves = halves.map(|half| tally(&|link| half.has(link.peer), half.nodes.len()));
+    let voters = Tally::weakest(halves).unwrap_or_else(|| tally(&|_| true, shard.links.len() + 1));
+    if voters.is_majority() {
+        return None;
+    }
+    let resume = |link: &LinkView| match CauseCode::of(&link.cause)? {
+        CauseCode::PausedHere => Some(Remedy::resume_here(status, link.peer.0)),
+        CauseCode::PausedThere => Some(Remedy::resume_there(status, link.peer.0)),
+        _ => None,
+    };
+    let remedy = match shard.links.iter().find_map(resume) {
+        Some(resume) => resume,
+        None if shard.links.iter().any(is_full) => Remedy::FreeFollowersDisks,
+        None => Remedy::StartNodes,
+    };
+    Some(Problem::CannotCommit {
+        log: shard.log,
+        voters,
+        remedy,
+    })
+}
+
+/// Checks whether this follower has not heard from its leader for too long.
+fn silent_leader(status: &Status, shard: &LogStatus) -> Option<Problem> {
+    let following = shard.following.as_ref()?;
+    let silence_us = following.silence_us.filter(|us| *us >= GONE_US)?;
+    let (log, seconds) = (shard.log, silence_us / 1_000_000);
+    Some(match shard.leader {
+        Some(leader) => Problem::LeaderSilent {
+            log,
+            leader,
+            seconds,
+            there: NodeFlag::of(status, leader.0),
+        },
+        None if CauseCode::of(&following.cause) == Some(CauseCode::Refused) => {
+            let why = following.cause.clone();
+            Problem::LeaderRefuses { log, seconds, why }
+        }
+        None => Problem::NoLeader { log, seconds },
+    })
+}
+
+/// Checks whether this follower has lacked committed records for too long.
+fn stale_follower(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<Problem> {
+    let (log, status) = (shard.log, &snapshot.status);
+    let behind = snapshot.behind(log)?;
+    let (blocks, age) = (behind.blocks()?, behind.age(now));
+    if age < BEHIND {
+        return None;
+    }
+    let seconds = age.as_secs();
+    let lag = Lag { blocks, seconds };
+    let (leader, why) = (shard.leader?.0, shard.following.as_ref()?.cause.clone());
+    Some(match CauseCode::of(&why) {
+        Some(CauseCode::PausedHere) => {
+            let remedy = Remedy::resume_here(status, leader);
+            Problem::BehindPausedHere { log, lag, remedy }
+        }
+        Some(CauseCode::PausedThere) => {
+            let remedy = Remedy::resume_there(status, leader);
+            Problem::BehindPausedAtLeader { log, lag, remedy }
+        }
+        _ if !why.is_empty() => Problem::BehindWithCause { log, lag, why },
+        _ if shard.catches_up => Problem::CatchingUp { log, lag },
+        _ => {
+            let there = NodeFlag::of(status, leader);
+            Problem::Behind { log, lag, there }
+        }
+    })
+}
+
+/// Checks whether a mirror has stopped, or has lacked committed records for too long.
+fn stale_mirror(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<Problem> {
+    let (log, mirror) = (shard.log, shard.star.mirror.as_ref()?);
+    let here = NodeFlag::here(&snapshot.status);
+    let (seconds, why) = (mirror.since_us / 1_000_000, mirror.cause.clone());
+    match mirror.state {
+        // Every mirror briefly loses its source during an election or a change of the primary.
+        MirrorState::NoSource if shard.star.topology.is_some() && mirror.since_us < GONE_US => None,
+        MirrorState::Replicating => {
+            let age = snapshot.behind(log)?.age(now);
+            let seconds = age.as_secs();
+            (age >= BEHIND).then_some(Problem::MirrorBehind { log, seconds, here })
+        }
+        // Only the general cause of a stall has no fix of its own.
+        MirrorState::Stalled if why == MirrorState::Stalled.cause() => {
+            Some(Problem::MirrorStalled {
+                log,
+                seconds,
+                why,
+                here,
+            })
+        }
+        state => Some(Problem::MirrorStopped {
+            log,
+            seconds,
+            state: state.name(),
+            why,
+        }),
+    }
+}
+
+/// The committed blocks that a follower or mirror lacks. None if it lacks none that it knows of,
+/// but hears nothing of new ones.
+pub fn blocks_behind(shard: &LogStatus, behind: &Behind) -> Option<u64> {
+    let hears = match (&shard.star.mirror, &shard.following) {
+        (Some(mirror), _) if shard.role == Role::Mirror => mirror.lag_records.is_some(),
+        (_, following) => following.as_ref().and_then(|it| it.silence_us) < Some(GONE_US),
+    };
+    behind.blocks().filter(|blocks| hears || *blocks > 0)
+}
+
+#[cfg(test)]
+#[path = "node_tests.rs"]
+mod tests;

@@ -1,0 +1,157 @@
+//! The tables of `millrace status`: nodes, logs, moves and cursors.
+
+use crate::cli::cluster::{progress, role_in_star};
+use crate::cli::say;
+use crate::cli::table::{age, aligned, cell};
+use millrace::status::cluster::{BEHIND_S, Cluster, LogKey, Member, NoStatus, is_behind};
+use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
+use std::io;
+
+/// A line for each node, then one for each log with a column for each node.
+pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
+    if let Some(line) = cluster
+        .answering()
+        .find_map(|(_, status)| role_in_star(status))
+    {
+        say(format_args!("{line}\n"))?;
+    }
+    let texts = |texts: [&str; 4]| texts.map(str::to_owned).to_vec();
+    let mut lines = vec![texts(["node", "address", "millrace", "up"])];
+    for member in &cluster.members {
+        let (version, up) = match &member.status {
+            Ok(status) => {
+                let up_ms = status.uptime_s * 1000.0;
+                (cell(&status.version), age(up_ms as u64))
+            }
+            Err(why) => ("-".to_owned(), in_short(why)),
+        };
+        lines.push(vec![
+            member.id.to_string(),
+            member.address.clone(),
+            version,
+            up,
+        ]);
+    }
+    aligned(&lines)?;
+    say(format_args!(""))?;
+    let nodes = cluster
+        .members
+        .iter()
+        .map(|member| format!("node {}", member.id));
+    let title = if cluster.is_set { "shard" } else { "log" };
+    let titles = [title, "records"].map(str::to_owned);
+    let mut lines: Vec<Vec<String>> = vec![titles.into_iter().chain(nodes).collect()];
+    for log in cluster.logs() {
+        let leader = cluster
+            .leader(log)
+            .and_then(|leader| cluster.replica(leader, log));
+        let furthest = cluster.mirrors(log).max_by_key(|it| it.committed_offset);
+        let records = leader
+            .or(furthest)
+            .map_or("?".to_owned(), |it| it.committed_offset.to_string());
+        let states = cluster
+            .members
+            .iter()
+            .map(|member| state(cluster, log, member));
+        lines.push(
+            [cluster.name(log), records]
+                .into_iter()
+                .chain(states)
+                .collect(),
+        );
+    }
+    aligned(&lines)?;
+    print_moves(cluster)?;
+    print_cursors(cluster, title)
+}
+
+fn print_moves(cluster: &Cluster) -> io::Result<()> {
+    let led = |log| cluster.replica(cluster.leader(log)?, log);
+    let moves = cluster.logs().into_iter().filter_map(led);
+    let lines = moves.filter_map(|log| Some(format!("shard {}: {}", log.shard, progress(log)?)));
+    match Vec::from_iter(lines) {
+        lines if lines.is_empty() => Ok(()),
+        lines => say(format_args!("\n{}", lines.join("\n"))),
+    }
+}
+
+fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {
+    let mut lines = vec![
+        ["cursor", title, "offset", "lag"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    lines.extend(cluster.cursors().map(|(log, it)| {
+        vec![
+            cell(&it.name),
+            cluster.name(log),
+            cell(it.offset),
+            cell(it.lag),
+        ]
+    }));
+    if lines.len() == 1 {
+        return Ok(());
+    }
+    say(format_args!(""))?;
+    aligned(&lines)
+}
+
+/// The state of a node's replica of a log, in a word or two.
+fn state(cluster: &Cluster, log: LogKey, member: &Member) -> String {
+    if let Err(why) = &member.status {
+        let votes = cluster.is_voter(log, member.id);
+        return if votes { in_short(why) } else { "-".to_owned() };
+    }
+    let Some(replica) = cluster.replica(member, log) else {
+        return "-".to_owned();
+    };
+    match &replica.role {
+        Role::Leader
+            if cluster
+                .leader(log)
+                .is_some_and(|leader| leader.id != member.id) =>
+        {
+            "was leader".to_owned()
+        }
+        Role::Mirror => mirroring(replica),
+        Role::Failed => "closed".to_owned(),
+        Role::Idle => "-".to_owned(),
+        Role::Follower => match cluster.link(log, member) {
+            None => "follower".to_owned(),
+            Some(link) => following(link),
+        },
+        role => role.to_string(),
+    }
+}
+
+fn mirroring(replica: &Log) -> String {
+    let mirror = replica.mirror();
+    if !replica.mirror_is(MirrorState::Replicating) {
+        cell(mirror.map(|it| &it.state))
+    } else if replica.behind.is_some_and(|it| it.seconds > BEHIND_S) {
+        format!("{} behind", cell(mirror.map(|it| it.lag_records)))
+    } else {
+        "mirror".to_owned()
+    }
+}
+
+/// A follower's state, as its leader sees the link to it.
+fn following(link: &Link) -> String {
+    match &link.status {
+        LinkState::Replicating | LinkState::WaitingForCredit if is_behind(link) => {
+            format!("{} behind", link.lag.records)
+        }
+        LinkState::Replicating | LinkState::WaitingForCredit => "follower".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// Why a node gave no status, for the cell of a table.
+fn in_short(error: &NoStatus) -> String {
+    let words = if error.is_refusal {
+        "refused"
+    } else {
+        "no answer"
+    };
+    words.to_owned()
+}
