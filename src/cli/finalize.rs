@@ -7,6 +7,7 @@
 //! capabilities; this cannot be undone.
 //!
 //! Older clients cannot read compact records, so that capability is left out unless it is named.
+//! The nodes cannot know whether all readers are upgraded.
 
 use super::http::{admin_port, order};
 use super::nodes::{Nodes, status};

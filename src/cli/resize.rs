@@ -3,6 +3,9 @@
 //!
 //! `plans/cluster.rs` parses the wanted cluster, `plan.rs` decides and refuses, and `moving.rs`
 //! gives the orders. The command keeps no state: each run begins with what the nodes report.
+//!
+//! The command computes the placement, and each log's own leader changes its roster. A controller
+//! inside the cluster would have to change its own members.
 
 mod moving;
 mod plan;

@@ -1,6 +1,8 @@
 //! `millrace salvage`: reports damage in a log of a stopped node, and with `--yes` truncates there.
 //!
 //! It is for logs that no peer can repair. The removed part is kept in `data_dir/salvaged/`.
+//! Only an operator drops committed records, on a stopped node: the loss is then a deliberate
+//! choice, and the bytes can still be inspected.
 
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
