@@ -181,8 +181,13 @@ impl<T> Open<T> {
     }
 
     /// Whether one more record fits.
-    pub(super) fn fits(&self, record: &NewRecord, what: What, most: (u32, usize)) -> bool {
-        let (most_records, most_bytes) = most;
+    pub(super) fn fits(
+        &self,
+        record: &NewRecord,
+        what: What,
+        most_records: u32,
+        most_bytes: usize,
+    ) -> bool {
         self.what == what
             && self.builder.record_count() < most_records
             && self.builder.len() + record.encoded_len() <= most_bytes

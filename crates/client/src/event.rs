@@ -205,15 +205,18 @@ impl Failure {
                 bytes,
                 most,
                 is_own,
-            } => write!(
-                f,
-                "the record or transaction takes {bytes} bytes, at most {most} fit a batch here; \
-                 fix: make it smaller or raise {}",
-                match is_own {
-                    true => "max_batch_bytes of the producer",
-                    false => "link.max_batch_bytes on all nodes",
-                }
-            ),
+            } => {
+                let setting = if *is_own {
+                    "max_batch_bytes of the producer"
+                } else {
+                    "link.max_batch_bytes on all nodes"
+                };
+                write!(
+                    f,
+                    "the record or transaction takes {bytes} bytes, at most {most} fit a batch \
+                     here; fix: make it smaller or raise {setting}"
+                )
+            }
             Failure::FieldTooLong => f.write_str(
                 "a key, a label or the number of labels is above 65,535; fix: put it in the value",
             ),

@@ -241,8 +241,11 @@ impl Hub {
             None if is_out_of_reach && until.plus_us(DETOUR_US) > now => {}
             None => self.dial(now, address),
         }
-        let detour = self.detour(node).filter(|_| is_out_of_reach);
-        if detour.is_none() && is_out_of_reach {
+        if !is_out_of_reach {
+            return None;
+        }
+        let detour = self.detour(node);
+        if detour.is_none() {
             // The refresh also tries the seed addresses, and one of them may reach the node.
             self.dial(now, address);
             self.refresh(now);
@@ -464,9 +467,11 @@ impl Hub {
             State::Ready => SEARCH_MOST_US,
             State::Dialing | State::Asking => backoff_us(tries),
         };
-        let tries = match link.is_slow && link.state != State::Ready {
-            true => OUT_OF_REACH,
-            false => tries.saturating_add(1),
+        // An address that was too slow to connect counts as out of reach at once.
+        let tries = if link.is_slow && link.state != State::Ready {
+            OUT_OF_REACH
+        } else {
+            tries.saturating_add(1)
         };
         self.failed
             .insert(link.address, (tries, now.plus_us(pause_us)));
@@ -699,9 +704,10 @@ impl Hub {
                 self.refresh_at = Some(now.plus_us(BACKOFF_MOST_US / 2));
             }
         }
-        match lost.is_empty() {
-            true => News::None,
-            false => News::Lost(lost),
+        if lost.is_empty() {
+            News::None
+        } else {
+            News::Lost(lost)
         }
     }
 
@@ -760,7 +766,12 @@ impl Hub {
 
     /// When `tick` has something to do.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let refresh = self.refresh_at.filter(|_| self.fatal.is_none());
+        // A session that has failed for good asks for no more metadata.
+        let refresh = if self.fatal.is_some() {
+            None
+        } else {
+            self.refresh_at
+        };
         let links = self.links.values();
         let links = links
             .flat_map(|link| [link.deadline, link.probe_at(), link.slow_at()])

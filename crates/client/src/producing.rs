@@ -222,7 +222,7 @@ impl<T> Producing<T> {
             None => usize::from(shard_of_key(&record.key, shards).0),
         };
         let records = self.most_records();
-        let fits = |open: &Open<T>| open.fits(record, what, (records, most));
+        let fits = |open: &Open<T>| open.fits(record, what, records, most);
         let mut sealed = self.lanes[place]
             .open
             .as_ref()
@@ -250,7 +250,10 @@ impl<T> Producing<T> {
         if sealed || self.options.linger_us == 0 {
             self.ready.push(place);
             self.pump(now);
-        } else if let Some(due) = self.lingers_until(place).filter(|_| before == 0) {
+        } else if before == 0
+            && let Some(due) = self.lingers_until(place)
+        {
+            // The first record of a batch starts its linger time.
             self.is_stirred = true;
             self.timers.set(place, due);
         }
@@ -588,7 +591,12 @@ impl<T> Producing<T> {
 
     fn set_timer(&mut self, now: Time, place: usize) {
         let lane = &self.lanes[place];
-        let lingers = self.lingers_until(place).filter(|_| !lane.has_queued());
+        // The open batch cannot be sent before the sealed ones, however long it has lingered.
+        let lingers = if lane.has_queued() {
+            None
+        } else {
+            self.lingers_until(place)
+        };
         // Set no timer for a retry or linger time that has passed. Such a batch is waiting for a
         // response or a connection, and either event wakes the session.
         let ahead = [lane.retry_at(), lingers].into_iter().flatten();

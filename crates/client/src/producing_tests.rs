@@ -401,9 +401,10 @@ fn a_client_stays_at_the_addresses_that_answer() {
     for drops in [false, true] {
         let mut world = World::new(3, 1);
         world.cores = 2;
-        match drops {
-            true => world.drops = vec!["host:"],
-            false => world.refuses = vec!["host:"],
+        if drops {
+            world.drops = vec!["host:"];
+        } else {
+            world.refuses = vec!["host:"];
         }
         let seeds = ["forward:100", "forward:200", "forward:300"];
         let mut run = Run::at(world, &seeds, options());

@@ -588,8 +588,13 @@ impl Reading {
         // Only a fully valid response changes the reader's position and `not_before`.
         let mut not_before = self.not_before;
         let (batches, end, tick) = self.decode(offset, payload, &mut not_before)?;
-        let cut_epoch = batches.last().map(|batch| batch.epoch);
-        let cut_epoch = cut_epoch.filter(|_| self.is_sparing && end < ok.next);
+        // A reader that spares memory may decode only the first batches of an answer.
+        let is_cut = self.is_sparing && end < ok.next;
+        let cut_epoch = if is_cut {
+            batches.last().map(|batch| batch.epoch)
+        } else {
+            None
+        };
         if end <= offset || end != ok.next && cut_epoch.is_none() {
             let (offset, what) = (offset.0, "the batches are not the ones asked for");
             return Err(Failure::Damaged { offset, what });
@@ -632,7 +637,7 @@ impl Reading {
             end = Some(prefix.end_offset());
             if prefix.record_count > 0 && prefix.end_offset() > from {
                 tick = prefix.tick;
-                let batch = self.decode_batch((from, not_before), &prefix, &whole)?;
+                let batch = self.decode_batch(from, not_before, &prefix, &whole)?;
                 unpacked += batch.as_ref().map_or(0, |batch| batch.body.len());
                 batches.extend(batch);
             }
@@ -643,7 +648,8 @@ impl Reading {
     /// Decodes a batch, skipping records before the start offset or time. `None` if none remain.
     fn decode_batch(
         &self,
-        (from, not_before): (Offset, &mut Option<u64>),
+        from: Offset,
+        not_before: &mut Option<u64>,
         prefix: &BatchPrefix,
         whole: &Bytes,
     ) -> Result<Option<RecordBatch>, Failure> {
@@ -711,7 +717,9 @@ impl Reading {
             }));
         }
         let retry = Some(self.retry_at).filter(|at| *at > now);
-        let wanted = self.wanted.filter(|_| waits && self.outcome.is_none());
+        // The deadline of a call matters only while the call has nothing to return.
+        let still_waits = waits && self.outcome.is_none();
+        let wanted = if still_waits { self.wanted } else { None };
         let times = [retry, wanted, self.hub.retry_at(now)];
         self.wake_at = times.into_iter().flatten().min();
     }

@@ -134,7 +134,9 @@ impl<T> Requests<T> {
     fn refused(&mut self, now: Time, place: usize, refusal: &Refusal) {
         let (code, details) = (refusal.code, refusal.details);
         let open = &mut self.open[place];
-        match code.filter(|_| open.stamp.is_some()) {
+        match code {
+            // The other arms concern only a request with a stamp.
+            _ if open.stamp.is_none() => {}
             // The change may be the work of an earlier attempt, with that of others on top.
             Some(Code::CursorChanged | Code::Unsupported) if open.was_repeated => {
                 return self.end(place, Err(Failure::Unknown));
@@ -173,9 +175,10 @@ impl<T> Requests<T> {
         let mut log = self.hub.routes.log(shard);
         let is_mesh = self.cluster().is_some_and(|it| it.origins.len() > 1);
         log.origin = self.origin.unwrap_or(log.origin);
-        let connection = match self.origin.filter(|_| is_mesh) {
-            Some(origin) => self.hub.connection(now, NodeId(origin.0), shard),
-            None => self.hub.leader(now, shard),
+        let connection = match self.origin {
+            // In a mesh, the origin of a log is the node that leads it.
+            Some(origin) if is_mesh => self.hub.connection(now, NodeId(origin.0), shard),
+            _ => self.hub.leader(now, shard),
         };
         let open = &mut self.open[place];
         if let Body::Cursor(body) = &mut open.body {

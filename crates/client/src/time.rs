@@ -167,9 +167,12 @@ mod text {
         }
         // A unit of clocks counts from 1970, except for up to three years of `s` or `ms`.
         let (_, unit) = split_number(text);
-        let is_age = |us: &u64| match has_coarse_unit(text) {
-            true => (1..*SECONDS_OF_CLOCKS.start() * SECOND).contains(us),
-            false => !["", "us"].contains(&&*unit.trim().to_lowercase()),
+        let is_age = |us: &u64| {
+            if has_coarse_unit(text) {
+                (1..*SECONDS_OF_CLOCKS.start() * SECOND).contains(us)
+            } else {
+                !["", "us"].contains(&&*unit.trim().to_lowercase())
+            }
         };
         duration_us(text).filter(is_age)
     }

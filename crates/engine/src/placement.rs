@@ -41,11 +41,11 @@ pub fn place(now: &[Group], machines: &[Machine], copies: usize) -> Vec<Group> {
         let together = racks.iter().map(|rack| size(set & rack).pow(2));
         FORBIDDEN * together.sum::<i64>() + size(set & !held[shard])
     };
-    let mut holders = balance(&held, (count, copies), cost);
+    let mut holders = balance(&held, count, copies, cost);
     mix(&mut holders, cost);
     let led = now.iter().map(|group| set_of(&|it| it.0 == group.leader));
     let led = Vec::from_iter(led.zip(&holders).map(|(leader, set)| leader & set));
-    let leaders = balance(&led, (count, 1), |shard, set| {
+    let leaders = balance(&led, count, 1, |shard, set| {
         FORBIDDEN * size(set & !holders[shard]) + size(set & !led[shard])
     });
     let ids = |set: Set| Vec::from_iter(members(set).map(|index| machines[index].0));
@@ -66,11 +66,7 @@ fn members(set: Set) -> impl Iterator<Item = usize> + Clone {
 
 /// Gives each shard `each` of `count` machines, at the lowest cost. A machine's load costs its
 /// square.
-fn balance(
-    start: &[Set],
-    (count, each): (usize, usize),
-    cost: impl Fn(usize, Set) -> i64,
-) -> Vec<Set> {
+fn balance(start: &[Set], count: usize, each: usize, cost: impl Fn(usize, Set) -> i64) -> Vec<Set> {
     let load = |index| start.iter().filter(|set| *set >> index & 1 != 0).count() as i64;
     let mut plan = Plan {
         sets: start.to_vec(),
@@ -126,9 +122,12 @@ fn mix(sets: &mut [Set], cost: impl Fn(usize, Set) -> i64) {
         if price(after) > price(before) {
             continue;
         }
-        match exchange(before, after) < 0 {
-            true => (sets[shards[0]], sets[shards[1]]) = after.into(),
-            false => _ = exchange(after, before),
+        // `exchange` changes the counts, so an exchange that gains nothing must be undone.
+        let gains = exchange(before, after) < 0;
+        if gains {
+            (sets[shards[0]], sets[shards[1]]) = after.into();
+        } else {
+            exchange(after, before);
         }
     }
 }

@@ -103,7 +103,9 @@ impl Replica {
         let rosters = self.state.rosters_mut();
         let listed = rosters.take_listed().or(listed);
         rosters.start(saved.or(first), is_saved);
-        listed.into_iter().for_each(|it| rosters.list(it));
+        if let Some(listed) = listed {
+            rosters.list(listed);
+        }
         if rosters.is_resized() {
             self.follow_roster(log);
         }
@@ -442,11 +444,17 @@ impl Replica {
         verdict
     }
 
-    /// Completes an [`Output::SendRun`]. `run` is the headers of the queued blocks and the size of
-    /// their buffer. The headers are empty if no block fitted or could be read.
-    pub fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
+    /// Completes an [`Output::SendRun`]. The blocks with these `headers` are queued, in a buffer of
+    /// `buffer_bytes`. The headers are empty if no block fitted or could be read.
+    pub fn run_sent(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        headers: &[BlockHeader],
+        buffer_bytes: usize,
+    ) {
         if let Some(link) = self.leader.link_on(connection) {
-            link.sent(now, run.0, run.1);
+            link.sent(now, headers, buffer_bytes);
         }
     }
 
@@ -493,8 +501,7 @@ impl Replica {
 
     /// The roster that counts; none unless the cluster is resized and this node knows one.
     pub fn roster(&self) -> Option<&Roster> {
-        let rosters = self.state.rosters();
-        rosters.current().filter(|_| rosters.is_resized())
+        self.state.rosters().if_resized()
     }
 
     /// The nodes of a resized cluster.
@@ -509,9 +516,10 @@ impl Replica {
 
     /// What this leader's move waits for.
     pub fn obstacle(&self) -> Option<Obstacle> {
-        self.leader
-            .is_open()
-            .then(|| self.leader.moves().obstacle())?
+        if !self.leader.is_open() {
+            return None;
+        }
+        self.leader.moves().obstacle()
     }
 
     fn advance_roster(&mut self, log: &dyn LogView) {

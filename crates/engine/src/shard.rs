@@ -254,7 +254,10 @@ impl ReplicatedLog {
     /// The epoch in which the leader accepts appends, as far as this node knows.
     pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
         let knows = matches!(self.role(), Role::Leader | Role::Follower | Role::Idle);
-        (knows && !self.cx.stopping).then(|| self.cx.replica.epoch_known_open(now))?
+        if !knows || self.cx.stopping {
+            return None;
+        }
+        self.cx.replica.epoch_known_open(now)
     }
 
     /// Two high watermarks: the one that the leader last reported, and this node's own.
@@ -397,7 +400,9 @@ impl ReplicatedLog {
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {
-                _ = read && cx.log.scrub(now);
+                if read {
+                    cx.log.scrub(now);
+                }
                 cx.replica.repair_now();
             }
             Event::MemoryShort { bytes } => cx.log.relieve(bytes),
@@ -630,13 +635,13 @@ impl ReplicatedLog {
     fn load_run(&mut self, now: Time, run: SendRun, buffers: &mut dyn Buffers) {
         let cx = &mut self.cx;
         if !buffers.may_queue(run.connection) {
-            return cx.run_sent(now, run.connection, (&[], 0));
+            return cx.run_sent(now, run.connection, &[], 0);
         }
         let (id, from) = (cx.loads.next_id(), wal::From::Block(run.from));
         match cx.log.load(id, from, run.end, run.max_bytes as usize) {
             Load::Now(loaded) => self.send_run(now, &run, &loaded, buffers),
             Load::Later => cx.loads.begin(id, Purpose::Run(run)),
-            Load::NotHeld => cx.run_sent(now, run.connection, (&[], 0)),
+            Load::NotHeld => cx.run_sent(now, run.connection, &[], 0),
         }
     }
 
@@ -656,7 +661,7 @@ impl ReplicatedLog {
             cx.send(run.connection, body, parts);
         }
         let held = buffers.bytes(loaded.buffer).len();
-        cx.run_sent(now, run.connection, (&headers, held));
+        cx.run_sent(now, run.connection, &headers, held);
     }
 
     fn load_fetch(&mut self, fetch: ServeFetch) {
@@ -808,7 +813,7 @@ impl ReplicatedLog {
             (purpose @ (Purpose::Read(_) | Purpose::Blocks(_)), _) if cx.role() == Role::Idle => {
                 self.on_load_error(now, purpose, ReadError::NotHeld);
             }
-            (Purpose::Read(read), Ok(loaded)) => reads.on_loaded(cx, now, (read, loaded), buffers),
+            (Purpose::Read(read), Ok(loaded)) => reads.on_loaded(cx, now, read, loaded, buffers),
             // If this load met damage, so will the reader that gets there.
             (Purpose::Ahead(_), _) => {}
             (Purpose::Read(read), Err(ReadError::NotHeld)) => reads.on_removed(cx, &read),
@@ -853,9 +858,9 @@ impl ReplicatedLog {
             Purpose::Ahead(_) => {}
             Purpose::Run(run) if repairable => {
                 cx.replica.run_damaged(now, run.connection);
-                cx.star.run_sent(run.connection, (&[], 0));
+                cx.star.run_sent(run.connection, &[], 0);
             }
-            Purpose::Run(run) => cx.run_sent(now, run.connection, (&[], 0)),
+            Purpose::Run(run) => cx.run_sent(now, run.connection, &[], 0),
             Purpose::Fetch(fetch) if repairable => self.refuse_fetch(&fetch),
             Purpose::Fetch(fetch) => self.send_fetch(&fetch, None),
         }
@@ -907,7 +912,10 @@ impl ReplicatedLog {
             let text = format!("truncated {count} torn or damaged block(s) at block {from}");
             cx.notice(Message::TornTail, text);
         }
-        if let Some(doubt) = cx.replica.doubt().filter(|_| cx.replica.is_member()) {
+        // A mirror does not vote, so its doubt delays no election.
+        if cx.replica.is_member()
+            && let Some(doubt) = cx.replica.doubt()
+        {
             let (text, end) = (doubt.text(), recovered.log_end);
             let text = format!("this node {text}; its log now ends at block {end}");
             cx.notice(Message::DoubtKept, text);
@@ -1012,9 +1020,16 @@ impl Context {
         self.star.receiving(connection);
     }
 
-    fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
-        self.replica.run_sent(now, connection, run);
-        self.star.run_sent(connection, run);
+    fn run_sent(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        headers: &[BlockHeader],
+        buffer_bytes: usize,
+    ) {
+        self.replica
+            .run_sent(now, connection, headers, buffer_bytes);
+        self.star.run_sent(connection, headers, buffer_bytes);
     }
 
     fn reply(&mut self, request: Request, body: Body, part: Option<Part>) {

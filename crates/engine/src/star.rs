@@ -300,8 +300,14 @@ impl Star {
     }
 
     /// See [`Replica::run_sent`].
-    pub fn run_sent(&mut self, connection: ConnectionId, run: (&[BlockHeader], usize)) {
-        self.feeds.run_sent(self.now, connection, run);
+    pub fn run_sent(
+        &mut self,
+        connection: ConnectionId,
+        headers: &[BlockHeader],
+        buffer_bytes: usize,
+    ) {
+        self.feeds
+            .run_sent(self.now, connection, headers, buffer_bytes);
     }
 
     /// Lets the feeds ask again for blocks that found no room.
@@ -328,8 +334,14 @@ impl Star {
 
     /// When to poll again.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let due = self.sources.due().into_iter().chain(self.mirror.due());
-        self.running.then(|| due.min())?
+        if !self.running {
+            return None;
+        }
+        self.sources
+            .due()
+            .into_iter()
+            .chain(self.mirror.due())
+            .min()
     }
 
     fn is_intake(&self, connection: ConnectionId) -> bool {
@@ -391,22 +403,35 @@ impl Star {
         report.topology = correction;
         self.feeds
             .report(now, &report, standing.known(), &self.set, &mut self.out);
-        let share = |cluster| standing.share(cluster, report.committed_end, report.sound);
-        let share = |cluster| share(cluster).filter(|_| !replica.is_idle());
+        let share = |cluster| {
+            // An idle log offers no blocks, even if it still has some.
+            if replica.is_idle() {
+                return None;
+            }
+            standing.share(cluster, report.committed_end, report.sound)
+        };
         self.feeds.send(now, share, &self.set, log, &mut self.out);
     }
 
     /// Takes over the nodes of a resized cluster. Returns whether they have changed.
     fn follow_list(&mut self, replica: &Replica) -> bool {
-        let changed = replica.listed().filter(|it| *it != self.set.members);
-        changed.map(|it| self.set.members = it.to_vec()).is_some()
+        match replica.listed() {
+            Some(nodes) if nodes != self.set.members => {
+                self.set.members = nodes.to_vec();
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Orders the topology change for nodes that have moved, come or gone, if this log takes orders
     /// now. Returns the correction for this node's reports; see `addresses.rs`.
     fn follow_addresses(&mut self, replica: &Replica, log: &dyn LogView) -> Option<Topology> {
-        let known = self.standing.known();
-        let known = known.filter(|_| self.set.log.shard == ShardId(0))?;
+        // Shard 0 decides every change of the topology.
+        if self.set.log.shard != ShardId(0) {
+            return None;
+        }
+        let known = self.standing.known()?;
         let here = self.config.cluster;
         let correction = addresses::corrected(known, here, &self.node.neighbours);
         if replica.role() == Role::Leader && !self.is_busy(log) {
@@ -434,7 +459,10 @@ impl Star {
 
     /// Learns from the log's own blocks, and from the other logs of this node.
     fn learn_locally(&mut self, replica: &mut Replica, log: &dyn LogView) {
-        if let Some(logged) = log.topology().filter(|_| !replica.is_idle()) {
+        // The blocks that an idle log still has are no longer kept equal to the leader's.
+        if !replica.is_idle()
+            && let Some(logged) = log.topology()
+        {
             if self.standing.knows(logged) && logged.block < log.durable_end() {
                 // The block holds the known topology, so it is committed. Do not wait for a
                 // heartbeat to say so: the leader that committed it may never send another.
@@ -684,19 +712,21 @@ impl Star {
         replica: &Replica,
         log: &dyn LogView,
     ) -> Option<core::ops::Range<BlockNo>> {
+        if replica.is_idle() {
+            return None;
+        }
         let sound = self.is_sound(replica, log);
-        let share = self
-            .standing
-            .share(cluster, replica.high_watermark(), sound);
-        share.filter(|_| !replica.is_idle())
+        self.standing
+            .share(cluster, replica.high_watermark(), sound)
     }
 
     fn report(&self, replica: &Replica, log: &dyn LogView) -> Report {
         let leads = replica.role() == Role::Leader;
         // An idle log offers no blocks, even if it still has some.
-        let (log_start, committed_end) = match replica.is_idle() {
-            true => (BlockNo(0), BlockNo(0)),
-            false => (log.log_start(), replica.high_watermark()),
+        let (log_start, committed_end) = if replica.is_idle() {
+            (BlockNo(0), BlockNo(0))
+        } else {
+            (log.log_start(), replica.high_watermark())
         };
         let fed = if self.is_mirror() {
             self.state.0 == MirrorState::Replicating
@@ -844,9 +874,10 @@ impl Star {
 
     /// For a log that is idle and a mirror: a connected node that holds it, if possible a fed one.
     pub fn holder(&self, replica: &Replica) -> Option<NodeId> {
-        let roster = replica
-            .roster()
-            .filter(|_| replica.is_idle() && self.is_mirror())?;
+        if !replica.is_idle() || !self.is_mirror() {
+            return None;
+        }
+        let roster = replica.roster()?;
         let holders = self
             .sources
             .seen()
@@ -879,9 +910,10 @@ impl Star {
             None => String::new(),
         };
         let known = self.standing.known();
-        let held = match replica.is_idle() {
-            true => known.filter(|it| it.is_written()).map(|it| it.version),
-            false => Some(self.standing.held(replica.high_watermark(), log)),
+        let held = if replica.is_idle() {
+            known.filter(|it| it.is_written()).map(|it| it.version)
+        } else {
+            Some(self.standing.held(replica.high_watermark(), log))
         };
         let mirrors = self.is_mirror() && !replica.is_idle();
         Status {

@@ -271,8 +271,11 @@ pub fn walk<'a>(
     let mut rest = bytes.get(BLOCK_HEADER..used).unwrap_or_default();
     core::iter::from_fn(move || {
         let prefix = (rest.len() >= BATCH_HEADER).then(|| batch::prefix_of(rest))?;
-        let fits = usize::from(prefix.header_len) >= BATCH_HEADER;
-        let (batch, behind) = rest.split_at_checked(prefix.total_len()).filter(|_| fits)?;
+        // A damaged length of 0 would repeat this batch without end.
+        if usize::from(prefix.header_len) < BATCH_HEADER {
+            return None;
+        }
+        let (batch, behind) = rest.split_at_checked(prefix.total_len())?;
         rest = behind;
         Some((batch, prefix))
     })

@@ -306,9 +306,10 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     }
     let member = |i| NodeId(u32_at(bytes, MEMBERS + 4 * i));
     let members: Vec<NodeId> = (0..member_count).map(member).collect();
-    let roster = match has_roster {
-        true => Some(Roster::unpack(&bytes[ROSTER..DELETING], &members)?),
-        false => None,
+    let roster = if has_roster {
+        Some(Roster::unpack(&bytes[ROSTER..DELETING], &members)?)
+    } else {
+        None
     };
     let mut boot_id: [u8; 16] = bytes[84..100].try_into().expect("sixteen bytes");
     boot_id[VARIANT - 84] &= !VOLATILE;

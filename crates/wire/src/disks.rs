@@ -143,6 +143,15 @@ impl Membership {
         self.shape.is_some()
     }
 
+    /// The nodes that a peer's list must have: the configured ones, until the cluster is resized.
+    fn fixed_nodes<'a>(&self, configured: &'a [NodeId]) -> Option<&'a [NodeId]> {
+        if self.is_resized() {
+            None
+        } else {
+            Some(configured)
+        }
+    }
+
     /// Whether this id was removed from the cluster.
     pub fn has_removed(&self, node: NodeId) -> bool {
         self.shape
@@ -221,14 +230,15 @@ impl Standing {
         let Proof::Lost(heard) = &mut after.proof else {
             return after;
         };
-        if said.replaces != 0 || !theirs.fits(Some(nodes).filter(|_| !mine.is_resized())) {
+        if said.replaces != 0 || !theirs.fits(mine.fixed_nodes(nodes)) {
             return after;
         }
         let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
         if mine.cluster == theirs.cluster {
-            after.membership = match said.address == CHECKED {
-                true => theirs.updated(mine),
-                false => mine.updated(&theirs),
+            after.membership = if said.address == CHECKED {
+                theirs.updated(mine)
+            } else {
+                mine.updated(&theirs)
             };
         } else if mine.is_none() || is_own(&theirs) {
             after.membership = theirs;
@@ -293,7 +303,7 @@ impl Standing {
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
         let mine = &self.membership;
         let theirs = Membership::of_frame(said);
-        if !theirs.fits(Some(nodes).filter(|_| !mine.is_resized())) || !is_address(&said.address) {
+        if !theirs.fits(mine.fixed_nodes(nodes)) || !is_address(&said.address) {
             return Outcome::Refuse(Code::BadFrame, [0, 0]);
         }
         if mine.has_removed(peer) || mine.has_removed(self.node) {

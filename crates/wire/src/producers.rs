@@ -147,7 +147,10 @@ fn take_producer(from: &mut &[u8]) -> Option<Producer> {
     let sound = (1..=PRODUCER_BATCHES).contains(&batches)
         && position_fits(last_tick)
         && all_zero(&head[20..PRODUCER]);
-    let (bodies, rest) = rest.split_at_checked(batches * BATCH).filter(|_| sound)?;
+    if !sound {
+        return None;
+    }
+    let (bodies, rest) = rest.split_at_checked(batches * BATCH)?;
     *from = rest;
     Some(Producer {
         id: u64_at(head, 0),

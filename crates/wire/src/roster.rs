@@ -194,8 +194,10 @@ impl Roster {
 
     /// The groups that each need a majority.
     pub fn halves(&self) -> impl Iterator<Item = &Group> {
-        let joint = self.step.other();
-        let joint = joint.filter(|_| matches!(self.step, Step::Joint(_)));
+        let joint = match &self.step {
+            Step::Joint(target) => Some(target),
+            _ => None,
+        };
         [&self.voters].into_iter().chain(joint)
     }
 
@@ -258,7 +260,12 @@ impl Roster {
                 leader: *holders.get(usize::from(leader))?,
             })
         };
-        let other = group(masks[1], other_leader).filter(|_| masks[1] != 0);
+        let has_other = masks[1] != 0;
+        let other = if has_other {
+            group(masks[1], other_leader)
+        } else {
+            None
+        };
         let roster = Roster {
             stamp,
             voters: group(masks[0], leader)?,

@@ -312,10 +312,16 @@ impl LogView for Trimmed {
         self.0.durable_end()
     }
     fn held(&self, block: BlockNo) -> Option<(Epoch, u32)> {
-        self.0.held(block).filter(|_| block.0 >= 1)
+        if block.0 == 0 {
+            return None;
+        }
+        self.0.held(block)
     }
     fn epoch_of(&self, block: BlockNo) -> Option<Epoch> {
-        self.0.epoch_of(block).filter(|_| block.0 >= 1)
+        if block.0 == 0 {
+            return None;
+        }
+        self.0.epoch_of(block)
     }
     fn first_of_epoch(&self, epoch: Epoch) -> Option<BlockNo> {
         self.0

@@ -107,9 +107,10 @@ fn a_stopped_link_is_known_on_both_sides() {
         let it = net.node(1);
         it.replica.pause_link(now, NodeId(2), paused, &it.log);
         net.advance(1_000_000);
-        let (cause, status) = match paused {
-            true => ("paused at its leader", LinkStatus::Paused),
-            false => ("", LinkStatus::Replicating),
+        let (cause, status) = if paused {
+            ("paused at its leader", LinkStatus::Paused)
+        } else {
+            ("", LinkStatus::Replicating)
         };
         assert_eq!(followers_cause(&mut net, 2), cause);
         let now = net.now;

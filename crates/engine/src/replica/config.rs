@@ -137,10 +137,10 @@ impl Config {
     /// Whether the voters that fulfil `holds` could have committed a block. One half may have done
     /// that alone, before the joint step or after it.
     pub(super) fn could_commit(&self, holds: impl Fn(NodeId) -> bool) -> bool {
-        match active(Fault::NeverCommittedInOneHalf) {
-            true => self.has_majority(holds),
-            false => self.tally(holds).any(|(count, size)| 2 * count > size),
+        if active(Fault::NeverCommittedInOneHalf) {
+            return self.has_majority(holds);
         }
+        self.tally(holds).any(|(count, size)| 2 * count > size)
     }
 
     /// The highest value reached by this node and by a majority. Absent voters count as 0.

@@ -507,9 +507,10 @@ fn others_wait_longer_at_the_first_start() {
         let promise = Promise {
             epoch: Epoch(u32::from(!new)),
             leader: None,
-            history: match new {
-                true => ReplicaHistory::Blank,
-                false => ReplicaHistory::Whole,
+            history: if new {
+                ReplicaHistory::Blank
+            } else {
+                ReplicaHistory::Whole
             },
         };
         replica.started(NOW, promise, BlockNo(0), &log);

@@ -792,8 +792,9 @@ impl Follower {
     pub fn due(&self, state: &State) -> Option<Time> {
         self.connected_leader(state)?;
         let timeout = Some(self.heard_at.plus_us(state.config().rpc_timeout_us));
-        let check = self.following.filter(|_| !self.rests());
-        let check = check.map(|_| self.pausing.due());
+        // A resting log gets no runs, so it cannot be overloaded.
+        let may_be_overloaded = self.following.is_some() && !self.rests();
+        let check = may_be_overloaded.then(|| self.pausing.due());
         let rest_ends = self.rest.map(|rest| rest.until);
         [timeout, check, rest_ends, self.pace.due()]
             .into_iter()
@@ -840,9 +841,10 @@ impl Follower {
 
     /// A resting log has not seen the latest pulses, but would have been told of a silence.
     fn silence_us(&self, now: Time) -> u64 {
-        match self.rests() {
-            true => 0,
-            false => now.since_us(self.heard_at),
+        if self.rests() {
+            0
+        } else {
+            now.since_us(self.heard_at)
         }
     }
 

@@ -122,8 +122,8 @@ impl Leader {
             self.handover.advance(&self.members, state, log);
         }
         if self.is_open() && state.rosters().is_resized() {
-            let parts = (&self.members[..], &mut self.handover);
-            self.moves.advance(parts, state, log);
+            self.moves
+                .advance(&self.members, &mut self.handover, state, log);
             self.tell_idle(state, log);
         }
     }
@@ -484,9 +484,9 @@ impl Leader {
         for peer in peers {
             let (mut member, (control, can)) = (Member::new(peer), state.rosters().peer(peer));
             member.set_capabilities(can);
-            control
-                .into_iter()
-                .for_each(|it| member.control_up(it, state));
+            if let Some(control) = control {
+                member.control_up(control, state);
+            }
             self.members.push(member);
         }
         self.members.sort_by_key(Member::id);
@@ -591,14 +591,23 @@ impl Leader {
     /// timer: the shell reports the end of the pulses.
     pub fn due(&self, follower_rests: bool, state: &State) -> Option<Time> {
         if self.phase() == Phase::Idle {
-            return self.election_at(state).filter(|_| !follower_rests);
+            return if follower_rests {
+                None
+            } else {
+                self.election_at(state)
+            };
         }
         let timeout_us = state.config().rpc_timeout_us;
+        let expires_at = if self.rest.is_some() {
+            None
+        } else {
+            self.expires_at(state)
+        };
         let links = self.members.iter().map(Member::link);
         links
             .filter_map(|link| link.timeout_at(timeout_us).or(link.dial_at()))
             .chain(self.opening.due(state))
-            .chain(self.rest.map_or_else(|| self.expires_at(state), |_| None))
+            .chain(expires_at)
             .chain(self.handover.due())
             .chain([self.heartbeat_at])
             .min()

@@ -86,13 +86,17 @@ impl Moves {
     /// Takes the next step, if it is due.
     pub fn advance(
         &mut self,
-        (members, handover): (&[Member], &mut Handover),
+        members: &[Member],
+        handover: &mut Handover,
         state: &mut State,
         log: &dyn LogView,
     ) {
         let rosters = state.rosters();
-        let is_free = !self.is_done && !state.is_saving() && !rosters.is_busy();
-        let Some(roster) = rosters.current().filter(|_| is_free) else {
+        // One change at a time: the next roster builds on the saved one.
+        if self.is_done || state.is_saving() || rosters.is_busy() {
+            return;
+        }
+        let Some(roster) = rosters.current() else {
             return;
         };
         let scene = Scene {
@@ -103,9 +107,11 @@ impl Moves {
         };
         let is_own = roster.stamp.epoch == self.epoch;
         let skips = active(Fault::ChangeWithoutStamp) && roster.step != Step::Stable;
-        let next = match is_own || skips {
-            true => self.next(&scene),
-            false => Ok(Some((roster.voters.clone(), roster.step.clone()))),
+        let next = if is_own || skips {
+            self.next(&scene)
+        } else {
+            // A new leader first rewrites the roster unchanged, under its own epoch.
+            Ok(Some((roster.voters.clone(), roster.step.clone())))
         };
         let stamp = Stamp {
             epoch: self.epoch,
@@ -149,9 +155,10 @@ impl Moves {
             (Step::Copying(_), Some(_)) | (Step::Leaving(_), _) => (voters, Step::Stable),
             (Step::Copying(target), None) => {
                 self.are_ready(&target, scene)?;
-                match active(Fault::SkipJoint) && may_lead(&target) {
-                    true => (target, Step::Leaving(voters)),
-                    false => (voters, Step::Joint(target)),
+                if active(Fault::SkipJoint) && may_lead(&target) {
+                    (target, Step::Leaving(voters))
+                } else {
+                    (voters, Step::Joint(target))
                 }
             }
             // To turn back, the halves change places. The wish then outlasts a handover.
@@ -209,10 +216,11 @@ impl Moves {
         let works = |it: &Member| answers(it) && is_ready(it);
         let working = target.nodes.iter();
         let working = working.filter(|node| scene.member(**node).is_none_or(works));
-        match 2 * working.count() > target.nodes.len() {
-            true => Ok(()),
-            false => Err(Obstacle::NewMajority),
+        // The joint step commits nothing without a majority of the new voters.
+        if 2 * working.count() <= target.nodes.len() {
+            return Err(Obstacle::NewMajority);
         }
+        Ok(())
     }
 }
 

@@ -17,11 +17,8 @@ fn idle(other: Option<u64>) -> Net {
         let it = net.node(node);
         assert_eq!(it.replica.high_watermark(), end, "node {node}");
         let whole = it.log.clone();
-        for block in other
-            .into_iter()
-            .filter(|_| node == 2)
-            .flat_map(|from| from..5)
-        {
+        let differs_from = if node == 2 { other } else { None };
+        for block in differs_from.unwrap_or(5)..5 {
             let header = whole.blocks[block as usize];
             it.log.truncate(BlockNo(block));
             let salt = u32::from(Some(block) == other);

@@ -82,6 +82,16 @@ impl Rosters {
         self.current.as_ref()
     }
 
+    /// The current roster, if the cluster is resized. Until then a roster only restates the
+    /// configuration, and is neither saved nor shown.
+    pub fn if_resized(&self) -> Option<&Roster> {
+        if self.is_resized() {
+            self.current()
+        } else {
+            None
+        }
+    }
+
     pub fn stamp(&self) -> Stamp {
         self.current().map(|it| it.stamp).unwrap_or_default()
     }
@@ -151,7 +161,12 @@ impl Rosters {
     /// The frame that tells peers of this node's checkpoint; none unless the cluster is resized.
     pub fn frame(&self, promise: Promise) -> Option<body::Roster> {
         self.is_resized().then(|| body::Roster {
-            saved: self.current.clone().filter(|_| self.is_saved),
+            // Peers count this roster as saved, so one that is only in memory is left out.
+            saved: if self.is_saved {
+                self.current.clone()
+            } else {
+                None
+            },
             promised: promise.epoch,
             history: promise.history,
         })
@@ -302,8 +317,11 @@ fn adopt(state: &mut State, log: &dyn LogView) {
 
 /// Sends this node's roster to a peer, if the cluster is resized.
 pub fn tell(connection: ConnectionId, state: &mut State) {
-    let frame = state.rosters().frame(state.promise());
-    if let Some(frame) = frame.filter(|_| state.is_started()) {
+    // Until recovery has ended, neither the roster nor the promise is known.
+    if !state.is_started() {
+        return;
+    }
+    if let Some(frame) = state.rosters().frame(state.promise()) {
         let body = frame.into();
         state.push(Output::Send { connection, body });
     }

@@ -161,9 +161,10 @@ impl State {
 
     /// The sole candidate, even without a heartbeat; else another node recently heard as leader.
     pub fn known_leader(&self) -> Option<NodeId> {
-        let heard = match self.is_idle() {
-            true => self.watched().map(|(leader, _)| leader),
-            false => self.heard_leader().map(|heard| heard.node),
+        let heard = if self.is_idle() {
+            self.watched().map(|(leader, _)| leader)
+        } else {
+            self.heard_leader().map(|heard| heard.node)
         };
         let sole_candidate = (!self.config.electing).then_some(self.config.leader);
         self.membership.and(sole_candidate.or(heard))
@@ -273,8 +274,7 @@ impl State {
         );
         let token = SaveToken(self.next_token);
         self.next_token += 1;
-        let current = self.rosters.current().filter(|_| self.rosters.is_resized());
-        if let Some(roster) = roster.as_ref().or(current) {
+        if let Some(roster) = roster.as_ref().or(self.rosters.if_resized()) {
             self.push(Output::SaveRoster(Box::new(roster.clone())));
         }
         self.saving = Some((token, promise, roster));

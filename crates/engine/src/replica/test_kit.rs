@@ -415,7 +415,7 @@ impl Net {
                 }
                 let used = taken.iter().map(|header| header.used_len as usize).sum();
                 let held = self.buffer_bytes.max(used);
-                it.replica.run_sent(now, run.connection, (&taken, held));
+                it.replica.run_sent(now, run.connection, &taken, held);
                 if !self.stuck.contains(&run.peer) {
                     it.replica.payload_left(run.connection, used);
                 }

@@ -112,9 +112,10 @@ impl Waiting {
 
 /// The level at which no single fault takes a block out of the log.
 fn safe_level(cx: &Context) -> Level {
-    match cx.replica.config().mesh {
-        true => Level::Leader,
-        false => Level::Quorum,
+    if cx.replica.config().mesh {
+        Level::Leader
+    } else {
+        Level::Quorum
     }
 }
 
@@ -458,8 +459,8 @@ impl Appends {
                     cx.reply(accepted.request, cursors_ok(cx, entries), None);
                 }
                 (Ok(()), Answer::Held(entries, release)) => {
-                    let answer = (cursors_ok(cx, entries), release);
-                    confirming::reply_held(cx, accepted.request, answer, accepted.deadline);
+                    let body = cursors_ok(cx, entries);
+                    confirming::reply_held(cx, accepted.request, body, release, accepted.deadline);
                 }
                 (Ok(()), Answer::Unchanged(result)) => {
                     let body = result.map_or_else(error_of, |entries| cursors_ok(cx, entries));

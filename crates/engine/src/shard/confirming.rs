@@ -35,7 +35,13 @@ enum What {
     /// An answer that is already decided.
     Answer(Box<Body>),
     /// The same for a change of a cursor that is not committed, with the trim that it allows.
-    Change(Box<(Body, Option<Release>)>),
+    Change(Box<Change>),
+}
+
+#[derive(Debug)]
+struct Change {
+    body: Body,
+    release: Option<Release>,
 }
 
 impl Unconfirmed {
@@ -70,17 +76,27 @@ pub(super) fn reply(cx: &mut Context, request: Request, body: Body, deadline: Ti
 pub(super) fn reply_held(
     cx: &mut Context,
     request: Request,
-    answer: (Body, Option<Release>),
+    body: Body,
+    release: Option<Release>,
     deadline: Time,
 ) {
-    match cx.replica.config().electing {
-        true => hold(cx, request, What::Change(Box::new(answer)), deadline),
-        false => send_change(cx, request, answer),
+    if cx.replica.config().electing {
+        hold(
+            cx,
+            request,
+            What::Change(Box::new(Change { body, release })),
+            deadline,
+        );
+    } else {
+        // No other node can depose a sole candidate.
+        send_change(cx, request, body, release);
     }
 }
 
-fn send_change(cx: &mut Context, request: Request, (body, release): (Body, Option<Release>)) {
-    release.into_iter().for_each(|it| cx.held.on_answer(it));
+fn send_change(cx: &mut Context, request: Request, body: Body, release: Option<Release>) {
+    if let Some(release) = release {
+        cx.held.on_answer(release);
+    }
     cx.reply(request, body, None);
 }
 
@@ -138,7 +154,7 @@ pub(super) fn advance(
                 match held.what {
                     What::Read(read, wait_ms) => reads.begin(cx, now, read, wait_ms, buffers),
                     What::Answer(body) => cx.reply(held.request, *body, None),
-                    What::Change(answer) => send_change(cx, held.request, *answer),
+                    What::Change(it) => send_change(cx, held.request, it.body, it.release),
                 }
                 continue;
             }

@@ -100,7 +100,7 @@ pub(super) fn store(
         after.is_forward_from(before) || faults::active(Fault::HoldSetback)
     };
     let Some((before, entry)) = cursor(cx, name).zip(after).filter(is_forward) else {
-        write(cx, now, (name, after), true, buffers)?;
+        write(cx, now, name, after, true, buffers)?;
         cx.held.setbacks += 1;
         if !faults::active(Fault::TrimPastSetback) {
             cx.held.answered = None;
@@ -114,16 +114,17 @@ pub(super) fn store(
     let is_last = entry.offset >= cx.committed_offset || entry.holder != written.holder;
     let is_favoured = is_last && excess(cx).is_none_or(|steps| steps < HELD_PAUSE_STEPS / 2);
     if frees || is_favoured || is_due(cx, now) {
-        match write(cx, now, (name, after), frees, buffers) {
+        match write(cx, now, name, after, frees, buffers) {
             Err(AppendRefusal::NoSpace) => {}
             written => return written,
         }
     }
     cx.held.entries.insert(name, entry);
     if !core::mem::replace(&mut cx.held.has_warned, true) {
-        let why = match is_short_of_space(cx) {
-            true => "a disk is full",
-            false => "blocks without records have reached their allowance",
+        let why = if is_short_of_space(cx) {
+            "a disk is full"
+        } else {
+            "blocks without records have reached their allowance"
         };
         let text = format!("{why}, so {}", Message::CommitsHeld.meaning());
         cx.notice(Message::CommitsHeld, text);
@@ -135,7 +136,8 @@ pub(super) fn store(
 fn write(
     cx: &mut Context,
     now: Time,
-    change: (Name, Option<Entry>),
+    name: Name,
+    entry: Option<Entry>,
     is_urgent: bool,
     buffers: &mut dyn Buffers,
 ) -> Result<(), AppendRefusal> {
@@ -144,8 +146,8 @@ fn write(
     }
     let epoch = cx.replica.epoch();
     cx.log
-        .append_cursor(now, epoch, change, is_urgent, buffers)?;
-    cx.held.entries.remove(&change.0);
+        .append_cursor(now, epoch, name, entry, is_urgent, buffers)?;
+    cx.held.entries.remove(&name);
     cx.held.written_at = now;
     Ok(())
 }
@@ -192,7 +194,7 @@ pub(super) fn write_all(cx: &mut Context, now: Time, is_urgent: bool, buffers: &
         && !cx.holds_appends_back();
     while may_append
         && let Some(entry) = cx.held.entries.values().next().copied()
-        && write(cx, now, (entry.name, Some(entry)), is_urgent, buffers).is_ok()
+        && write(cx, now, entry.name, Some(entry), is_urgent, buffers).is_ok()
     {}
 }
 

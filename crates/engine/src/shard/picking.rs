@@ -37,7 +37,8 @@ impl Picked {
     pub fn gather<'a>(
         &mut self,
         first: InMemory<'a>,
-        (log, end): (&'a Log, BlockNo),
+        log: &'a Log,
+        end: BlockNo,
         buffers: &dyn Buffers,
     ) {
         let mut next = Some(first);

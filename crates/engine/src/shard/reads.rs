@@ -152,11 +152,13 @@ impl Reads {
         if read.offset >= end_offset {
             return false;
         }
-        let is_served = self.has_room(cx, request.connection, buffers)
-            && match read.offset >= sealed {
-                true => self.read_open(cx, read, buffers),
-                false => self.read_sealed(cx, read, end, buffers),
-            };
+        let is_served = if !self.has_room(cx, request.connection, buffers) {
+            false
+        } else if read.offset >= sealed {
+            self.read_open(cx, read, buffers)
+        } else {
+            self.read_sealed(cx, read, end, buffers)
+        };
         self.is_room_wanted |= !is_served;
         is_served
     }
@@ -214,7 +216,8 @@ impl Reads {
         &mut self,
         cx: &mut Context,
         now: Time,
-        (read, loaded): (Read, &Loaded),
+        read: Read,
+        loaded: &Loaded,
         buffers: &mut dyn Buffers,
     ) {
         if buffers.may_queue(read.request.connection) || cx.stopping {
@@ -244,7 +247,7 @@ impl Reads {
         let end = readable(cx, read.level).0.max(header.block.next());
         let max_bytes = cx.config.wal.block_bytes().min(read.max_bytes as usize);
         let mut picked = Picked::new(read.offset, max_bytes);
-        picked.gather(first, (&cx.log, end), buffers);
+        picked.gather(first, &cx.log, end, buffers);
         let mut copy = None;
         if picked.whole().is_none() {
             copy = picked.copy(buffers);

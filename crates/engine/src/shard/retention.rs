@@ -69,10 +69,13 @@ impl Trimming {
 
     /// Notes what the committed cursors allow. A later entry that allows less counts at once.
     fn note_committed_mark(&mut self, cx: &Context) {
-        let decides = || matches!(cx.role(), Role::Leader | Role::Mirror);
-        let Some(newest) = cx.log.cursors().mark().filter(|_| decides()) else {
-            (self.noted, self.committed) = (None, None);
-            return;
+        let newest = match cx.log.cursors().mark() {
+            // A follower needs no mark: it trims to its leader's log start.
+            Some(mark) if matches!(cx.role(), Role::Leader | Role::Mirror) => mark,
+            _ => {
+                (self.noted, self.committed) = (None, None);
+                return;
+            }
         };
         let (end, committed_end) = (cx.log.log_end(), cx.replica.high_watermark());
         if end <= committed_end || faults::active(Fault::TrimByUncommittedCursor) {

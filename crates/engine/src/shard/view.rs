@@ -81,7 +81,10 @@ impl LogView for View<'_> {
         if block.next() == start.block {
             return Some(start.prev_epoch);
         }
-        self.is_kept(block).then(|| self.0.epoch_of(block))?
+        if !self.is_kept(block) {
+            return None;
+        }
+        self.0.epoch_of(block)
     }
 
     fn first_of_epoch(&self, epoch: Epoch) -> Option<BlockNo> {
@@ -98,6 +101,9 @@ impl LogView for View<'_> {
     }
 
     fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
-        (!self.is_truncating()).then(|| self.0.rest_from(from))?
+        if self.is_truncating() {
+            return None;
+        }
+        self.0.rest_from(from)
     }
 }

@@ -57,9 +57,12 @@ pub(super) fn reported<'a>(
 ) -> Option<Topology> {
     let named = |report: &'a Report, id: NodeId| {
         let correction = report.topology.as_ref()?;
+        // A correction repeats the version that it corrects.
+        if correction.version != known.version {
+            return None;
+        }
         let nodes = &correction.cluster(report.cluster)?.nodes;
-        let node = nodes.iter().find(|it| it.id == id);
-        node.filter(|_| correction.version == known.version)
+        nodes.iter().find(|it| it.id == id)
     };
     let agreed = |cluster: OriginId, listed: &Node| {
         let others = reports.clone();

@@ -182,12 +182,18 @@ impl Feeds {
         self.watchers.get_mut(&connection)?.feed.as_mut()
     }
 
-    pub fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
+    pub fn run_sent(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        headers: &[BlockHeader],
+        buffer_bytes: usize,
+    ) {
         if let Some(feed) = self.feed_on(connection) {
-            feed.link.sent(now, run.0, run.1);
+            feed.link.sent(now, headers, buffer_bytes);
             // Ticks may be ahead of the clock, which would hide the lag.
             let capped = |it: &BlockHeader| (it.block, it.last_tick.min(Tick(now.0)));
-            feed.ticks.extend(run.0.iter().map(capped));
+            feed.ticks.extend(headers.iter().map(capped));
         }
     }
 

@@ -127,9 +127,9 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
                         .map_or(start.block, |last| last.1.base_block.next())
                         <= header.base_block
             });
-        match next.header.filter(|_| continues) {
-            Some(header) => chain.push((next, header)),
-            None => frees.push(next.file),
+        match next.header {
+            Some(header) if continues => chain.push((next, header)),
+            _ => frees.push(next.file),
         }
     }
     let scan_from = if past.unsafe_loss {
@@ -158,13 +158,23 @@ pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<
 
 /// One past the last block that is known to have existed.
 fn known_end(config: &Config, past: &Past) -> BlockNo {
-    let known = past.checkpoint.as_ref().filter(|_| !past.unsafe_loss);
-    known.map_or(BlockNo(0), |known| {
-        let faulty = known.faulty.iter().map(|(_, end)| *end);
-        let faulty = faulty.max().filter(|_| config.repairs);
-        let end = known.scan_from.max(known.high_watermark);
-        end.max(faulty.unwrap_or_default())
-    })
+    // If completed writes may be lost, the checkpoint can name blocks that never reached the disk.
+    if past.unsafe_loss {
+        return BlockNo(0);
+    }
+    let Some(known) = &past.checkpoint else {
+        return BlockNo(0);
+    };
+    let end = known.scan_from.max(known.high_watermark);
+    if !config.repairs {
+        return end;
+    }
+    // The blocks that wait for a repair have existed too.
+    known
+        .faulty
+        .iter()
+        .map(|(_, end)| *end)
+        .fold(end, BlockNo::max)
 }
 
 type Chain = Vec<(Found, SegmentHeader)>;
@@ -184,7 +194,11 @@ fn sound_segments(
             .header
             .filter(|header| header.log == config.log && header.base_block == base);
         let existed = base < known_end || one.first.is_some_and(|first| first.block == base);
-        let rebuilt = rebuilt(config, one, base, start).filter(|_| one.header.is_none());
+        // A header that can be read is never replaced, even if it is the wrong one.
+        let rebuilt = match one.header {
+            None => rebuilt(config, one, base, start),
+            Some(_) => None,
+        };
         if sound.is_none() && existed && (config.repairs || rebuilt.is_some()) {
             let one = Found {
                 is_rebuilt: true,

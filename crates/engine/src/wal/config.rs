@@ -71,9 +71,11 @@ impl Config {
 
     /// The members for a new checkpoint.
     pub fn first_members(&self) -> Vec<NodeId> {
-        match self.is_resized && !active(Fault::RosterFromConfiguration) {
-            true => Vec::new(),
-            false => self.members.clone(),
+        // In a resized cluster, the configuration may name former holders.
+        if self.is_resized && !active(Fault::RosterFromConfiguration) {
+            Vec::new()
+        } else {
+            self.members.clone()
         }
     }
 

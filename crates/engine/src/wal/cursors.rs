@@ -91,9 +91,10 @@ impl Cursors {
     /// Every change that is not forward lies below the returned block, the open one included.
     pub fn setbacks_end(&self) -> BlockNo {
         let mut open = self.open.iter();
-        match open.all(|(name, after)| self.is_forward(*name, *after)) {
-            true => self.setbacks_end,
-            false => self.end.next(),
+        if open.all(|(name, after)| self.is_forward(*name, *after)) {
+            self.setbacks_end
+        } else {
+            self.end.next()
         }
     }
 

@@ -69,9 +69,10 @@ fn a_segment_whose_first_pages_are_gone_is_repaired() {
             disk.segment(*base)[..3 * 4096].fill(fill);
             let mut rig = Rig::recovered(shared(), disk);
             assert_eq!(rig.log.state(), State::Open, "{:?}", rig.outputs);
-            let history = match at + 1 == bases.len() {
-                true => ReplicaHistory::Lost,
-                false => ReplicaHistory::Whole,
+            let history = if at + 1 == bases.len() {
+                ReplicaHistory::Lost
+            } else {
+                ReplicaHistory::Whole
             };
             assert_eq!(rig.report().history, history, "segment {base}");
             for (number, (.., header, bytes)) in &blocks_of(&sound) {

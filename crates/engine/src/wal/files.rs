@@ -128,10 +128,10 @@ impl Files {
     /// The bytes that retention counts: the used part of the files, without the bookkeeping.
     pub(super) fn record_bytes(&self) -> u64 {
         let used = self.segments.used_bytes();
-        match faults::active(Fault::CountBookkeeping) {
-            true => used,
-            false => used.saturating_sub(self.bookkeeping_bytes()),
+        if faults::active(Fault::CountBookkeeping) {
+            return used;
         }
+        used.saturating_sub(self.bookkeeping_bytes())
     }
 
     /// Advances the durable end over the finished writes. Returns whether the end moved.
@@ -159,7 +159,7 @@ impl Files {
         let (durable_end, now) = (self.writer.durable_end(), self.disk.clock());
         let for_readers = self.config.reader_cache_bytes;
         self.disk
-            .release(self.recent.evict(durable_end, bytes, (now, for_readers)));
+            .release(self.recent.evict(durable_end, bytes, now, for_readers));
     }
 
     /// See `Log::shelve`. A log that no longer `serves` keeps nothing.
@@ -387,9 +387,12 @@ impl Files {
     }
 
     fn free_below(&mut self, start: BlockNo, reuses: bool) {
-        let free = |one: Segment| match reuses && one.is_reusable {
-            true => Step::Recycle(one.place().file),
-            false => Step::Free(one.place().file),
+        let free = |one: Segment| {
+            if reuses && one.is_reusable {
+                Step::Recycle(one.place().file)
+            } else {
+                Step::Free(one.place().file)
+            }
         };
         self.steps
             .push(Work::Trim, self.segments.trim(start).map(free));

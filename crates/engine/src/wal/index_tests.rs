@@ -35,9 +35,10 @@ fn catching_up_walks_over_nothing_twice() {
         let before = rig.read_bytes;
         let most = 300;
         for number in 0..most {
-            let from = match by_offset {
-                false => From::Block(BlockNo(number)),
-                true => From::Offset(Offset(number)),
+            let from = if by_offset {
+                From::Offset(Offset(number))
+            } else {
+                From::Block(BlockNo(number))
             };
             let blocks = rig.load(from, 1).expect("held");
             assert_eq!(blocks[0].0.block, BlockNo(number));

@@ -17,7 +17,7 @@ use super::hints::HintTimer;
 use super::job::{Job, Progress};
 use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
-use super::open::OpenBlock;
+use super::open::{BlockSize, OpenBlock};
 use super::output::{
     AppendRefusal, Appended, Common, From, Held, Load, Loaded, Output, RepairRefusal, SaveId,
     ScrubReport, State, Wanted,
@@ -234,7 +234,7 @@ impl Log {
                 let may_wait =
                     work == Work::Recover || work == Work::Scrub && self.scrub.may_wait();
                 let Files { reader, disk, .. } = &mut self.files;
-                return reader.poll((work, may_wait), disk, buffers);
+                return reader.poll(work, may_wait, disk, buffers);
             }
         }
     }
@@ -410,18 +410,23 @@ impl Log {
     ) -> Result<Appended, AppendRefusal> {
         let len = range.len();
         assert!(len <= self.files.config.max_batch_bytes, "checked before");
-        let (most, records) = (self.files.config.block_bytes(), half.record_count);
-        let least = padded(BLOCK_HEADER + if range.start > 0 { 0 } else { len });
-        if range.start > 0 && self.is_ready() && !self.seal_open(buffers) {
+        let records = half.record_count;
+        // A batch that follows room for a block header needs no copy, if it starts a block.
+        let brings_buffer = range.start > 0;
+        let size = BlockSize {
+            least: padded(BLOCK_HEADER + if brings_buffer { 0 } else { len }),
+            most: self.files.config.block_bytes(),
+        };
+        if brings_buffer && self.is_ready() && !self.seal_open(buffers) {
             return Err(AppendRefusal::Full);
         }
         // Even a new block may be too full, if it starts with a snapshot of the producers.
         let appended = loop {
-            self.ensure_open(now, epoch, (least, most), records, buffers)?;
+            self.ensure_open(now, epoch, size, records, buffers)?;
             let open = self.open.as_mut().expect("just opened");
             if open.takes(len, records, &self.files.config)
                 && let Some(appended) =
-                    open.add(now, (from, range.clone()), half, &mut self.files, buffers)
+                    open.add(now, from, range.clone(), half, &mut self.files, buffers)
             {
                 break appended;
             }
@@ -448,7 +453,8 @@ impl Log {
         &mut self,
         now: Time,
         epoch: Epoch,
-        (name, entry): (Name, Option<Entry>),
+        name: Name,
+        entry: Option<Entry>,
         is_urgent: bool,
         buffers: &mut dyn Buffers,
     ) -> Result<(), AppendRefusal> {
@@ -463,9 +469,12 @@ impl Log {
             open.seal(&mut self.files, buffers);
             return Ok(());
         }
-        let bytes = (DISK_ALIGNMENT, self.files.config.block_bytes());
+        let size = BlockSize {
+            least: DISK_ALIGNMENT,
+            most: self.files.config.block_bytes(),
+        };
         loop {
-            self.ensure_open(now, epoch, bytes, 0, buffers)?;
+            self.ensure_open(now, epoch, size, 0, buffers)?;
             let (open, files) = (self.open.as_mut().expect("just opened"), &mut self.files);
             if open.add_cursor(now, name, entry, files, buffers).is_some() {
                 return Ok(());
@@ -505,7 +514,7 @@ impl Log {
         {
             return Err(AppendRefusal::Full);
         }
-        self.ensure_open(now, epoch, (DISK_ALIGNMENT, DISK_ALIGNMENT), 0, buffers)?;
+        self.ensure_open(now, epoch, BlockSize::ONE_PAGE, 0, buffers)?;
         Ok(self.open.take().expect("just opened"))
     }
 
@@ -517,12 +526,12 @@ impl Log {
         topology: &Topology,
         buffers: &mut dyn Buffers,
     ) {
-        let (bytes, topology) = ((DISK_ALIGNMENT, DISK_ALIGNMENT), Some(topology));
+        let size = BlockSize::ONE_PAGE;
         if self.is_ready()
             && self.seal_open(buffers)
             && self.files.writer.may_write(DISK_ALIGNMENT)
             && let Some(open) =
-                OpenBlock::new(now, epoch, bytes, topology, &mut self.files, buffers)
+                OpenBlock::new(now, epoch, size, Some(topology), &mut self.files, buffers)
         {
             open.seal(&mut self.files, buffers);
         }
@@ -533,12 +542,12 @@ impl Log {
         self.files.producers.topology()
     }
 
-    /// Opens a block unless one is open. `bytes` are its first and its largest size.
+    /// Opens a block unless one is open.
     fn ensure_open(
         &mut self,
         now: Time,
         epoch: Epoch,
-        bytes: (usize, usize),
+        size: BlockSize,
         records: u32,
         buffers: &mut dyn Buffers,
     ) -> Result<(), AppendRefusal> {
@@ -550,7 +559,7 @@ impl Log {
         }
         self.look(now);
         if self.open.is_none() {
-            self.open = OpenBlock::new(now, epoch, bytes, None, &mut self.files, buffers);
+            self.open = OpenBlock::new(now, epoch, size, None, &mut self.files, buffers);
         }
         let open = self.open.as_ref().ok_or(AppendRefusal::Full)?;
         assert_eq!(open.header().epoch, epoch, "an epoch starts a block");
@@ -771,15 +780,22 @@ impl Log {
         needed: Option<BlockNo>,
     ) -> Option<BlockNo> {
         let point = retention::trim_point(now, mark, &self.files)?;
-        let has_room = || !self.is_full() && self.retention_refuses().is_none();
-        let spare = |needed| retention::spare(point, needed, &self.files);
-        Some(needed.filter(|_| has_room()).map_or(point, spare))
+        let Some(needed) = needed else {
+            return Some(point);
+        };
+        // A mirror that lags must not make the primary's appends fail.
+        if self.is_full() || self.retention_refuses().is_some() {
+            return Some(point);
+        }
+        Some(retention::spare(point, needed, &self.files))
     }
 
     /// As leader: when the oldest segment becomes too old.
     pub fn retention_timeout(&self, mark: Option<Mark>) -> Option<Time> {
-        self.is_ready()
-            .then(|| retention::timeout(mark, &self.files))?
+        if !self.is_ready() {
+            return None;
+        }
+        retention::timeout(mark, &self.files)
     }
 
     /// The age of the newest segment below `end` that is too old to keep, if there is one.

@@ -82,7 +82,7 @@ impl<S: Shell> Offline<S> {
             }
             let mut disk = Disk::default();
             self.reader
-                .poll((Work::Recover, false), &mut disk, &mut self.shell);
+                .poll(Work::Recover, false, &mut disk, &mut self.shell);
             let read = disk.poll_op().expect("the shell never refuses a buffer");
             let count = self.shell.carry_out(read)?;
             self.reader.on_done(count, &mut self.shell);

@@ -14,7 +14,7 @@ use core::ops::Range;
 use millrace_wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace_wire::block::{self, BatchesCrc, BlockHeader};
 use millrace_wire::cursors::{Change, Entry, Name};
-use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, POSITION_MAX};
+use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, POSITION_MAX};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BufferId, Epoch, Offset, Tick, Time, padded};
 
@@ -29,24 +29,40 @@ pub(super) struct OpenBlock {
     rolls: Option<bool>,
 }
 
+/// The padded bytes that a new block has room for at once, and those that it may grow to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BlockSize {
+    pub(super) least: usize,
+    pub(super) most: usize,
+}
+
+impl BlockSize {
+    pub(super) const ONE_PAGE: BlockSize = BlockSize {
+        least: DISK_ALIGNMENT,
+        most: DISK_ALIGNMENT,
+    };
+}
+
 impl OpenBlock {
-    /// Opens a block with room for `least` bytes, that may grow to `most`. None without a buffer.
-    /// A block with a new `topology` must be sealed at once.
+    /// Opens a block; none without a buffer. A block with a new `topology` must be sealed at once.
     pub(super) fn new(
         now: Time,
         epoch: Epoch,
-        (least, most): (usize, usize),
+        size: BlockSize,
         topology: Option<&Topology>,
         files: &mut Files,
         buffers: &mut dyn Buffers,
     ) -> Option<OpenBlock> {
+        let BlockSize { least, most } = size;
         let tail = files.index.tail();
         assert!(epoch >= tail.epoch, "epochs never fall in a log");
         let may_roll = !files.producers.is_empty() && !files.segments.fits(most);
         let last = tail.next.previous().and_then(|last| files.index.held(last));
-        let bytes = match may_roll || topology.is_some() {
-            true => files.config.block_bytes(),
-            false => last.map_or(0, |last| last.padded_len()).clamp(least, most),
+        // A block that may start a segment needs room for the tables that each segment repeats.
+        let bytes = if may_roll || topology.is_some() {
+            files.config.block_bytes()
+        } else {
+            last.map_or(0, |last| last.padded_len()).clamp(least, most)
         };
         let buffer = files.disk.take(bytes, buffers)?;
         let mut starts_copy = false;
@@ -127,7 +143,8 @@ impl OpenBlock {
     pub(super) fn add(
         &mut self,
         now: Time,
-        (from, range): (BufferId, Range<usize>),
+        from: BufferId,
+        range: Range<usize>,
         half: &ClientHalf,
         files: &mut Files,
         buffers: &mut dyn Buffers,

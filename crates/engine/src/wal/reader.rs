@@ -63,7 +63,8 @@ impl Reader {
     /// takes turns with that of other logs.
     pub(super) fn poll(
         &mut self,
-        (work, may_wait): (Work, bool),
+        work: Work,
+        may_wait: bool,
         disk: &mut Disk,
         buffers: &mut dyn Buffers,
     ) {
@@ -72,9 +73,12 @@ impl Reader {
         };
         self.forget();
         disk.release(self.buffer.take_if(|one| buffers.bytes(*one).len() < len));
-        self.buffer = self.buffer.or_else(|| match may_wait {
-            true => disk.note_taken(len, buffers.take_for_background(len)),
-            false => disk.take(len, buffers),
+        self.buffer = self.buffer.or_else(|| {
+            if may_wait {
+                disk.note_taken(len, buffers.take_for_background(len))
+            } else {
+                disk.take(len, buffers)
+            }
         });
         let Some(buffer) = self.buffer else { return };
         (self.file, self.start, self.len, self.in_flight) = (file, position, len, true);

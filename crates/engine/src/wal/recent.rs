@@ -104,11 +104,14 @@ impl Recent {
         &mut self,
         durable_end: BlockNo,
         bytes: usize,
-        (now, for_readers): (Time, usize),
+        now: Time,
+        for_readers: usize,
     ) -> impl Iterator<Item = BufferId> {
-        let most = match now < self.read_until {
-            true => for_readers.max(RECENT_BYTES),
-            false => RECENT_BYTES,
+        let has_readers = now < self.read_until;
+        let most = if has_readers {
+            for_readers.max(RECENT_BYTES)
+        } else {
+            RECENT_BYTES
         };
         let rest = bytes.saturating_sub(self.shelf_capacity);
         let most = self.capacity.saturating_sub(rest).min(most);

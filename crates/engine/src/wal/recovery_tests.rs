@@ -148,9 +148,10 @@ fn in_a_set_of_one_a_later_block_knows_what_was_committed() {
         }
         rig.segment(0)[4096 * 3] ^= 1;
         let rig = rig.restart();
-        match alone {
-            true => assert_eq!(refusal(&rig).block, BlockNo(2)),
-            false => assert_eq!(rig.report().log_end, BlockNo(2)),
+        if alone {
+            assert_eq!(refusal(&rig).block, BlockNo(2));
+        } else {
+            assert_eq!(rig.report().log_end, BlockNo(2));
         }
     }
 }

@@ -88,7 +88,11 @@ impl Search {
             // An earlier block is a leftover. New blocks may lie within the bytes that it claims.
             let any = sound_header(page, self.log);
             let header = any.filter(|header| header.block >= self.from);
-            let skipped = header.or(any.filter(|_| faults::active(Fault::TrustLeftovers)));
+            let skipped = if faults::active(Fault::TrustLeftovers) {
+                any
+            } else {
+                header
+            };
             let len = skipped.map_or(DISK_ALIGNMENT, |header| header.padded_len());
             self.position += len as u64;
             self.marks.extend(header.map(|header| Mark {

@@ -263,9 +263,9 @@ fn run_with_files(rig: &mut Rig, files: usize) {
     rig.drain();
     while !rig.pending.is_empty() {
         let full = rig.disk.segments().len() >= files;
-        match place_of(rig, is_provide).filter(|_| full) {
-            Some(at) => rig.complete_with(at, Err(DiskError::NoSpace)),
-            None => rig.complete(0),
+        match place_of(rig, is_provide) {
+            Some(at) if full => rig.complete_with(at, Err(DiskError::NoSpace)),
+            _ => rig.complete(0),
         }
     }
 }

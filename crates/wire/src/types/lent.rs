@@ -45,7 +45,9 @@ impl Lent {
 
     /// Records that `payload` bytes were sent. Ignores bytes beyond those lent.
     pub fn left(&mut self, mut payload: usize) {
-        while let Some(first) = self.loans.front_mut().filter(|_| payload > 0) {
+        while payload > 0
+            && let Some(first) = self.loans.front_mut()
+        {
             let step = payload.min(first.left);
             first.left -= step;
             payload -= step;
