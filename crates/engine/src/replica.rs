@@ -29,6 +29,7 @@ mod pending;
 mod promises;
 mod repair;
 mod roster;
+mod sealed;
 mod state;
 mod view;
 

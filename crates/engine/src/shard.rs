@@ -6,13 +6,14 @@
 //! stay in the shell's buffers (see `buffers.rs`).
 //!
 //! `wal` makes bytes durable; `replica` decides who leads and which blocks to accept. This file
-//! connects the two. An append passes through `shard/appends.rs`, `pump` and `send_run` on the
-//! leader, `on_run` on a follower, and then `note_committed` on the leader.
+//! connects the two. An append passes through `shard/appends.rs`, `pump` and `shard/sending.rs` on
+//! the leader, `shard/receiving.rs` on a follower, and then `note_committed` on the leader.
 
 mod answers;
 mod appends;
 pub mod config;
 mod confirming;
+mod context;
 mod cursors;
 mod disk;
 pub mod event;
@@ -20,10 +21,12 @@ mod held;
 mod loading;
 mod picking;
 mod reads;
+mod receiving;
 mod repair;
 pub mod restored;
 mod retention;
-mod runs;
+mod saves;
+mod sending;
 mod stamps;
 pub mod status;
 mod view;
@@ -31,39 +34,35 @@ mod view;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 pub use crate::replica::Pulses;
-use crate::replica::{self, LogView, Promise, Replica, SaveToken, SendRun, ServeFetch, Verdict};
-use crate::star::{self, Star, change};
+use crate::replica::{self, LogView, Promise};
+use crate::star::{self, change};
 pub use crate::wal::HintBudget;
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::least_remembered;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
 pub use crate::wal::retention::Retention;
-use crate::wal::{self, Load, Loaded, Log, ReadError, Recovered, SaveId, State};
+use crate::wal::{self, Loaded, ReadError, Recovered, State};
 use appends::Appends;
 pub use config::{LinkConfig, LogSettings};
-use confirming::Unconfirmed;
+use context::{Context, error_of};
 use disk::DiskWatch;
 pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
 use held::Held;
-use loading::{Loading, Purpose};
-use millrace_wire::block::BlockHeader;
-use millrace_wire::body::{Body, CreditLimits, Error, FindOk, Nack, ReplicaHistory};
-use millrace_wire::checkpoint::{History, LogStart};
+use loading::Purpose;
+use millrace_wire::body::{Body, FindOk, ReplicaHistory};
 use millrace_wire::code::Code;
 use millrace_wire::limits;
 use millrace_wire::message::Message;
 use millrace_wire::producers::Producer;
-use millrace_wire::roster::{Listed, Roster};
 use millrace_wire::summary::Summary;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
 use reads::Reads;
+use receiving::Receiving;
 use repair::Repair;
 use retention::Trimming;
-use runs::{block_parts, rewrite_headers, sound_blocks, spoil_padding};
-use stamps::Stamps;
+use saves::Saves;
 pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role, Size};
-use std::collections::VecDeque;
 use view::View;
 
 /// One log on this node.
@@ -75,14 +74,8 @@ pub struct ReplicatedLog {
     repair: Repair,
     trimming: Trimming,
     disk: DiskWatch,
-    /// Checkpoint writes in flight, each with the token that `replica` waits for.
-    saves: VecDeque<(SaveId, SaveToken)>,
-    /// The roster for the replica's next save.
-    roster_to_save: Option<Box<Roster>>,
-    /// The star's checkpoint writes in flight.
-    star_saves: VecDeque<SaveId>,
-    /// The reason for the latest truncation, for its log line.
-    truncation_reason: String,
+    saves: Saves,
+    receiving: Receiving,
     /// An epoch whose first block the WAL could not accept yet.
     opening: Option<Epoch>,
     /// A stopping leader tries to hand over until this time.
@@ -93,35 +86,6 @@ pub struct ReplicatedLog {
     recovered_end: Option<(Offset, Epoch)>,
 }
 
-/// The components that appends, reads, repair and the disk watch borrow for each call.
-#[derive(Debug)]
-struct Context {
-    config: LogSettings,
-    log: Log,
-    replica: Replica,
-    star: Star,
-    loads: Loading,
-    unconfirmed: Unconfirmed,
-    held: Held,
-    stamps: Stamps,
-    counters: Counters,
-    actions: VecDeque<Action>,
-    committed_offset: Offset,
-    stopping: bool,
-}
-
-/// An error code for a client, with the two numbers that explain it.
-type Refusal = (Code, [u64; 2]);
-
-fn error_of((code, detail): Refusal) -> Body {
-    let error = Error {
-        code: code.number(),
-        detail: detail[0],
-        detail_two: detail[1],
-    };
-    error.into()
-}
-
 impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
     pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
@@ -129,28 +93,13 @@ impl ReplicatedLog {
         (config.wal.node, config.wal.is_resized) = (config.node, config.listed.is_some());
         ReplicatedLog {
             reads: Reads::new(config.wal.answer_bytes),
-            cx: Context {
-                log: Log::new(config.wal.clone(), &files, now),
-                replica: Replica::new(config.replica()),
-                star: Star::new(config.star.clone(), config.replica()),
-                config,
-                loads: Loading::default(),
-                unconfirmed: Unconfirmed::default(),
-                held: Held::default(),
-                stamps: Stamps::default(),
-                counters: Counters::default(),
-                actions: VecDeque::new(),
-                committed_offset: Offset(0),
-                stopping: false,
-            },
+            cx: Context::new(config, &files, now),
             appends: Appends::default(),
             repair: Repair::default(),
             trimming: Trimming::default(),
             disk: DiskWatch::default(),
-            saves: VecDeque::new(),
-            roster_to_save: None,
-            star_saves: VecDeque::new(),
-            truncation_reason: String::new(),
+            saves: Saves::default(),
+            receiving: Receiving::default(),
             opening: None,
             handover_until: None,
             failed: String::new(),
@@ -158,17 +107,17 @@ impl ReplicatedLog {
         }
     }
 
-    /// See [`Log::set_summary`].
+    /// See [`wal::Log::set_summary`].
     pub fn set_summary(&mut self, summary: Summary) {
         self.cx.log.set_summary(summary);
     }
 
-    /// See [`Log::poll_summary`].
+    /// See [`wal::Log::poll_summary`].
     pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
         self.cx.log.poll_summary(now, is_last)
     }
 
-    /// See [`Replica::note_pulses`].
+    /// See [`replica::Replica::note_pulses`].
     pub fn note_pulses(&mut self, now: Time, pulses: &Pulses) {
         self.cx.replica.note_pulses(now, pulses);
     }
@@ -223,7 +172,7 @@ impl ReplicatedLog {
         timeouts.into_iter().flatten().min()
     }
 
-    /// Starts an operator's change of the star; see [`Star::order`]. Poll for actions afterwards.
+    /// Starts an operator's change of the star; see [`star::Star::order`]. Poll afterwards.
     pub fn order(&mut self, now: Time, order: &change::Order) -> Result<Version, change::Refusal> {
         let cx = &mut self.cx;
         cx.replica.look(now);
@@ -462,16 +411,8 @@ impl ReplicatedLog {
                 star::Output::Dial(peer, address) => {
                     cx.actions.push_back(Action::DialStar { peer, address })
                 }
-                star::Output::Save(..) if cx.log.state() != State::Open => {}
                 star::Output::Save(topology, joined) => {
-                    if cx.log.is_blank() {
-                        cx.log.create(History::Lost);
-                        cx.replica.leave_blank();
-                    }
-                    self.star_saves.push_back(cx.log.save(|checkpoint| {
-                        checkpoint.topology = Some(topology);
-                        checkpoint.config_epoch = joined.0;
-                    }));
+                    self.saves.save_topology(cx, topology, joined)
                 }
             }
         }
@@ -497,22 +438,9 @@ impl ReplicatedLog {
             }
             Output::Health(health) => Repair::on_health(cx, now, health),
             Output::Space { full } => self.disk.on_space(cx, now, full),
-            Output::Saved(id) => {
-                while let Some((_, token)) = self.saves.pop_front_if(|(saved, _)| *saved <= id) {
-                    cx.replica.saved(now, token, &view);
-                }
-                while self.star_saves.pop_front_if(|saved| *saved <= id).is_some() {
-                    cx.star.saved();
-                }
-            }
+            Output::Saved(id) => self.saves.on_saved(cx, now, id),
             Output::Truncating { blocks, records } => {
-                cx.counters.blocks_cut += blocks.end.0 - blocks.start.0;
-                // The checker in `chaos/history.rs` parses the range of records.
-                let text = format!(
-                    "truncating blocks {} to {}, records {} to {}: {}",
-                    blocks.start, blocks.end, records.start, records.end, self.truncation_reason
-                );
-                cx.notice(Message::BlocksCut, text);
+                self.receiving.on_truncating(cx, blocks, records)
             }
             Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
@@ -541,10 +469,10 @@ impl ReplicatedLog {
         let cx = &mut self.cx;
         match output {
             Output::Send { connection, body } => cx.send(connection, body, Vec::new()),
-            Output::SendRun(run) => self.load_run(now, run, buffers),
-            Output::ServeFetch(fetch) => self.load_fetch(fetch),
-            Output::Save { token, promise } => self.save(token, promise),
-            Output::SaveRoster(roster) => self.roster_to_save = Some(roster),
+            Output::SendRun(run) => sending::load_run(cx, now, run, buffers),
+            Output::ServeFetch(fetch) => sending::load_fetch(cx, fetch),
+            Output::Save { token, promise } => self.saves.save_promise(cx, token, promise),
+            Output::SaveRoster(roster) => self.saves.set_roster(roster),
             Output::EndDoubt => cx.log.end_doubt(),
             Output::Delete => self.delete(),
             Output::AppendEpoch { epoch } => {
@@ -554,7 +482,7 @@ impl ReplicatedLog {
             }
             Output::Truncate { from } => {
                 let reason = "they are damaged, and no other member can replace them";
-                self.truncate(from, reason.to_owned());
+                self.receiving.truncate(cx, from, reason.to_owned());
             }
             Output::Committed { end } => self.note_committed(end),
             Output::CommitNears => self.appends.commit_nears(cx, now),
@@ -606,105 +534,6 @@ impl ReplicatedLog {
         self.appends.committed(BlockNo(0));
     }
 
-    /// Writes the replica's vote to the checkpoint. The first save creates a blank log's files.
-    fn save(&mut self, token: SaveToken, promise: Promise) {
-        let history = match promise.history {
-            ReplicaHistory::Whole => History::Whole,
-            ReplicaHistory::Lost | ReplicaHistory::Blank => History::Lost,
-        };
-        if self.cx.log.is_blank() {
-            if self.cx.log.state() != State::Open {
-                // The log stopped or failed before it was created, so the vote is never sent.
-                return;
-            }
-            self.cx.log.create(history);
-        }
-        let id = self.cx.log.save(|checkpoint| {
-            checkpoint.promised = promise.epoch;
-            checkpoint.vote = promise.leader;
-            checkpoint.history = history;
-            if let Some(roster) = self.roster_to_save.take() {
-                checkpoint.set_roster(*roster);
-            }
-        });
-        self.saves.push_back((id, token));
-    }
-
-    // Sending blocks to peers.
-
-    fn load_run(&mut self, now: Time, run: SendRun, buffers: &mut dyn Buffers) {
-        let cx = &mut self.cx;
-        if !buffers.may_queue(run.connection) {
-            return cx.run_sent(now, run.connection, &[], 0);
-        }
-        let (id, from) = (cx.loads.next_id(), wal::From::Block(run.from));
-        match cx.log.load(id, from, run.end, run.max_bytes as usize) {
-            Load::Now(loaded) => self.send_run(now, &run, &loaded, buffers),
-            Load::Later => cx.loads.begin(id, Purpose::Run(run)),
-            Load::NotHeld => cx.run_sent(now, run.connection, &[], 0),
-        }
-    }
-
-    /// Sends a follower as many of the loaded blocks as fit into the run.
-    fn send_run(&mut self, now: Time, run: &SendRun, loaded: &Loaded, buffers: &dyn Buffers) {
-        let cx = &mut self.cx;
-        let mut headers = Vec::with_capacity(loaded.blocks.len());
-        for (header, _) in &loaded.blocks {
-            if !run.takes(&headers, header) {
-                break;
-            }
-            headers.push(*header);
-        }
-        if !headers.is_empty() {
-            let body = replica::with_run(run.head.clone(), &headers).into();
-            let parts = block_parts(loaded).take(headers.len()).collect();
-            cx.send(run.connection, body, parts);
-        }
-        let held = buffers.bytes(loaded.buffer).len();
-        cx.run_sent(now, run.connection, &headers, held);
-    }
-
-    fn load_fetch(&mut self, fetch: ServeFetch) {
-        let cx = &mut self.cx;
-        // A correct peer has at most one fetch in flight.
-        if cx.loads.fetches() >= limits::MAX_NODES {
-            return self.send_fetch(&fetch, None);
-        }
-        let (id, from) = (cx.loads.next_id(), wal::From::Block(fetch.from));
-        match cx.log.load(id, from, fetch.end, fetch.max_bytes as usize) {
-            Load::Now(loaded) => self.send_fetch(&fetch, Some(&loaded)),
-            Load::Later => cx.loads.begin(id, Purpose::Fetch(fetch)),
-            Load::NotHeld => self.send_fetch(&fetch, None),
-        }
-    }
-
-    /// Answers a fetch with all loaded blocks, which may be none.
-    fn send_fetch(&mut self, fetch: &ServeFetch, loaded: Option<&Loaded>) {
-        let mut body = fetch.head.clone();
-        for (header, _) in loaded.iter().flat_map(|loaded| &loaded.blocks) {
-            body.count += 1;
-            body.padded_len += header.padded_len() as u32;
-        }
-        let parts = loaded.into_iter().flat_map(block_parts).collect();
-        self.cx.send(fetch.connection, body.into(), parts);
-    }
-
-    /// Tells the peer that the blocks it fetches are damaged on this node.
-    fn refuse_fetch(&mut self, fetch: &ServeFetch) {
-        let nack = Nack {
-            code: Code::BlocksDamaged.number(),
-            first: fetch.from,
-            next: fetch.from,
-            promised: self.cx.replica.promise().epoch,
-            hint_epoch: Epoch(0),
-            hint_first: BlockNo(0),
-            limits: CreditLimits::default(),
-        };
-        self.cx.send(fetch.connection, nack.into(), Vec::new());
-    }
-
-    // Receiving blocks from peers.
-
     fn on_frame(
         &mut self,
         now: Time,
@@ -714,7 +543,9 @@ impl ReplicatedLog {
         buffers: &mut dyn Buffers,
     ) {
         if matches!(body, Body::Replicate(_) | Body::FetchOk(_)) {
-            return self.on_run(now, connection, body, payload, buffers);
+            return self
+                .receiving
+                .on_run(&mut self.cx, now, connection, body, payload, buffers);
         }
         let cx = &mut self.cx;
         if cx.star.uses(connection) {
@@ -726,74 +557,6 @@ impl ReplicatedLog {
         if let Some((buffer, _)) = payload {
             cx.release(buffer);
         }
-    }
-
-    /// The only path from a peer to the disk. Checks every CRC and the padding of a run, then
-    /// carries out the verdict of `replica`, which is final.
-    fn on_run(
-        &mut self,
-        now: Time,
-        connection: ConnectionId,
-        body: &Body,
-        payload: Option<(BufferId, usize)>,
-        buffers: &mut dyn Buffers,
-    ) {
-        let cx = &mut self.cx;
-        let bytes = payload.map_or(&[][..], |(buffer, len)| &buffers.bytes(buffer)[..len]);
-        let headers = sound_blocks(bytes);
-        let (checked, view) = (headers.as_deref(), View(&cx.log));
-        let verdict = match body {
-            Body::Replicate(run) if cx.star.uses(connection) => {
-                cx.star.on_run(connection, run, checked, &cx.replica, &view)
-            }
-            _ => cx.replica.on_run(now, connection, body, checked, &view),
-        };
-        let damaged = headers.is_none() || verdict == Verdict::Refuse(Code::BadCrc);
-        cx.counters.crc_failures += u64::from(damaged);
-        let Some((buffer, _)) = payload else {
-            return;
-        };
-        let headers = headers.unwrap_or_default();
-        match verdict {
-            Verdict::Write => {
-                if faults::active(Fault::ReEncode) {
-                    spoil_padding(buffers.bytes_mut(buffer), &headers);
-                }
-                cx.counters.blocks_admitted += headers.len() as u64;
-                return cx.log.write_run(buffer, &headers, buffers);
-            }
-            Verdict::Repair { committed_end } => {
-                return Repair::on_run(cx, buffer, &headers, committed_end);
-            }
-            Verdict::Truncate { from } => {
-                let reason = format!(
-                    "they conflict with epoch {}",
-                    cx.replica.epoch().max(headers[0].epoch)
-                );
-                self.truncate(from, reason);
-            }
-            Verdict::Reset { start } => self.reset(start),
-            Verdict::AckAgain | Verdict::Refuse(_) | Verdict::Ignore => {}
-        }
-        self.cx.release(buffer);
-    }
-
-    fn truncate(&mut self, from: BlockNo, reason: String) {
-        if !self.cx.log.is_truncating() {
-            self.truncation_reason = reason;
-            self.cx.log.truncate(from);
-        }
-    }
-
-    /// Discards the whole log and restarts it at the leader's log start.
-    fn reset(&mut self, start: LogStart) {
-        let cx = &mut self.cx;
-        cx.counters.resets += 1;
-        cx.counters.blocks_cut += cx.log.log_end().0 - cx.log.committed_end().0;
-        let LogStart { block, offset, .. } = start;
-        let text = format!("resetting to the leader's log start: block {block}, record {offset}");
-        cx.notice(Message::BlocksCut, text);
-        cx.log.reset(start);
     }
 
     // Completed loads from disk.
@@ -822,11 +585,11 @@ impl ReplicatedLog {
             }
             (Purpose::Run(run), Ok(loaded)) => {
                 if faults::active(Fault::ReEncodeOnCatchUp) {
-                    rewrite_headers(loaded, buffers);
+                    sending::rewrite_headers(loaded, buffers);
                 }
-                self.send_run(now, &run, loaded, buffers);
+                sending::send_run(cx, now, &run, loaded, buffers);
             }
-            (Purpose::Fetch(fetch), Ok(loaded)) => self.send_fetch(&fetch, Some(loaded)),
+            (Purpose::Fetch(fetch), Ok(loaded)) => sending::send_fetch(cx, &fetch, Some(loaded)),
             (Purpose::Find(_), _) => panic!("a search is answered by Found"),
             (purpose, Err(error)) => self.on_load_error(now, purpose, *error),
         }
@@ -861,8 +624,8 @@ impl ReplicatedLog {
                 cx.star.run_sent(run.connection, &[], 0);
             }
             Purpose::Run(run) => cx.run_sent(now, run.connection, &[], 0),
-            Purpose::Fetch(fetch) if repairable => self.refuse_fetch(&fetch),
-            Purpose::Fetch(fetch) => self.send_fetch(&fetch, None),
+            Purpose::Fetch(fetch) if repairable => sending::refuse_fetch(cx, &fetch),
+            Purpose::Fetch(fetch) => sending::send_fetch(cx, &fetch, None),
         }
         self.reads.recheck_room();
         Repair::on_read_error(&mut self.cx, error);
@@ -870,7 +633,7 @@ impl ReplicatedLog {
 
     // Start and stop.
 
-    /// Starts the replica, and tells operators what recovery found.
+    /// Starts the star and the replica with what recovery found.
     fn on_recovered(&mut self, now: Time, recovered: &Recovered) {
         let promise = Promise {
             epoch: recovered.promised,
@@ -890,36 +653,7 @@ impl ReplicatedLog {
             .started(now, promise, recovered.high_watermark, &view);
         self.appends.durable(cx.log.durable_end());
         self.note_committed(self.cx.replica.high_watermark());
-
-        let cx = &mut self.cx;
-        Repair::on_recovered(cx, recovered);
-        if recovered.history == ReplicaHistory::Lost && cx.log.repairs() && cx.role() != Role::Idle
-        {
-            let text = Message::MemoryLost.meaning().to_owned();
-            cx.notice(Message::MemoryLost, text);
-        }
-        if !recovered.is_clean {
-            let text = format!(
-                "not stopped cleanly: records acknowledged at `local` may be lost; offsets from {} \
-                 on will be reused",
-                recovered.end_offset
-            );
-            cx.notice(Message::UncleanStart, text);
-        }
-        if let Some(torn) = recovered.torn {
-            let (count, from) = (torn.blocks, torn.from);
-            cx.counters.blocks_cut += count;
-            let text = format!("truncated {count} torn or damaged block(s) at block {from}");
-            cx.notice(Message::TornTail, text);
-        }
-        // A mirror does not vote, so its doubt delays no election.
-        if cx.replica.is_member()
-            && let Some(doubt) = cx.replica.doubt()
-        {
-            let (text, end) = (doubt.text(), recovered.log_end);
-            let text = format!("this node {text}; its log now ends at block {end}");
-            cx.notice(Message::DoubtKept, text);
-        }
+        report_recovery(&mut self.cx, recovered);
     }
 
     /// Closes the log until the node restarts.
@@ -976,92 +710,33 @@ impl ReplicatedLog {
     }
 }
 
-impl Context {
-    fn role(&self) -> Role {
-        match self.log.state() {
-            State::Recovering => Role::Recovering,
-            State::Refused | State::Failed => Role::Failed,
-            State::Open | State::Stopping | State::Stopped => match self.replica.role() {
-                replica::Role::Starting => Role::Recovering,
-                replica::Role::Opening => Role::Opening,
-                replica::Role::Leader => Role::Leader,
-                replica::Role::Follower if self.star.is_mirror() => Role::Mirror,
-                replica::Role::Follower => Role::Follower,
-                replica::Role::Idle => Role::Idle,
-                replica::Role::Failed => Role::Failed,
-            },
-        }
+/// Tells operators what recovery found.
+fn report_recovery(cx: &mut Context, recovered: &Recovered) {
+    Repair::on_recovered(cx, recovered);
+    if recovered.history == ReplicaHistory::Lost && cx.log.repairs() && cx.role() != Role::Idle {
+        let text = Message::MemoryLost.meaning().to_owned();
+        cx.notice(Message::MemoryLost, text);
     }
-
-    /// Whether new blocks wait for a handover, or for a topology. Otherwise appends to a busy disk
-    /// could starve the topology.
-    fn holds_appends_back(&mut self) -> bool {
-        let topology = self
-            .star
-            .topology_to_append(&self.replica, &View(&self.log));
-        topology.is_some() || self.replica.hands_over()
+    if !recovered.is_clean {
+        let text = format!(
+            "not stopped cleanly: records acknowledged at `local` may be lost; offsets from {} \
+                 on will be reused",
+            recovered.end_offset
+        );
+        cx.notice(Message::UncleanStart, text);
     }
-
-    fn list(&mut self, listed: Listed) {
-        self.replica.list(listed, &View(&self.log));
-        self.log.set_resized();
+    if let Some(torn) = recovered.torn {
+        let (count, from) = (torn.blocks, torn.from);
+        cx.counters.blocks_cut += count;
+        let text = format!("truncated {count} torn or damaged block(s) at block {from}");
+        cx.notice(Message::TornTail, text);
     }
-
-    /// Sends a client on to the leader or a mirror, or asks it to wait for one.
-    fn redirect(&self) -> Refusal {
-        match self.replica.leader().or(self.star.holder(&self.replica)) {
-            Some(leader) => (Code::NotLeader, [u64::from(leader.0), 0]),
-            None => (Code::NotReady, [0; 2]),
-        }
-    }
-
-    fn receiving(&mut self, now: Time, connection: ConnectionId) {
-        self.replica.receiving(now, connection, &View(&self.log));
-        self.star.receiving(connection);
-    }
-
-    fn run_sent(
-        &mut self,
-        now: Time,
-        connection: ConnectionId,
-        headers: &[BlockHeader],
-        buffer_bytes: usize,
-    ) {
-        self.replica
-            .run_sent(now, connection, headers, buffer_bytes);
-        self.star.run_sent(connection, headers, buffer_bytes);
-    }
-
-    fn reply(&mut self, request: Request, body: Body, part: Option<Part>) {
-        self.actions.push_back(Action::Reply {
-            request,
-            body,
-            part,
-        });
-    }
-
-    fn refuse(&mut self, request: Request, code: Code, detail: [u64; 2]) {
-        self.reply(request, error_of((code, detail)), None);
-    }
-
-    fn send(&mut self, connection: ConnectionId, body: Body, parts: Vec<Part>) {
-        self.actions.push_back(Action::Send {
-            connection,
-            body,
-            parts,
-        });
-    }
-
-    fn release(&mut self, buffer: BufferId) {
-        self.actions.push_back(Action::Release(buffer));
-    }
-
-    /// Emits a log line. Strips a leading log id from `text`, because the line has a field for it.
-    fn notice(&mut self, message: Message, text: String) {
-        let log = self.config.wal.log;
-        let stripped = text.strip_prefix(&format!("{log}: ")).map(str::to_owned);
-        let text = stripped.unwrap_or(text);
-        let notice = Notice { message, log, text };
-        self.actions.push_back(Action::Log(notice));
+    // A mirror does not vote, so its doubt delays no election.
+    if cx.replica.is_member()
+        && let Some(doubt) = cx.replica.doubt()
+    {
+        let (text, end) = (doubt.text(), recovered.log_end);
+        let text = format!("this node {text}; its log now ends at block {end}");
+        cx.notice(Message::DoubtKept, text);
     }
 }

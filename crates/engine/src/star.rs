@@ -48,8 +48,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub struct Star {
     config: Config,
-    /// Its `members` are all nodes of this cluster, whichever of them hold the log.
     set: replica::Config,
+    /// All nodes of this cluster, whichever of them hold the log.
+    nodes: Vec<NodeId>,
     standing: Standing,
     node: NodeView,
     sources: Sources,
@@ -72,7 +73,9 @@ pub struct Star {
     settled_at: Time,
     /// Nodes of this cluster that reported being mirrors while this log was one too.
     fellow_mirrors: BTreeSet<NodeId>,
-    state: (MirrorState, Time),
+    state: MirrorState,
+    /// When the name of `state` last changed.
+    state_since: Time,
 }
 
 // Events.
@@ -82,6 +85,7 @@ impl Star {
         Star {
             standing: Standing::new(&config, None, Version(0)),
             mirror: Mirror::new(&set),
+            nodes: set.members.clone(),
             config,
             set,
             node: NodeView::default(),
@@ -97,7 +101,8 @@ impl Star {
             asks_join: false,
             settled_at: Time(0),
             fellow_mirrors: BTreeSet::new(),
-            state: Default::default(),
+            state: MirrorState::default(),
+            state_since: Time(0),
         }
     }
 
@@ -115,7 +120,9 @@ impl Star {
         log: &dyn LogView,
     ) {
         self.standing = Standing::new(&self.config, known, joined);
-        (self.running, self.settled_at, self.state.1) = (true, self.now, self.now);
+        self.running = true;
+        self.settled_at = self.now;
+        self.state_since = self.now;
         replica.set_membership(self.standing.membership(log));
         self.follow_list(replica);
         if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
@@ -416,8 +423,8 @@ impl Star {
     /// Takes over the nodes of a resized cluster. Returns whether they have changed.
     fn follow_list(&mut self, replica: &Replica) -> bool {
         match replica.listed() {
-            Some(nodes) if nodes != self.set.members => {
-                self.set.members = nodes.to_vec();
+            Some(nodes) if nodes != self.nodes => {
+                self.nodes = nodes.to_vec();
                 true
             }
             _ => false,
@@ -553,7 +560,7 @@ impl Star {
                 add(OriginId(0), NodeId(index), Some(address.clone()));
             }
         }
-        for node in self.set.members.iter().filter(|it| **it != self.set.node) {
+        for node in self.nodes.iter().filter(|it| **it != self.set.node) {
             add(self.config.cluster, *node, None);
         }
         self.sources.set(peers, &mut self.out);
@@ -593,7 +600,7 @@ impl Star {
         // This node may have forgotten votes and acks. They matter only while some node of this
         // cluster is a member, so the history counts as complete once all of them are mirrors.
         let is_mirror = |it: &NodeId| *it == self.set.node || self.fellow_mirrors.contains(it);
-        let is_between_reigns = self.set.members.iter().all(is_mirror)
+        let is_between_reigns = self.nodes.iter().all(is_mirror)
             && (!self.standing.is_primary() || self.standing.is_levelling());
         if is_between_reigns && self.standing.known().is_some() {
             replica.restore_history();
@@ -624,7 +631,8 @@ impl Star {
 
     fn update_state(&mut self, replica: &Replica, log: &dyn LogView) {
         if !self.is_mirror() || replica.is_idle() {
-            self.state = (MirrorState::NoSource, self.now);
+            self.state = MirrorState::NoSource;
+            self.state_since = self.now;
             return;
         }
         let state = match self.choice(replica, log).state() {
@@ -635,8 +643,8 @@ impl Star {
         if state == MirrorState::Replicating {
             self.settled_at = self.now;
         }
-        if core::mem::replace(&mut self.state.0, state).name() != state.name() {
-            self.state.1 = self.now;
+        if core::mem::replace(&mut self.state, state).name() != state.name() {
+            self.state_since = self.now;
             let text = format!("mirror is {}: {}", state.name(), self.cause(replica, log));
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
@@ -658,7 +666,7 @@ impl Star {
             return false;
         }
         let differs = self.mirror.diverged_at().is_some();
-        let (reign, nodes) = (self.standing.reign(), self.set.members.len());
+        let (reign, nodes) = (self.standing.reign(), self.nodes.len());
         let own = self
             .sources
             .seen()
@@ -729,7 +737,7 @@ impl Star {
             (log.log_start(), replica.high_watermark())
         };
         let fed = if self.is_mirror() {
-            self.state.0 == MirrorState::Replicating
+            self.state == MirrorState::Replicating
         } else {
             replica.epoch_known_open(self.now).is_some()
         };
@@ -785,7 +793,7 @@ impl Star {
         }
         let next = change::next(known, self.config.cluster, order)?;
         let own = next.cluster(self.config.cluster).ok_or(Refusal::NoStar)?;
-        let nodes = replica.listed().unwrap_or(&self.set.members);
+        let nodes = replica.listed().unwrap_or(&self.nodes);
         if !own.nodes.iter().map(|it| &it.id).eq(nodes) {
             return Err(Refusal::BadNodes(own.id));
         }
@@ -942,7 +950,7 @@ impl Star {
 
     /// What the mirror's state means, and its fix.
     fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
-        match (self.state.0, self.choice(replica, log).stall()) {
+        match (self.state, self.choice(replica, log).stall()) {
             (MirrorState::Stalled, Some(stall)) => stall.to_owned(),
             (state, _) => state.cause(),
         }
@@ -954,7 +962,7 @@ impl Star {
     }
 
     fn mirror_view(&self, now: Time, replica: &Replica, log: &dyn LogView) -> MirrorView {
-        let (state, since) = self.state;
+        let state = self.state;
         // A leader with a topology is sound, unless a forced promotion has started its reign.
         let primary = self.standing.known().map(|it| it.primary);
         let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
@@ -978,7 +986,7 @@ impl Star {
         MirrorView {
             state,
             cause,
-            since_us: now.since_us(since),
+            since_us: now.since_us(self.state_since),
             source: self.mirror.source().map(|it| it.0),
             lag_records: lag.filter(|lag| is_comparable || *lag > 0),
             hears_leader: leader.is_some(),

@@ -15,19 +15,19 @@ use super::handover::{Handover, can_replace_leader};
 use super::member::{Member, Stage, has};
 use super::moves::Moves;
 use super::opening::{Opening, Phase};
+use super::sealed::SealedBlocks;
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
-use crate::link::{Cause, Link, Mode, Pulses, Refusal, credit};
+use crate::link::{Cause, Link, Mode, Pulses, Refusal};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{
-    Body, CreditLimits, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
+    Body, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
 };
 use millrace_wire::code::Code;
 use millrace_wire::limits::HEARTBEATS_TO_COMPARE;
 use millrace_wire::message::Message;
 use millrace_wire::roster::Roster;
-use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
-use std::collections::VecDeque;
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 
 /// The leader's part of a replica. It is idle while the node follows.
 #[derive(Debug, Default)]
@@ -42,11 +42,7 @@ pub struct Leader {
     tell_idle_at: Time,
     /// First block of the open epoch.
     epoch_block: BlockNo,
-    /// Credit cost and last append time of the newest blocks sealed here, from `recent_first` on.
-    recent: VecDeque<(CreditLimits, Tick)>,
-    recent_first: BlockNo,
-    /// Padded bytes sealed here since the process started.
-    sealed_bytes: u64,
+    recent: SealedBlocks,
     heartbeat_at: Time,
     heartbeats: u32,
     /// While the log rests (`link/pulses.rs`): the log start that the members were told.
@@ -59,19 +55,9 @@ pub struct Leader {
 // Replication.
 impl Leader {
     pub fn sealed(&mut self, header: &BlockHeader, state: &mut State, log: &dyn LogView) {
-        if header.block.0 != self.recent_first.0 + self.recent.len() as u64 {
-            self.recent.clear();
-            self.recent_first = header.block;
-        }
-        if self.recent.len() == state.config().held_blocks {
-            self.recent.pop_front();
-            self.recent_first = self.recent_first.next();
-        }
-        let (weight, epoch) = (credit::weight(header), self.epoch());
-        self.sealed_bytes += weight.bytes;
-        // Ticks may be ahead of the clock, which would hide the lag.
-        let tick = header.last_tick.min(Tick(state.now().0));
-        self.recent.push_back((weight, tick));
+        self.recent
+            .push(header, state.now(), state.config().held_blocks);
+        let epoch = self.epoch();
         if self.phase() == Phase::Appending && header.epoch == epoch {
             assert!(
                 header.record_count == 0,
@@ -102,7 +88,7 @@ impl Leader {
             self.send(index, state, log);
             let link = self.members[index].link();
             let has_more = link.next() < send_end(state, log);
-            let lacks_credit = has_more && link.lacks_credit(self.weight(link.next()));
+            let lacks_credit = has_more && link.lacks_credit(self.recent.weight(link.next()));
             self.members[index].update_status(lacks_credit, state);
         }
         if self.is_open() && self.confirming.is_wanted() {
@@ -168,7 +154,7 @@ impl Leader {
         }
         let (from, end) = (link.next(), send_end(state, log));
         assert!(self.is_open(), "blocks are sent only in an open epoch");
-        let (epoch, weight) = (self.epoch(), self.weight(from));
+        let (epoch, weight) = (self.epoch(), self.recent.weight(from));
         let link = self.members[index].link_mut();
         if from < end {
             let head = empty_run(epoch, from, state.high_watermark(), log);
@@ -180,12 +166,6 @@ impl Leader {
             link.sent_empty(state.now(), from);
             state.send(connection, head);
         }
-    }
-
-    /// The credit cost of a block that was recently sealed here.
-    fn weight(&self, block: BlockNo) -> Option<CreditLimits> {
-        let index = block.0.checked_sub(self.recent_first.0)?;
-        self.recent.get(index as usize).map(|(weight, _)| *weight)
     }
 
     /// Handles a frame without payload. Returns false if it is not meant for a leader.
@@ -248,9 +228,7 @@ impl Leader {
             state.notice(Message::AckPastEnd, text);
             return member.fail(Code::BadFrame, state);
         }
-        let slot = |block: BlockNo| block.0.saturating_sub(self.recent_first.0) as usize;
-        let below_ack = self.recent.iter().take(slot(acked));
-        for (_, tick) in below_ack.skip(slot(link.matched())) {
+        for tick in self.recent.ticks(link.matched(), acked) {
             link.record_lag(state.now().0.saturating_sub(tick.0));
         }
         assert!(
@@ -385,7 +363,7 @@ impl Leader {
         state.hear(state.config().node, epoch);
         let ping = self.ping(state, log);
         for member in &mut self.members {
-            member.heartbeat(&ping, self.sealed_bytes, state);
+            member.heartbeat(&ping, self.recent.bytes(), state);
             if self.rest.is_some() {
                 member.rest(epoch, state);
             }

@@ -7,9 +7,10 @@
 
 use super::cursors::{self, Outcome};
 use super::held::{self, Release};
-use super::{Context, CursorOrder, Event, Refusal, Request, Role, View, confirming, error_of};
+use super::{Context, CursorOrder, Event, Request, Role, View, confirming, error_of};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::link::Refused;
 use crate::replica::Pending;
 use crate::wal::{AppendRefusal, Common, Sequence};
 use millrace_wire::batch::{self, BatchError, ClientHalf};
@@ -83,7 +84,7 @@ enum Answer {
     /// Its entry is not committed (`held.rs`), so its answer also waits for `confirming.rs`.
     Held(Vec<Entry>, Option<Release>),
     /// The request has written nothing, so its answer also waits for `confirming.rs`.
-    Unchanged(Result<Vec<Entry>, Refusal>),
+    Unchanged(Result<Vec<Entry>, Refused>),
 }
 
 impl Asked {
@@ -98,7 +99,7 @@ impl Asked {
 }
 
 impl Waiting {
-    fn refuse(&self, cx: &mut Context, (code, detail): Refusal) {
+    fn refuse(&self, cx: &mut Context, (code, detail): Refused) {
         cx.refuse(self.asked.request, code, detail);
         self.release(cx);
     }
@@ -120,7 +121,7 @@ fn safe_level(cx: &Context) -> Level {
 }
 
 /// Why a new batch does not meet its condition, if it has one.
-fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
+fn unmet(cx: &Context, batch: &Batch) -> Option<Refused> {
     let ((offset, epoch), end) = (batch.condition?, cx.log.open_end_offset());
     match cx.log.common(epoch, offset) {
         Common::Parted(from, epoch) => Some((Code::Truncated, [from.0, epoch.0.into()])),
@@ -209,13 +210,13 @@ impl Appends {
         }
     }
 
-    fn overload(&self) -> Option<Refusal> {
+    fn overload(&self) -> Option<Refused> {
         let is_full = self.pending.len() + self.waiting.len() >= PENDING_APPENDS;
         is_full.then_some((Code::Overloaded, [PENDING_APPENDS as u64, 0]))
     }
 
     /// Checks a batch before it is accepted, cheapest check first.
-    fn check(&self, cx: &Context, bytes: &[u8]) -> Result<ClientHalf, Refusal> {
+    fn check(&self, cx: &Context, bytes: &[u8]) -> Result<ClientHalf, Refused> {
         if let Some(refusal) = self.refusal(cx).or(self.overload()) {
             return Err(refusal);
         }
@@ -237,7 +238,7 @@ impl Appends {
     }
 
     /// The reason why this node accepts no appends now, if there is one.
-    fn refusal(&self, cx: &Context) -> Option<Refusal> {
+    fn refusal(&self, cx: &Context) -> Option<Refused> {
         let redirect = |leader: NodeId| (Code::NotLeader, [u64::from(leader.0), 0]);
         if self.stopped {
             let next = cx.replica.leader().filter(|node| *node != cx.config.node);
@@ -258,7 +259,7 @@ impl Appends {
     }
 
     /// As `refusal`. A cursor may be what lets a full log or disk be trimmed.
-    fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refusal> {
+    fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refused> {
         match (what, self.refusal(cx)?) {
             (What::Cursor(_), (Code::RetentionFull | Code::NoSpace, _)) => None,
             (_, refusal) => Some(refusal),

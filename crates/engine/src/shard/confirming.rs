@@ -6,9 +6,10 @@
 
 use super::held::Release;
 use super::reads::{Read, Reads};
-use super::{Context, Refusal, Request, Role, View};
+use super::{Context, Request, Role, View};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::link::Refused;
 use crate::replica::{Confirmation, Ticket};
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
@@ -100,7 +101,7 @@ fn send_change(cx: &mut Context, request: Request, body: Body, release: Option<R
     cx.reply(request, body, None);
 }
 
-fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refusal) {
+fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refused) {
     match what {
         What::Change(_) => cx.refuse(request, Code::Unknown, [0; 2]),
         What::Read(..) | What::Answer(_) => cx.refuse(request, code, detail),
@@ -172,7 +173,7 @@ pub(super) fn advance(
 }
 
 /// Why this node can confirm nothing now. Only a log that takes the appends is current.
-fn refusal(cx: &Context) -> Option<Refusal> {
+fn refusal(cx: &Context) -> Option<Refused> {
     let not_ready = (Code::NotReady, [0; 2]);
     let of_star = cx.star.refuses_appends(&View(&cx.log));
     match cx.role() {

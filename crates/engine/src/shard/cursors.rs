@@ -5,8 +5,9 @@
 //! table, `held.rs` writes the changes, and `stamps.rs` shuts late copies of a request out.
 
 use super::event::CursorOrder;
-use super::{Context, Refusal, held, stamps};
+use super::{Context, held, stamps};
 use crate::buffers::Buffers;
+use crate::link::Refused;
 use crate::wal::{AppendRefusal, Common};
 use millrace_wire::body::Cursor;
 use millrace_wire::code::Code;
@@ -19,9 +20,9 @@ pub(super) enum Outcome {
     /// It must wait for room in the open block.
     Waits,
     /// It has changed nothing, and its refusal rests on no block.
-    Refused(Refusal),
+    Refused(Refused),
     /// It has changed nothing, and gets this answer.
-    Unchanged(Result<Vec<Entry>, Refusal>),
+    Unchanged(Result<Vec<Entry>, Refused>),
     /// Its change is in the log. The entry is missing after a deletion.
     Written(Vec<Entry>),
     /// Its change is only in this leader's memory.
@@ -84,7 +85,7 @@ fn decide(
     now: Time,
     order: &CursorOrder,
     name: Name,
-) -> Result<Option<Entry>, Refusal> {
+) -> Result<Option<Entry>, Refused> {
     let (body, before) = (&order.body, held::cursor(cx, name));
     let refuse = |code| Err((code, [0; 2]));
     let after = match (body.operation, before) {
@@ -131,7 +132,7 @@ fn decide(
 }
 
 /// A cursor at offset 0, if the log can take another one.
-fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refusal> {
+fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refused> {
     let count = cx.log.cursors().all().len();
     let most = cursors_of(cx.config.wal.max_block_bytes);
     // Restored and replaced nodes forget that they were finalized, so only the first cursor asks.
@@ -153,7 +154,7 @@ fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry
 
 /// As [`moved`], but refuses an offset below the log start. Only a commit may name one: its reader
 /// has those records.
-fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
+fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refused> {
     let moved = moved(cx, now, body, entry)?;
     if moved.offset < cx.log.log_start().offset {
         return Err(out_of_range(cx));
@@ -162,7 +163,7 @@ fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry,
 }
 
 /// The entry at the position that the request names.
-fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
+fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refused> {
     let (offset, epoch) = match body.position {
         Position::Offset => (body.offset, body.epoch),
         Position::Start => (cx.log.log_start().offset, Epoch(0)),
@@ -187,7 +188,7 @@ fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, 
     }
 }
 
-fn out_of_range(cx: &Context) -> Refusal {
+fn out_of_range(cx: &Context) -> Refused {
     let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
     (Code::OutOfRange, [start.0, end.0])
 }

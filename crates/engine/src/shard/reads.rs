@@ -13,9 +13,10 @@ use super::event::BlocksWanted;
 use super::loading::Purpose;
 use super::picking::Picked;
 use super::view::View;
-use super::{Context, Event, LinkStatus, Part, Refusal, Request, Role, confirming};
+use super::{Context, Event, LinkStatus, Part, Request, Role, confirming};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::link::Refused;
 use crate::star::MirrorState;
 use crate::wal::{Common, From, Load, Loaded};
 use millrace_wire::body::{BlocksOk, ReadOk};
@@ -514,7 +515,7 @@ fn why_spent(cx: &Context, now: Time) -> Option<u64> {
 }
 
 /// The reason to refuse a read at once, if there is one.
-fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
+fn refusal(cx: &Context, read: &Read) -> Option<Refused> {
     match cx.role() {
         Role::Failed => return Some((Code::LogFailed, [0; 2])),
         Role::Recovering => return Some((Code::NotReady, [0; 2])),
