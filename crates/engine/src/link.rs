@@ -143,7 +143,7 @@ impl SendRun {
 
 /// What the owner of a link must do about a `Nack`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum NackAction {
     /// Nothing: the refusal is stale, or the link resends after the next grant.
     Handled,
     /// Probe at an earlier block.
@@ -424,7 +424,7 @@ impl Link {
     }
 
     /// The receiver refused a frame.
-    pub fn refused(&mut self, now: Time, nack: &Nack, code: Code) -> Refusal {
+    pub fn refused(&mut self, now: Time, nack: &Nack, code: Code) -> NackAction {
         let frames = &mut self.flow.in_flight;
         let index = frames.iter().position(|frame| frame.first == nack.first);
         let frame = index.and_then(|index| frames.remove(index));
@@ -432,28 +432,28 @@ impl Link {
         self.await_answer(self.has_in_flight().then_some(now));
         let refusal = match code {
             Code::OutOfSync | Code::BadCrc | Code::NoSpace | Code::Overloaded if stale => {
-                return Refusal::Handled;
+                return NackAction::Handled;
             }
             // Ignore a claim of divergence that refers to no frame in flight.
-            Code::Diverged if frame.is_none() => return Refusal::Handled,
-            Code::OutOfSync => return Refusal::OutOfSync,
+            Code::Diverged if frame.is_none() => return NackAction::Handled,
+            Code::OutOfSync => return NackAction::OutOfSync,
             Code::BadCrc if self.flow.crc_refusals + 1 < CRC_REFUSALS => {
                 self.flow.crc_refusals += 1;
-                Refusal::Suspect
+                NackAction::Suspect
             }
             Code::NoSpace => {
                 self.flow.peer_busy = Some((now, Cause::PeerFull));
-                Refusal::Handled
+                NackAction::Handled
             }
             Code::Overloaded => {
                 self.flow.peer_busy = Some((now, Cause::PeerTruncates));
-                Refusal::Handled
+                NackAction::Handled
             }
             Code::Diverged => {
                 self.diverge(nack.next);
-                Refusal::Diverged
+                NackAction::Diverged
             }
-            _ => return Refusal::Fatal,
+            _ => return NackAction::Fatal,
         };
         self.probe(nack.first);
         refusal

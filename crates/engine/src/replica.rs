@@ -6,6 +6,10 @@
 //! [`Replica::poll`] until it returns none. When [`Replica::poll_timeout`] is due, the owner calls
 //! [`Replica::on_time`].
 //!
+//! A cluster has *nodes*. A log's *voters* are the nodes whose votes and acks count. Its *members*
+//! are the nodes that get its blocks: the voters, and any learners. In a resized cluster, a log's
+//! *roster* says which nodes those are.
+//!
 //! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`.
 
 pub mod admit;
@@ -59,7 +63,7 @@ use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Group, Listed, Roster};
+use millrace_wire::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use opening::Phase;
 use repair::Repairs;
@@ -81,12 +85,12 @@ impl Replica {
     /// A replica whose log is still being recovered.
     ///
     /// # Panics
-    /// If this node or the preferred leader is not a member. Also if several nodes may lead a mesh
-    /// log, or a log with fewer than three members.
+    /// If this node or the preferred leader is not a voter. Also if several nodes may lead a mesh
+    /// log, or a log with fewer than three voters.
     pub fn new(config: Config) -> Replica {
-        let members = &config.members;
-        assert!(members.contains(&config.node) && members.contains(&config.leader));
-        assert!(!config.electing || !config.mesh && members.len() >= 3);
+        let voters = &config.voters;
+        assert!(voters.contains(&config.node) && voters.contains(&config.leader));
+        assert!(!config.electing || !config.mesh && voters.len() >= 3);
         Replica {
             follower: Follower::new(&config),
             leader: Leader::new(&config),
@@ -99,13 +103,13 @@ impl Replica {
     /// Recovery found this roster. Call it before [`Replica::started`].
     pub fn recovered_roster(&mut self, saved: Option<Roster>, log: &dyn LogView) {
         let (config, is_saved) = (self.state.config(), saved.is_some());
-        let first = Roster::first(&config.members, config.log.shard);
-        let listed = config.listed.clone();
+        let first = Roster::first(&config.voters, config.log.shard);
+        let nodes = config.cluster_nodes.clone();
         let rosters = self.state.rosters_mut();
-        let listed = rosters.take_listed().or(listed);
+        let nodes = rosters.take_cluster_nodes().or(nodes);
         rosters.start(saved.or(first), is_saved);
-        if let Some(listed) = listed {
-            rosters.list(listed);
+        if let Some(nodes) = nodes {
+            rosters.set_cluster_nodes(nodes);
         }
         if rosters.is_resized() {
             self.follow_roster(log);
@@ -160,7 +164,7 @@ impl Replica {
 
     /// The durable end of the log moved.
     pub fn durable(&mut self, now: Time, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let end = log.durable_end();
         let is_reached = |doubt: Doubt| (log.epoch_before(end), end) >= doubt.position();
         if self.state.tail().doubt.is_some_and(is_reached) || active(Fault::DoubtEndsEarly) {
@@ -172,7 +176,7 @@ impl Replica {
 
     /// An [`Output::Save`] is on disk.
     pub fn saved(&mut self, now: Time, token: SaveToken, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         let was_whole = state.is_whole();
         let Some(is_new_roster) = state.saved(token) else {
@@ -222,14 +226,14 @@ impl Replica {
 
     /// Advances the time. Call it before trusting [`Replica::role`]: a leader's lease may have
     /// expired while the process was stalled.
-    pub fn look(&mut self, now: Time) {
+    pub fn advance_time(&mut self, now: Time) {
         self.state.set_time(now);
         self.leader.check_expiry(&mut self.state);
     }
 
     /// Handles the timers that are due.
     pub fn on_time(&mut self, now: Time, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         self.follower.on_time(&mut self.state, log);
         self.leader.on_time(&mut self.state, log);
     }
@@ -289,7 +293,7 @@ impl Replica {
         let state = &mut self.state;
         state.set_time(now);
         let config = state.config();
-        let is_resized = config.listed.is_some() || state.rosters().is_resized();
+        let is_resized = config.cluster_nodes.is_some() || state.rosters().is_resized();
         if peer == config.node || !is_resized && !config.is_voter(peer) {
             return state.close(connection, Code::WrongNode);
         }
@@ -323,7 +327,7 @@ impl Replica {
 
     /// A part of a frame arrived. That is a sign of life, and the sender must learn of it.
     pub fn receiving(&mut self, now: Time, connection: ConnectionId, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         self.repairs.receiving(connection, state);
         self.leader.receiving(connection, state);
@@ -355,7 +359,7 @@ impl Replica {
 
     /// A frame without payload arrived.
     pub fn on_body(&mut self, now: Time, connection: ConnectionId, body: &Body, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         let peer = self.follower.peer_of(connection);
         let dialed = self.leader.link_on(connection).is_some();
@@ -424,7 +428,7 @@ impl Replica {
         headers: Option<&[BlockHeader]>,
         log: &dyn LogView,
     ) -> Verdict {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         let (run, committed_end) = match body {
             Body::Replicate(body) => {
@@ -470,9 +474,9 @@ impl Replica {
 // Rosters.
 impl Replica {
     /// The cluster is resized, and has these nodes.
-    pub fn list(&mut self, listed: Listed, log: &dyn LogView) {
+    pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes, log: &dyn LogView) {
         let was_resized = self.state.rosters().is_resized();
-        self.state.rosters_mut().list(listed);
+        self.state.rosters_mut().set_cluster_nodes(nodes);
         if !was_resized && self.state.is_started() {
             // A log with a roster keeps its voters, and its leader.
             if self.roster().is_none() {
@@ -506,8 +510,8 @@ impl Replica {
     }
 
     /// The nodes of a resized cluster.
-    pub fn listed(&self) -> Option<&[NodeId]> {
-        self.state.rosters().listed()
+    pub fn cluster_nodes(&self) -> Option<&[NodeId]> {
+        self.state.rosters().cluster_nodes()
     }
 
     /// Whether this node takes no part in the log of its resized cluster.
@@ -584,7 +588,7 @@ impl Replica {
 
     /// Fetches damaged blocks from another member, unless a fetch is in flight.
     pub fn repair(&mut self, now: Time, damaged: &[Damaged], log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let follows = self.leader.phase() == Phase::Idle;
         let sources = if follows {
             Vec::from_iter(self.follower.followed())

@@ -90,7 +90,7 @@ impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
     pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
         (config.wal.repairs, config.wal.is_mesh) = (config.wal.members.len() > 1, config.mesh);
-        (config.wal.node, config.wal.is_resized) = (config.node, config.listed.is_some());
+        (config.wal.node, config.wal.is_resized) = (config.node, config.cluster_nodes.is_some());
         ReplicatedLog {
             reads: Reads::new(config.wal.answer_bytes),
             cx: Context::new(config, &files, now),
@@ -124,9 +124,9 @@ impl ReplicatedLog {
 
     /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
     pub fn handle(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
-        self.cx.replica.look(now);
-        self.cx.log.look(now);
-        self.cx.star.look(now);
+        self.cx.replica.advance_time(now);
+        self.cx.log.advance_time(now);
+        self.cx.star.advance_time(now);
         if matches!(event, Event::Promote { .. } | Event::Stop) {
             held::write_all(&mut self.cx, now, true, buffers);
         }
@@ -175,8 +175,8 @@ impl ReplicatedLog {
     /// Starts an operator's change of the star; see [`star::Star::order`]. Poll afterwards.
     pub fn order(&mut self, now: Time, order: &change::Order) -> Result<Version, change::Refusal> {
         let cx = &mut self.cx;
-        cx.replica.look(now);
-        cx.star.look(now);
+        cx.replica.advance_time(now);
+        cx.star.advance_time(now);
         cx.star.order(order, &mut cx.replica, &View(&cx.log))
     }
 
@@ -345,7 +345,7 @@ impl ReplicatedLog {
             }
             Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
-            Event::Listed(listed) => cx.list(listed),
+            Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {
@@ -398,7 +398,7 @@ impl ReplicatedLog {
     /// Carries out what the star has decided. Returns whether the WAL or the replica may have work.
     fn pump_star(&mut self, now: Time, buffers: &mut dyn Buffers) -> bool {
         let cx = &mut self.cx;
-        cx.star.look(now);
+        cx.star.advance_time(now);
         if let Some(topology) = cx.star.topology_to_append(&cx.replica, &View(&cx.log)) {
             cx.log
                 .append_topology(now, cx.replica.epoch(), topology, buffers);
@@ -647,7 +647,7 @@ impl ReplicatedLog {
         cx.replica.recovered_roster(saved.roster(), &view);
         cx.replica
             .recovered_tail(recovered.doubt, recovered.is_clean);
-        cx.star.look(now);
+        cx.star.advance_time(now);
         cx.star.started(topology, joined, &mut cx.replica, &view);
         cx.replica
             .started(now, promise, recovered.high_watermark, &view);

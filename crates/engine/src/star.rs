@@ -85,7 +85,7 @@ impl Star {
         Star {
             standing: Standing::new(&config, None, Version(0)),
             mirror: Mirror::new(&set),
-            nodes: set.members.clone(),
+            nodes: set.voters.clone(),
             config,
             set,
             node: NodeView::default(),
@@ -107,7 +107,7 @@ impl Star {
     }
 
     /// Advances the time. Call it before each event.
-    pub fn look(&mut self, now: Time) {
+    pub fn advance_time(&mut self, now: Time) {
         self.now = self.now.max(now);
     }
 
@@ -124,7 +124,7 @@ impl Star {
         self.settled_at = self.now;
         self.state_since = self.now;
         replica.set_membership(self.standing.membership(log));
-        self.follow_list(replica);
+        self.follow_cluster_nodes(replica);
         if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
             self.asks_until = self.now.plus_us(STAR_START_MS * 1000);
             self.watch(log);
@@ -220,7 +220,7 @@ impl Star {
                 if peer.cluster == self.config.cluster && self.sources.is_empty() {
                     // A node of this cluster is in a star that this log does not know yet. Ask the
                     // cluster's nodes for the topology.
-                    self.follow_list(replica);
+                    self.follow_cluster_nodes(replica);
                     self.watch(log);
                 }
                 self.feeds
@@ -376,10 +376,11 @@ impl Star {
             self.mirror.forget();
         }
         self.mirror.advance(now, replica, log, &mut self.out);
-        let is_new_list = self.follow_list(replica);
+        let has_new_nodes = self.follow_cluster_nodes(replica);
         self.learn_locally(replica, log);
         let watches = !self.sources.is_empty() || self.standing.known().is_some();
-        if is_new_list && watches || self.asks_join != self.needs_join() && !self.sources.is_empty()
+        if has_new_nodes && watches
+            || self.asks_join != self.needs_join() && !self.sources.is_empty()
         {
             self.watch(log);
         }
@@ -421,8 +422,8 @@ impl Star {
     }
 
     /// Takes over the nodes of a resized cluster. Returns whether they have changed.
-    fn follow_list(&mut self, replica: &Replica) -> bool {
-        match replica.listed() {
+    fn follow_cluster_nodes(&mut self, replica: &Replica) -> bool {
+        match replica.cluster_nodes() {
             Some(nodes) if nodes != self.nodes => {
                 self.nodes = nodes.to_vec();
                 true
@@ -446,7 +447,8 @@ impl Star {
             let reports = reports.filter(|it| it.cluster != here && it.reign == known.reign);
             let is_due = reports.clone().any(|it| it.topology.is_some());
             let reported = is_due.then(|| addresses::reported(known, reports));
-            let resized = addresses::resized(known, here, &self.node.neighbours, replica.listed());
+            let resized =
+                addresses::resized(known, here, &self.node.neighbours, replica.cluster_nodes());
             if let Some(mut next) = correction.clone().or(reported.flatten()).or(resized) {
                 next.version = next.version.next();
                 self.ordered = Some(next);
@@ -793,7 +795,7 @@ impl Star {
         }
         let next = change::next(known, self.config.cluster, order)?;
         let own = next.cluster(self.config.cluster).ok_or(Refusal::NoStar)?;
-        let nodes = replica.listed().unwrap_or(&self.nodes);
+        let nodes = replica.cluster_nodes().unwrap_or(&self.nodes);
         if !own.nodes.iter().map(|it| &it.id).eq(nodes) {
             return Err(Refusal::BadNodes(own.id));
         }

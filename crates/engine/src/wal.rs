@@ -82,7 +82,7 @@ pub use log::Log;
 
 pub use output::{
     AppendRefusal, Appended, Common, Damage, From, Health, Held, Load, Loaded, Output, ReadError,
-    Recovered, Refusal, RepairRefusal, SaveId, ScrubReport, State, Torn, Wanted,
+    Recovered, RecoveryError, RepairRefusal, SaveId, ScrubReport, State, Torn, Wanted,
 };
 pub use producers::{Sequence, least_remembered};
 pub use recent::InMemory;

@@ -56,7 +56,7 @@ pub struct Roster {
 
 /// The nodes of a resized cluster, and what its first rosters follow from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listed {
+pub struct ClusterNodes {
     /// Ascending.
     nodes: Vec<NodeId>,
     /// By rank within the rack, then by rack. So neighbours stand in different racks.
@@ -64,9 +64,15 @@ pub struct Listed {
     copies: usize,
 }
 
-impl Listed {
+/// The released name of [`ClusterNodes`].
+pub type Listed = ClusterNodes;
+
+impl ClusterNodes {
     /// These nodes, each with its rack.
-    pub fn new<'a>(nodes: impl IntoIterator<Item = (NodeId, &'a str)>, copies: usize) -> Listed {
+    pub fn new<'a>(
+        nodes: impl IntoIterator<Item = (NodeId, &'a str)>,
+        copies: usize,
+    ) -> ClusterNodes {
         let mut racked = Vec::from_iter(nodes);
         racked.sort();
         let nodes = racked.iter().map(|(node, _)| *node).collect();
@@ -76,7 +82,7 @@ impl Listed {
             (before.count(), *rack)
         });
         let ring = ring.into_iter().map(|(node, _)| node).collect();
-        Listed {
+        ClusterNodes {
             nodes,
             ring,
             copies,

@@ -16,8 +16,8 @@ use millrace::limits::SEGMENT_HEADER;
 use millrace::types::{BlockNo, Epoch, NodeId, Offset, Tick, Ticket, Time};
 use millrace::wal::op::DiskResult;
 use millrace::wal::{
-    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, Refusal, SaveId,
-    State,
+    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveryError,
+    SaveId, State,
 };
 use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::ReplicaHistory;
@@ -49,7 +49,7 @@ pub struct Rig {
     /// The result of recovery.
     pub recovered: Option<Recovered>,
     /// Why recovery refused.
-    pub refused: Option<Refusal>,
+    pub refused: Option<RecoveryError>,
     /// What made the log fail.
     pub failed: Option<String>,
     /// Whether the clean stop is complete.

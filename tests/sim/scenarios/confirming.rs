@@ -10,7 +10,7 @@ use millrace::wire::body::{Body, Cursor};
 use millrace::wire::code::{CUT_OFF, Code};
 use millrace::wire::cursors::{Marking, Name, Operation, Position};
 use millrace::wire::record::{BatchBuilder, Record};
-use millrace::wire::roster::{Group, Listed, Step};
+use millrace::wire::roster::{ClusterNodes, Group, Step};
 use std::collections::BTreeMap;
 
 /// Fails with a verdict, which `scripts/mutants` tells from any other panic.
@@ -276,8 +276,8 @@ fn a_new_leader_names_no_end_before_its_first_commit() {
 #[test]
 fn a_joint_step_confirms_with_both_halves() {
     let mut set = set_of(3);
-    let listed = Listed::new([1, 2, 3].map(|id| (NodeId(id), "")), 3);
-    (1..=3).for_each(|id| set.tell(id, Event::Listed(listed.clone())));
+    let listed = ClusterNodes::new([1, 2, 3].map(|id| (NodeId(id), "")), 3);
+    (1..=3).for_each(|id| set.tell(id, Event::ClusterNodes(listed.clone())));
     set.run_for(500_000);
     let (nodes, leader) = (vec![NodeId(1), NodeId(2)], NodeId(1));
     set.tell(1, Event::Move(Group { nodes, leader }));

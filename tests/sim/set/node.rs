@@ -39,8 +39,8 @@ pub const LOG: LogId = LogId {
 const WALL_START_US: u64 = 1_700_000_000_000_000;
 
 /// A resized cluster of so many nodes, without racks.
-pub fn listed(nodes: usize, copies: usize) -> millrace::wire::roster::Listed {
-    millrace::wire::roster::Listed::new((0..nodes).map(|it| (node_id(it), "")), copies)
+pub fn listed(nodes: usize, copies: usize) -> millrace::wire::roster::ClusterNodes {
+    millrace::wire::roster::ClusterNodes::new((0..nodes).map(|it| (node_id(it), "")), copies)
 }
 
 /// The id of the machine at this place of its site.
@@ -398,7 +398,7 @@ impl Node {
             (config.leader, config.electing) = (node_id(self.shard % first), members.len() >= 3);
         }
         let copies = options.copies.unwrap_or(options.members);
-        config.listed = options.is_resized.then(|| listed(options.members, copies));
+        config.cluster_nodes = options.is_resized.then(|| listed(options.members, copies));
         config.seed = options.election_seed.wrapping_add(self.run << 8);
         config.mesh = options.mesh;
         config.new_member = self.new_member;

@@ -100,7 +100,7 @@ impl World {
         let all = listed(options.members, options.members);
         let first = options.first_members.unwrap_or_default();
         for node in self.nodes_of(site) {
-            self.deliver(node, Event::Listed(all.clone()))?;
+            self.deliver(node, Event::ClusterNodes(all.clone()))?;
         }
         let machines = self.machines_of(site);
         self.start_machines(machines.start + first..machines.end)

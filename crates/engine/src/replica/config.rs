@@ -15,7 +15,7 @@
 use crate::faults::{Fault, active};
 use millrace_wire::body::CreditLimits;
 use millrace_wire::limits;
-use millrace_wire::roster::{Listed, Roster, Step};
+use millrace_wire::roster::{ClusterNodes, Roster, Step};
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId};
 
@@ -30,12 +30,12 @@ pub struct Config {
     pub leader: NodeId,
     /// Whether the other members are candidates too. Needs a set of at least three.
     pub electing: bool,
-    /// The voters of the log.
-    pub members: Vec<NodeId>,
-    /// The two groups of `members` in a joint step.
+    /// The nodes whose votes and acks count. In a joint step, those of both halves.
+    pub voters: Vec<NodeId>,
+    /// The two groups of `voters` in a joint step.
     pub halves: Option<[Vec<NodeId>; 2]>,
     /// The nodes of the cluster, if it is resized.
-    pub listed: Option<Listed>,
+    pub cluster_nodes: Option<ClusterNodes>,
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
     /// Whether the log belongs to a mesh: only its origin leads, and no replica truncates it.
@@ -71,15 +71,15 @@ pub struct Config {
 impl Config {
     /// Replaces voters and preferred leader. Without a roster, no node votes or leads.
     pub(super) fn follow(&mut self, roster: Option<&Roster>) {
-        (self.members, self.halves) = (Vec::new(), None);
+        (self.voters, self.halves) = (Vec::new(), None);
         (self.leader, self.electing) = (NodeId(0), true);
         match roster.map(|it| (it, &it.step)) {
             Some((roster, Step::Joint(target))) => {
                 self.halves = Some([roster.voters.nodes.clone(), target.nodes.clone()]);
-                (self.members, self.leader) = (roster.holders(), target.leader);
+                (self.voters, self.leader) = (roster.holders(), target.leader);
             }
             Some((Roster { voters, .. }, _)) => {
-                self.members.clone_from(&voters.nodes);
+                self.voters.clone_from(&voters.nodes);
                 (self.leader, self.electing) = (voters.leader, voters.elects());
             }
             None => {}
@@ -87,7 +87,7 @@ impl Config {
     }
 
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        self.members.contains(&node)
+        self.voters.contains(&node)
     }
 
     pub(super) fn is_candidate(&self, node: NodeId) -> bool {
@@ -112,7 +112,7 @@ impl Config {
     }
 
     fn halves(&self) -> &[Vec<NodeId>] {
-        let single = core::slice::from_ref(&self.members);
+        let single = core::slice::from_ref(&self.voters);
         self.halves.as_ref().map_or(single, |halves| halves)
     }
 

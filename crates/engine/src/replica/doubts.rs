@@ -140,7 +140,7 @@ impl DoubtView {
     pub(super) fn of(state: &State) -> Option<DoubtView> {
         let (config, doubt) = (state.config(), state.tail().doubt?);
         let is_absent = |it: &NodeId| *it != config.node && state.rosters().peer(*it).0.is_none();
-        let absent = config.members.iter().copied().filter(is_absent).collect();
+        let absent = config.voters.iter().copied().filter(is_absent).collect();
         Some(DoubtView { doubt, absent })
     }
 

@@ -154,7 +154,7 @@ impl Election {
             has_deferred: false,
         });
         let own = turn(config.node, node);
-        let earlier = config.members.iter().filter(|it| turn(**it, node) < own);
+        let earlier = config.voters.iter().filter(|it| turn(**it, node) < own);
         let wait_us = earlier.count() as u64 * self.shortest_us / TURNS;
         self.due = self.due.min(now.plus_us(wait_us));
     }

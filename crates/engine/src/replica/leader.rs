@@ -18,7 +18,7 @@ use super::opening::{Opening, Phase};
 use super::sealed::SealedBlocks;
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
-use crate::link::{Cause, Link, Mode, Pulses, Refusal};
+use crate::link::{Cause, Link, Mode, NackAction, Pulses};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{
     Body, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
@@ -304,17 +304,17 @@ impl Leader {
         }
         let link = member.link_mut();
         match link.refused(state.now(), nack, code) {
-            Refusal::Handled => {}
-            Refusal::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
-            Refusal::Suspect => state.push(Output::Suspect { block: nack.first }),
-            Refusal::Diverged => {
+            NackAction::Handled => {}
+            NackAction::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
+            NackAction::Suspect => state.push(Output::Suspect { block: nack.first }),
+            NackAction::Diverged => {
                 let (peer, at) = (link.peer(), nack.next);
                 let text = format!(
                     "node {peer} holds other committed blocks at block {at}; nothing is deleted"
                 );
                 state.notice(Message::LogsDiverged, text);
             }
-            Refusal::Fatal => member.fail(code, state),
+            NackAction::Fatal => member.fail(code, state),
         }
     }
 
@@ -441,7 +441,7 @@ impl Leader {
     pub fn new(config: &Config) -> Leader {
         let mut leader = Leader::default();
         if config.is_candidate(config.node) {
-            let peers = config.members.iter().filter(|peer| **peer != config.node);
+            let peers = config.voters.iter().filter(|peer| **peer != config.node);
             leader.members = peers.copied().map(Member::new).collect();
         }
         leader

@@ -279,7 +279,7 @@ impl Opening {
         let is_known = |m: &&Member| m.stage() == Stage::Known && config.is_voter(m.id());
         let known = members.iter().filter(is_known);
         let answered = known.clone().count();
-        let all = answered + 1 == config.members.len();
+        let all = answered + 1 == config.voters.len();
         self.founding = all && is_new_log(members, state, log) && rosters.may_found(config.node);
         if self.founding {
             return self.choose_epoch(members, state, log);
@@ -593,7 +593,7 @@ fn has_voted(member: &Member, state: &State) -> bool {
 /// set of two if the candidate is whole: the candidate was part of every earlier majority.
 fn may_vote(member: &Member, state: &State) -> bool {
     let config = state.config();
-    let is_pair = config.members.len() == 2 && !config.electing;
+    let is_pair = config.voters.len() == 2 && !config.electing;
     config.is_voter(member.id())
         && (member.is_whole() || config.mesh || is_pair && state.is_whole())
 }
@@ -629,7 +629,7 @@ fn are_enough(votes: &dyn Fn(NodeId) -> bool, state: &State) -> bool {
         // No other node ever writes a mesh log.
         (true, true) => true,
         // Any member may hold what this node lost.
-        (true, false) => config.members.iter().all(|node| votes(*node)),
+        (true, false) => config.voters.iter().all(|node| votes(*node)),
         (false, true) => config.has_majority(votes),
         (false, false) => config.meets_every_majority(|node| node != config.node && votes(node)),
     }
@@ -689,7 +689,7 @@ fn explain_wait(
             --new-member to accept the records on disk as the complete log";
         return (Message::CheckpointLost, text.to_owned());
     }
-    let others = state.config().members.len() - 1;
+    let others = state.config().voters.len() - 1;
     let blank = |at: &Position| at.history == ReplicaHistory::Blank;
     let detail = if state.config().mesh {
         "all must answer, because any of them may hold earlier records of this node; if it never \

@@ -11,7 +11,7 @@ use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Listed, Roster, Stamp, Step};
+use millrace_wire::roster::{ClusterNodes, Roster, Stamp, Step};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub struct Rosters {
     /// A higher one that waits to be saved.
     seen: Option<Roster>,
     /// The nodes of a resized cluster.
-    listed: Option<Listed>,
+    cluster_nodes: Option<ClusterNodes>,
     peers: BTreeMap<NodeId, Peer>,
     /// The leader that an idle log has heard, with its open epoch and the time.
     watched: Option<(NodeId, Epoch, Time)>,
@@ -55,23 +55,23 @@ impl Rosters {
         (self.current, self.is_saved) = (roster, is_saved);
     }
 
-    pub fn take_listed(&mut self) -> Option<Listed> {
-        self.listed.take()
+    pub fn take_cluster_nodes(&mut self) -> Option<ClusterNodes> {
+        self.cluster_nodes.take()
     }
 
-    pub fn listed(&self) -> Option<&[NodeId]> {
-        self.listed.as_ref().map(Listed::nodes)
+    pub fn cluster_nodes(&self) -> Option<&[NodeId]> {
+        self.cluster_nodes.as_ref().map(ClusterNodes::nodes)
     }
 
     pub fn is_resized(&self) -> bool {
-        self.listed.is_some() || !self.stamp().is_first()
+        self.cluster_nodes.is_some() || !self.stamp().is_first()
     }
 
-    pub fn list(&mut self, listed: Listed) {
+    pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes) {
         let is_news = !self.is_resized();
         self.peers
-            .retain(|peer, it| listed.nodes().contains(peer) || it.control.is_some());
-        self.listed = Some(listed);
+            .retain(|peer, it| nodes.nodes().contains(peer) || it.control.is_some());
+        self.cluster_nodes = Some(nodes);
         if is_news && !self.is_saved && !active(Fault::RosterFromConfiguration) {
             // The configuration may name former holders.
             self.current = None;
@@ -116,7 +116,7 @@ impl Rosters {
         self.current().is_none_or(|own| roster.stamp > own.stamp)
     }
 
-    /// Whether the log may be new. In a resized cluster, any listed node might know better.
+    /// Whether the log may be new. In a resized cluster, any of its nodes might know better.
     pub fn may_found(&self, node: NodeId) -> bool {
         // A node without a vote saves the first roster only for a log that has a past.
         let votes = |peer| self.current().is_some_and(|it| it.voters.has(peer));
@@ -127,15 +127,15 @@ impl Rosters {
         !self.is_resized() || self.all_report(node, is_new) || active(Fault::FoundAmongVoters)
     }
 
-    /// Whether no listed node can have a newer roster than this one.
+    /// Whether no node of the cluster can have a newer roster than this one.
     pub fn is_informed(&self, node: NodeId) -> bool {
         !self.is_resized() || !self.is_busy() && self.all_report(node, |_, _| true)
     }
 
     fn all_report(&self, node: NodeId, holds: impl Fn(NodeId, Report) -> bool) -> bool {
-        let listed = self.listed().unwrap_or_default();
+        let nodes = self.cluster_nodes().unwrap_or_default();
         let agrees = |peer: &NodeId| self.report_of(*peer).is_some_and(|it| holds(*peer, it));
-        listed.contains(&node) && listed.iter().filter(|it| **it != node).all(agrees)
+        nodes.contains(&node) && nodes.iter().filter(|it| **it != node).all(agrees)
     }
 
     pub fn report_of(&self, peer: NodeId) -> Option<Report> {
@@ -258,7 +258,7 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
     let rosters = state.rosters_mut();
     let mut next = rosters.seen.take().filter(|it| rosters.is_newer(it));
     if rosters.current.is_none() && rosters.all_report(node, |_, it| it.stamp.is_none()) {
-        next = next.or_else(|| rosters.listed.as_ref()?.first_roster(shard));
+        next = next.or_else(|| rosters.cluster_nodes.as_ref()?.first_roster(shard));
     }
     match next {
         Some(first) if first.stamp.is_first() => {

@@ -187,7 +187,7 @@ impl State {
 
     /// Whether this replica lost its history and has no other member to catch up from.
     pub fn is_alone_and_lost(&self) -> bool {
-        self.config.members == [self.config.node] && self.promise.history == ReplicaHistory::Lost
+        self.config.voters == [self.config.node] && self.promise.history == ReplicaHistory::Lost
     }
 
     /// What this replica reports beside its position.

@@ -108,9 +108,9 @@ pub fn config(node: u32, members: u32) -> Config {
         node: NodeId(node),
         leader: NodeId(1),
         electing: false,
-        members: (1..=members).map(NodeId).collect(),
+        voters: (1..=members).map(NodeId).collect(),
         halves: None,
-        listed: None,
+        cluster_nodes: None,
         new_member: false,
         mesh: false,
         initial_credit: CreditLimits {

@@ -7,7 +7,7 @@ use crate::star;
 use crate::wal::config::Config as WalConfig;
 use millrace_wire::body::CreditLimits;
 use millrace_wire::limits;
-use millrace_wire::roster::Listed;
+use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::{LogId, NodeId};
 
 /// Settings of a shard.
@@ -30,7 +30,7 @@ pub struct LogSettings {
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
     /// The nodes of the cluster, if it is resized. Rosters then replace `leader` and the members.
-    pub listed: Option<Listed>,
+    pub cluster_nodes: Option<ClusterNodes>,
     /// Its settings in a star.
     pub star: star::Config,
 }
@@ -100,7 +100,7 @@ impl LogSettings {
             wal: WalConfig::with_defaults(log, members),
             link: LinkConfig::default(),
             new_member: false,
-            listed: None,
+            cluster_nodes: None,
             star: star::Config {
                 cluster: log.origin,
                 ..star::Config::default()
@@ -116,9 +116,9 @@ impl LogSettings {
             node: self.node,
             leader: self.leader,
             electing: self.electing,
-            members: self.wal.members.clone(),
+            voters: self.wal.members.clone(),
             halves: None,
-            listed: self.listed.clone(),
+            cluster_nodes: self.cluster_nodes.clone(),
             new_member: self.new_member,
             mesh: self.mesh,
             initial_credit: CreditLimits {

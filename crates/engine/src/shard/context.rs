@@ -17,7 +17,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Error};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
-use millrace_wire::roster::Listed;
+use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::{BufferId, ConnectionId, Offset, Time};
 use std::collections::VecDeque;
 
@@ -82,8 +82,8 @@ impl Context {
         topology.is_some() || self.replica.hands_over()
     }
 
-    pub fn list(&mut self, listed: Listed) {
-        self.replica.list(listed, &View(&self.log));
+    pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes) {
+        self.replica.set_cluster_nodes(nodes, &View(&self.log));
         self.log.set_resized();
     }
 

@@ -11,7 +11,7 @@ use millrace_wire::body::{Body, Channel};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Group, Listed};
+use millrace_wire::roster::{ClusterNodes, Group};
 use millrace_wire::types::{
     BlockNo, BufferId, ConnectionId, Epoch, Level, LogId, NodeId, Offset, ReadLevel, Ticket,
 };
@@ -214,7 +214,7 @@ pub enum Event {
         to: NodeId,
     },
     /// The cluster is resized, and has these nodes. This comes before any frame that relies on it.
-    Listed(Listed),
+    ClusterNodes(ClusterNodes),
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
     /// An operator limits this node's catch-up rate.

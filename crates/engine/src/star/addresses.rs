@@ -35,16 +35,16 @@ pub(super) fn corrected(known: &Topology, here: OriginId, own: &[Neighbour]) -> 
     with_addresses(known, moved.map(|it| (here, &it.node)))
 }
 
-/// `known` with the `listed` nodes of the resized cluster `here`. None if it has them already.
+/// `known` with the `cluster_nodes` of the resized cluster `here`. None if it has them already.
 pub(super) fn resized(
     known: &Topology,
     here: OriginId,
     own: &[Neighbour],
-    listed: Option<&[NodeId]>,
+    cluster_nodes: Option<&[NodeId]>,
 ) -> Option<Topology> {
-    let (listed, before) = (listed?, known.cluster(here)?.nodes.iter());
+    let (ids, before) = (cluster_nodes?, known.cluster(here)?.nodes.iter());
     let nodes = own.iter().map(|it| &it.node);
-    let is_due = !before.map(|it| &it.id).eq(listed) && nodes.clone().map(|it| &it.id).eq(listed);
+    let is_due = !before.map(|it| &it.id).eq(ids) && nodes.clone().map(|it| &it.id).eq(ids);
     is_due.then(|| change::with_nodes(known, here, nodes.cloned().collect()).ok())?
 }
 

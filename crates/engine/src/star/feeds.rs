@@ -7,7 +7,7 @@
 use super::output::{Outputs, Peer};
 use super::sources::timeout_us;
 use crate::faults::{Fault, active};
-use crate::link::{Cause, Link, LinkView, Mode, Refusal};
+use crate::link::{Cause, Link, LinkView, Mode, NackAction};
 use crate::replica::admit::{self, Hints};
 use crate::replica::{self, Config, LogView, Output};
 use core::ops::Range;
@@ -281,10 +281,12 @@ impl Feed {
                 self.ticks.clear();
                 let code = Code::from_number(nack.code).unwrap_or(Code::Unsupported);
                 match link.refused(now, nack, code) {
-                    Refusal::Handled => {}
-                    Refusal::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
-                    Refusal::Suspect => out.common(Output::Suspect { block: nack.first }),
-                    Refusal::Diverged | Refusal::Fatal => return Err(code),
+                    NackAction::Handled => {}
+                    NackAction::OutOfSync => {
+                        link.probe(admit::step_back(log, Hints::of_nack(nack)))
+                    }
+                    NackAction::Suspect => out.common(Output::Suspect { block: nack.first }),
+                    NackAction::Diverged | NackAction::Fatal => return Err(code),
                 }
             }
             _ => return Err(Code::WrongDirection),

@@ -6,7 +6,7 @@
 use super::config::Config;
 use super::index::Tail;
 use super::op::{FileEntry, FileName};
-use super::output::Refusal;
+use super::output::RecoveryError;
 use super::reader::ReadableFile;
 use super::recovery::Past;
 use millrace_wire::block::BlockHeader;
@@ -67,8 +67,13 @@ impl Found {
         ReadableFile { file, len }
     }
 
-    pub(super) fn refuse(&self, block: BlockNo, position: u64, rule: impl Into<String>) -> Refusal {
-        Refusal {
+    pub(super) fn refuse(
+        &self,
+        block: BlockNo,
+        position: u64,
+        rule: impl Into<String>,
+    ) -> RecoveryError {
+        RecoveryError {
             file: self.name(),
             position,
             ..refuse_file(block, rule)
@@ -94,7 +99,11 @@ pub(super) struct Layout {
 }
 
 /// Arranges the files, which are sorted by name with `next.seg` at the end.
-pub(super) fn arrange(config: &Config, past: Past, found: Vec<Found>) -> Result<Layout, Refusal> {
+pub(super) fn arrange(
+    config: &Config,
+    past: Past,
+    found: Vec<Found>,
+) -> Result<Layout, RecoveryError> {
     // A crash has interrupted the deletion of this copy.
     let is_deleted = past.checkpoint.as_ref().is_some_and(|known| known.deleting);
     let (deleted, found): (Vec<Found>, Vec<Found>) = found.into_iter().partition(|_| is_deleted);
@@ -184,7 +193,7 @@ fn sound_segments(
     named: &[Found],
     known_end: BlockNo,
     start: Option<LogStart>,
-) -> Result<(Chain, Option<Found>), Refusal> {
+) -> Result<(Chain, Option<Found>), RecoveryError> {
     let mut chain = Vec::with_capacity(named.len());
     for (at, one) in named.iter().enumerate() {
         let FileName::Segment(base) = one.entry.name else {
@@ -278,7 +287,7 @@ fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
     checkpoint
 }
 
-fn check_first(chain: &Chain, start: &LogStart, known_end: BlockNo) -> Result<(), Refusal> {
+fn check_first(chain: &Chain, start: &LogStart, known_end: BlockNo) -> Result<(), RecoveryError> {
     let rule = match chain.first() {
         None if known_end <= start.block => return Ok(()),
         Some((_, first)) if first.base_block == start.block => {
@@ -293,8 +302,8 @@ fn check_first(chain: &Chain, start: &LogStart, known_end: BlockNo) -> Result<()
 }
 
 /// Refuses the log because of the file that should start with `block`.
-pub(super) fn refuse_file(block: BlockNo, rule: impl Into<String>) -> Refusal {
-    Refusal {
+pub(super) fn refuse_file(block: BlockNo, rule: impl Into<String>) -> RecoveryError {
+    RecoveryError {
         file: file_name(block),
         position: 0,
         block,

@@ -5,7 +5,7 @@
 use super::arrange::{ALONE_FIX, DAMAGE_FIX};
 use super::disk::Work;
 use super::files::Files;
-use super::output::{Recovered, Refusal};
+use super::output::{Recovered, RecoveryError};
 use super::recovery::{Halt, Recovery};
 use super::truncate::Truncation;
 use crate::buffers::Buffers;
@@ -22,7 +22,7 @@ pub(super) enum Job {
 pub(super) enum Progress {
     Waits(Work),
     Recovered(Recovered),
-    Refused(Refusal),
+    Refused(RecoveryError),
     /// A truncation has ended. It is not done if it met damage.
     Truncated {
         is_done: bool,

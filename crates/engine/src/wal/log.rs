@@ -85,7 +85,7 @@ impl Log {
             zero_until: now,
             files: Files::new(config),
         };
-        log.look(now);
+        log.advance_time(now);
         log
     }
 
@@ -100,7 +100,7 @@ impl Log {
     }
 
     /// Updates the log's clock, which gives disk operations and segments their start time.
-    pub fn look(&mut self, now: Time) {
+    pub fn advance_time(&mut self, now: Time) {
         self.files.disk.set_clock(now);
     }
 
@@ -133,7 +133,7 @@ impl Log {
         if self.is_closed() {
             return;
         }
-        self.look(now);
+        self.advance_time(now);
         // A stopping log does not retry on a full disk: the write was never reported as durable.
         let (files, may_retry) = (&mut self.files, self.state != State::Stopping);
         match files.disk.complete(ticket, result, may_retry) {
@@ -286,7 +286,7 @@ impl Log {
 
     /// Handles expired timers: disk retries, sealing, the scrub and the hints.
     pub fn on_time(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        self.look(now);
+        self.advance_time(now);
         self.files.disk.on_time();
         if !self.is_ready() {
             return;
@@ -557,7 +557,7 @@ impl Log {
         if !self.is_ready() {
             return Err(AppendRefusal::Closed);
         }
-        self.look(now);
+        self.advance_time(now);
         if self.open.is_none() {
             self.open = OpenBlock::new(now, epoch, size, None, &mut self.files, buffers);
         }

@@ -150,7 +150,7 @@ pub enum RepairRefusal {
 
 /// Why recovery refuses a log. The log's files are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RecoveryError {
     /// The file, by its name in the log's directory.
     pub file: String,
     /// Position in it, bytes.
@@ -163,7 +163,7 @@ pub struct Refusal {
     pub fix: &'static str,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RecoveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}, ", self.file, self.position)?;
         write!(f, "block {}: {}; fix: {}", self.block, self.rule, self.fix)
@@ -288,7 +288,7 @@ pub enum Output {
     /// Recovery is over and the log in service.
     Recovered(Recovered),
     /// Recovery is over and the log stays closed.
-    Refused(Refusal),
+    Refused(RecoveryError),
     /// A block was sealed and queued for writing. It begins at the start of the buffer. The log
     /// owns the buffer at least until the block is durable.
     Sealed(BlockHeader, BufferId),

@@ -10,7 +10,7 @@ use super::config::Config;
 use super::disk::{Purpose, Work};
 use super::files::Files;
 use super::op::{DiskOp, FileEntry, FileName};
-use super::output::{Recovered, Refusal};
+use super::output::{Recovered, RecoveryError};
 use super::reader::ReadableFile;
 use super::saver::{CHECKPOINT, read_copies};
 use super::scan::Scan;
@@ -29,11 +29,11 @@ use millrace_wire::{crc_with_zeroed, segment};
 pub(super) enum Halt {
     /// It waits for the disk.
     Wait,
-    Refused(Refusal),
+    Refused(RecoveryError),
 }
 
-impl From<Refusal> for Halt {
-    fn from(refusal: Refusal) -> Halt {
+impl From<RecoveryError> for Halt {
+    fn from(refusal: RecoveryError) -> Halt {
         Halt::Refused(refusal)
     }
 }
@@ -120,7 +120,7 @@ impl Recovery {
         Err(Halt::Wait)
     }
 
-    fn past(&self, config: &Config, bytes: &[u8]) -> Result<Past, Refusal> {
+    fn past(&self, config: &Config, bytes: &[u8]) -> Result<Past, RecoveryError> {
         for at in [0, CHECKPOINT_COPY] {
             refuse_version(&bytes[at..], b"MRCP", "checkpoint", at as u64, BlockNo(0))?;
         }
@@ -153,7 +153,7 @@ impl Recovery {
     }
 }
 
-fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusal> {
+fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), RecoveryError> {
     let has_moved = checkpoint.roster.is_some() || checkpoint.members.is_empty();
     let (rule, fix) = if checkpoint.log != config.log {
         let (found, wanted) = (checkpoint.log, config.log);
@@ -170,7 +170,7 @@ fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Refusa
     } else {
         return Ok(());
     };
-    Err(Refusal {
+    Err(RecoveryError {
         file: "checkpoint".to_owned(),
         position: 0,
         block: BlockNo(0),
@@ -208,7 +208,7 @@ pub(super) fn refuse_version(
     file: &str,
     position: u64,
     block: BlockNo,
-) -> Result<(), Refusal> {
+) -> Result<(), RecoveryError> {
     if bytes.len() < BLOCK_HEADER || &bytes[..4] != magic || bytes[4] == 1 {
         return Ok(());
     }
@@ -223,7 +223,7 @@ pub(super) fn refuse_version(
     if !whole || crc_with_zeroed(&bytes[..len], 8).to_le_bytes() != bytes[8..12] {
         return Ok(());
     }
-    Err(Refusal {
+    Err(RecoveryError {
         file: file.to_owned(),
         position,
         block,

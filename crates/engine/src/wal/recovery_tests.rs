@@ -4,12 +4,12 @@
 use super::op::{DiskOp, FileName};
 use super::rig::{Disk, Random, Rig, config, log_of, value};
 use super::scan::{Verdict, judge};
-use super::{From, Output, Refusal, State};
+use super::{From, Output, RecoveryError, State};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{self, History};
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 
-fn refusal(rig: &Rig) -> Refusal {
+fn refusal(rig: &Rig) -> RecoveryError {
     assert_eq!(rig.log.state(), State::Refused, "{:?}", rig.outputs);
     let mut all = rig.outputs.iter().filter_map(|output| match output {
         Output::Refused(refusal) => Some(refusal.clone()),

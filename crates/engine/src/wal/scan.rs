@@ -27,7 +27,7 @@ use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;
 use super::index::{Index, Tail};
 use super::op::FileName;
-use super::output::{Damage, Refusal};
+use super::output::{Damage, RecoveryError};
 use super::producers::Producers;
 use super::reader::Reader;
 use super::recovery::{Halt, refuse_version};
@@ -306,7 +306,7 @@ impl Scan {
     }
 
     /// Decides why the chain ends here: log end, torn tail or damage. True if the scan is over.
-    fn decide(&mut self, search: Search) -> Result<bool, Refusal> {
+    fn decide(&mut self, search: Search) -> Result<bool, RecoveryError> {
         let (tail, marks) = (self.found.index.tail(), search.marks());
         if let Some(suspect) = self.layout.suspect
             && let Some(mark) = marks.iter().find(|mark| mark.file == suspect.file)
@@ -371,7 +371,7 @@ impl Scan {
     }
 
     /// Skips a damaged segment, or ends the log before the damage. True if the scan is over.
-    fn on_damage(&mut self, search: &Search) -> Result<bool, Refusal> {
+    fn on_damage(&mut self, search: &Search) -> Result<bool, RecoveryError> {
         let (from, chain) = (self.found.index.tail().next, &self.layout.chain);
         // Having no file is fine if history is lost: an earlier recovery may have dropped it.
         let lacks_file = chain.is_empty() && self.layout.past.history != ReplicaHistory::Lost;
@@ -398,7 +398,7 @@ impl Scan {
         // Cap the number: record data can look like a block header with any block number.
         let last = search.marks().iter().map(|mark| mark.header.block).max();
         let last = last.unwrap_or(from).next().min(BlockNo(POSITION_MAX));
-        let Refusal { file, position, .. } = self.refusal(search);
+        let RecoveryError { file, position, .. } = self.refusal(search);
         self.found.missing = Some(Damage {
             file,
             position,
@@ -428,7 +428,7 @@ impl Scan {
     }
 
     /// Refuses a damaged, sealed segment that a repair cannot restore.
-    fn check_repairable(&self, search: &Search) -> Result<(), Refusal> {
+    fn check_repairable(&self, search: &Search) -> Result<(), RecoveryError> {
         let (walk, (after, next)) = (self.walk(), self.layout.chain[self.at + 1]);
         let pages = walk.place.len.saturating_sub(walk.position) / DISK_ALIGNMENT as u64;
         let lacks_file =
@@ -452,7 +452,7 @@ impl Scan {
     }
 
     /// Names what is wrong at the current position: a short file, a missing file, or damage.
-    fn refusal(&self, search: &Search) -> Refusal {
+    fn refusal(&self, search: &Search) -> RecoveryError {
         let (block, position) = (self.found.index.tail().next, self.position);
         let rule = if block < self.layout.known_end {
             "a block that existed is damaged or missing"
@@ -484,7 +484,7 @@ impl Scan {
     }
 
     /// Completes a rebuilt header of the next segment from the end of this one.
-    fn complete_next_header(&mut self) -> Result<(), Refusal> {
+    fn complete_next_header(&mut self) -> Result<(), RecoveryError> {
         let (tail, (file, header)) = (self.found.index.tail(), &mut self.layout.chain[self.at + 1]);
         if !file.is_rebuilt {
             return Ok(());

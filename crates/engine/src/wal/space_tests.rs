@@ -352,7 +352,7 @@ fn the_oldest_operation_under_way_has_a_time() {
     let start = rig.now.plus_us(1_000);
     for write in 0..2 {
         rig.now = start.plus_us(write);
-        rig.log.look(rig.now);
+        rig.log.advance_time(rig.now);
         rig.append(&value(0)).expect("room");
         rig.drain();
     }

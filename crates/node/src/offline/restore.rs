@@ -19,7 +19,7 @@ use crate::datadir::identity;
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
 use millrace_wire::checkpoint::LogStart;
-use millrace_wire::roster::Listed;
+use millrace_wire::roster::ClusterNodes;
 use millrace_wire::topology::{Node, Topology, Version};
 use millrace_wire::types::{LogId, Time};
 use std::fs::{self, File};
@@ -106,7 +106,7 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     let (cluster, mut all) = (&config.cluster, Vec::new());
     let nodes = cluster.nodes.iter().map(|it| (it.id, it.rack.as_str()));
     let copies = cluster.first_copies().map_or(nodes.len(), usize::from);
-    let listed = Listed::new(nodes, copies);
+    let listed = ClusterNodes::new(nodes, copies);
     for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
         let mut restored = Restored {
             log: *log,

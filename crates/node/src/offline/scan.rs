@@ -11,7 +11,7 @@ use millrace_engine::wal::offline::{Offline, Shell};
 use millrace_engine::wal::op::{
     CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName,
 };
-use millrace_engine::wal::{Config, Log, Output, Recovered, Refusal};
+use millrace_engine::wal::{Config, Log, Output, Recovered, RecoveryError};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::limits::SEGMENT_HEADER;
@@ -190,7 +190,10 @@ pub(super) fn search(
 }
 
 /// Runs recovery on a log without changing its files, and returns the outcome.
-pub(super) fn dry_run(directory: &Path, config: Config) -> io::Result<Result<Recovered, Refusal>> {
+pub(super) fn dry_run(
+    directory: &Path,
+    config: Config,
+) -> io::Result<Result<Recovered, RecoveryError>> {
     let mut shell = ReadOnly::default();
     shell.open(CHECKPOINT_FILE, &path_of(directory, FileName::Checkpoint))?;
     let mut log = Log::new(config, &entries(directory)?, Time(0));

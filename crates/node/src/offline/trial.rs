@@ -65,7 +65,7 @@ fn history(
     directory: &Path,
     log: LogId,
     boot_id: [u8; 16],
-) -> io::Result<Result<ReplicaHistory, wal::Refusal>> {
+) -> io::Result<Result<ReplicaHistory, wal::RecoveryError>> {
     if !directory.join("checkpoint").try_exists()? {
         let is_blank = !directory.try_exists()? || segments(directory, log)?.is_empty();
         return Ok(Ok(if is_blank {

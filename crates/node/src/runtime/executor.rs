@@ -176,7 +176,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         wal,
         link,
         new_member: node.options.new_member && (shards.is_empty() || shards.contains(&log.shard.0)),
-        listed: node.members.listed(config),
+        cluster_nodes: node.members.listed(config),
         star: millrace_engine::star::Config {
             cluster: config.cluster.id,
             join: config.star.join.clone(),

@@ -16,7 +16,7 @@ use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::disks::{Member as Entry, Membership, Proof, Standing};
 use millrace_wire::message::Message;
-use millrace_wire::roster::Listed;
+use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -151,12 +151,12 @@ impl Members {
     }
 
     /// The nodes of a resized cluster. Empty while this node waits to join or found one.
-    pub(super) fn listed(&self, config: &Config) -> Option<Listed> {
+    pub(super) fn listed(&self, config: &Config) -> Option<ClusterNodes> {
         let Some(shape) = &self.standing().membership.shape else {
-            return config.cluster.needs_list().then(Listed::default);
+            return config.cluster.needs_list().then(ClusterNodes::default);
         };
         let nodes = shape.places.iter().map(|(id, it)| (*id, it.rack.as_str()));
-        Some(Listed::new(nodes, shape.copies.into()))
+        Some(ClusterNodes::new(nodes, shape.copies.into()))
     }
 
     /// The nodes whose lists this one believes: those that its list or its configuration names.

@@ -46,7 +46,7 @@ pub(super) fn follow_list(core: &Rc<Core>) {
             tracing::info!("waiting until the cluster lists this node: see `millrace resize`");
         }
         for log in 0..core.logs().len() {
-            core.deliver(log, Event::Listed(listed.clone()));
+            core.deliver(log, Event::ClusterNodes(listed.clone()));
         }
     }
     for node in members.known(config) {

@@ -5,7 +5,7 @@ use crate::parts::disk::Disk;
 use millrace::buffers::Buffers as _;
 use millrace::limits::BATCH_HEADER;
 use millrace::types::{BlockNo, Epoch, LogId, NodeId, OriginId, ShardId, Time};
-use millrace::wal::{Config, From, Load, Loaded, Log, Output, ReadError, Recovered, Refusal};
+use millrace::wal::{Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveryError};
 use millrace::wire::batch::{self, ClientHalf};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::body::ReplicaHistory;
@@ -45,7 +45,7 @@ pub struct Rig {
     pub disk: Disk,
     pub buffers: SimBuffers,
     pub recovered: Option<Recovered>,
-    pub refused: Option<Refusal>,
+    pub refused: Option<RecoveryError>,
     pub failed: Option<String>,
     pub loaded: Option<Result<Loaded, ReadError>>,
     now: Time,
