@@ -22,7 +22,7 @@ pub struct NewRecord {
     pub key: Vec<u8>,
     /// Names and values; at most 65,535 bytes each.
     pub labels: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The payload.
+    /// The application's bytes. Nodes store them without decoding them.
     pub value: Vec<u8>,
 }
 

@@ -10,7 +10,7 @@ use millrace_wire::body::{Body, MetadataOk};
 use millrace_wire::code::Code;
 use millrace_wire::types::{ConnectionId, Time};
 
-/// What happened.
+/// What a driver reports to its session.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A requested connection is established.
@@ -23,7 +23,7 @@ pub enum Event {
         connection: ConnectionId,
         /// The request that it answers.
         correlation: u64,
-        /// Its typed body.
+        /// The decoded body; the driver has checked its CRC.
         body: Body,
         /// What followed the body.
         payload: Bytes,
@@ -37,7 +37,7 @@ pub enum Event {
 pub enum Action {
     /// Open a connection, then report `Connected` or `Lost`.
     Connect {
-        /// Its number, never used again.
+        /// Names the connection in later events. A session never uses a number twice.
         connection: ConnectionId,
         /// Host and port.
         address: String,
@@ -115,7 +115,7 @@ pub enum Failure {
     FieldTooLong,
     /// A shard that the cluster does not have.
     NoSuchShard {
-        /// The shard.
+        /// The shard that was asked for.
         shard: u16,
         /// How many there are.
         shards: usize,

@@ -99,9 +99,9 @@ pub(super) enum News {
 /// An answer to a request other than `Metadata`.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// Done.
+    /// The node's response, and its payload.
     Ok(Body, Bytes),
-    /// Refused.
+    /// The node answered with an `Error` frame.
     Refused(Refusal),
 }
 

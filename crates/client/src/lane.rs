@@ -48,7 +48,7 @@ enum Stage {
 #[derive(Debug)]
 struct Batch<T> {
     bytes: Bytes,
-    /// Its place among all batches of the lane.
+    /// Orders the batches of the lane.
     serial: u64,
     records: u32,
     tokens: Vec<T>,
@@ -269,7 +269,7 @@ impl<T> Lane<T> {
     }
 
     /// Renumbers all queued batches in a new epoch. A batch that may be in the log under its old
-    /// number is not resent.
+    /// number is not resent, or the log could hold it twice.
     fn renew(&mut self, done: &mut Vec<Done<T>>) {
         self.renewing = false;
         match self.epoch.checked_add(1) {

@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 pub struct Source {
     /// The origin that first accepted the record.
     pub origin: OriginId,
-    /// Its shard.
+    /// The shard that the record was appended to.
     pub shard: ShardId,
-    /// Its offset in that origin's log of that shard.
+    /// The record's offset in that origin's log of that shard.
     pub offset: Offset,
 }
 
@@ -60,7 +60,7 @@ impl<R: Resolver> Merge<R> {
         }
     }
 
-    /// The state.
+    /// The resolver, which holds the merged state.
     pub fn state(&self) -> &R {
         &self.resolver
     }

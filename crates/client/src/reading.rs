@@ -62,7 +62,7 @@ pub enum At {
 /// Settings of a reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReaderOptions {
-    /// The shard.
+    /// The shard to read. A reader reads exactly one.
     pub shard: ShardId,
     /// The origin to read. None: the log that this cluster's clients append to.
     pub origin: Option<OriginId>,
@@ -103,7 +103,7 @@ impl ReaderOptions {
 /// What a reader has for the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Records.
+    /// The next records, in the order of the log.
     Batch(RecordBatch),
     /// No more records. The node confirmed this after the application asked for a batch.
     End,

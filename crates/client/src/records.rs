@@ -10,7 +10,7 @@ use millrace_wire::types::{Epoch, Offset, ShardId, Tick};
 /// Records that were appended together, checked and decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordBatch {
-    /// The shard.
+    /// The shard whose log holds the records.
     pub shard: ShardId,
     /// Epoch of the leader that accepted the batch.
     pub epoch: Epoch,

@@ -107,7 +107,7 @@ struct Frame {
 pub struct SendRun {
     /// On which connection.
     pub connection: ConnectionId,
-    /// The follower.
+    /// The node that gets the run.
     pub peer: NodeId,
     /// First block. Take whole blocks from here on while [`SendRun::takes`] says so.
     pub from: BlockNo,

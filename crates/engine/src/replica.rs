@@ -736,7 +736,7 @@ impl Replica {
         repair::serve_repair(connection, fetch, end, &mut self.state, log);
     }
 
-    /// The settings.
+    /// The settings, with the voters of the current roster.
     pub fn config(&self) -> &Config {
         self.state.config()
     }

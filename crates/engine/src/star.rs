@@ -840,6 +840,8 @@ impl Star {
         if self.standing.is_levelling() {
             return self.standing.known().filter(|it| it.version > logged);
         }
+        // Shard 0 commits a change first, and the other leaders copy it from their own node. So one
+        // commit decides for all shards, and a crash cannot leave a change half decided.
         let all = [
             self.ordered.as_ref(),
             self.node.newest.as_ref().filter(follows),

@@ -108,7 +108,7 @@ pub struct LeaderHalf {
     pub log: LogId,
     /// Offset of its first record.
     pub base_offset: Offset,
-    /// Append time.
+    /// The time at which the leader accepted the batch.
     pub tick: Tick,
     /// Transaction, or 0.
     pub txn_id: u64,
@@ -154,7 +154,7 @@ pub struct BatchPrefix {
     pub log: LogId,
     /// Offset of its first record.
     pub base_offset: Offset,
-    /// Append time.
+    /// The time at which the leader accepted the batch.
     pub tick: Tick,
     /// Epoch of the leader that accepted the batch from the client.
     pub origin_epoch: Epoch,

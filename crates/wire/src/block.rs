@@ -54,7 +54,7 @@ pub struct BlockHeader {
     pub log: LogId,
     /// Epoch of the leader that wrote it.
     pub epoch: Epoch,
-    /// Its number in the log, counted without gaps.
+    /// The block's number in the log, counted without gaps.
     pub block: BlockNo,
     /// CRC of this header: the block's identity together with epoch and number.
     pub header_crc: u32,

@@ -98,7 +98,7 @@ pub enum Channel {
 /// Why a replica asked for a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseReason {
-    /// Its disk is slow.
+    /// A run has waited too long for the follower's disk.
     SlowDisk,
     /// It has too much to do.
     HighLoad,
@@ -283,9 +283,9 @@ frames! {
         next: BlockNo,
         /// First block that is not durable.
         durable_end: BlockNo,
-        /// Its high watermark.
+        /// The sender's high watermark: it knows the blocks below to be committed.
         committed_end: BlockNo,
-        /// Its log start.
+        /// The first block that the sender has not trimmed.
         log_start: BlockNo,
         /// Whether it may have lost votes or acknowledged blocks.
         history: ReplicaHistory,
@@ -353,7 +353,7 @@ frames! {
     }
     /// Stops granting credit and gives the reason.
     Pause 0x09 {
-        /// Why.
+        /// Why the follower wants no blocks for now.
         reason: PauseReason,
     }
     /// Ends a pause. Harmless if the link is not paused.
@@ -392,13 +392,13 @@ frames! {
     Ping 0x0D {
         /// Epoch of the leader.
         epoch: Epoch,
-        /// Its high watermark.
+        /// The sender's high watermark: it knows the blocks below to be committed.
         committed_end: BlockNo,
-        /// Its log start.
+        /// The first block that the sender has not trimmed.
         log_start: BlockNo,
-        /// Its log end.
+        /// The end of the leader's sealed blocks, durable or not.
         log_end: BlockNo,
-        /// Its clock, given back in the answer.
+        /// The leader's clock, which the `Pong` returns unchanged.
         sent_at_us: u64,
     }
     /// Answers a Ping.
@@ -663,17 +663,17 @@ frames! {
         fed: bool,
         /// Whether the sender has caught up with the node that it currently copies from.
         level: bool,
-        /// Its log start.
+        /// The first block that the sender has not trimmed.
         log_start: BlockNo,
         /// Offset of its first record.
         start_offset: Offset,
-        /// Its high watermark.
+        /// The sender's high watermark: it knows the blocks below to be committed.
         committed_end: BlockNo,
         /// Offset after its last committed record.
         committed_offset: Offset,
         /// Padded bytes that it has written since its process started.
         bytes: u64,
-        /// Its topology, if that is newer than the receiver's.
+        /// The sender's topology, if that is newer than the receiver's.
         topology: Option<Topology>,
     }
     /// Precedes Where on a data connection, once the primary of a star has changed. A *reign* lasts
@@ -700,7 +700,7 @@ frames! {
         operation: cursors::Operation,
         /// Which cursor; none for a list.
         name: Option<cursors::Name>,
-        /// Where to.
+        /// Where the cursor is to stand.
         position: cursors::Position,
         /// The next record to read, if `position` says so.
         offset: Offset,

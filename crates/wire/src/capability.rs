@@ -25,7 +25,7 @@ macro_rules! capabilities {
                 match self { $(Capability::$name => $text,)* }
             }
 
-            /// Its place in the set of bits, 1 to 63.
+            /// The bit that announces this capability, 1 to 63.
             pub const fn bit(self) -> u32 {
                 match self { $(Capability::$name => $bit,)* }
             }
@@ -89,6 +89,8 @@ impl Capabilities {
 
     /// The capabilities that older clients must be upgraded for. They are finalized only if the
     /// operator names them, and nodes then announce them to clients.
+    ///
+    /// Only the operator can know whether all readers are upgraded.
     pub const OPT_IN: Capabilities = Capabilities(1 << Capability::CompactRecords.bit());
 
     /// Reads the payload of a `MetadataOk`. Ignores bytes that a later version may add.
@@ -99,6 +101,8 @@ impl Capabilities {
 
     /// The payload of a `MetadataOk` from a node that has finalized this set: its opt-in
     /// capabilities as a u64, or nothing if there are none.
+    ///
+    /// It is no field of the body, because older clients skip a payload but refuse a longer body.
     pub fn to_payload(self) -> Vec<u8> {
         match self.0 & Capabilities::OPT_IN.0 {
             0 => Vec::new(),

@@ -10,6 +10,9 @@
 //!
 //! Each of the three is the body of a batch of kind `local`, whose CRCs cover it. Fields are
 //! encoded as in frames (`field.rs`). `wal/cursors.rs` keeps the table.
+//!
+//! A cursor lives in the log that it reads, so replication, repair, backups and mirrors carry it
+//! unchanged, and it cannot outlive the records before it.
 
 use super::body::BodyError;
 use super::bytes::position_fits;
@@ -78,7 +81,7 @@ impl Field for Name {
 /// One cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its name.
+    /// Identifies the cursor within its log.
     pub name: Name,
     /// The next record to read.
     pub offset: Offset,
@@ -176,7 +179,7 @@ pub struct Stamp {
     pub epoch: Epoch,
     /// How many requests to open, set or delete it had decided, modulo 2^32.
     pub count: u32,
-    /// Its high watermark.
+    /// The leader's high watermark when it gave out the stamp.
     pub committed_end: BlockNo,
 }
 

@@ -7,6 +7,8 @@
 //!
 //! A list without [`Proof`] never overrules another one. `docs/protocol.md` has the full rule and
 //! the argument. `datadir/members.rs` stores the list. `node_list.rs` has what resizing adds.
+//!
+//! Without the rule about [`Proof`], one wrong digit on one node could shut out a sound node.
 
 use super::body::{Body, Disks};
 use super::code::Code;
@@ -44,7 +46,7 @@ pub fn starts_history(body: &Body) -> bool {
 /// The disk that a cluster accepts for a node id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    /// The node.
+    /// The id that the disk belongs to.
     pub node: NodeId,
     /// How often its disk was replaced.
     pub generation: u32,
@@ -88,7 +90,7 @@ pub enum Proof {
 /// What a node knows of its own disk and of the others'.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The node.
+    /// The id that the disk belongs to.
     pub node: NodeId,
     /// Number of its disk.
     pub disk: u64,

@@ -22,7 +22,7 @@ pub struct Doubt {
 }
 
 impl Doubt {
-    /// Its place in the order of logs: by the last epoch, then by the end.
+    /// The doubt as elections compare logs: by the last epoch, then by the end.
     pub fn position(&self) -> (Epoch, BlockNo) {
         (self.epoch, self.end)
     }

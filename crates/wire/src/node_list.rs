@@ -23,7 +23,7 @@ pub struct Place {
     pub rack: String,
 }
 
-/// See the module.
+/// The places, the number of copies and the removed ids of a resized cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
     /// How often the list was changed, and by which node last.

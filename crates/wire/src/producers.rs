@@ -46,7 +46,7 @@ pub const fn max_len(producers: usize) -> usize {
 pub struct KnownBatch {
     /// The producer's sequence number for the first record.
     pub base_sequence: u32,
-    /// Its records.
+    /// How many records the batch has.
     pub record_count: u32,
     /// The client's CRC. It distinguishes different batches with the same sequence number.
     pub client_crc: u32,
@@ -70,11 +70,11 @@ impl KnownBatch {
 pub struct Producer {
     /// The producer's id; never 0.
     pub id: u64,
-    /// Its incarnation.
+    /// The producer's epoch. A client raises it to start its sequences again.
     pub epoch: u16,
     /// Tick of its last batch.
     pub last_tick: Tick,
-    /// Its last batches, oldest first; at least one, at most `PRODUCER_BATCHES`.
+    /// The last batches, oldest first; at least one, at most `PRODUCER_BATCHES`.
     pub batches: VecDeque<KnownBatch>,
 }
 

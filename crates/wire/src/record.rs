@@ -82,7 +82,7 @@ impl<'a> Record<'a> {
         Record { key, ..self }
     }
 
-    /// Its labels, name and value.
+    /// The name and value of each label, in the order in which they were written.
     pub fn labels(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let mut rest = self.labels.bytes;
         (0..self.labels.count).map_while(move |_| {

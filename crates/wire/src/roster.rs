@@ -24,7 +24,7 @@ pub struct Stamp {
 /// Voters, and the one among them that should lead.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
-    /// Ascending.
+    /// The node ids, ascending.
     pub nodes: Vec<NodeId>,
     /// The preferred leader.
     pub leader: NodeId,
@@ -57,7 +57,7 @@ pub struct Roster {
 /// The nodes of a resized cluster, and what its first rosters follow from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterNodes {
-    /// Ascending.
+    /// The node ids, ascending.
     nodes: Vec<NodeId>,
     /// By rank within the rack, then by rack. So neighbours stand in different racks.
     ring: Vec<NodeId>,
@@ -189,6 +189,7 @@ impl Step {
 impl Roster {
     /// The roster of a set that is not resized: all `members` vote. None if there is no member.
     pub fn first(members: &[NodeId], shard: ShardId) -> Option<Roster> {
+        // Shard `s` prefers node `s mod N`, which spreads the leaders evenly.
         let leader = members[usize::from(shard.0).checked_rem(members.len())?];
         let nodes = members.to_vec();
         Some(Roster {
@@ -237,7 +238,7 @@ impl Roster {
         are_sound && self.holders().len() <= MAX_NODES && (is_written || is_first)
     }
 
-    /// Its bytes in a checkpoint. Masks and leaders refer to places in [`Roster::holders`].
+    /// The bytes for a checkpoint. Masks and leaders refer to places in [`Roster::holders`].
     pub(super) fn pack(&self) -> Vec<u8> {
         let holders = self.holders();
         let place = |node| holders.partition_point(|it| *it < node);

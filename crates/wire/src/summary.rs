@@ -44,7 +44,7 @@ pub struct Summary {
 /// One sealed segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Its first block.
+    /// The segment's first block, which also names its file.
     pub base: BlockNo,
     /// The first block of the next segment.
     pub end: BlockNo,

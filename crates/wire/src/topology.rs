@@ -11,6 +11,9 @@
 //!
 //! Each log stores its own copy. `block`, `epoch`, `first` and `end` refer to that log; the other
 //! fields are equal in all logs.
+//!
+//! In the log, a topology is ordered with the records. Each segment repeats it, so it outlives
+//! retention.
 
 use super::body::BodyError;
 use super::field::Field;
@@ -58,7 +61,7 @@ impl fmt::Display for Version {
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its id within the cluster.
+    /// The node's id, which is unique only within its cluster.
     pub id: NodeId,
     /// Host and base port, as other clusters and their clients reach it.
     pub address: String,
@@ -67,7 +70,7 @@ pub struct Node {
 /// A cluster of a star.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its `cluster.id`.
+    /// The setting `cluster.id` of the cluster's nodes.
     pub id: OriginId,
     /// A permanent number, unique in the star. It is encoded in every epoch that this cluster
     /// leads, so two clusters never use the same epoch.
@@ -80,7 +83,7 @@ pub struct Cluster {
     pub first: BlockNo,
     /// One past the last block that it gets; 0 unless it is removed.
     pub end: BlockNo,
-    /// Its nodes, by ascending id.
+    /// The nodes that other clusters dial, by ascending id.
     pub nodes: Vec<Node>,
 }
 
@@ -135,7 +138,7 @@ impl Topology {
         placed
     }
 
-    /// Its bytes.
+    /// The bytes that a config batch, a checkpoint and a `Report` hold.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.put(&mut out);

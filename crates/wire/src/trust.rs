@@ -79,7 +79,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Who proves.
+/// The end of a connection that gives a proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
     Dialing,

@@ -4,6 +4,8 @@
 //! on the caller's thread and sleep only if they must wait for the network. They also work inside a
 //! tokio runtime, where they block the current worker. Settings, records and errors are the same as
 //! for the tokio client.
+//!
+//! The thread runs the tokio driver, so both interfaces behave the same.
 
 mod asking;
 mod background;

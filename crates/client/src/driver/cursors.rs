@@ -43,9 +43,9 @@ impl Machine for Session {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cursor {
-    /// Its name.
+    /// The name that readers open it by. Each shard has its own cursor of that name.
     pub name: String,
-    /// Its shard.
+    /// The shard whose log it reads, and is stored in.
     pub shard: ShardId,
     /// The next record to read.
     pub offset: Offset,

@@ -17,7 +17,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Confirms that a record is in the log and has reached the requested ack level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The shard.
+    /// The shard whose log holds the record.
     pub shard: ShardId,
     /// The record's offset there.
     pub offset: Offset,
@@ -34,9 +34,9 @@ impl fmt::Display for Ack {
 /// One record as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The shard.
+    /// The shard whose log holds the record.
     pub shard: ShardId,
-    /// Its offset there.
+    /// The record's position in that log, counted in records from 0.
     pub offset: Offset,
     /// Epoch of the leader that accepted the record.
     pub epoch: Epoch,
@@ -46,7 +46,7 @@ pub struct Message {
     pub key: Vec<u8>,
     /// Names and values.
     pub labels: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The payload.
+    /// The application's bytes, as the producer sent them.
     pub value: Vec<u8>,
 }
 

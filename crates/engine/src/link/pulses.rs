@@ -7,6 +7,9 @@
 //! A pulse is no event for the logs, or it would cost as much as their heartbeats. The shell shows
 //! [`Pulses`] to a log before each event instead. When a connection falls silent, the shell sends
 //! its logs a timer event, and their usual timeouts run from the last pulse.
+//!
+//! A rest ends by itself after a few seconds, because a core has a pulse even if one of its logs
+//! has failed.
 
 use crate::faults::{Fault, active};
 use millrace_wire::types::{ConnectionId, Time};

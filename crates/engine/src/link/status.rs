@@ -192,9 +192,9 @@ impl Report {
 pub struct LinkView {
     /// The receiver.
     pub peer: NodeId,
-    /// The status.
+    /// Whether blocks flow.
     pub status: LinkStatus,
-    /// Its cause, in a few words.
+    /// Why the link has this status, in a few words.
     pub cause: String,
     /// A block at which the logs differ; they may also differ before it.
     pub diverged_at: Option<BlockNo>,

@@ -18,17 +18,17 @@ use millrace_wire::types::{BlockNo, Epoch, LogId, Offset};
 pub struct Run {
     /// The leader's epoch.
     pub epoch: Epoch,
-    /// First block.
+    /// The number of the run's first block.
     pub first: BlockNo,
     /// Epoch of the block before it; 0 if there is none.
     pub prev_epoch: Epoch,
     /// `header_crc` of the block before it; 0 if unknown.
     pub prev_crc: u32,
-    /// Blocks.
+    /// How many blocks the frame claims to carry.
     pub count: u32,
-    /// Their records, if the frame states them.
+    /// How many records they hold. A `FetchOk` does not say.
     pub records: Option<u32>,
-    /// Their padded bytes.
+    /// The bytes that the blocks take on disk, with their padding.
     pub padded_len: u32,
 }
 

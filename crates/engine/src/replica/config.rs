@@ -22,7 +22,7 @@ use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId};
 /// Settings of a replica. Times in microseconds.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The log.
+    /// The log that is replicated. Blocks of any other log are refused.
     pub log: LogId,
     /// This node.
     pub node: NodeId,

@@ -8,6 +8,9 @@
 //! A member has at most one such heartbeat in flight, so tickets that wait together share the next
 //! one. If it is lost, the next regular heartbeat replaces it. `shard/confirming.rs` holds the
 //! requests meanwhile.
+//!
+//! A lease would be cheaper, but would trust clocks. A pulse (`link/pulses.rs`) proves no promise,
+//! so it does not count.
 
 use super::State;
 use super::member::{Member, Stage, has};

@@ -101,6 +101,7 @@ impl Copying {
         let fetch = Fetch {
             epoch: self.epoch,
             first: self.next,
+            // A log that is reset keeps no block before the first one, so it names epoch 0.
             prev_epoch: if resets { Epoch(0) } else { prev_epoch },
             max_bytes: u32::try_from(state.config().run_bytes).unwrap_or(u32::MAX),
         };

@@ -12,6 +12,9 @@
 //!   them. A forced promotion is that operator's word for the blocks of the old primary.
 //!
 //! `opening.rs` applies these rules.
+//!
+//! A torn tail could instead cost a replica its whole history, but then one loss of power would
+//! stop the set.
 
 use super::member::Member;
 use super::{LogView, State};
@@ -130,7 +133,7 @@ impl Objection {
 /// A replica's own doubt, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DoubtView {
-    /// The doubt.
+    /// The highest position that the replica may have acknowledged.
     pub doubt: Doubt,
     /// The voters that this node has no connection with.
     pub absent: Vec<NodeId>,

@@ -149,7 +149,8 @@ impl Leader {
         }
         let connection = link.connection().expect("a started link is connected");
         if link.next() < log.log_start() {
-            // The blocks that the follower lacks are trimmed. It will reset its log.
+            // The blocks that the follower lacks are trimmed. A run at the log start makes it reset
+            // its log, so a reset needs no frame of its own.
             link.probe(log.log_start());
         }
         let (from, end) = (link.next(), send_end(state, log));
@@ -307,6 +308,7 @@ impl Leader {
             NackAction::Handled => {}
             NackAction::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
             NackAction::Suspect => state.push(Output::Suspect { block: nack.first }),
+            // The link stays paused: only an operator can choose which committed records to drop.
             NackAction::Diverged => {
                 let (peer, at) = (link.peer(), nack.next);
                 let text = format!(
@@ -369,6 +371,7 @@ impl Leader {
             }
         }
         self.heartbeats = self.heartbeats.wrapping_add(1);
+        // Without this, an idle follower whose log differs would show only at the next append.
         if has_rested || self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
             self.compare(state.high_watermark(), state, log);
         }
@@ -823,6 +826,8 @@ impl Leader {
         if let Some(end) = self.committed_past_trimmed(block, state, log) {
             return state.commit(end);
         }
+        // The block may be committed without this leader knowing. So it may be truncated only once
+        // a majority is known to lack it.
         let why = format!("block {block} is damaged, and no reachable member has a copy");
         let mut successors = self.repair_sources();
         successors.retain(|(peer, _)| state.config().is_candidate(*peer));

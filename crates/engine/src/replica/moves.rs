@@ -11,6 +11,10 @@
 //! adopting it. The next majority then overlaps with this one in votes and in records. A new leader
 //! first writes the roster again under its own epoch, so that an earlier leader's unfinished change
 //! loses. `roster.rs` spreads the rosters.
+//!
+//! Each log's own leader makes its moves, because a separate controller would have to change its
+//! own members. A move has a joint step, which always holds elections. One node at a time would
+//! pass through sets of two, which hold none, and of four, which can fail with one rack.
 
 use super::handover::{Handover, is_near_end};
 use super::member::{Member, Stage};
@@ -187,6 +191,9 @@ impl Moves {
     }
 
     /// Whether the joint step can begin without holding up appends.
+    ///
+    /// A learner counts as a replica that lost its history until it has saved the roster: a lost
+    /// disk forgets rosters too, and a late order to delete must not reach a voter.
     fn are_ready(&self, target: &Group, scene: &Scene) -> Result<(), Obstacle> {
         let Scene { roster, state, .. } = *scene;
         let answers = |member: &Member| {

@@ -7,6 +7,14 @@
 //! (`may_vote` has the exceptions). After a crash, `doubts.rs` and `gathering.rs` add conditions.
 //! A log is new (*founding*) only if every member answered and none holds a block.
 //!
+//! Every kind of cluster takes these same steps, so there is one protocol to test. The pre-vote
+//! keeps a node that returns from deposing a working leader: a member that hears a leader supports
+//! no candidate.
+//!
+//! A mesh leader opens its epoch alone, so it stays available in a partition. If it may have lost
+//! blocks, it first asks all other nodes and copies the longest log: it must not reuse offsets that
+//! they hold.
+//!
 //! `promises.rs` has the voter's side. `leader.rs` has the leader's work in an open epoch.
 
 use super::admit::Run;
@@ -143,6 +151,9 @@ impl Opening {
     ///
     /// A candidate must win within one election timeout. A leader's *lease* expires one election
     /// timeout after a majority last answered a heartbeat or acknowledged blocks.
+    ///
+    /// The lease only lets clients find the new leader. Safety rests on durable promises, never on
+    /// time.
     pub fn expires_at(&self, members: &[Member], state: &State) -> Option<Time> {
         let config = state.config();
         let since = match self.phase {
@@ -339,6 +350,8 @@ impl Opening {
 
     fn choose_epoch(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
         let positions = members.iter().filter_map(Member::position);
+        // The epoch must also exceed the roster's stamp. This leader's roster then wins over an
+        // earlier leader's unfinished change, even one from another branch of a star.
         let highest = positions
             .flat_map(|position| [position.promised, position.last_epoch])
             .chain([state.promise().epoch, log.last_epoch()])

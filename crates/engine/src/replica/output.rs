@@ -35,7 +35,7 @@ pub enum Output {
     Send {
         /// On which connection.
         connection: ConnectionId,
-        /// Typed body.
+        /// The whole frame: it has no payload.
         body: Body,
     },
     /// Load and send a run of blocks. Then call `run_sent`, even if nothing was sent.
@@ -58,7 +58,7 @@ pub enum Output {
     /// Append the empty block that opens `epoch` before any other block, then call `sealed` as
     /// usual. All blocks sealed from now on carry this epoch.
     AppendEpoch {
-        /// The epoch.
+        /// The epoch that this node has won.
         epoch: Epoch,
     },
     /// Truncate the log before a damaged block that is not known to be committed.
@@ -75,14 +75,14 @@ pub enum Output {
     CommitNears,
     /// Open a data connection to `peer`; answered by `peer_up` or `dial_failed`.
     Dial {
-        /// The peer.
+        /// The member to connect to.
         peer: NodeId,
     },
     /// Send `code` and close the connection, which the replica has already forgotten.
     Close {
-        /// The connection.
+        /// The connection to close.
         connection: ConnectionId,
-        /// Why.
+        /// The error code that gives the reason.
         code: Code,
     },
     /// This node no longer leads `epoch`. Answer pending appends with `Unknown`.

@@ -3,6 +3,9 @@
 //! A `Where` with an epoch requests a promise, which is this replica's vote. The promise is on disk
 //! before the answer leaves, and it fences all lower epochs. A replica that lost its history says
 //! so in its answer, and its vote does not count. `follower.rs` sends the answers.
+//!
+//! Such a replica may have forgotten blocks that it acknowledged, so its vote could help elect a
+//! leader that lacks acknowledged records.
 
 use super::{LogView, Promise, State};
 use crate::faults::{Fault, active};
@@ -42,12 +45,15 @@ impl Request {
         if rosters.is_resized() && self.must_wait(state) {
             return Ok(());
         }
+        // Otherwise former voters, which missed the newer roster, could elect a leader.
         if self.stamp < rosters.stamp() && !active(Fault::VoteForOlderRoster) {
             return Err(Code::StaleRoster);
         }
         if !state.config().is_candidate(self.peer) || state.is_idle() {
             return Err(Code::WrongNode);
         }
+        // A node that missed a forced promotion must not have its records truncated by a leader of
+        // the new reign.
         if state.is_started() && state.membership().map(|it| it.reign) != Some(self.reign) {
             return Err(Code::OtherReign);
         }

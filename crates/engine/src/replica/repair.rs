@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 /// A range of damaged blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damaged {
-    /// First block.
+    /// The first damaged block, where the fetch starts.
     pub first: BlockNo,
     /// Epoch of the block before it; 0 if there is none.
     pub prev_epoch: Epoch,

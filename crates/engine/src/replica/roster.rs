@@ -4,6 +4,11 @@
 //! stamp that it sees, and only then acts on it. A node that the roster omits is *idle*: it deletes
 //! its copy, and remembers only who leads. A cluster that was never resized has no rosters, and
 //! sends none.
+//!
+//! Rosters are in the checkpoint and not in the log. `salvage`, `diverge resolve` and `star rejoin`
+//! drop committed blocks, and would so bring back voters that have deleted their copies. And a node
+//! that slept needs only one frame, whatever was trimmed. Compare MongoDB's logless
+//! reconfiguration.
 
 use super::opening::Phase;
 use super::{LogView, Output, Promise, State, fresh_epoch};

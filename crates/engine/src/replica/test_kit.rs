@@ -35,7 +35,7 @@ pub struct Node {
     pub alive: bool,
     /// A batch of the next run that is written turns out to be damaged.
     pub damage_next: bool,
-    /// Its disk is full: no run is written.
+    /// The node's disk is full: no run is written.
     pub full: bool,
 }
 

@@ -13,7 +13,7 @@ pub const LOG: LogId = LogId {
 pub struct TestLog {
     pub blocks: Vec<BlockHeader>,
     pub durable_end: BlockNo,
-    /// Its disk has no room.
+    /// What `LogView::is_full` answers.
     pub full: bool,
     /// The first damaged block above what is committed.
     pub damaged_from: Option<BlockNo>,

@@ -81,7 +81,7 @@ enum Answer {
     Appended(AppendOk),
     /// The cursor request has written an entry.
     Cursors(Vec<Entry>),
-    /// Its entry is not committed (`held.rs`), so its answer also waits for `confirming.rs`.
+    /// The entry is not committed (`held.rs`), so the answer also waits for `confirming.rs`.
     Held(Vec<Entry>, Option<Release>),
     /// The request has written nothing, so its answer also waits for `confirming.rs`.
     Unchanged(Result<Vec<Entry>, Refused>),

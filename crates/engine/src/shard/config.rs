@@ -31,7 +31,7 @@ pub struct LogSettings {
     pub new_member: bool,
     /// The nodes of the cluster, if it is resized. Rosters then replace `leader` and the members.
     pub cluster_nodes: Option<ClusterNodes>,
-    /// Its settings in a star.
+    /// How the log finds the other clusters of a star.
     pub star: star::Config,
 }
 

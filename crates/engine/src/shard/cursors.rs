@@ -3,6 +3,8 @@
 //! The decision sees the open block and uncommitted blocks too. So `appends.rs` holds every answer,
 //! even a refusal, until the blocks so far have reached the ack level. `wal/cursors.rs` has the
 //! table, `held.rs` writes the changes, and `stamps.rs` shuts late copies of a request out.
+//!
+//! Without that wait, a retry could find its own uncommitted entry and take it for done.
 
 use super::event::CursorOrder;
 use super::{Context, held, stamps};
@@ -23,9 +25,9 @@ pub(super) enum Outcome {
     Refused(Refused),
     /// It has changed nothing, and gets this answer.
     Unchanged(Result<Vec<Entry>, Refused>),
-    /// Its change is in the log. The entry is missing after a deletion.
+    /// The change is in the log. The entry is missing after a deletion.
     Written(Vec<Entry>),
-    /// Its change is only in this leader's memory.
+    /// The change is only in this leader's memory.
     Held(Vec<Entry>),
 }
 

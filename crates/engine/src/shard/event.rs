@@ -64,9 +64,9 @@ pub enum Event {
         timeout_ms: u32,
         /// Where the batch is.
         buffer: BufferId,
-        /// Its first byte: 0, or `BLOCK_HEADER` to let the buffer become a block without a copy.
+        /// Where the batch starts: 0, or `BLOCK_HEADER` to let the buffer become a block as it is.
         start: usize,
-        /// Its length in bytes.
+        /// The batch's length in bytes, with its header.
         len: usize,
         /// The offset that the batch must get, and the epoch of the record before it, or 0.
         condition: Option<(Offset, Epoch)>,
@@ -119,15 +119,15 @@ pub enum Event {
     Disk {
         /// The operation's ticket.
         ticket: Ticket,
-        /// Its result.
+        /// What the disk answered.
         result: DiskResult,
     },
     /// A connection with a peer is open and its Hello exchanged. A data connection is dialed by the
     /// leader of the log; a newer one of the same peer and channel replaces the older one.
     PeerUp {
-        /// The peer.
+        /// The node at the other end.
         peer: NodeId,
-        /// The connection.
+        /// Names the connection in later events and actions.
         connection: ConnectionId,
         /// What it carries.
         channel: Channel,
@@ -143,14 +143,14 @@ pub enum Event {
     },
     /// A data connection asked for with [`Action::Dial`] could not be opened.
     DialFailed {
-        /// The peer.
+        /// The node at the other end.
         peer: NodeId,
         /// The peer's reason, if it refused the connection.
         why: Option<Refused>,
     },
     /// This node refused a peer's connection, or the peer refused this node's.
     PeerRefused {
-        /// The peer.
+        /// The node at the other end.
         peer: NodeId,
         /// The reason for the refusal.
         why: Refused,
@@ -159,7 +159,7 @@ pub enum Event {
     StarUp {
         /// The node at the other end.
         peer: Peer,
-        /// The connection.
+        /// Names the connection in later events and actions.
         connection: ConnectionId,
         /// Whether this node dialed it.
         dialed: bool,
@@ -168,7 +168,7 @@ pub enum Event {
     StarDialFailed {
         /// The node that was dialed.
         peer: Peer,
-        /// Its reason, if it refused the connection.
+        /// The peer's reason, if it refused the connection.
         why: Option<Refused>,
     },
     /// The star state that all logs of this node share has changed.
@@ -177,7 +177,7 @@ pub enum Event {
     Frame {
         /// On which connection.
         connection: ConnectionId,
-        /// Its typed body.
+        /// The decoded body; the shell has checked its CRC.
         body: Body,
         /// The payload's buffer and length. Blocks are zero-padded to multiples of 4096 bytes.
         payload: Option<(BufferId, usize)>,
@@ -198,7 +198,7 @@ pub enum Event {
     Timer,
     /// An operator pauses (`true`) or resumes the link to `peer`.
     PauseLink {
-        /// The peer.
+        /// The node at the other end.
         peer: NodeId,
         /// Whether to pause.
         pause: bool,
@@ -224,7 +224,7 @@ pub enum Event {
     },
     /// The shell could not get a buffer, for example to receive a run: release cached blocks.
     MemoryShort {
-        /// Bytes wanted.
+        /// How many bytes of buffers the log should release.
         bytes: usize,
     },
     /// Stop cleanly: refuse appends, finish writes, save the checkpoint, emit [`Action::Stopped`].
@@ -236,9 +236,9 @@ pub enum Event {
 pub struct Part {
     /// Where it is.
     pub buffer: BufferId,
-    /// First byte.
+    /// Where the part starts in the buffer, bytes.
     pub start: usize,
-    /// Bytes.
+    /// The part's length in bytes.
     pub len: usize,
 }
 
@@ -252,31 +252,31 @@ pub enum Action {
     Send {
         /// On which connection.
         connection: ConnectionId,
-        /// Typed body.
+        /// The frame's body, which the shell encodes.
         body: Body,
-        /// Payload.
+        /// The payload: these parts in order, without gaps.
         parts: Vec<Part>,
     },
     /// Answer a client. If the reply has a payload part, the shell holds its buffer until it is
     /// sent, then reports [`Event::Sent`]. A `Progress` body leaves the request unanswered.
     Reply {
-        /// The request.
+        /// The request that this answers.
         request: Request,
-        /// Typed body.
+        /// The frame's body, which the shell encodes.
         body: Body,
-        /// Payload.
+        /// The payload, if the answer has one.
         part: Option<Part>,
     },
     /// Open a data connection to `peer` for this log; answer with `PeerUp` or `DialFailed`.
     Dial {
-        /// The peer.
+        /// The node at the other end.
         peer: NodeId,
     },
     /// Open a star connection for this log; answer with `StarUp` or `StarDialFailed`.
     DialStar {
         /// The node to dial.
         peer: Peer,
-        /// Its address; none for a node of this cluster.
+        /// The address to dial; none for a node of this cluster, which the shell knows.
         address: Option<String>,
     },
     /// Send `code` on a peer connection and close it. No `PeerDown` follows.

@@ -3,6 +3,8 @@
 //! `wal` finds the damage and accepts only replacements that it can verify. `replica` chooses the
 //! member to fetch from. This file passes requests and results between them, and reports both to
 //! operators. A log without other members cannot be repaired, so damage closes it.
+//!
+//! In a replicated log only the read that meets the damage fails. Unverified data is never served.
 
 use super::status::{DamageView, ScrubView};
 use super::{Context, View};

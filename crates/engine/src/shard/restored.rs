@@ -14,9 +14,9 @@ use millrace_wire::types::{LogId, Time};
 /// A log whose blocks were copied from a backup.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// The log.
+    /// The log that the backup holds.
     pub log: LogId,
-    /// Its first roster in the new cluster.
+    /// The nodes that hold the log in the new cluster.
     pub roster: Roster,
     /// The position of its first block.
     pub start: LogStart,

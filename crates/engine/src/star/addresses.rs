@@ -18,7 +18,7 @@ use millrace_wire::types::{NodeId, OriginId};
 /// A node of this cluster, with the address at which the cluster's other nodes dial it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Neighbour {
-    /// Its id and address.
+    /// The node's id and address, as this node knows them.
     pub node: Node,
     /// Whether `millrace replace` has set the address.
     pub is_announced: bool,

@@ -32,13 +32,13 @@ pub struct Plan {
 /// A cluster in a [`Plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// Its `cluster.id`.
+    /// The setting `cluster.id` of the cluster's nodes.
     pub id: OriginId,
-    /// Its `cluster.shards`.
+    /// The setting `cluster.shards`, which all clusters of a star must share.
     pub shards: u16,
     /// Whether it skips the records written before it is added.
     pub from_now: bool,
-    /// Its nodes.
+    /// The nodes, with the addresses at which other clusters reach them.
     pub nodes: Vec<Node>,
 }
 

@@ -4,6 +4,9 @@
 //! a log that holds blocks. After a forced promotion it never truncates records, because the old
 //! primary may have acknowledged them. A feed carries only committed blocks, so every local block
 //! that matches the feed is committed too.
+//!
+//! A mirror stores the primary's blocks unchanged, including those without records. So offsets,
+//! epochs and producers are the same in every cluster, and the log itself is the mirror's position.
 
 use super::output::{Outputs, Peer};
 use crate::link::Pace;

@@ -26,9 +26,9 @@ pub struct Config {
 /// A node of some cluster. Cluster 0 stands for an entry of [`Config::join`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
-    /// Its cluster.
+    /// The peer's cluster; 0 for an address of `star.join`, whose cluster is not known.
     pub cluster: OriginId,
-    /// Its id there.
+    /// The peer's node id, which is unique only within its cluster.
     pub node: NodeId,
 }
 
@@ -139,7 +139,7 @@ pub enum MirrorState {
     Gap(Offset, Offset),
     /// From this block on, it holds blocks that the primary does not have.
     Diverged(BlockNo),
-    /// Its cluster has left the star.
+    /// The mirror's cluster has left the star.
     Removed,
 }
 
@@ -184,7 +184,7 @@ impl MirrorState {
 /// A mirror, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorView {
-    /// Its state.
+    /// Whether the mirror gets blocks, and if not, why.
     pub state: MirrorState,
     /// Why it does not replicate; empty if it does.
     pub cause: String,

@@ -2,6 +2,9 @@
 //!
 //! On each, the log sends a `Watch` five times a second and keeps the latest `Report`. A node
 //! accepts a reported topology only on these connections, because it chose their addresses itself.
+//!
+//! A copy of a secondary that is promoted for a drill may dial the real primary. That must not
+//! depose the primary.
 
 use super::output::{Output, Outputs, Peer};
 use crate::link::{Backoff, Cause, Refused};

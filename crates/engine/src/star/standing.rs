@@ -110,6 +110,8 @@ impl Standing {
         self.is_member().then(|| Membership {
             reign: self.joined,
             slot: own.map(|cluster| cluster.slot),
+            // The successor continues at the block after the topology that names it. Later
+            // elections here leave only empty blocks, which are truncated.
             commit_limit: self.closing(log).map(|it| it.block.next()),
         })
     }

@@ -35,7 +35,7 @@ pub(super) struct Found {
     pub(super) header: Option<SegmentHeader>,
     /// The header of its first block, if there is a sound one.
     pub(super) first: Option<BlockHeader>,
-    /// Its header was damaged and is rebuilt.
+    /// The file's header was damaged and is rebuilt.
     pub(super) is_rebuilt: bool,
     /// The segment header and the first block are both damaged, so the header must be derived from
     /// the last block of the previous file.

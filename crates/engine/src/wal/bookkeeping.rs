@@ -5,6 +5,8 @@
 //! Otherwise the file is divided in the proportion of its blocks. `index.rs` adds up the blocks
 //! that this process has seen, and `summary.rs` carries the sums over a restart. Read
 //! `retention.rs` next.
+//!
+//! If bookkeeping counted, the commits of a cursor could push unread records out of the log.
 
 use super::index::Index;
 use super::segments::{Segment, Segments};

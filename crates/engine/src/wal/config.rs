@@ -10,7 +10,7 @@ use millrace_wire::types::{LogId, NodeId, padded};
 /// Settings of one log's WAL.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The log.
+    /// The log that is stored. Recovery refuses files of any other log.
     pub log: LogId,
     /// The replicas' node ids, ascending. Written into the checkpoint when the log is created.
     pub members: Vec<NodeId>,

@@ -4,6 +4,9 @@
 //! locate the damage or clear the mark. The *missing end* is the suffix that recovery dropped from
 //! a damaged newest segment; the leader resends it. The checkpoint lists damage and missing end, so
 //! recovery never mistakes either for a torn tail. Read `scrub.rs` next.
+//!
+//! Damage in the newest segment ends the log there, because no later segment header proves how the
+//! chain goes on. Only an operator drops committed blocks that no peer can repair.
 
 use super::search::Mark;
 use super::walk::Walk;

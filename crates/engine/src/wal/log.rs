@@ -992,7 +992,7 @@ impl Log {
         self.files.producers.sealed()
     }
 
-    /// The cursors.
+    /// The cursor table, with the changes in the open block kept apart.
     pub fn cursors(&self) -> &Cursors {
         &self.files.producers.cursors
     }

@@ -23,9 +23,9 @@ pub enum FileName {
 /// A file found in the log's directory at start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileEntry {
-    /// Which file.
+    /// The file, by its name in the log's directory.
     pub name: FileName,
-    /// Its length in bytes.
+    /// The file's length in bytes, written or not.
     pub len: u64,
 }
 
@@ -41,7 +41,7 @@ pub enum DiskOp {
         ticket: Ticket,
         /// The id it gets.
         file: FileId,
-        /// Which file.
+        /// The file, by its name in the log's directory.
         name: FileName,
     },
     /// Puts a preallocated, zeroed file of `segment_bytes` into the log's directory as `next.seg`,
@@ -87,12 +87,14 @@ pub enum DiskOp {
         buffer: BufferId,
         /// First byte in the buffer.
         start: usize,
-        /// Bytes.
+        /// How many bytes to transfer.
         len: usize,
     },
     /// Reads `len` bytes at `position` into the start of a buffer. Completes with the byte count,
     /// which is short at the end of the file. An unreadable page is returned as 0xFF bytes, which
-    /// fail every check. The read fails only if the whole file is unreadable.
+    /// fail every check. So it is repaired as damage, and that write lets the drive remap the
+    /// sector. The read fails only if the whole file is unreadable. That closes the log but drops
+    /// no data, because the cause may be a loose cable.
     Read {
         /// Names the operation.
         ticket: Ticket,
@@ -102,7 +104,7 @@ pub enum DiskOp {
         position: u64,
         /// Into which buffer.
         buffer: BufferId,
-        /// Bytes.
+        /// How many bytes to transfer.
         len: usize,
     },
     /// Makes everything in the file durable, including writes of an earlier process.

@@ -82,7 +82,7 @@ pub struct Damage {
     pub file: String,
     /// Position in it, bytes.
     pub position: u64,
-    /// First block.
+    /// The first of these blocks.
     pub from: BlockNo,
     /// One past the last.
     pub end: BlockNo,
@@ -115,7 +115,7 @@ pub enum Health {
     Damaged(Damage),
     /// Blocks are sound again: the right bytes were written and read back.
     Repaired {
-        /// First block.
+        /// The first of these blocks.
         from: BlockNo,
         /// One past the last.
         end: BlockNo,
@@ -129,7 +129,7 @@ pub enum Health {
 /// Damaged blocks to fetch from another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// First block.
+    /// The first of these blocks.
     pub from: BlockNo,
     /// Epoch of the block before; 0 if there is none.
     pub prev_epoch: Epoch,
@@ -177,7 +177,7 @@ pub struct Appended {
     pub block: BlockNo,
     /// Offset of its first record.
     pub base_offset: Offset,
-    /// Its append time.
+    /// The time at which the leader accepted the batch.
     pub tick: Tick,
 }
 
@@ -271,7 +271,7 @@ pub enum ReadError {
         file: BlockNo,
         /// Position in the file, bytes.
         position: u64,
-        /// The block.
+        /// The block that failed its checks.
         block: BlockNo,
         /// Whether the read found only zeros, or the end of the file.
         blank: bool,
@@ -310,9 +310,9 @@ pub enum Output {
     Saved(SaveId),
     /// A truncation is about to erase these blocks and records.
     Truncating {
-        /// The blocks.
+        /// The blocks that are being erased.
         blocks: Range<BlockNo>,
-        /// Their records.
+        /// The offsets of the records in those blocks.
         records: Range<Offset>,
     },
     /// A truncation is done, and the log takes blocks again. If any block was removed, all
@@ -322,7 +322,7 @@ pub enum Output {
     Loaded {
         /// The request number passed to `Log::load`.
         request: u64,
-        /// The blocks.
+        /// The checked blocks, or why there are none.
         result: Result<Loaded, ReadError>,
     },
     /// A search by time ended.

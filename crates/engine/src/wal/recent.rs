@@ -31,7 +31,7 @@ impl Unit {
         self.blocks.last().expect("never empty").0.end_offset
     }
 
-    /// Its blocks from the one that holds `offset` on, if one does.
+    /// The blocks of this buffer from the one that holds `offset` on, if one does.
     fn at(&self, offset: Offset) -> Option<InMemory<'_>> {
         let holds = (self.blocks[0].0.base_offset..self.end_offset()).contains(&offset);
         let before = |(header, _): &(BlockHeader, usize)| header.end_offset <= offset;

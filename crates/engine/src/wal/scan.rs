@@ -22,6 +22,8 @@
 //! segment, whose header resumes the CRC chain. If that segment has no good block, or the skipped
 //! blocks may never have been written, the log ends before the damage instead. A replica shortened
 //! in this way must catch up before it votes again.
+//!
+//! Trusting the older segments spares a start from reading the whole log.
 
 use super::arrange::{Found, Layout, refuse_file};
 use super::config::Config;

@@ -5,6 +5,9 @@
 //! until another member sends a copy. The copy is written and read back, and the walk resumes.
 //! Damaged segment headers and checkpoint copies are rewritten from memory. Read `repair.rs` for
 //! which fetched blocks are accepted.
+//!
+//! Only the first damaged block of a segment is known. The bytes after it prove nothing, because a
+//! record may contain what looks like a block.
 
 use super::arrange::DAMAGE_FIX;
 use super::config::Config;

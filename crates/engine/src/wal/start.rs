@@ -46,6 +46,8 @@ pub(super) fn install((layout, mut found, producers): Scanned, files: &mut Files
     files.index = core::mem::take(&mut found.index);
     files.writer.restart_at(&tail);
     files.commit(saved.high_watermark.min(tail.next));
+    // The checkpoint's hint may lag. A node must never truncate blocks that its own headers call
+    // committed.
     if !faults::active(Fault::ForgetCommits) {
         files.commit(found.committed_end.min(tail.next));
     }

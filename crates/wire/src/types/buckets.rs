@@ -24,12 +24,12 @@ impl Buckets {
         self.sum_us = self.sum_us.saturating_add(value_us);
     }
 
-    /// Durations counted.
+    /// How many durations were counted.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// Their sum, microseconds.
+    /// The sum of all counted durations, microseconds.
     pub fn sum_us(&self) -> u64 {
         self.sum_us
     }
