@@ -1,7 +1,7 @@
 //! Authentication with a cluster secret: replication works, a node with the wrong secret is refused
 //! by name, and the secret can be rotated under load.
 //!
-//! `crates/wire/src/trust_tests.rs` and `hostile.rs` test invalid proofs.
+//! `crates/wire/src/trust.rs` and `hostile.rs` test invalid proofs.
 
 use crate::support::load::{Load, now_ms, verify};
 use crate::support::{

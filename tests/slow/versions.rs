@@ -1,7 +1,7 @@
 //! Sets with two versions: mixed operation, the upgrade, and the guarantees after finalizing it.
 //!
 //! The older node is a real one, seen through `older.rs`. What a node does with a capability that
-//! its peer lacks is shown step by step in `crates/engine/src/replica/election_tests.rs`.
+//! its peer lacks is shown step by step in `crates/engine/src/replica/election/tests.rs`.
 
 mod older;
 

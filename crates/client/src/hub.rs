@@ -12,17 +12,22 @@
 //! The hub never retries a request; `lane.rs` and `reading.rs` do. All its connections go to one
 //! cluster. `scouts.rs` decides when it moves to another.
 
+mod outbox;
+pub(super) mod pauses;
+pub(super) mod routes;
+pub(super) mod scouts;
+
 use super::event::{Action, Failure};
-use super::outbox::Outbox;
-use super::pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
-use super::routes::{Refusal, Routes};
-use super::scouts::{Moves, Scouts};
 use bytes::Bytes;
 use millrace_wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
 use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
+use outbox::Outbox;
+use pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
+use routes::{Refusal, Routes};
+use scouts::{Moves, Scouts};
 use std::collections::BTreeMap;
 
 /// A connection with a request in flight is probed after this much silence.

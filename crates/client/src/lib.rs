@@ -15,7 +15,6 @@
     unsafe_code
 )]
 
-mod batching;
 pub mod codec;
 #[cfg(feature = "driver")]
 #[allow(
@@ -27,19 +26,11 @@ pub mod codec;
 pub mod driver;
 mod event;
 mod hub;
-mod lane;
-mod last_batch;
 pub mod merge;
-mod outbox;
 mod packer;
-mod pauses;
 mod producing;
 mod reading;
-mod records;
 mod requests;
-mod routes;
-mod scouts;
-mod stamps;
 #[doc(hidden)]
 pub mod time;
 #[cfg(feature = "driver")]
@@ -51,15 +42,15 @@ pub mod time;
 )]
 pub mod transport;
 
-pub use batching::{NewRecord, shard_of_key};
 pub use codec::Codec;
 pub use event::{Action, Event, Failure, Session};
-pub use lane::Done;
+pub use hub::routes::{Refusal, Route, Routes};
+pub use producing::batching::{NewRecord, shard_of_key};
+pub use producing::lane::Done;
 pub use producing::{ProducerOptions, Producing};
+pub use reading::records::RecordBatch;
 pub use reading::{At, Ends, Next, ReaderOptions, Reading, Start};
-pub use records::RecordBatch;
 pub use requests::{Replied, Requests};
-pub use routes::{Refusal, Route, Routes};
 
 #[cfg(test)]
 mod test_kit;

@@ -6,13 +6,21 @@
 //! of a record does not grow with the shards. `lane.rs` has ordering and retries; `hub.rs` has the
 //! connections.
 
-use super::batching::{Most, NewRecord, Open, What, shard_of_key};
+pub(super) mod batching;
+pub(super) mod lane;
+mod stamps;
+
+#[cfg(test)]
+mod slow_line_tests;
+#[cfg(test)]
+mod tests;
+
 use super::codec::{Codec, Packer};
 use super::event::{Action, Event, Failure, Session};
+use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
-use super::lane::{Done, Lane};
-use super::scouts::Moves;
-use super::stamps::Stamps;
+use batching::{Most, NewRecord, Open, What, shard_of_key};
+use lane::{Done, Lane};
 use millrace_wire::body::{Append, AppendIf, Body, MetadataOk};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
@@ -21,6 +29,7 @@ use millrace_wire::limits::{
 };
 use millrace_wire::types::schedule::{Timers, Turns};
 use millrace_wire::types::{ConnectionId, Epoch, Level, Offset, ShardId, Time};
+use stamps::Stamps;
 use std::collections::{BTreeMap, VecDeque};
 
 /// While other lanes get acks, lanes without a connection look for one this often.
@@ -691,11 +700,3 @@ impl<T> Session for Producing<T> {
         self.hub.problem()
     }
 }
-
-#[cfg(test)]
-#[path = "producing_tests.rs"]
-mod tests;
-
-#[cfg(test)]
-#[path = "slow_line_tests.rs"]
-mod slow_line_tests;

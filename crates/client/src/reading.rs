@@ -11,15 +11,20 @@
 //! node had mirrored by then. That holds only if the node is current. A *confirmed* reader makes
 //! sure of it: it reads where appends go, and a majority confirms each answer.
 
+mod last_batch;
+pub(super) mod records;
+
+#[cfg(test)]
+mod tests;
+
 use super::codec::{self, CodecError};
 use super::event::{Action, Event, Failure, Session};
+use super::hub::pauses::pause_us;
+use super::hub::routes::Refusal;
+use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
-use super::last_batch::{Held, LastBatch};
-use super::pauses::pause_us;
-use super::records::{RecordBatch, tied};
-use super::routes::Refusal;
-use super::scouts::Moves;
 use bytes::Bytes;
+use last_batch::{Held, LastBatch};
 use millrace_wire::batch::{self, BatchPrefix};
 use millrace_wire::body::{Body, CONFIRMED, Find, MetadataOk, Read, ReadOk};
 use millrace_wire::code::{CUT_OFF, Code, Retry};
@@ -28,6 +33,7 @@ use millrace_wire::record;
 use millrace_wire::types::{
     ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick, Time,
 };
+use records::{RecordBatch, tied};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
@@ -793,7 +799,3 @@ impl Session for Reading {
         self.hub.problem()
     }
 }
-
-#[cfg(test)]
-#[path = "reading_tests.rs"]
-mod tests;

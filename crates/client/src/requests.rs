@@ -6,10 +6,10 @@
 //! effect (`shard/stamps.rs`). All others are safe to repeat. `hub.rs` has the connections.
 
 use super::event::{Action, Event, Failure, Session};
+use super::hub::pauses::pause_us;
+use super::hub::routes::Refusal;
+use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
-use super::pauses::pause_us;
-use super::routes::Refusal;
-use super::scouts::Moves;
 use bytes::Bytes;
 use millrace_wire::body::{Body, CursorIf, MetadataOk};
 use millrace_wire::code::{Code, Retry};

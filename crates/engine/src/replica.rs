@@ -10,43 +10,32 @@
 //! are the nodes that get its blocks: the voters, and any learners. In a resized cluster, a log's
 //! *roster* says which nodes those are.
 //!
-//! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`.
+//! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`. To follow
+//! an election, read `election.rs`, then `election/opening.rs`.
 
 pub mod admit;
 
 mod config;
-mod confirming;
-mod copying;
-mod doubts;
 mod election;
 mod follower;
-mod fresh_epoch;
-mod gathering;
-mod handover;
 mod leader;
-mod member;
-mod moves;
-mod opening;
 mod output;
-mod pausing;
 mod pending;
-mod promises;
 mod repair;
 mod roster;
-mod sealed;
 mod state;
 mod view;
 
 pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Pulses, Refused, SendRun};
 pub use config::{Config, Membership};
-pub use confirming::{Confirmation, Ticket};
-pub use doubts::DoubtView;
+pub use election::doubts::DoubtView;
+pub use election::fresh_epoch::fresh_epoch;
 pub use follower::PAUSED_THERE;
-pub use fresh_epoch::fresh_epoch;
+pub use leader::confirming::{Confirmation, Ticket};
 pub use leader::empty_run;
-pub use member::link_view;
-pub use moves::Obstacle;
+pub use leader::member::link_view;
+pub use leader::moves::Obstacle;
 pub use output::{Following, Output, Promise, Role, SaveToken, ServeFetch, Verdict, with_run};
 pub use pending::Pending;
 pub use repair::{Damaged, RepairResult};
@@ -55,6 +44,7 @@ pub use view::LogView;
 use crate::faults::{Fault, active};
 use crate::link::Cause;
 use admit::Run;
+use election::opening::Phase;
 use follower::Follower;
 use leader::Leader;
 use millrace_wire::block::BlockHeader;
@@ -65,7 +55,6 @@ use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
 use millrace_wire::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
-use opening::Phase;
 use repair::Repairs;
 use roster::Change;
 use state::State;
@@ -949,34 +938,8 @@ impl Replica {
 }
 
 #[cfg(test)]
-mod cause_tests;
-#[cfg(test)]
-mod commit_tests;
-#[cfg(test)]
-mod election_tests;
-#[cfg(test)]
-mod exchange_tests;
-#[cfg(test)]
-mod flow_tests;
-#[cfg(test)]
-mod follower_tests;
-#[cfg(test)]
-mod hostile_tests;
-#[cfg(test)]
-mod link_tests;
-#[cfg(test)]
-mod mesh_tests;
-#[cfg(test)]
-mod opening_tests;
-#[cfg(test)]
-mod repair_tests;
-#[cfg(test)]
-mod slow_line_tests;
-#[cfg(test)]
-mod soak_tests;
-#[cfg(test)]
-mod space_tests;
-#[cfg(test)]
 pub(crate) mod test_kit;
 #[cfg(test)]
 mod test_log;
+#[cfg(test)]
+mod tests;

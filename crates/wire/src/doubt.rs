@@ -1,8 +1,9 @@
 //! A *doubt*: the highest position that a replica may have acknowledged and no longer holds.
 //!
 //! One disk cannot tell a torn write from a damaged block. So recovery keeps a doubt for every tail
-//! that it erases (`wal/traces.rs`), and elections treat the replica as if it still held those
-//! blocks (`replica/doubts.rs`). The checkpoint stores the doubt, and the frame `Doubt` reports it.
+//! that it erases (`wal/recovery/traces.rs`), and elections treat the replica as if it still held
+//! those blocks (`replica/election/doubts.rs`). The checkpoint stores the doubt, and the frame
+//! `Doubt` reports it.
 
 use super::bytes::{epoch_fits, position_fits, put, u32_at, u64_at};
 use crate::types::{BlockNo, Epoch};

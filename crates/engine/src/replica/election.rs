@@ -13,6 +13,18 @@
 //! the time for which it must stay caught up before it leads again. Otherwise a node that keeps
 //! crashing would cause one outage after another.
 
+mod copying;
+pub(super) mod doubts;
+pub(super) mod fresh_epoch;
+mod gathering;
+pub(super) mod opening;
+pub(super) mod promises;
+
+#[cfg(test)]
+mod opening_tests;
+#[cfg(test)]
+mod tests;
+
 use super::{Config, Promise};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::types::{Epoch, LogId, NodeId, Time};

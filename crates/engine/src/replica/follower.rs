@@ -7,10 +7,14 @@
 //! the leader's. Neither acks nor the high watermark pass it, so a stale suffix is never
 //! acknowledged or committed. `admit.rs` has the rules for runs, `promises.rs` those for votes.
 
+mod pausing;
+
+#[cfg(test)]
+mod tests;
+
 use super::admit::{self, Place, Run};
-use super::member::{STOPPED_BY_OPERATOR, STOPPED_DIVERGED};
-use super::pausing::Pausing;
-use super::promises::Request;
+use super::election::promises::Request;
+use super::leader::member::{STOPPED_BY_OPERATOR, STOPPED_DIVERGED};
 use super::{Config, Following, LogView, State, Verdict, repair, roster};
 use crate::faults::{Fault, active};
 use crate::link::credit::{Account, NOTHING, Receiver};
@@ -26,6 +30,7 @@ use millrace_wire::message::Message;
 use millrace_wire::roster::Stamp;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use pausing::Pausing;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The cause that a follower shows when an operator paused its link at the leader.

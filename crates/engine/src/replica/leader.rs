@@ -7,18 +7,25 @@
 //! This file also decides when the node starts an election and when it steps down. It steps down at
 //! once if any member has voted in a higher epoch. `opening.rs` has the election steps.
 
+pub(super) mod confirming;
+pub(super) mod handover;
+pub(super) mod member;
+pub(super) mod moves;
+mod sealed;
+
+#[cfg(test)]
+mod commit_tests;
+
 use super::admit::{self, Hints, Run};
-use super::confirming::{Confirmation, Confirming, Ticket};
-use super::doubts::TailReport;
+use super::election::doubts::TailReport;
+use super::election::opening::{Opening, Phase};
 use super::election::turn;
-use super::handover::{Handover, can_replace_leader};
-use super::member::{Member, Stage, has};
-use super::moves::Moves;
-use super::opening::{Opening, Phase};
-use super::sealed::SealedBlocks;
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, Mode, NackAction, Pulses};
+use confirming::{Confirmation, Confirming, Ticket};
+use handover::{Handover, can_replace_leader};
+use member::{Member, Stage, has};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{
     Body, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
@@ -28,6 +35,8 @@ use millrace_wire::limits::HEARTBEATS_TO_COMPARE;
 use millrace_wire::message::Message;
 use millrace_wire::roster::Roster;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use moves::Moves;
+use sealed::SealedBlocks;
 
 /// The leader's part of a replica. It is idle while the node follows.
 #[derive(Debug, Default)]

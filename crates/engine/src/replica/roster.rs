@@ -1,4 +1,4 @@
-//! Spreads a log's roster (`wire/roster.rs`), and lets this node act on it.
+//! Spreads a log's roster (`wire/src/roster.rs`), and lets this node act on it.
 //!
 //! Only the leader of an open epoch writes a roster (`moves.rs`). Every node saves the highest
 //! stamp that it sees, and only then acts on it. A node that the roster omits is *idle*: it deletes
@@ -10,8 +10,9 @@
 //! that slept needs only one frame, whatever was trimmed. Compare MongoDB's logless
 //! reconfiguration.
 
-use super::opening::Phase;
-use super::{LogView, Output, Promise, State, fresh_epoch};
+use super::election::opening::Phase;
+use super::fresh_epoch;
+use super::{LogView, Output, Promise, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
 use millrace_wire::capability::Capabilities;
@@ -256,7 +257,7 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
     if !state.rosters().is_resized() || !is_free {
         return Change::None;
     }
-    if super::promises::forgets_roster(state) {
+    if super::election::promises::forgets_roster(state) {
         return Change::None;
     }
     let shard = state.config().log.shard;

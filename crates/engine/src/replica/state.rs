@@ -3,7 +3,7 @@
 //! A promise or a roster counts only once it is on disk, and one save runs at a time. The time
 //! never moves back, nor does the high watermark of a copy.
 
-use super::doubts::TailReport;
+use super::election::doubts::TailReport;
 use super::election::{Election, Heard};
 use super::roster::Rosters;
 use super::{Config, Membership, Output, Promise, SaveToken};

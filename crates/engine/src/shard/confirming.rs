@@ -2,7 +2,7 @@
 //!
 //! A write needs none of this: its commit proves the leadership. A confirmed read writes nothing,
 //! nor does a refused condition or a cursor request that changes nothing. A deposed leader would
-//! answer those from a stale log. `replica/confirming.rs` asks the majority.
+//! answer those from a stale log. `replica/leader/confirming.rs` asks the majority.
 
 use super::held::Release;
 use super::reads::{Read, Reads};

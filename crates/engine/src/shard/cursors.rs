@@ -1,8 +1,8 @@
 //! Decides what a cursor request does, as the leader of the log.
 //!
 //! The decision sees the open block and uncommitted blocks too. So `appends.rs` holds every answer,
-//! even a refusal, until the blocks so far have reached the ack level. `wal/cursors.rs` has the
-//! table, `held.rs` writes the changes, and `stamps.rs` shuts late copies of a request out.
+//! even a refusal, until the blocks so far have reached the ack level. `wal/write/cursors.rs` has
+//! the table, `held.rs` writes the changes, and `stamps.rs` shuts late copies of a request out.
 //!
 //! Without that wait, a retry could find its own uncommitted entry and take it for done.
 

@@ -6,7 +6,7 @@
 //! stamp: they only move forward, and only for their holder.
 //!
 //! Within its epoch a leader counts the requests, because it may not write them (`held.rs`). For a
-//! stamp of an earlier epoch it also asks the log (`wal/cursors.rs`).
+//! stamp of an earlier epoch it also asks the log (`wal/write/cursors.rs`).
 
 use super::Context;
 use crate::faults::{self, Fault};

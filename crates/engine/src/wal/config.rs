@@ -1,7 +1,7 @@
 //! The settings of a WAL: which log it stores, and its limits.
 
-use super::hints::HintBudget;
 use super::retention::Retention;
+use super::write::hints::HintBudget;
 use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::limits;

@@ -23,7 +23,7 @@ const RETRY_US: Range<u64> = 100_000..2_000_000;
 
 /// What an operation is for. The number identifies a job in `writer.rs` or `loads.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Save,
     SegmentHeader,
     Leftovers,
@@ -36,7 +36,7 @@ pub(super) enum Purpose {
 
 /// A kind of background work. A log has one background operation in flight at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(crate) enum Work {
     Recover,
     Settle,
     Truncate,
@@ -47,7 +47,7 @@ pub(super) enum Work {
 
 impl Purpose {
     /// Describes the operation in an error message.
-    pub(super) fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Purpose::Save => "writing the checkpoint",
             Purpose::SegmentHeader => "writing a segment's header",
@@ -89,7 +89,7 @@ impl InFlight {
 
 /// The queues between a log and its owner.
 #[derive(Debug, Default)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     tickets: u64,
     files: u64,
     clock: Time,
@@ -108,12 +108,12 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn new_file(&mut self) -> FileId {
+    pub(crate) fn new_file(&mut self) -> FileId {
         self.files += 1;
         FileId(CHECKPOINT_FILE.0 + self.files)
     }
 
-    pub(super) fn submit(&mut self, purpose: Purpose, op: impl FnOnce(Ticket) -> DiskOp) {
+    pub(crate) fn submit(&mut self, purpose: Purpose, op: impl FnOnce(Ticket) -> DiskOp) {
         self.tickets += 1;
         self.track(InFlight {
             op: op(Ticket(self.tickets)),
@@ -129,7 +129,7 @@ impl Disk {
         self.ops.push_back(one.op);
     }
 
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         purpose: Purpose,
         file: FileId,
@@ -148,7 +148,7 @@ impl Disk {
     }
 
     /// Handles a completion. Returns `None` for an operation that will be retried.
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         ticket: Ticket,
         mut result: DiskResult,
@@ -188,7 +188,7 @@ impl Disk {
     }
 
     /// Resubmits the writes that found no space, once their pause is over.
-    pub(super) fn retry_writes(&mut self) {
+    pub(crate) fn retry_writes(&mut self) {
         if self.retry_at.is_none() {
             for one in core::mem::take(&mut self.parked) {
                 self.resubmit(one);
@@ -203,13 +203,13 @@ impl Disk {
     }
 
     /// When the next pause ends.
-    pub(super) fn timeout(&self) -> Option<Time> {
+    pub(crate) fn timeout(&self) -> Option<Time> {
         let ends = self.paused.iter().map(|(until, _)| *until);
         ends.chain(self.retry_at).min()
     }
 
     /// Ends the pauses that are over.
-    pub(super) fn on_time(&mut self) {
+    pub(crate) fn on_time(&mut self) {
         let now = self.clock;
         self.retry_at.take_if(|at| *at <= now);
         while let Some(at) = self.paused.iter().position(|(until, _)| *until <= now) {
@@ -224,21 +224,21 @@ impl Disk {
     }
 
     /// Purpose and start time of each unfinished operation.
-    pub(super) fn purposes(&self) -> impl Iterator<Item = (Purpose, Time)> {
+    pub(crate) fn purposes(&self) -> impl Iterator<Item = (Purpose, Time)> {
         self.unfinished().map(|one| (one.purpose, one.since))
     }
 
-    pub(super) fn has_background_op(&self) -> bool {
+    pub(crate) fn has_background_op(&self) -> bool {
         self.unfinished()
             .any(|one| matches!(one.purpose, Purpose::Background(_)))
     }
 
-    pub(super) fn is_reading(&self, wanted: FileId) -> bool {
+    pub(crate) fn is_reading(&self, wanted: FileId) -> bool {
         self.unfinished()
             .any(|one| matches!(one.op, DiskOp::Read { file, .. } if file == wanted))
     }
 
-    pub(super) fn found_no_space(&mut self) {
+    pub(crate) fn found_no_space(&mut self) {
         if !self.is_full() {
             self.say(Output::Space { full: true });
         }
@@ -249,72 +249,72 @@ impl Disk {
         }
     }
 
-    pub(super) fn found_space(&mut self) {
+    pub(crate) fn found_space(&mut self) {
         if self.is_full() {
             self.say(Output::Space { full: false });
         }
         (self.backoff_us, self.retry_at) = (0, None);
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.backoff_us > 0
     }
 
     /// When to retry the operations that found the disk full.
-    pub(super) fn retry_at(&self) -> Option<Time> {
+    pub(crate) fn retry_at(&self) -> Option<Time> {
         self.retry_at
     }
 
-    pub(super) fn retry_now(&mut self) {
+    pub(crate) fn retry_now(&mut self) {
         self.retry_at = None;
     }
 
-    pub(super) fn clock(&self) -> Time {
+    pub(crate) fn clock(&self) -> Time {
         self.clock
     }
 
-    pub(super) fn set_clock(&mut self, now: Time) {
+    pub(crate) fn set_clock(&mut self, now: Time) {
         self.clock = self.clock.max(now);
     }
 
     /// Takes a buffer from the pool, and remembers a refusal for [`Disk::take_shortage`].
-    pub(super) fn take(&mut self, len: usize, buffers: &mut dyn Buffers) -> Option<BufferId> {
+    pub(crate) fn take(&mut self, len: usize, buffers: &mut dyn Buffers) -> Option<BufferId> {
         self.note_taken(len, buffers.take(len))
     }
 
-    pub(super) fn note_taken(&mut self, len: usize, taken: Option<BufferId>) -> Option<BufferId> {
+    pub(crate) fn note_taken(&mut self, len: usize, taken: Option<BufferId>) -> Option<BufferId> {
         if taken.is_none() {
             self.short_bytes = self.short_bytes.max(len);
         }
         taken
     }
 
-    pub(super) fn take_shortage(&mut self) -> usize {
+    pub(crate) fn take_shortage(&mut self) -> usize {
         core::mem::take(&mut self.short_bytes)
     }
 
-    pub(super) fn release(&mut self, buffers: impl IntoIterator<Item = BufferId>) {
+    pub(crate) fn release(&mut self, buffers: impl IntoIterator<Item = BufferId>) {
         self.outputs
             .extend(buffers.into_iter().map(Output::Release));
     }
 
-    pub(super) fn say(&mut self, output: Output) {
+    pub(crate) fn say(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    pub(super) fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.outputs.is_empty()
     }
 
-    pub(super) fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    pub(super) fn poll_op(&mut self) -> Option<DiskOp> {
+    pub(crate) fn poll_op(&mut self) -> Option<DiskOp> {
         self.ops.pop_front()
     }
 
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         let buffers: Vec<_> = self.unfinished().filter_map(InFlight::own_buffer).collect();
         self.release(buffers);
         self.ops.clear();

@@ -4,20 +4,20 @@
 //! Blocks enter by [`Files::push`], and leave by a trim, a truncation or a reset. `log.rs` decides
 //! when each of these happens. Read `writer.rs` for how blocks become durable.
 
-use super::bookkeeping;
 use super::config::Config;
-use super::damage::Damages;
 use super::disk::{Disk, Purpose, Work};
-use super::index::{Index, Tail};
+use super::job::reader::Reader;
+use super::job::steps::{Step, Steps};
 use super::op::DEVICE_FIX;
 use super::output::{Health, Loaded, Output, SaveId};
-use super::producers::Producers;
-use super::reader::Reader;
-use super::recent::Recent;
-use super::saver::Saver;
-use super::segments::{Segment, Segments};
-use super::steps::{Step, Steps};
-use super::writer::{Job, Writer};
+use super::read::index::{Index, Tail};
+use super::read::recent::Recent;
+use super::retention::bookkeeping;
+use super::scrub::damage::Damages;
+use super::write::producers::Producers;
+use super::write::saver::Saver;
+use super::write::segments::{Segment, Segments};
+use super::write::writer::{Job, Writer};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use millrace_wire::block::BlockHeader;
@@ -27,18 +27,18 @@ use millrace_wire::types::{BlockNo, BufferId, Tick, Time};
 
 /// The components of one log. Each keeps its own state private.
 #[derive(Debug)]
-pub(super) struct Files {
-    pub(super) config: Config,
-    pub(super) disk: Disk,
-    pub(super) saver: Saver,
-    pub(super) segments: Segments,
-    pub(super) index: Index,
-    pub(super) producers: Producers,
-    pub(super) writer: Writer,
-    pub(super) recent: Recent,
-    pub(super) damage: Damages,
-    pub(super) steps: Steps,
-    pub(super) reader: Reader,
+pub(crate) struct Files {
+    pub(crate) config: Config,
+    pub(crate) disk: Disk,
+    pub(crate) saver: Saver,
+    pub(crate) segments: Segments,
+    pub(crate) index: Index,
+    pub(crate) producers: Producers,
+    pub(crate) writer: Writer,
+    pub(crate) recent: Recent,
+    pub(crate) damage: Damages,
+    pub(crate) steps: Steps,
+    pub(crate) reader: Reader,
     committed: BlockNo,
     /// Bytes of bookkeeping in the sealed segments.
     sealed_bookkeeping: u64,
@@ -53,7 +53,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn new(config: Config) -> Files {
+    pub(crate) fn new(config: Config) -> Files {
         Files {
             disk: Disk::default(),
             saver: Saver::default(),
@@ -76,7 +76,7 @@ impl Files {
     }
 
     /// Appends blocks that lie one after the other in `buffer`, with one write for each segment.
-    pub(super) fn push(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
+    pub(crate) fn push(&mut self, buffer: BufferId, blocks: &[BlockHeader], buffers: &dyn Buffers) {
         let (bytes, now) = (buffers.bytes(buffer), self.disk.clock());
         let (mut placed, mut start) = (Vec::with_capacity(blocks.len()), 0);
         for header in blocks {
@@ -115,18 +115,18 @@ impl Files {
     }
 
     /// Call it whenever the sealed segments have changed.
-    pub(super) fn count_bookkeeping(&mut self) {
+    pub(crate) fn count_bookkeeping(&mut self) {
         let of_sealed = |(one, next)| bookkeeping::of_sealed(one, next, &self.index);
         self.sealed_bookkeeping = self.segments.sealed().map(of_sealed).sum();
     }
 
     /// See `Log::bookkeeping_bytes`.
-    pub(super) fn bookkeeping_bytes(&self) -> u64 {
+    pub(crate) fn bookkeeping_bytes(&self) -> u64 {
         self.sealed_bookkeeping + bookkeeping::of_newest(&self.segments, &self.index)
     }
 
     /// The bytes that retention counts: the used part of the files, without the bookkeeping.
-    pub(super) fn record_bytes(&self) -> u64 {
+    pub(crate) fn record_bytes(&self) -> u64 {
         let used = self.segments.used_bytes();
         if faults::active(Fault::CountBookkeeping) {
             return used;
@@ -135,7 +135,7 @@ impl Files {
     }
 
     /// Advances the durable end over the finished writes. Returns whether the end moved.
-    pub(super) fn advance(&mut self) -> bool {
+    pub(crate) fn advance(&mut self) -> bool {
         if !self.saver.is_saved(self.damage_save) || !self.writer.advance(&self.segments) {
             return false;
         }
@@ -155,7 +155,7 @@ impl Files {
     }
 
     /// Evicts durable blocks from memory until `bytes` are freed and the log is within its limits.
-    pub(super) fn relieve(&mut self, bytes: usize) {
+    pub(crate) fn relieve(&mut self, bytes: usize) {
         let (durable_end, now) = (self.writer.durable_end(), self.disk.clock());
         let for_readers = self.config.reader_cache_bytes;
         self.disk
@@ -163,7 +163,7 @@ impl Files {
     }
 
     /// See `Log::shelve`. A log that no longer `serves` keeps nothing.
-    pub(super) fn shelve(&mut self, loaded: Loaded, serves: bool, buffers: &dyn Buffers) {
+    pub(crate) fn shelve(&mut self, loaded: Loaded, serves: bool, buffers: &dyn Buffers) {
         let last = loaded.blocks.last().map(|(header, _)| header.block);
         if serves && last.is_some_and(|last| self.is_committed(last)) {
             let capacity = buffers.bytes(loaded.buffer).len();
@@ -174,21 +174,21 @@ impl Files {
         }
     }
 
-    pub(super) fn commit(&mut self, end: BlockNo) {
+    pub(crate) fn commit(&mut self, end: BlockNo) {
         self.committed = self.committed.max(end);
     }
 
-    pub(super) fn is_committed(&self, block: BlockNo) -> bool {
+    pub(crate) fn is_committed(&self, block: BlockNo) -> bool {
         block < self.committed
     }
 
     /// Blocks below it are committed and durable here.
-    pub(super) fn committed_end(&self) -> BlockNo {
+    pub(crate) fn committed_end(&self) -> BlockNo {
         self.committed.min(self.writer.durable_end())
     }
 
     /// Header CRC of a recent block, or of the last block of a segment.
-    pub(super) fn crc_of(&self, block: BlockNo) -> Option<u32> {
+    pub(crate) fn crc_of(&self, block: BlockNo) -> Option<u32> {
         let tail = self.index.tail();
         if block.next() == tail.next {
             return Some(tail.crc);
@@ -198,7 +198,7 @@ impl Files {
     }
 
     /// See `Log::rest_from`.
-    pub(super) fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
+    pub(crate) fn rest_from(&self, from: BlockNo) -> Option<(u64, Tick)> {
         if from >= self.index.tail().next {
             return Some((0, Tick(0)));
         }
@@ -221,7 +221,7 @@ impl Files {
     }
 
     /// Whether the checkpoint's *hints*, `scan_from` and `high_watermark`, are out of date.
-    pub(super) fn hints_lag(&self) -> bool {
+    pub(crate) fn hints_lag(&self) -> bool {
         let saved = self.saver.checkpoint();
         saved.scan_from < self.writer.durable_end() || saved.high_watermark < self.committed_end()
     }
@@ -259,7 +259,7 @@ impl Files {
     }
 
     /// Saves the hints and the list of damage. Do not call it while a truncation erases blocks.
-    pub(super) fn save_hints(&mut self) -> SaveId {
+    pub(crate) fn save_hints(&mut self) -> SaveId {
         let (durable_end, committed_end) = (self.writer.durable_end(), self.committed_end());
         let faulty = self.listable(self.faulty());
         self.saver.save(|saved| {
@@ -283,7 +283,7 @@ impl Files {
     }
 
     /// Changes the checkpoint, and acts on its roster.
-    pub(super) fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
+    pub(crate) fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
         let id = self.saver.save(change);
         let saved = self.saver.checkpoint();
         self.config.follow(saved);
@@ -295,7 +295,7 @@ impl Files {
     }
 
     /// Continues a roll. A node that does not hold the log keeps no file for the next one.
-    pub(super) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
+    pub(crate) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
         let saved = self.saver.checkpoint();
         let has_moved = saved.roster.is_some() || saved.members.is_empty();
         if has_moved && !saved.members.contains(&self.config.node) && self.segments.is_quiet() {
@@ -312,7 +312,7 @@ impl Files {
     }
 
     /// Queues the steps that delete all blocks. The first save decides it, even across a crash.
-    pub(super) fn delete(&mut self) {
+    pub(crate) fn delete(&mut self) {
         self.saver.restart_at(LogStart::default());
         let begun = self.saver.save(|saved| {
             (saved.deleting, saved.history, saved.doubt) = (true, History::Lost, None);
@@ -325,7 +325,7 @@ impl Files {
     }
 
     /// Blocks no longer count as committed, because all are about to be deleted.
-    pub(super) fn forget_commits(&mut self) {
+    pub(crate) fn forget_commits(&mut self) {
         (self.committed, self.reuse_save) = (BlockNo(0), None);
     }
 
@@ -334,7 +334,7 @@ impl Files {
         ranges.into_iter().map(|(range, _)| range).collect()
     }
 
-    pub(super) fn save_damage(&mut self) {
+    pub(crate) fn save_damage(&mut self) {
         let faulty = self.faulty();
         if faulty != self.saver.checkpoint().faulty {
             let id = self.save_hints();
@@ -345,7 +345,7 @@ impl Files {
     }
 
     /// Notes that a durable block seems to be damaged.
-    pub(super) fn suspect(&mut self, block: BlockNo) {
+    pub(crate) fn suspect(&mut self, block: BlockNo) {
         if let Some(one) = self.segments.of(block)
             && block < self.writer.durable_end()
         {
@@ -356,13 +356,13 @@ impl Files {
     /// Segments below this block may be trimmed. A log with a producer table keeps its last
     /// committed block, whose segment has a snapshot of the table. Later snapshots are not
     /// committed, so a truncation could remove them all.
-    pub(super) fn trim_end(&self) -> BlockNo {
+    pub(crate) fn trim_end(&self) -> BlockNo {
         let kept = u64::from(!self.producers.is_empty());
         BlockNo(self.committed_end().0.saturating_sub(kept))
     }
 
     /// Removes whole segments below `to`. The new log start is saved before any file is freed.
-    pub(super) fn trim(&mut self, to: BlockNo) {
+    pub(crate) fn trim(&mut self, to: BlockNo) {
         let (to, segments) = (to.min(self.trim_end()), self.segments.iter().skip(1));
         let starts = segments.take_while(|one| one.named && one.base() <= to);
         let Some(first) = starts.last() else { return };
@@ -404,13 +404,13 @@ impl Files {
     }
 
     /// Cancels unstarted writes and rolls from `from` on. On a full disk they might never finish.
-    pub(super) fn drop_unwritten(&mut self, from: BlockNo) {
+    pub(crate) fn drop_unwritten(&mut self, from: BlockNo) {
         self.writer.drop_from(from);
         self.segments.drop_waiting(from);
     }
 
     /// See `Log::owed_since`. The durable end last moved at `quiet_since`.
-    pub(super) fn owed_since(&self, quiet_since: Time) -> Option<Time> {
+    pub(crate) fn owed_since(&self, quiet_since: Time) -> Option<Time> {
         let owed = |(purpose, since): (Purpose, Time)| match purpose {
             // Files are requested in advance, which is slow if many logs ask at once. So such a
             // request counts only while blocks wait for the file.
@@ -426,14 +426,14 @@ impl Files {
     }
 
     /// Whether no write, roll or load is under way.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         let mut purposes = self.disk.purposes();
         let loads = purposes.any(|(purpose, _)| matches!(purpose, Purpose::Load(_)));
         self.writer.is_idle() && self.segments.is_quiet() && !loads
     }
 
     /// Updates memory once the blocks after `tail` are erased. The last block ends at byte `end`.
-    pub(super) fn truncate(&mut self, tail: Tail, end: u64) {
+    pub(crate) fn truncate(&mut self, tail: Tail, end: u64) {
         self.index.truncate(tail);
         self.segments.truncate(tail.next, end);
         self.count_bookkeeping();
@@ -445,7 +445,7 @@ impl Files {
     }
 
     /// Empties the log in memory, once the blocks from `erased` on are erased and `start` is saved.
-    pub(super) fn reset(&mut self, erased: BlockNo, start: LogStart) {
+    pub(crate) fn reset(&mut self, erased: BlockNo, start: LogStart) {
         self.segments.truncate(erased, SEGMENT_HEADER as u64);
         self.free_below(erased, false);
         self.disk.release(self.recent.truncate(BlockNo(0)));
@@ -456,16 +456,16 @@ impl Files {
     }
 
     /// Asks the log to close, with a text for operators.
-    pub(super) fn fail(&mut self, reason: String) {
+    pub(crate) fn fail(&mut self, reason: String) {
         self.failure.get_or_insert(reason);
     }
 
-    pub(super) fn take_failure(&mut self) -> Option<String> {
+    pub(crate) fn take_failure(&mut self) -> Option<String> {
         self.failure.take()
     }
 
     /// Releases every buffer; no operation follows.
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.disk.close();
         self.disk.release(self.saver.release());
         self.disk.release(self.recent.truncate(BlockNo(0)));

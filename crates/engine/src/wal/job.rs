@@ -2,16 +2,25 @@
 //!
 //! Only one runs at a time, so that none sees another's unfinished changes.
 
-use super::arrange::{ALONE_FIX, DAMAGE_FIX};
+pub(super) mod reader;
+pub(super) mod search;
+pub(super) mod steps;
+pub(super) mod truncate;
+pub(super) mod walk;
+
+#[cfg(test)]
+mod truncate_tests;
+
 use super::disk::Work;
 use super::files::Files;
 use super::output::{Recovered, RecoveryError};
+use super::recovery::arrange::{ALONE_FIX, DAMAGE_FIX};
 use super::recovery::{Halt, Recovery};
-use super::truncate::Truncation;
 use crate::buffers::Buffers;
+use truncate::Truncation;
 
 #[derive(Debug)]
-pub(super) enum Job {
+pub(crate) enum Job {
     Recover(Box<Recovery>),
     Truncate(Box<Truncation>),
     /// The log keeps the scrub's state, because it outlasts the other jobs.
@@ -19,7 +28,7 @@ pub(super) enum Job {
 }
 
 /// How far a job has come.
-pub(super) enum Progress {
+pub(crate) enum Progress {
     Waits(Work),
     Recovered(Recovered),
     Refused(RecoveryError),
@@ -31,7 +40,7 @@ pub(super) enum Progress {
 
 impl Job {
     /// Runs a recovery or a truncation until it must wait.
-    pub(super) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Progress {
+    pub(crate) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Progress {
         match self {
             Job::Scrub => Progress::Waits(Work::Scrub),
             Job::Recover(recovery) => match recovery.run(files, buffers) {
@@ -61,7 +70,7 @@ impl Job {
         }
     }
 
-    pub(super) fn truncation(&self) -> Option<&Truncation> {
+    pub(crate) fn truncation(&self) -> Option<&Truncation> {
         match self {
             Job::Truncate(truncation) => Some(truncation),
             _ => None,

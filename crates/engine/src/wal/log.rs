@@ -7,28 +7,28 @@
 //! after `batch_timeout`. So an idle log writes one block for each append, and a busy log fills
 //! its blocks. One background job runs at a time: see `job.rs`. Read `open.rs` next.
 
-use super::arrange::DAMAGE_FIX;
 use super::config::Config;
-use super::cursors::{Cursors, Mark};
-use super::damage::Range;
 use super::disk::{Purpose, Work};
 use super::files::Files;
-use super::hints::HintTimer;
+use super::job::truncate::Truncation;
 use super::job::{Job, Progress};
-use super::loads::{Goal, Loads};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
-use super::open::{BlockSize, OpenBlock};
 use super::output::{
     AppendRefusal, Appended, Common, From, Held, Load, Loaded, Output, RepairRefusal, SaveId,
     ScrubReport, State, Wanted,
 };
-use super::producers::Sequence;
-use super::recent::InMemory;
+use super::read::loads::{Goal, Loads};
+use super::read::recent::InMemory;
 use super::recovery::Recovery;
+use super::recovery::arrange::DAMAGE_FIX;
 use super::retention;
+use super::retention::summary::Summaries;
 use super::scrub::Scrub;
-use super::summary::Summaries;
-use super::truncate::Truncation;
+use super::scrub::damage::Range;
+use super::write::cursors::{Cursors, Mark};
+use super::write::hints::HintTimer;
+use super::write::open::{BlockSize, OpenBlock};
+use super::write::producers::Sequence;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use millrace_wire::batch::{self, ClientHalf, Kind};

@@ -4,11 +4,11 @@
 //! accepts. Nothing is written. `offline/scan.rs` does the file I/O.
 
 use super::disk::{Disk, Work};
-use super::index::Tail;
+use super::job::reader::{ReadableFile, Reader};
+use super::job::search::Search;
+use super::job::walk::{Seen, Walk, is_sound};
 use super::op::{DiskError, DiskOp, DiskResult};
-use super::reader::{ReadableFile, Reader};
-use super::search::Search;
-use super::walk::{Seen, Walk, is_sound};
+use super::read::index::Tail;
 use crate::buffers::Buffers;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;

@@ -5,28 +5,39 @@
 //! lost votes and blocks. Such a loss is also assumed after an unclean stop and a reboot, if
 //! `writes_survive` was off. Read `arrange.rs`, `scan.rs` and `start.rs` next.
 
-use super::arrange::{Found, arrange};
+pub(super) mod arrange;
+mod scan;
+mod start;
+mod traces;
+
+#[cfg(test)]
+mod damaged_start_tests;
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod traces_tests;
+
 use super::config::Config;
 use super::disk::{Purpose, Work};
 use super::files::Files;
+use super::job::reader::ReadableFile;
+use super::job::walk::sound_header;
 use super::op::{DiskOp, FileEntry, FileName};
 use super::output::{Recovered, RecoveryError};
-use super::reader::ReadableFile;
-use super::saver::{CHECKPOINT, read_copies};
-use super::scan::Scan;
-use super::start;
-use super::walk::sound_header;
+use super::write::saver::{CHECKPOINT, read_copies};
 use crate::buffers::Buffers;
+use arrange::{Found, arrange};
 use millrace_wire::all_zero;
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{self, Checkpoint, History};
 use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace_wire::types::BlockNo;
 use millrace_wire::{crc_with_zeroed, segment};
+use scan::Scan;
 
 /// Why recovery cannot continue.
 #[derive(Debug)]
-pub(super) enum Halt {
+pub(crate) enum Halt {
     /// It waits for the disk.
     Wait,
     Refused(RecoveryError),
@@ -40,15 +51,15 @@ impl From<RecoveryError> for Halt {
 
 /// What is known from the checkpoint file alone.
 #[derive(Clone, Debug)]
-pub(super) struct Past {
-    pub(super) checkpoint: Option<Checkpoint>,
-    pub(super) first_copy: u64,
-    pub(super) history: ReplicaHistory,
+pub(crate) struct Past {
+    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(crate) first_copy: u64,
+    pub(crate) history: ReplicaHistory,
     /// A power loss may have dropped completed writes, so blocks that the checkpoint refers to may
     /// be absent without any damage.
-    pub(super) unsafe_loss: bool,
+    pub(crate) unsafe_loss: bool,
     /// The position of a checkpoint copy that is invalid and not all zero.
-    pub(super) rotten_copy: Option<u64>,
+    pub(crate) rotten_copy: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -62,13 +73,13 @@ enum Stage {
 }
 
 #[derive(Debug)]
-pub(super) struct Recovery {
+pub(crate) struct Recovery {
     stage: Stage,
     found: Vec<Found>,
 }
 
 impl Recovery {
-    pub(super) fn new(entries: &[FileEntry]) -> Recovery {
+    pub(crate) fn new(entries: &[FileEntry]) -> Recovery {
         let mut found: Vec<Found> = entries.iter().copied().map(Found::new).collect();
         found.retain(|one| one.entry.name != FileName::Checkpoint);
         found.sort_by_key(|one| (one.entry.name == FileName::Next, one.entry.name));
@@ -76,7 +87,7 @@ impl Recovery {
         Recovery { stage, found }
     }
 
-    pub(super) fn run(
+    pub(crate) fn run(
         &mut self,
         files: &mut Files,
         buffers: &dyn Buffers,
@@ -202,7 +213,7 @@ fn rotten_copy(bytes: &[u8]) -> Option<u64> {
 
 /// Refuses a sound header of an unknown version, so that it is never erased as torn. In every
 /// version the CRC is at byte 8, and the length of a block header at byte 6.
-pub(super) fn refuse_version(
+pub(crate) fn refuse_version(
     bytes: &[u8],
     magic: &[u8; 4],
     file: &str,

@@ -11,11 +11,19 @@
 //! clock may have been behind when the segment was sealed, and may be ahead now. Errors in between
 //! cancel out. `summary.rs` carries the ages over a restart.
 
-use super::bookkeeping;
-use super::cursors::Mark;
+pub(super) mod bookkeeping;
+pub(super) mod summary;
+
+#[cfg(test)]
+mod age_tests;
+#[cfg(test)]
+mod tests;
+
 use super::files::Files;
-use super::segments::Segment;
+use super::write::cursors::Mark;
+use super::write::segments::Segment;
 use crate::faults::{self, Fault};
+
 use millrace_wire::limits::MIRROR_SEGMENTS;
 use millrace_wire::types::{BlockNo, Time};
 
@@ -39,19 +47,19 @@ impl Retention {
 
 /// A lower bound for the age of a sealed segment. All times are by this node's clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Age {
-    pub(super) sealed_at: Time,
+pub(crate) struct Age {
+    pub(crate) sealed_at: Time,
     /// Running time before `since`.
-    pub(super) ran_us: u64,
+    pub(crate) ran_us: u64,
     /// The start of this process, or the moment of sealing if that is later.
-    pub(super) since: Time,
+    pub(crate) since: Time,
     /// The two longest stops since `sealed_at`, the longer one first.
-    pub(super) stops_us: [u64; 2],
+    pub(crate) stops_us: [u64; 2],
 }
 
 impl Age {
     /// The age of a segment that is sealed now.
-    pub(super) fn new(now: Time) -> Age {
+    pub(crate) fn new(now: Time) -> Age {
         Age {
             sealed_at: now,
             ran_us: 0,
@@ -61,13 +69,13 @@ impl Age {
     }
 
     /// The same age after a time that only the wall clock has measured.
-    pub(super) fn after_stop(mut self, stop_us: u64) -> Age {
+    pub(crate) fn after_stop(mut self, stop_us: u64) -> Age {
         let [longest, second] = self.stops_us;
         self.stops_us = [longest.max(stop_us), second.max(longest.min(stop_us))];
         self
     }
 
-    pub(super) fn running_us(&self, now: Time) -> u64 {
+    pub(crate) fn running_us(&self, now: Time) -> u64 {
         self.ran_us.saturating_add(now.since_us(self.since))
     }
 
@@ -106,7 +114,7 @@ fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> 
 }
 
 /// The new log start that retention calls for, or `None` if there is nothing to trim.
-pub(super) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
+pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
     let (retention, segment_bytes) = (files.config.retention, files.config.segment_bytes);
     let (mut bytes, mut record_bytes) = (files.segments.bytes(), files.record_bytes());
     let mut point = None;
@@ -129,19 +137,19 @@ pub(super) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option
 }
 
 /// Moves a trim `point` back by up to [`MIRROR_SEGMENTS`] segments, to keep a `needed` block.
-pub(super) fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
+pub(crate) fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
     let earlier = |at, _| files.segments.before(at).map_or(at, |it| it.base());
     needed.clamp((0..MIRROR_SEGMENTS).fold(point, earlier), point)
 }
 
 /// When the oldest segment becomes too old.
-pub(super) fn timeout(mark: Option<Mark>, files: &Files) -> Option<Time> {
+pub(crate) fn timeout(mark: Option<Mark>, files: &Files) -> Option<Time> {
     files.config.retention.age_us.or(mark.map(|it| it.age_us))?;
     first_due(trimmable(files).next()?.1, mark, files)
 }
 
 /// The age of the newest segment below `end` that is too old, if there is one.
-pub(super) fn expired_us(now: Time, end: BlockNo, files: &Files) -> Option<u64> {
+pub(crate) fn expired_us(now: Time, end: BlockNo, files: &Files) -> Option<u64> {
     let is_old = |next: &Segment| due(next, files).is_some_and(|due| due <= now);
     let old = trimmable(files).take_while(|(_, next)| next.base() <= end && is_old(next));
     Some(old.last()?.1.age_before.at_least_us(now))

@@ -9,26 +9,34 @@
 //! Only the first damaged block of a segment is known. The bytes after it prove nothing, because a
 //! record may contain what looks like a block.
 
-use super::arrange::DAMAGE_FIX;
+pub(super) mod damage;
+pub(super) mod repair;
+
+#[cfg(test)]
+mod repair_tests;
+#[cfg(test)]
+pub(super) mod tests;
+
 use super::config::Config;
-use super::damage::Site;
 use super::disk::Work;
 use super::files::Files;
+use super::job::reader::ReadableFile;
+use super::job::search::Search;
+use super::job::steps::Step;
+use super::job::walk::{Seen, Walk};
 use super::op::DEVICE_FIX;
 use super::output::{Damage, Health, Output, RepairRefusal, SaveId, ScrubReport};
-use super::reader::ReadableFile;
-use super::repair::proven;
-use super::saver::CHECKPOINT;
-use super::search::Search;
-use super::steps::Step;
-use super::walk::{Seen, Walk};
+use super::recovery::arrange::DAMAGE_FIX;
+use super::write::saver::CHECKPOINT;
 use crate::buffers::Buffers;
 use core::ops::Range;
+use damage::Site;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint;
 use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER};
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, Time};
+use repair::proven;
 
 /// The walk of one segment.
 #[derive(Debug)]
@@ -52,7 +60,7 @@ enum Stage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Scrub {
+pub(crate) struct Scrub {
     inspection: Option<Inspection>,
     /// The running pass, and the next block that it will check.
     pass: Option<(ScrubReport, BlockNo)>,
@@ -64,21 +72,21 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
-    pub(super) fn new(now: Time, config: &Config) -> Scrub {
+    pub(crate) fn new(now: Time, config: &Config) -> Scrub {
         let mut scrub = Scrub::default();
         scrub.plan(now, config);
         scrub
     }
 
     /// Starts or ends the periodic passes, when the log gains or loses its other voters.
-    pub(super) fn plan(&mut self, now: Time, config: &Config) {
+    pub(crate) fn plan(&mut self, now: Time, config: &Config) {
         let is_periodic = config.repairs && config.scrub_bytes_per_s > 0;
         let first_us = config.scrub_interval_us.min(FIRST_SCRUB_S * 1_000_000);
         let next = self.next_pass_at.unwrap_or(now.plus_us(first_us));
         self.next_pass_at = is_periodic.then_some(next);
     }
 
-    pub(super) fn start_pass(&mut self, now: Time) {
+    pub(crate) fn start_pass(&mut self, now: Time) {
         if self.pass.is_none() {
             let report = ScrubReport {
                 began: now,
@@ -88,15 +96,15 @@ impl Scrub {
         }
     }
 
-    pub(super) fn reports(&self) -> [Option<ScrubReport>; 2] {
+    pub(crate) fn reports(&self) -> [Option<ScrubReport>; 2] {
         [self.pass.map(|(report, _)| report), self.last]
     }
 
-    pub(super) fn timeout(&self) -> Option<Time> {
+    pub(crate) fn timeout(&self) -> Option<Time> {
         self.pass.map_or(self.next_pass_at, |_| self.rest_until)
     }
 
-    pub(super) fn on_time(&mut self, now: Time, config: &Config) {
+    pub(crate) fn on_time(&mut self, now: Time, config: &Config) {
         self.rest_until.take_if(|until| *until <= now);
         if self.pass.is_none() && self.next_pass_at.is_some_and(|at| at <= now) {
             self.next_pass_at = Some(now.plus_us(config.scrub_interval_us));
@@ -104,7 +112,7 @@ impl Scrub {
         }
     }
 
-    pub(super) fn on_read(&mut self, now: Time, bytes: u64, config: &Config) {
+    pub(crate) fn on_read(&mut self, now: Time, bytes: u64, config: &Config) {
         if let Some((report, _)) = &mut self.pass {
             report.bytes += bytes;
             let rest_us = (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s);
@@ -113,22 +121,22 @@ impl Scrub {
     }
 
     /// Drops the current walk; its segment is walked again from the start.
-    pub(super) fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.inspection = None;
     }
 
     /// Whether a repair can start now.
-    pub(super) fn takes_repair(&self) -> bool {
+    pub(crate) fn takes_repair(&self) -> bool {
         self.inspection.as_ref().is_none_or(|one| one.is_paced)
     }
 
     /// Whether the scrub only continues its pass, so that no damage waits for it.
-    pub(super) fn may_wait(&self) -> bool {
+    pub(crate) fn may_wait(&self) -> bool {
         self.inspection.as_ref().is_some_and(|one| one.is_paced)
     }
 
     /// Continues the scrub. Returns `None` while it waits for a read, a write or the rate limit.
-    pub(super) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+    pub(crate) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
         loop {
             let suspected = files.damage.suspected();
             self.inspection.take_if(|one| {
@@ -188,7 +196,7 @@ impl Scrub {
     }
 
     /// Overwrites damage with those of the fetched blocks that [`proven`] accepts.
-    pub(super) fn repair(
+    pub(crate) fn repair(
         &mut self,
         files: &mut Files,
         buffer: BufferId,

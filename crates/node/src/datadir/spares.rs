@@ -5,8 +5,8 @@
 //! Under load it zeroes slices between the logs' writes, in proportion to the bytes of small
 //! writes. Large writes earn no zeroing, so a busy log writes each byte once. If no spare is ready,
 //! a log gets a *cold* file, which is only allocated; a counter shows this. Best of all is a *used*
-//! file: a trimmed segment that needs no zeroing (`wal/segments.rs`). It is named like a dirty
-//! one, and becomes one at the next start.
+//! file: a trimmed segment that needs no zeroing (`wal/write/segments.rs`). It is named like a
+//! dirty one, and becomes one at the next start.
 //!
 //! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
 //! Everything here blocks. Read `files.rs` next.

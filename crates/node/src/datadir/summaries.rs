@@ -1,7 +1,7 @@
 //! Reads and writes the summary of a log, `summaries/<log>` in the data directory.
 //!
-//! These functions block. A log works without its summary (`wal/summary.rs`), so an unusable file
-//! is only a warning.
+//! These functions block. A log works without its summary (`wal/retention/summary.rs`), so an
+//! unusable file is only a warning.
 
 use super::files::sync_directory;
 use crate::atomic_file;

@@ -2,7 +2,7 @@
 //!
 //! Only the leader of shard 0 changes the list (`wire/node_list.rs`). The change closes its
 //! connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
-//! (`replica/moves.rs`). A wrong list can stall a log, but changes no majority.
+//! (`replica/leader/moves.rs`). A wrong list can stall a log, but changes no majority.
 
 use super::dial;
 use super::driver::Core;

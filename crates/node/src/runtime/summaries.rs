@@ -1,7 +1,7 @@
 //! Saves the summaries of a core's logs in the background.
 //!
-//! The log decides when its summary is due (`wal/summary.rs`). No append waits for a summary, and a
-//! log works without one, so a failure here is only a warning.
+//! The log decides when its summary is due (`wal/retention/summary.rs`). No append waits for a
+//! summary, and a log works without one, so a failure here is only a warning.
 
 use super::driver::Core;
 use crate::datadir::summaries::write;

@@ -1,0 +1,68 @@
+//! The checked and decoded batches that a reader returns to the application.
+//!
+//! `reading.rs` builds them from a node's responses.
+
+use bytes::Bytes;
+use millrace_wire::batch::{self, ClientHalf};
+use millrace_wire::record::{self, Record};
+use millrace_wire::types::{Epoch, Offset, ShardId, Tick};
+
+/// Records that were appended together, checked and decoded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordBatch {
+    /// The shard whose log holds the records.
+    pub shard: ShardId,
+    /// Epoch of the leader that accepted the batch.
+    pub epoch: Epoch,
+    /// When the leader appended it, microseconds.
+    pub tick: Tick,
+    pub(crate) base_offset: Offset,
+    /// The application sees offsets `first..end`. A read may start in the middle of a batch.
+    pub(crate) first: Offset,
+    pub(crate) end: Offset,
+    pub(crate) half: ClientHalf,
+    pub(crate) body: Bytes,
+}
+
+impl RecordBatch {
+    /// The records with their offsets. Records before the reader's start position are skipped.
+    pub fn records(&self) -> impl Iterator<Item = (Offset, Record<'_>)> {
+        let records = (self.base_offset.0..).zip(record::read_body(&self.half, &self.body));
+        let records = records.map(|(offset, record)| (Offset(offset), record));
+        let wanted = records.filter(|(offset, _)| *offset >= self.first);
+        wanted.map(|(offset, record)| (offset, record.expect("read when it came")))
+    }
+
+    /// Offset of the first record.
+    pub fn first(&self) -> Offset {
+        self.first
+    }
+
+    /// One past the offset of the last record.
+    pub fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// Leaves out the records before `offset`.
+    #[doc(hidden)]
+    pub fn skip_to(&mut self, offset: Offset) {
+        self.first = offset.clamp(self.first, self.end);
+    }
+
+    /// Whether the batch holds label updates instead of records. Each update has the key and time
+    /// of an earlier record, and only the changed labels. An empty value removes a label.
+    pub fn is_update(&self) -> bool {
+        self.half.flags & batch::FLAG_UPDATE != 0
+    }
+}
+
+/// Bytes that keep `other` alive until their last clone is dropped.
+pub(crate) fn tied(bytes: impl AsRef<[u8]> + Send + 'static, other: impl Send + 'static) -> Bytes {
+    struct Tied<B, O>(B, O);
+    impl<B: AsRef<[u8]>, O> AsRef<[u8]> for Tied<B, O> {
+        fn as_ref(&self) -> &[u8] {
+            self.0.as_ref()
+        }
+    }
+    Bytes::from_owner(Tied(bytes, other))
+}

@@ -1,0 +1,186 @@
+//! How elections allow for blocks that a voter may have lost in a crash.
+//!
+//! A replica whose recovery erased a tail has a *doubt* (`wire/src/doubt.rs`), and acts as if it
+//! still held those blocks. Compare "Protocol-Aware Recovery for Consensus-Based Storage" (FAST
+//! '18).
+//!
+//! * A vote counts only for a log that reaches the voter's doubt. The blocks may be committed.
+//! * If the vote of a former leader counts, other doubts up to its epoch do not. Every commit of
+//!   that epoch included the leader's disk.
+//! * Once all voters have promised, doubts do not count. A committed block has an undamaged copy,
+//!   so the best log holds it.
+//! * No log wins that lacks blocks whose commit an erased header proves. Only an operator may drop
+//!   them. A forced promotion is that operator's word for the blocks of the old primary.
+//!
+//! `opening.rs` applies these rules.
+//!
+//! A torn tail could instead cost a replica its whole history, but then one loss of power would
+//! stop the set.
+
+use crate::faults::{Fault, active};
+use crate::replica::leader::member::Member;
+use crate::replica::{LogView, State};
+use millrace_wire::body;
+use millrace_wire::doubt::Doubt;
+use millrace_wire::types::{BlockNo, Epoch, NodeId};
+
+/// What a replica says about the end of its log, beside its position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TailReport {
+    pub doubt: Option<Doubt>,
+    /// The last epoch that the replica knows it has led; 0 for none.
+    pub led: Epoch,
+    /// It was not stopped cleanly, and has neither caught up nor led since. Its last writes may
+    /// have vanished without a trace.
+    pub has_crashed: bool,
+}
+
+impl TailReport {
+    pub fn of_frame(frame: &body::Doubt) -> TailReport {
+        let doubt = Doubt {
+            epoch: frame.epoch,
+            end: frame.end,
+            committed_end: frame.committed_end,
+        };
+        TailReport {
+            doubt: (frame.end.0 > 0).then_some(doubt),
+            led: frame.led,
+            has_crashed: frame.crashed != 0,
+        }
+    }
+
+    /// Whether the replica may lack blocks that it acknowledged.
+    pub fn is_unsure(&self) -> bool {
+        self.has_crashed || self.doubt.is_some()
+    }
+
+    /// None if there is nothing to report.
+    pub fn frame(&self) -> Option<body::Doubt> {
+        let doubt = self.doubt.unwrap_or_default();
+        (*self != TailReport::default()).then_some(body::Doubt {
+            epoch: doubt.epoch,
+            end: doubt.end,
+            committed_end: doubt.committed_end,
+            led: self.led,
+            crashed: u8::from(self.has_crashed),
+        })
+    }
+}
+
+/// A doubt that keeps a candidate from winning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// This node's erased headers prove the commit of blocks that the best log lacks.
+    Proven(NodeId, Doubt),
+    /// Without this node's vote there is no majority, unless all voters promise.
+    Unproven(NodeId, Doubt),
+}
+
+/// Weighs the votes of `voters` and the candidate's own. `is_enough` says whether the nodes that
+/// pass a test can open an epoch; it must hold for all these nodes together.
+pub fn objection<'a>(
+    voters: impl Iterator<Item = &'a Member> + Clone,
+    members: &[Member],
+    is_enough: impl Fn(&dyn Fn(NodeId) -> bool) -> bool,
+    state: &State,
+    log: &dyn LogView,
+) -> Option<Objection> {
+    // A sole candidate copies the best log among its voters. Any other has it already.
+    let positions = voters.clone().filter_map(Member::position);
+    let own = (log.last_epoch(), log.log_end());
+    let best = positions.fold(own, |best, at| best.max((at.last_epoch, at.next)));
+    let (node, of) = (state.config().node, |it: &Member| (it.id(), it.tail()));
+
+    let answering = members.iter().map(of).chain([(node, state.tail())]);
+    let mut doubts = answering.filter_map(|(node, tail)| Some((node, tail.doubt?)));
+    let may_abandon = |doubt: &Doubt| {
+        state
+            .membership()
+            .is_some_and(|it| it.may_abandon(doubt.epoch))
+            && !active(Fault::MirroredProof)
+    };
+    let is_proof = |doubt: &Doubt| doubt.committed_end > best.1 && !may_abandon(doubt);
+    if let Some((node, doubt)) = doubts.find(|(_, doubt)| is_proof(doubt))
+        && !active(Fault::IgnoreProof)
+    {
+        return Some(Objection::Proven(node, doubt));
+    }
+
+    let own = (!active(Fault::OwnDoubtIgnored)).then_some((node, state.tail()));
+    let voting = voters.map(of).chain(own);
+    let open = |tail: &TailReport| tail.doubt.filter(|doubt| doubt.position() > best);
+    let witnesses = voting.clone().filter(|(_, tail)| open(tail).is_none());
+    let settled = witnesses.map(|(_, tail)| tail.led).max();
+    let doubting = voting.filter_map(|(node, tail)| Some((node, open(&tail)?)));
+    let doubting: Vec<_> = doubting
+        .filter(|(_, doubt)| Some(doubt.epoch) > settled.filter(|epoch| epoch.0 > 0))
+        .collect();
+    if is_enough(&|node| doubting.iter().all(|(doubter, _)| *doubter != node)) {
+        return None;
+    }
+    let highest = doubting.into_iter().max_by_key(|it| it.1.position());
+    highest.map(|(node, doubt)| Objection::Unproven(node, doubt))
+}
+
+impl Objection {
+    /// What the candidate waits for, and the fix. The `absent` voters have not answered.
+    pub fn explain(&self, absent: &[NodeId]) -> String {
+        let (Objection::Proven(node, doubt) | Objection::Unproven(node, doubt)) = self;
+        let (lack, fix) = (lack_of(doubt), fix_for(doubt, absent));
+        format!("cannot open an epoch yet: node {node} {lack}; fix: {fix}")
+    }
+}
+
+/// A replica's own doubt, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DoubtView {
+    /// The highest position that the replica may have acknowledged.
+    pub doubt: Doubt,
+    /// The voters that this node has no connection with.
+    pub absent: Vec<NodeId>,
+}
+
+impl DoubtView {
+    pub(crate) fn of(state: &State) -> Option<DoubtView> {
+        let (config, doubt) = (state.config(), state.tail().doubt?);
+        let is_absent = |it: &NodeId| *it != config.node && state.rosters().peer(*it).0.is_none();
+        let absent = config.voters.iter().copied().filter(is_absent).collect();
+        Some(DoubtView { doubt, absent })
+    }
+
+    /// What the replica lacks, as the rest of a sentence about it.
+    pub fn text(&self) -> String {
+        lack_of(&self.doubt)
+    }
+
+    /// What to do if no leader is elected.
+    pub fn fix(&self) -> String {
+        fix_for(&self.doubt, &self.absent)
+    }
+}
+
+fn lack_of(doubt: &Doubt) -> String {
+    match doubt.committed_end {
+        BlockNo(0) => format!(
+            "may have acknowledged blocks below {} that it lost in a crash",
+            doubt.end
+        ),
+        end => format!("has lost committed blocks below {end}"),
+    }
+}
+
+fn fix_for(doubt: &Doubt, absent: &[NodeId]) -> String {
+    let ids: Vec<String> = absent.iter().map(ToString::to_string).collect();
+    let recover = "follow \"Recover after a majority lost data\" in the manual";
+    match (&ids[..], doubt.committed_end) {
+        ([], BlockNo(0)) => "the log must be open on every node that holds it".to_owned(),
+        ([], _) => format!("if no node holds them, {recover}"),
+        ([id], BlockNo(0)) => format!("start node {id}, or replace its disk"),
+        (_, BlockNo(0)) => format!("start nodes {}, or replace their disks", ids.join(", ")),
+        ([id], _) => format!("start node {id}; if its disk is lost, {recover}"),
+        _ => format!(
+            "start nodes {}; if their disks are lost, {recover}",
+            ids.join(", ")
+        ),
+    }
+}

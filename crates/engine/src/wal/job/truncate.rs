@@ -1,0 +1,236 @@
+//! Removes a suffix of the log, or the whole log for a reset.
+//!
+//! 1. Read the last segment that is kept, to rebuild the tail and the producer table. Damage found
+//!    here ends the truncation with nothing changed: the block must be repaired first.
+//! 2. Wait for the writes, rolls and reads in flight. Find the headers of the blocks to remove.
+//! 3. Lower the checkpoint's `scan_from` and `high_watermark`. Zero those headers, last to first.
+//!    Zero the rest of the last file that is kept, and free the files after it.
+//!
+//! In this order, a crash leaves a prefix of the old log, never a gap before a valid block. A reset
+//! saves its new log start after step 3. Recovery uses step 3 ([`erase`]) to remove a torn tail.
+//!
+//! A deletion is a reset to block 0. It marks the checkpoint instead of step 3, and frees all
+//! files.
+
+use super::reader::ReadableFile;
+use super::search::Search;
+use super::steps::Step;
+use super::walk::{Seen, Walk};
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+use crate::wal::disk::Work;
+use crate::wal::files::Files;
+use crate::wal::output::Output;
+use crate::wal::read::index::Tail;
+use crate::wal::write::producers::Producers;
+use core::ops::Range;
+use millrace_wire::checkpoint::LogStart;
+use millrace_wire::limits::{DISK_ALIGNMENT, SEGMENT_HEADER};
+use millrace_wire::types::{BlockNo, FileId};
+
+/// Bytes zeroed by one write.
+const SWEEP_BYTES: usize = 256 << 10;
+
+#[derive(Debug)]
+enum Stage {
+    /// Waits until the blocks that stay are durable.
+    Wait,
+    Walk(Walk),
+    Drain,
+    Search(Search),
+    Erase,
+    SaveStart(LogStart),
+}
+
+/// A truncation or a reset under way.
+#[derive(Debug)]
+pub(crate) struct Truncation {
+    from: BlockNo,
+    new_start: Option<LogStart>,
+    stage: Stage,
+    /// The walk, once it has passed the last block that stays.
+    kept: Option<Walk>,
+    producers: Producers,
+}
+
+impl Truncation {
+    pub(crate) fn new(from: BlockNo, new_start: Option<LogStart>, files: &mut Files) -> Self {
+        let stage = if new_start.is_some() {
+            files.drop_unwritten(from);
+            Stage::Drain
+        } else {
+            Stage::Wait
+        };
+        Truncation {
+            from,
+            new_start,
+            stage,
+            kept: None,
+            producers: files.producers.emptied(),
+        }
+    }
+
+    /// Removes the copy of a node that no longer holds the log.
+    pub(crate) fn deletion(files: &mut Files) -> Self {
+        files.forget_commits();
+        Truncation::new(BlockNo(0), Some(LogStart::default()), files)
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.new_start
+            .is_some_and(|start| start.block == BlockNo(0))
+    }
+
+    pub(crate) fn from(&self) -> BlockNo {
+        self.from
+    }
+
+    pub(crate) fn new_start(&self) -> Option<LogStart> {
+        self.new_start
+    }
+
+    /// Whether it waits for writes, which may in turn wait for space. It has erased nothing yet.
+    pub(crate) fn waits(&self) -> bool {
+        matches!(self.stage, Stage::Wait | Stage::Drain)
+    }
+
+    /// Continues the truncation; `None` until it ends. The error is a damaged block below `from`.
+    pub(crate) fn run(
+        &mut self,
+        files: &mut Files,
+        buffers: &dyn Buffers,
+    ) -> Option<Result<(), BlockNo>> {
+        let is_deletion = self.is_deletion();
+        while files.steps.is_empty() {
+            self.stage = match &mut self.stage {
+                Stage::Wait if files.writer.durable_end() < self.from => return None,
+                Stage::Wait => {
+                    files.reader.forget();
+                    match files.segments.before(self.from) {
+                        Some(one) => Stage::Walk(Walk::new(&one.header, one.place())),
+                        None => self.announce(files),
+                    }
+                }
+                Stage::Walk(walk) => {
+                    while walk.tail.next < self.from {
+                        let Seen::Block(header, bytes) = walk.block(&mut files.reader, buffers)?
+                        else {
+                            return Some(Err(walk.tail.next));
+                        };
+                        self.producers.take_in(bytes, &header);
+                        files.index.learn(&header);
+                        walk.pass(&header);
+                    }
+                    self.kept = Some(*walk);
+                    self.announce(files)
+                }
+                Stage::Drain if !files.is_quiet() => return None,
+                Stage::Drain if is_deletion => {
+                    files.delete();
+                    Stage::Erase
+                }
+                Stage::Drain => Stage::Search(self.search(files)),
+                Stage::Search(search) => {
+                    search.run(&mut files.reader, buffers)?;
+                    let marks = search.marks().iter().map(|mark| (mark.file, mark.position));
+                    let gone = files.segments.iter().filter(|one| one.base() >= self.from);
+                    let frees: Vec<_> = gone.filter_map(|one| one.file).collect();
+                    let sweep = self.kept.is_some().then_some(&*search);
+                    let steps = erase(marks.collect(), sweep, &frees);
+                    let saved = Step::Saved(files.saver.lower(self.from));
+                    files.steps.push(Work::Truncate, [saved]);
+                    files.steps.push(Work::Truncate, steps);
+                    Stage::Erase
+                }
+                Stage::Erase => {
+                    let Some(start) = self.new_start else {
+                        self.finish(files);
+                        return Some(Ok(()));
+                    };
+                    let saved = Step::Saved(files.saver.restart_at(start));
+                    files.steps.push(Work::Truncate, [saved]);
+                    Stage::SaveStart(start)
+                }
+                Stage::SaveStart(start) => {
+                    files.reset(self.from, *start);
+                    return Some(Ok(()));
+                }
+            };
+        }
+        None
+    }
+
+    fn tail(&self, files: &Files) -> Tail {
+        self.kept
+            .map_or(Tail::at_start(&files.index.start()), |walk| walk.tail)
+    }
+
+    /// Reports what will be erased. After this, only a crash or a stop on a full disk ends the
+    /// truncation early.
+    fn announce(&self, files: &mut Files) -> Stage {
+        let (new, old) = (self.tail(files), files.index.tail());
+        files.disk.say(Output::Truncating {
+            blocks: new.next..old.next,
+            records: new.end_offset..old.end_offset,
+        });
+        files.drop_unwritten(self.from);
+        Stage::Drain
+    }
+
+    fn search(&self, files: &mut Files) -> Search {
+        files.reader.forget();
+        // The walked segment may have been trimmed meanwhile.
+        let stays = files.segments.before(self.from).map(|one| one.base());
+        let position = stays
+            .and(self.kept)
+            .map_or(SEGMENT_HEADER as u64, |walk| walk.position);
+        let any = self.from < files.index.tail().next;
+        let searched = files
+            .segments
+            .iter()
+            .filter(|one| any && Some(one.base()) >= stays);
+        let places = searched.map(|one| ReadableFile {
+            len: one.end,
+            ..one.place()
+        });
+        Search::new(files.config.log, self.from, places.collect(), position)
+    }
+
+    fn finish(&mut self, files: &mut Files) {
+        if !faults::active(Fault::KeepCutProducers) {
+            core::mem::swap(&mut files.producers, &mut self.producers);
+        }
+        let end = self
+            .kept
+            .map_or(SEGMENT_HEADER as u64, |walk| walk.position);
+        files.truncate(self.tail(files), end);
+    }
+}
+
+/// The steps that zero the pages at `marks`, zero the other data that `sweep` found, and free
+/// files. `marks` and `frees` are in log order.
+pub(crate) fn erase(
+    mut marks: Vec<(FileId, u64)>,
+    sweep: Option<&Search>,
+    frees: &[FileId],
+) -> Vec<Step> {
+    if !faults::active(Fault::EraseFirstFirst) {
+        marks.reverse();
+    }
+    let zero = |(file, position)| Step::Zero(file, position, DISK_ALIGNMENT);
+    let mut steps: Vec<Step> = marks.into_iter().map(zero).collect();
+    if let Some((file, dirty)) = sweep.and_then(Search::dirty)
+        && !frees.contains(&file)
+    {
+        steps.extend(zero_range(file, dirty));
+    }
+    steps.extend(frees.iter().rev().copied().map(Step::Free));
+    steps
+}
+
+/// The steps that zero a range of a file.
+pub(crate) fn zero_range(file: FileId, range: Range<u64>) -> impl Iterator<Item = Step> {
+    let end = range.end;
+    let zero = move |at| Step::Zero(file, at, SWEEP_BYTES.min((end - at) as usize));
+    range.step_by(SWEEP_BYTES).map(zero)
+}

@@ -1,0 +1,146 @@
+//! Turns what the scan found into a log in service.
+//!
+//! First the checkpoint is saved, with the doubt. Then a torn tail is erased, unused files are
+//! freed, and damaged segment headers are rewritten. Next, every scanned file is synced, a
+//! `next.seg` that holds blocks of the log is renamed, and the directory is synced. Last, the
+//! checkpoint is saved with this run's state. Only then do the recovered blocks count as durable.
+
+use super::arrange::{Found, Layout};
+use super::scan::{Findings, Scanned};
+use crate::faults::{self, Fault};
+use crate::wal::disk::Work;
+use crate::wal::files::Files;
+use crate::wal::job::steps::Step;
+use crate::wal::job::truncate::{erase, zero_range};
+use crate::wal::op::FileName;
+use crate::wal::output::{Recovered, Torn};
+use crate::wal::retention::Age;
+use crate::wal::write::saver::Saver;
+use crate::wal::write::segments::{Segment, Segments};
+use millrace_wire::body::ReplicaHistory;
+use millrace_wire::segment::{SegmentHeader, file_name};
+use millrace_wire::types::Tick;
+
+/// Loads the scan's result into `files`, and queues every step except the final checkpoint save.
+pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files) -> Recovered {
+    let (saved, tail, history) = (&layout.checkpoint, found.index.tail(), layout.past.history);
+    let (kept, segment_bytes) = (&layout.chain[..found.kept], files.config.segment_bytes);
+    let now = files.disk.clock();
+    let segment = |(one, header): &(Found, SegmentHeader)| Segment {
+        header: *header,
+        file: Some(one.file),
+        end: one.entry.len,
+        // A file that was cut short grows again when it is repaired.
+        len: one.entry.len.max(segment_bytes),
+        named: true,
+        first_tick: one.first.map_or(Tick(0), |first| first.last_tick),
+        age_before: Age::new(now),
+        leftovers_end: 0,
+        is_reusable: false,
+    };
+    files.segments = Segments::new(kept.iter().map(segment).collect(), segment_bytes);
+    files.segments.truncate(tail.next, found.end);
+    if saved.has_leftovers && found.sweep.is_none() {
+        files.segments.expect_leftovers();
+    }
+    files.index = core::mem::take(&mut found.index);
+    files.writer.restart_at(&tail);
+    files.commit(saved.high_watermark.min(tail.next));
+    // The checkpoint's hint may lag. A node must never truncate blocks that its own headers call
+    // committed.
+    if !faults::active(Fault::ForgetCommits) {
+        files.commit(found.committed_end.min(tail.next));
+    }
+    let committed_end = files.committed_end();
+    files
+        .index
+        .forget_oldest(files.config.held_blocks, committed_end);
+    files.saver = Saver::new(saved.clone(), layout.past.first_copy);
+    if !faults::active(Fault::ForgetProducers) {
+        files.producers = producers;
+    }
+    if files.config.repairs {
+        for (first, end) in &saved.faulty {
+            let bases = kept.iter().map(|(_, header)| header.base_block);
+            let within = bases.filter(|base| first < base && base < end);
+            found.damaged.extend(within.chain([*first]));
+        }
+    }
+    found.damaged.iter().for_each(|block| files.suspect(*block));
+    let missing = found.missing.as_ref().map(|one| ((one.from, one.end), now));
+    files.damage.set_missing(missing);
+    queue_steps(&layout, &found, files);
+    let rebuilt = kept.iter().filter(|(one, _)| one.is_rebuilt);
+    let headers = rebuilt.map(|(_, one)| format!("the header of {}", file_name(one.base_block)));
+    let copy = layout.past.rotten_copy.map(|at| {
+        format!("both copies of the checkpoint: the one at {at} was damaged, or cut off by a crash")
+    });
+    let (from, blocks) = (tail.next, found.torn.len() as u64);
+    Recovered {
+        history,
+        torn: (blocks > 0).then_some(Torn { from, blocks }),
+        doubt: saved.doubt,
+        is_clean: saved.clean || history == ReplicaHistory::Blank,
+        log_start: files.index.start(),
+        log_end: tail.next,
+        end_offset: tail.end_offset,
+        last_epoch: tail.epoch,
+        last_tick: tail.tick,
+        promised: saved.promised,
+        vote: saved.vote,
+        high_watermark: files.committed_end(),
+        damage: found.missing.into_iter().collect(),
+        rewritten: headers.chain(copy).collect(),
+    }
+}
+
+fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
+    let (kept, gone) = layout.chain.split_at(found.kept);
+    let gone = gone.iter().map(|(one, _)| one).chain(&layout.suspect);
+    let mut frees = layout.frees.clone();
+    frees.extend(gone.map(|one| one.file));
+    let mut steps = erase(found.torn.clone(), found.sweep.as_ref(), &frees);
+    if let Some((file, range)) = found.unsealed.clone().filter(|it| !frees.contains(&it.0)) {
+        steps.extend(zero_range(file, range));
+    }
+    if layout.past.history == ReplicaHistory::Blank {
+        return files.steps.push(Work::Settle, steps);
+    }
+    if !steps.is_empty() {
+        // Save before erasing: the doubt is the only trace of what goes. The checkpoint may also
+        // exist in one copy only, or in the drive's cache.
+        steps.insert(0, Step::Saved(files.saver.lower(files.index.tail().next)));
+    }
+    for (at, (one, header)) in kept.iter().enumerate() {
+        if one.is_rebuilt {
+            steps.push(Step::Header(one.file, *header));
+        }
+        // A dead process may have left new blocks or a repair in the device's cache.
+        let was_written =
+            at >= layout.scan_at || files.damage.first_in(header.base_block).is_some();
+        if was_written && !faults::active(Fault::SkipSync) {
+            steps.push(Step::Sync(one.file));
+        }
+        if one.entry.name == FileName::Next {
+            steps.push(Step::Name(one.file, header.base_block));
+        }
+    }
+    steps.push(Step::SyncDirectory);
+    files.steps.push(Work::Settle, steps);
+}
+
+/// Saves the checkpoint of this run. A blank log has none until it is created.
+pub(crate) fn first_save(recovered: &Recovered, files: &mut Files) {
+    if recovered.history == ReplicaHistory::Blank {
+        return;
+    }
+    files.saver.lower(recovered.log_end);
+    files.saver.save(|saved| {
+        (saved.clean, saved.deleting) = (false, false);
+        saved.has_leftovers = files.segments.has_leftovers();
+        saved.boot_id = files.config.boot_id;
+        saved.volatile = !files.config.writes_survive;
+    });
+    let saved = Step::Saved(files.save_hints());
+    files.steps.push(Work::Settle, [saved]);
+}

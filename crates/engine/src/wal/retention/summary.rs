@@ -1,0 +1,150 @@
+//! Carries over a restart what a log knows of its sealed segments: their ages (`retention.rs`),
+//! their bookkeeping (`bookkeeping.rs`), and their latest record times, which spare a search by
+//! time from reading them.
+//!
+//! The shell stores the summary in a file of its own, and nothing waits for that. An entry counts
+//! only for the very blocks that it was made of. Without it, trims by age are later, the first
+//! search is slower, and bookkeeping is estimated. The format is in `wire/src/summary.rs`.
+
+use super::Age;
+use super::bookkeeping;
+use crate::wal::files::Files;
+use crate::wal::write::segments::Segment;
+use millrace_wire::limits::{SUMMARY_EVERY_MS, SUMMARY_MS_PER_SEGMENT};
+use millrace_wire::summary::{Entry, Summary};
+use millrace_wire::types::{BlockNo, Tick, Time};
+
+/// A summary is renewed this many times within `log.retention_age_s`, so that a crash loses little
+/// running time.
+const SAVES_PER_AGE: u64 = 16;
+
+/// Decides when the summary is saved.
+#[derive(Debug)]
+pub(crate) struct Summaries {
+    started: Time,
+    /// What the last process left. Recovery consumes it.
+    found: Option<Summary>,
+    is_restored: bool,
+    /// When this process last saved, and the state at that time.
+    saved: Option<(Time, Contents)>,
+}
+
+/// The newest segment, and how many segments have a known latest record time.
+type Contents = (BlockNo, usize);
+
+impl Summaries {
+    pub(crate) fn new(started: Time) -> Summaries {
+        Summaries {
+            started,
+            found: None,
+            is_restored: false,
+            saved: None,
+        }
+    }
+
+    pub(crate) fn set_found(&mut self, summary: Summary) {
+        self.found = Some(summary);
+    }
+
+    /// Gives the recovered segments their ages and record times.
+    pub(crate) fn restore(&mut self, files: &mut Files) {
+        self.is_restored = true;
+        let ages = match self.found.take() {
+            Some(summary) => self.ages_from(&summary, files),
+            None => self.ages_from_ticks(files),
+        };
+        files.segments.restore(ages, self.started);
+        files.count_bookkeeping();
+        files.index.cap_ticks(Tick(self.started.0));
+    }
+
+    fn ages_from(&self, summary: &Summary, files: &mut Files) -> Vec<Age> {
+        let stop_us = self.started.since_us(summary.saved_at);
+        let mut ages = Vec::new();
+        for (one, next) in files.segments.sealed() {
+            let Some(entry) = entry_for(one, next, summary) else {
+                ages.push(Age::new(self.started));
+                continue;
+            };
+            if entry.max_timestamp < u64::MAX {
+                files.index.note_latest(one.base(), entry.max_timestamp);
+            }
+            if entry.bookkeeping_bytes < u64::MAX {
+                bookkeeping::set(one, entry.bookkeeping_bytes, &mut files.index);
+            }
+            let age = Age {
+                sealed_at: entry.sealed_at,
+                ran_us: entry.running_us,
+                since: self.started,
+                stops_us: entry.stops_us,
+            };
+            ages.push(age.after_stop(stop_us));
+        }
+        ages
+    }
+
+    /// For a log without a summary, as after a restore. A clock may have stepped between any two
+    /// ticks, so each time from one segment to the next is treated like a stop.
+    fn ages_from_ticks(&self, files: &Files) -> Vec<Age> {
+        let ticks = files.segments.sealed().map(|(_, next)| next.first_tick);
+        let ticks: Vec<Tick> = ticks.collect();
+        let mut age = Age::new(self.started);
+        let older = |tick: &Tick| {
+            // The tick of a damaged first block is 0.
+            if tick.0 > 0 {
+                age = age.after_stop(age.sealed_at.since_us(Time(tick.0)));
+                age.sealed_at = Time(tick.0);
+            }
+            age
+        };
+        let mut ages: Vec<Age> = ticks.iter().rev().map(older).collect();
+        ages.reverse();
+        ages
+    }
+
+    /// See `Log::poll_summary`.
+    pub(crate) fn poll(&mut self, now: Time, is_last: bool, files: &Files) -> Option<Summary> {
+        let (newest, sealed) = files.segments.newest()?;
+        if !self.is_restored || sealed == 0 {
+            return None;
+        }
+        let contents = (newest, files.index.known_latest());
+        if let Some((at, saved)) = self.saved {
+            let (least_ms, most_ms) = (*SUMMARY_EVERY_MS.start(), *SUMMARY_EVERY_MS.end());
+            let least_ms = least_ms.max(sealed as u64 * SUMMARY_MS_PER_SEGMENT);
+            let age_ms = files.config.retention.age_us.unwrap_or(u64::MAX) / 1000;
+            let pause_ms = match (saved == contents, is_last) {
+                (true, true) => return None,
+                (true, false) => (age_ms / SAVES_PER_AGE).min(most_ms).max(least_ms),
+                (false, true) => 0,
+                (false, false) => least_ms,
+            };
+            if now < at.plus_us(pause_ms * 1000) {
+                return None;
+            }
+        }
+        self.saved = Some((now, contents));
+        let entry = |(one, next): (&Segment, &Segment)| Entry {
+            base: one.base(),
+            end: next.base(),
+            last_crc: next.header.prev_crc,
+            max_timestamp: files.index.latest(one.base()),
+            sealed_at: next.age_before.sealed_at,
+            running_us: next.age_before.running_us(now),
+            stops_us: next.age_before.stops_us,
+            bookkeeping_bytes: bookkeeping::of_sealed(one, next, &files.index),
+        };
+        Some(Summary {
+            saved_at: now,
+            segments: files.segments.sealed().map(entry).collect(),
+        })
+    }
+}
+
+/// The entry of the segment `one`, unless the summary was made of other blocks.
+fn entry_for<'a>(one: &Segment, next: &Segment, summary: &'a Summary) -> Option<&'a Entry> {
+    let at = summary.segments.partition_point(|it| it.base < one.base());
+    let blocks = (one.base(), next.base(), next.header.prev_crc);
+    let entry = summary.segments.get(at)?;
+    ((entry.base, entry.end, entry.last_crc) == blocks).then_some(entry)
+}
