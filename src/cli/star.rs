@@ -19,7 +19,7 @@ pub(super) use watch::decode;
 
 use super::{Failure, say};
 use clap::{Args, Subcommand};
-use millrace::star::change::Refusal;
+use millrace::star::change::OrderError;
 use std::process::ExitCode;
 
 /// Arguments of `star`.
@@ -54,8 +54,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
+impl From<OrderError> for Failure {
+    fn from(refusal: OrderError) -> Failure {
         Failure::Failed(refusal.to_string())
     }
 }

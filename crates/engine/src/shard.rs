@@ -173,7 +173,11 @@ impl ReplicatedLog {
     }
 
     /// Starts an operator's change of the star; see [`star::Star::order`]. Poll afterwards.
-    pub fn order(&mut self, now: Time, order: &change::Order) -> Result<Version, change::Refusal> {
+    pub fn order(
+        &mut self,
+        now: Time,
+        order: &change::Order,
+    ) -> Result<Version, change::OrderError> {
         let cx = &mut self.cx;
         cx.replica.advance_time(now);
         cx.star.advance_time(now);

@@ -28,7 +28,7 @@ use crate::faults::{Fault, active};
 use crate::link::{LinkView, Refused};
 use crate::replica::admit::Place;
 use crate::replica::{self, LogView, Replica, Role, Verdict};
-use change::{Order, Refusal};
+use change::{Order, OrderError};
 use choice::Choice;
 use feeds::Feeds;
 use millrace_wire::block::BlockHeader;
@@ -772,12 +772,12 @@ impl Star {
         order: &Order,
         replica: &mut Replica,
         log: &dyn LogView,
-    ) -> Result<Version, Refusal> {
+    ) -> Result<Version, OrderError> {
         if self.set.mesh {
-            return Err(Refusal::Mesh);
+            return Err(OrderError::Mesh);
         }
         if !self.running {
-            return Err(Refusal::Busy);
+            return Err(OrderError::Busy);
         }
         let (known, version) = (self.standing.known(), self.standing.version());
         let leads = replica.role() == Role::Leader;
@@ -788,32 +788,34 @@ impl Star {
             if let Some(primary) = leader.or(leads.then_some(self.config.cluster))
                 && self.standing.removed_at().is_none()
             {
-                return Err(Refusal::PrimaryAnswers(primary));
+                return Err(OrderError::PrimaryAnswers(primary));
             }
             self.learn(&next.placed(known, BlockNo(0), Epoch(0)), replica, log);
             return Ok(next.version);
         }
         let next = change::next(known, self.config.cluster, order)?;
-        let own = next.cluster(self.config.cluster).ok_or(Refusal::NoStar)?;
+        let own = next
+            .cluster(self.config.cluster)
+            .ok_or(OrderError::NoStar)?;
         let nodes = replica.cluster_nodes().unwrap_or(&self.nodes);
         if !own.nodes.iter().map(|it| &it.id).eq(nodes) {
-            return Err(Refusal::BadNodes(own.id));
+            return Err(OrderError::BadNodes(own.id));
         }
         if !leads {
-            return Err(Refusal::NotLeader);
+            return Err(OrderError::NotLeader);
         }
         if self.is_busy(log) {
-            return Err(Refusal::Busy);
+            return Err(OrderError::Busy);
         }
         if let Order::Switch(to) = order {
             let is_near = |(cluster, feed): &(OriginId, LinkView)| {
                 cluster == to && feed.lag_us.is_some_and(|us| us < SWITCH_LAG_MS * 1000)
             };
             if !self.feeds.views(self.now, log).iter().any(is_near) {
-                return Err(Refusal::Behind(*to));
+                return Err(OrderError::Behind(*to));
             }
             if replica.epoch().0 > SWITCH_EPOCH_MAX {
-                return Err(Refusal::NoEpochs);
+                return Err(OrderError::NoEpochs);
             }
         }
         Ok(self.ordered.insert(next).version)
@@ -973,9 +975,9 @@ impl Star {
             Some(it.cluster) == primary && it.leads.0 > 0 && !it.sound && it.reign.0 == 0
         });
         let cause = match (state, self.sources.refusal()) {
-            (MirrorState::NoSource, _) if has_forgotten => Refusal::LostStar.to_string(),
+            (MirrorState::NoSource, _) if has_forgotten => OrderError::LostStar.to_string(),
             (MirrorState::NoSource, Some(refusal)) => refusal,
-            _ if self.standing.known().is_none() => Refusal::NoStar.to_string(),
+            _ if self.standing.known().is_none() => OrderError::NoStar.to_string(),
             _ => self.cause(replica, log),
         };
         let reached = log

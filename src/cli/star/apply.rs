@@ -10,7 +10,7 @@ use super::{end_preview, order};
 use crate::cli::{Failure, plan_file, say};
 use clap::Args;
 use millrace::plans;
-use millrace::star::change::{self, Order, Plan, Planned, Refusal};
+use millrace::star::change::{self, Order, OrderError, Plan, Planned};
 use millrace::status_json::{Role, Settings};
 use millrace::types::OriginId;
 use millrace::wire::code::Code;
@@ -36,7 +36,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (current, version) = (watch.topology().ok().cloned(), watch.version());
     let order = Order::Apply(plan.clone());
     let next = match change::next(current.as_ref(), watch.primary(), &order) {
-        Err(Refusal::Unchanged) => {
+        Err(OrderError::Unchanged) => {
             return Ok(say(format_args!(
                 "the star is already as requested: topology {version}"
             ))?);
@@ -217,7 +217,7 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
              each of its nodes"
         )
     } else if !status.is_set() {
-        Refusal::Mesh.to_string()
+        OrderError::Mesh.to_string()
     } else if status.settings.is_none() {
         format!("the release at {address} does not support stars; fix: upgrade that node")
     } else {
@@ -252,7 +252,7 @@ fn outlived(node: &Seen, star: &Watch) -> Option<String> {
         (here, there) = (here + node.committed(shard), there + end);
     }
     let why = if known.primary == primary {
-        Refusal::LostStar.to_string()
+        OrderError::LostStar.to_string()
     } else {
         let real = known.primary;
         format!(

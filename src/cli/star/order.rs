@@ -8,7 +8,7 @@ use super::watch::{GRACE, LOOK, PATIENCE, Seen, Watch};
 use crate::cli::http::{admin_port_of, post};
 use crate::cli::{Failure, say};
 use millrace::limits::STAR_START_MS;
-use millrace::star::change::{self, Order, Plan, Planned, Refusal};
+use millrace::star::change::{self, Order, OrderError, Plan, Planned};
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::OriginId;
 use millrace::wire::topology::Version;
@@ -69,9 +69,13 @@ fn body(plan: &Plan) -> Value {
 /// Sends an `apply` or `switch` to the leader of shard 0 until it is committed. `checked` is the
 /// topology version on which the caller based its checks.
 pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Result<(), Failure> {
-    let mut transient = vec![Refusal::Busy, Refusal::NotLeader, Refusal::Unchanged];
+    let mut transient = vec![
+        OrderError::Busy,
+        OrderError::NotLeader,
+        OrderError::Unchanged,
+    ];
     if let Order::Switch(to) = order {
-        transient.push(Refusal::Behind(*to));
+        transient.push(OrderError::Behind(*to));
     }
     let (until, mut was_accepted) = (Instant::now() + RETRY, false);
     while watch.version() == checked {
@@ -79,7 +83,7 @@ pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Resu
             None => (LOOK, watch.no_leader(0)),
             Some(Ok(())) => {
                 was_accepted = true;
-                (2 * GRACE, Refusal::Busy.into())
+                (2 * GRACE, OrderError::Busy.into())
             }
             Some(Err(Failure::Failed(why)))
                 if was_accepted || transient.iter().any(|it| it.to_string() == why) =>
@@ -99,9 +103,9 @@ pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Resu
         }
     }
     match change::next(watch.topology().ok(), watch.primary(), order) {
-        Err(Refusal::Unchanged) => Ok(()),
+        Err(OrderError::Unchanged) => Ok(()),
         // Another operator's change came first.
-        _ => Err(Refusal::Busy.into()),
+        _ => Err(OrderError::Busy.into()),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::cli::nodes::Nodes;
 use crate::cli::table::aligned;
 use crate::cli::{Failure, say};
 use clap::Args;
-use millrace::star::change::{self, Order, Refusal};
+use millrace::star::change::{self, Order, OrderError};
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::OriginId;
 
@@ -106,13 +106,13 @@ fn primary_answers(watch: &Watch) -> Failure {
     let primary = watch.primary();
     let mut leaders = watch.shards().filter_map(|shard| watch.leader(shard));
     if watch.has_lost_star() {
-        return Refusal::LostStar.into();
+        return OrderError::LostStar.into();
     }
     let answering = watch.nodes(primary).count();
     let why = match watch.shards().find(|it| watch.leader(*it).is_none()) {
         Some(shard) => format!("has no leader for shard {shard}"),
         None if answering < watch.majority(primary) => "has lost its majority".to_owned(),
-        None => return Refusal::PrimaryAnswers(primary).into(),
+        None => return OrderError::PrimaryAnswers(primary).into(),
     };
     let address = leaders.next().map_or("", |it| &it.address);
     Failure::Failed(format!(

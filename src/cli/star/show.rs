@@ -9,7 +9,7 @@ use crate::cli::nodes::Nodes;
 use crate::cli::table::{age, aligned, cell};
 use crate::cli::{Failure, say};
 use clap::Args;
-use millrace::star::change::Refusal;
+use millrace::star::change::OrderError;
 use millrace::status_json::{Link, Log, LogStar, Role, StarCluster};
 use millrace::types::OriginId;
 use millrace::wire::topology::Node;
@@ -68,7 +68,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let newest = watch.all().max_by_key(|it| it.version());
     let star = newest.unwrap_or(watch.first()).status.star.as_ref();
-    let star = star.ok_or(Refusal::NoStar)?;
+    let star = star.ok_or(OrderError::NoStar)?;
     let mut nodes = Vec::new();
     for cluster in problems::clusters(&watch) {
         nodes.extend(cluster.nodes.iter().map(|it| node(&watch, cluster.id, it)));

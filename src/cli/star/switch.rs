@@ -9,7 +9,7 @@ use crate::cli::nodes::Nodes;
 use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::limits::SWITCH_LAG_MS;
-use millrace::star::change::{self, Order, Refusal};
+use millrace::star::change::{self, Order, OrderError};
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::{OriginId, whole};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let led = watch.find_leaders(PATIENCE);
     let (current, order) = (watch.topology()?.clone(), Order::Switch(to));
     let next = match change::next(Some(&current), current.primary, &order) {
-        Err(Refusal::Unchanged) => {
+        Err(OrderError::Unchanged) => {
             say(format_args!("cluster {to} is already the primary"))?;
             if arguments.yes {
                 order::await_appends(&mut watch, to, current.reign)?;

@@ -5,7 +5,7 @@
 
 use crate::cli::Failure;
 use crate::cli::nodes::status;
-use millrace::star::change::Refusal;
+use millrace::star::change::OrderError;
 use millrace::status_json::{Log, LogStar, Role, Roster, Settings, Status};
 use millrace::types::{NodeId, OriginId};
 use millrace::wire::topology::{Topology, Version};
@@ -212,12 +212,12 @@ impl Watch {
     }
 
     /// The topology with the highest version that any node has reported.
-    pub(super) fn topology(&self) -> Result<&Topology, Refusal> {
-        self.newest.as_ref().ok_or(Refusal::NoStar)
+    pub(super) fn topology(&self) -> Result<&Topology, OrderError> {
+        self.newest.as_ref().ok_or(OrderError::NoStar)
     }
 
     /// Waits for the nodes that are still silent or recovering, unless a topology is known.
-    pub(super) fn find_topology(&mut self) -> Result<(), Refusal> {
+    pub(super) fn find_topology(&mut self) -> Result<(), OrderError> {
         self.wait(PATIENCE, |it| {
             it.newest.is_some() || it.is_complete() && it.all().all(Seen::is_recovered)
         });
@@ -311,7 +311,7 @@ impl Watch {
 
     pub(super) fn no_leader(&self, shard: u16) -> Failure {
         if self.has_lost_star() {
-            return Refusal::LostStar.into();
+            return OrderError::LostStar.into();
         }
         Failure::Failed(format!(
             "shard {shard} has no leader with the current topology in the primary, cluster {}; \

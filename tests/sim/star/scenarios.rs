@@ -16,7 +16,7 @@ use crate::set::world::World;
 use millrace::limits::{MIRROR_SEGMENTS, STAR_START_MS};
 use millrace::link::LinkStatus;
 use millrace::star::MirrorState;
-use millrace::star::change::{Order, Refusal};
+use millrace::star::change::{Order, OrderError};
 use millrace::wire::topology::Version;
 
 const SHARDS: usize = 2;
@@ -183,7 +183,7 @@ fn a_second_change_is_refused_until_every_shard_has_the_first() {
         for _ in 0..2 {
             let now = it.world.nodes[0].time(it.world.now_us);
             let answer = it.world.process(0).shard.order(now, &switch);
-            assert_eq!(answer, Err(Refusal::Busy));
+            assert_eq!(answer, Err(OrderError::Busy));
             it.pass(SECOND / 3)?;
             assert_eq!(it.world.version(), Version(2));
         }

@@ -45,7 +45,7 @@ pub struct Planned {
 /// Why an order is refused. `Display` gives the cause and the fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Refusal {
+pub enum OrderError {
     BadId(OriginId),
     BadNodes(OriginId),
     BadAddress(String),
@@ -72,15 +72,15 @@ pub enum Refusal {
     NoEpochs,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for OrderError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}; fix: {}", self.cause(), self.fix())
     }
 }
 
-impl Refusal {
+impl OrderError {
     fn cause(&self) -> String {
-        use Refusal::*;
+        use OrderError::*;
         match self {
             BadId(id) => format!("cluster id {id} is 0 or listed twice"),
             BadNodes(id) => format!("the node list of cluster {id} is invalid"),
@@ -110,7 +110,7 @@ impl Refusal {
     }
 
     fn fix(&self) -> &'static str {
-        use Refusal::*;
+        use OrderError::*;
         match self {
             BadId(_) => "list each cluster once, with its cluster.id",
             BadNodes(_) => "list each of its nodes once, with its id",
@@ -148,18 +148,18 @@ pub fn next(
     current: Option<&Topology>,
     here: OriginId,
     order: &Order,
-) -> Result<Topology, Refusal> {
+) -> Result<Topology, OrderError> {
     let mut next = match (current, order) {
         (Some(current), _) => current.clone(),
         (None, Order::Apply(_)) => Topology {
             primary: here,
             ..Topology::default()
         },
-        (None, _) => return Err(Refusal::NoStar),
+        (None, _) => return Err(OrderError::NoStar),
     };
     match order {
         Order::Force => {
-            let own = next.cluster(here).ok_or(Refusal::NoStar)?.clone();
+            let own = next.cluster(here).ok_or(OrderError::NoStar)?.clone();
             if own.removed {
                 // A removed cluster starts a new star that lists only itself. If it listed the
                 // other clusters, a node that missed the removal would adopt this topology, and the
@@ -172,11 +172,11 @@ pub fn next(
             next.version = next.version.forced(own.slot);
             (next.primary, next.reign) = (here, next.version);
         }
-        Order::Switch(to) if *to == next.primary => return Err(Refusal::Unchanged),
-        _ if next.primary != here => return Err(Refusal::NotPrimary(next.primary)),
+        Order::Switch(to) if *to == next.primary => return Err(OrderError::Unchanged),
+        _ if next.primary != here => return Err(OrderError::NotPrimary(next.primary)),
         Order::Switch(to) => {
             if next.cluster(*to).is_none_or(|cluster| cluster.removed) {
-                return Err(Refusal::UnknownCluster(*to));
+                return Err(OrderError::UnknownCluster(*to));
             }
             next.version = next.version.next();
             (next.primary, next.reign) = (*to, next.version);
@@ -184,7 +184,7 @@ pub fn next(
         Order::Apply(plan) => {
             apply(&mut next, plan)?;
             if current == Some(&next) {
-                return Err(Refusal::Unchanged);
+                return Err(OrderError::Unchanged);
             }
             next.version = next.version.next();
         }
@@ -192,9 +192,9 @@ pub fn next(
     Ok(next)
 }
 
-fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
+fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), OrderError> {
     if plan.centre()? != topology.primary {
-        return Err(Refusal::OtherCentre(topology.primary));
+        return Err(OrderError::OtherCentre(topology.primary));
     }
     let mut planned = plan.clusters.clone();
     // The star's first primary gets slot 0. A slot is bits 16 to 19 of a cluster's epochs, and
@@ -216,7 +216,7 @@ fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
             Some(old) if old.from_now == from_now && ids(&old.nodes).eq(ids(&nodes)) => {
                 old.nodes = nodes;
             }
-            Some(_) => return Err(Refusal::ChangedCluster(id)),
+            Some(_) => return Err(OrderError::ChangedCluster(id)),
             None => topology.clusters.push(Cluster {
                 id,
                 slot,
@@ -231,7 +231,7 @@ fn apply(topology: &mut Topology, plan: &Plan) -> Result<(), Refusal> {
     }
     let lacks_slot = |it: &Cluster| usize::from(it.slot) >= MAX_CLUSTERS;
     if topology.clusters.iter().any(lacks_slot) || topology.encode().len() > TOPOLOGY_BYTES {
-        return Err(Refusal::TooLarge);
+        return Err(OrderError::TooLarge);
     }
     Ok(())
 }
@@ -241,10 +241,10 @@ pub fn with_nodes(
     known: &Topology,
     here: OriginId,
     mut nodes: Vec<Node>,
-) -> Result<Topology, Refusal> {
+) -> Result<Topology, OrderError> {
     let mut next = known.clone();
     let own = next.clusters.iter_mut().find(|it| it.id == here);
-    let own = own.ok_or(Refusal::UnknownCluster(here))?;
+    let own = own.ok_or(OrderError::UnknownCluster(here))?;
     for node in &mut nodes {
         if let Some(listed) = own.nodes.iter().find(|it| it.id == node.id) {
             node.clone_from(listed);
@@ -265,7 +265,7 @@ pub fn with_nodes(
     };
     plan.check_clusters()?;
     let fits = next.encode().len() <= TOPOLOGY_BYTES;
-    fits.then_some(next).ok_or(Refusal::TooLarge)
+    fits.then_some(next).ok_or(OrderError::TooLarge)
 }
 
 fn ids(nodes: &[Node]) -> impl Iterator<Item = NodeId> {
@@ -274,62 +274,62 @@ fn ids(nodes: &[Node]) -> impl Iterator<Item = NodeId> {
 
 impl Plan {
     /// Checks that the plan is a star, and returns its centre: the primary.
-    pub fn centre(&self) -> Result<OriginId, Refusal> {
+    pub fn centre(&self) -> Result<OriginId, OrderError> {
         let ids = self.check_clusters()?;
         let mut edges = BTreeSet::new();
         for &(from, to) in &self.edges {
             if let Some(id) = [from, to].into_iter().find(|id| !ids.contains(id)) {
-                return Err(Refusal::UnknownCluster(id));
+                return Err(OrderError::UnknownCluster(id));
             }
             if from == to {
-                return Err(Refusal::SelfEdge(from));
+                return Err(OrderError::SelfEdge(from));
             }
             if !edges.insert((from, to)) {
-                return Err(Refusal::DoubledEdge(from, to));
+                return Err(OrderError::DoubledEdge(from, to));
             }
         }
         let feeds = |id| edges.iter().any(|(from, _)| *from == id);
         let is_fed = |id| edges.iter().any(|(_, to)| *to == id);
         let is_centre = |it: &&Planned| ids.len() == 1 || feeds(it.id) && !is_fed(it.id);
         let mut centres = self.clusters.iter().filter(is_centre);
-        let centre = centres.next().ok_or(Refusal::NoCentre)?;
+        let centre = centres.next().ok_or(OrderError::NoCentre)?;
         if let Some(second) = centres.next() {
-            return Err(Refusal::TwoCentres(centre.id, second.id));
+            return Err(OrderError::TwoCentres(centre.id, second.id));
         }
         for cluster in self.clusters.iter().filter(|it| it.id != centre.id) {
             if feeds(cluster.id) {
-                return Err(Refusal::Relay(cluster.id));
+                return Err(OrderError::Relay(cluster.id));
             }
             if !is_fed(cluster.id) {
-                return Err(Refusal::Unconnected(cluster.id));
+                return Err(OrderError::Unconnected(cluster.id));
             }
             if cluster.shards != centre.shards {
-                return Err(Refusal::UnequalShards(cluster.id));
+                return Err(OrderError::UnequalShards(cluster.id));
             }
         }
         Ok(centre.id)
     }
 
-    fn check_clusters(&self) -> Result<BTreeSet<OriginId>, Refusal> {
+    fn check_clusters(&self) -> Result<BTreeSet<OriginId>, OrderError> {
         if self.clusters.len() > MAX_CLUSTERS {
-            return Err(Refusal::TooLarge);
+            return Err(OrderError::TooLarge);
         }
         let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
         for Planned { id, nodes, .. } in &self.clusters {
             if id.0 == 0 || !ids.insert(*id) {
-                return Err(Refusal::BadId(*id));
+                return Err(OrderError::BadId(*id));
             }
             let distinct: BTreeSet<u32> = nodes.iter().map(|node| node.id.0).collect();
             let counted = (1..=MAX_NODES).contains(&nodes.len());
             if !counted || distinct.len() < nodes.len() || distinct.contains(&0) {
-                return Err(Refusal::BadNodes(*id));
+                return Err(OrderError::BadNodes(*id));
             }
             for Node { address, .. } in nodes {
                 if address.len() > TOPOLOGY_BYTES {
-                    return Err(Refusal::TooLarge);
+                    return Err(OrderError::TooLarge);
                 }
                 if !is_address(address) || !addresses.insert(address) {
-                    return Err(Refusal::BadAddress(address.clone()));
+                    return Err(OrderError::BadAddress(address.clone()));
                 }
             }
         }
@@ -347,7 +347,7 @@ pub(super) fn is_address(text: &str) -> bool {
 mod tests {
     //! Tests of the validator and of each kind of change.
 
-    use super::Refusal::*;
+    use super::OrderError::*;
     use super::*;
     use millrace_wire::topology::Version;
 
@@ -378,7 +378,7 @@ mod tests {
         plan(ids, &edges)
     }
 
-    fn applied(current: Option<&Topology>, ids: &[OriginId]) -> Result<Topology, Refusal> {
+    fn applied(current: Option<&Topology>, ids: &[OriginId]) -> Result<Topology, OrderError> {
         next(current, ids[0], &Order::Apply(star(ids)))
     }
 

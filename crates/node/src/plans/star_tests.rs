@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::plans::FILE_BYTES;
-use millrace_engine::star::change::{Order, Refusal, next};
+use millrace_engine::star::change::{Order, OrderError, next};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -69,7 +69,7 @@ proptest! {
     fn a_written_star_file_asks_for_no_change((plan, primary) in plans()) {
         let topology = next(None, primary, &Order::Apply(plan)).unwrap();
         let again = Order::Apply(parse(write(&topology).as_bytes()).unwrap());
-        prop_assert_eq!(next(Some(&topology), primary, &again), Err(Refusal::Unchanged));
+        prop_assert_eq!(next(Some(&topology), primary, &again), Err(OrderError::Unchanged));
     }
 
     #[test]

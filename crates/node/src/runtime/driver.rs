@@ -235,7 +235,7 @@ impl Core {
         &self,
         log: usize,
         order: &change::Order,
-    ) -> Result<Version, change::Refusal> {
+    ) -> Result<Version, change::OrderError> {
         self.deliver(log, Event::Timer);
         self.shards.borrow_mut()[log]
             .shard
