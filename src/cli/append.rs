@@ -4,7 +4,7 @@
 //! follow the order of the lines, without gaps: after the first failed or unknown line nothing more
 //! is sent, and the remaining input counts as failed. A signal stops the reading and gives batches
 //! in flight a moment to finish. The client library does the batching and retries; `lines.rs` reads
-//! the input, and `client/json.rs` parses it for `--format json`.
+//! the input, and `lines/json.rs` parses it for `--format json`.
 
 use super::credentials::credentials;
 use super::lines::{Line, Lines, Next};

@@ -1,4 +1,4 @@
-//! How a record is printed: its value alone, or everything as JSON (`client/json.rs`).
+//! How a record is printed: its value alone, or everything as JSON (`lines/json.rs`).
 
 use clap::ValueEnum;
 pub(super) use millrace::client::json::Shown;

@@ -1,4 +1,4 @@
-//! The values of flags that are times or durations. `client/time.rs` has the rule.
+//! The values of flags that are times or durations. `client/src/time.rs` has the rule.
 
 use millrace::client::time::{bound_us, duration_us};
 use millrace::types::whole;

@@ -12,17 +12,22 @@
 //! The hub never retries a request; `lane.rs` and `reading.rs` do. All its connections go to one
 //! cluster. `scouts.rs` decides when it moves to another.
 
+mod outbox;
+pub(super) mod pauses;
+pub(super) mod routes;
+pub(super) mod scouts;
+
 use super::event::{Action, Failure};
-use super::outbox::Outbox;
-use super::pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
-use super::routes::{Refusal, Routes};
-use super::scouts::{Moves, Scouts};
 use bytes::Bytes;
 use millrace_wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
 use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
+use outbox::Outbox;
+use pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
+use routes::{Refusal, Routes};
+use scouts::{Moves, Scouts};
 use std::collections::BTreeMap;
 
 /// A connection with a request in flight is probed after this much silence.
@@ -99,9 +104,9 @@ pub(super) enum News {
 /// An answer to a request other than `Metadata`.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// Done.
+    /// The node's response, and its payload.
     Ok(Body, Bytes),
-    /// Refused.
+    /// The node answered with an `Error` frame.
     Refused(Refusal),
 }
 
@@ -241,8 +246,11 @@ impl Hub {
             None if is_out_of_reach && until.plus_us(DETOUR_US) > now => {}
             None => self.dial(now, address),
         }
-        let detour = self.detour(node).filter(|_| is_out_of_reach);
-        if detour.is_none() && is_out_of_reach {
+        if !is_out_of_reach {
+            return None;
+        }
+        let detour = self.detour(node);
+        if detour.is_none() {
             // The refresh also tries the seed addresses, and one of them may reach the node.
             self.dial(now, address);
             self.refresh(now);
@@ -464,9 +472,11 @@ impl Hub {
             State::Ready => SEARCH_MOST_US,
             State::Dialing | State::Asking => backoff_us(tries),
         };
-        let tries = match link.is_slow && link.state != State::Ready {
-            true => OUT_OF_REACH,
-            false => tries.saturating_add(1),
+        // An address that was too slow to connect counts as out of reach at once.
+        let tries = if link.is_slow && link.state != State::Ready {
+            OUT_OF_REACH
+        } else {
+            tries.saturating_add(1)
         };
         self.failed
             .insert(link.address, (tries, now.plus_us(pause_us)));
@@ -699,9 +709,10 @@ impl Hub {
                 self.refresh_at = Some(now.plus_us(BACKOFF_MOST_US / 2));
             }
         }
-        match lost.is_empty() {
-            true => News::None,
-            false => News::Lost(lost),
+        if lost.is_empty() {
+            News::None
+        } else {
+            News::Lost(lost)
         }
     }
 
@@ -760,7 +771,12 @@ impl Hub {
 
     /// When `tick` has something to do.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let refresh = self.refresh_at.filter(|_| self.fatal.is_none());
+        // A session that has failed for good asks for no more metadata.
+        let refresh = if self.fatal.is_some() {
+            None
+        } else {
+            self.refresh_at
+        };
         let links = self.links.values();
         let links = links
             .flat_map(|link| [link.deadline, link.probe_at(), link.slow_at()])

@@ -6,13 +6,21 @@
 //! of a record does not grow with the shards. `lane.rs` has ordering and retries; `hub.rs` has the
 //! connections.
 
-use super::batching::{Most, NewRecord, Open, What, shard_of_key};
+pub(super) mod batching;
+pub(super) mod lane;
+mod stamps;
+
+#[cfg(test)]
+mod slow_line_tests;
+#[cfg(test)]
+mod tests;
+
 use super::codec::{Codec, Packer};
 use super::event::{Action, Event, Failure, Session};
+use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
-use super::lane::{Done, Lane};
-use super::scouts::Moves;
-use super::stamps::Stamps;
+use batching::{Most, NewRecord, Open, What, shard_of_key};
+use lane::{Done, Lane};
 use millrace_wire::body::{Append, AppendIf, Body, MetadataOk};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
@@ -21,6 +29,7 @@ use millrace_wire::limits::{
 };
 use millrace_wire::types::schedule::{Timers, Turns};
 use millrace_wire::types::{ConnectionId, Epoch, Level, Offset, ShardId, Time};
+use stamps::Stamps;
 use std::collections::{BTreeMap, VecDeque};
 
 /// While other lanes get acks, lanes without a connection look for one this often.
@@ -222,7 +231,7 @@ impl<T> Producing<T> {
             None => usize::from(shard_of_key(&record.key, shards).0),
         };
         let records = self.most_records();
-        let fits = |open: &Open<T>| open.fits(record, what, (records, most));
+        let fits = |open: &Open<T>| open.fits(record, what, records, most);
         let mut sealed = self.lanes[place]
             .open
             .as_ref()
@@ -250,7 +259,10 @@ impl<T> Producing<T> {
         if sealed || self.options.linger_us == 0 {
             self.ready.push(place);
             self.pump(now);
-        } else if let Some(due) = self.lingers_until(place).filter(|_| before == 0) {
+        } else if before == 0
+            && let Some(due) = self.lingers_until(place)
+        {
+            // The first record of a batch starts its linger time.
             self.is_stirred = true;
             self.timers.set(place, due);
         }
@@ -588,7 +600,12 @@ impl<T> Producing<T> {
 
     fn set_timer(&mut self, now: Time, place: usize) {
         let lane = &self.lanes[place];
-        let lingers = self.lingers_until(place).filter(|_| !lane.has_queued());
+        // The open batch cannot be sent before the sealed ones, however long it has lingered.
+        let lingers = if lane.has_queued() {
+            None
+        } else {
+            self.lingers_until(place)
+        };
         // Set no timer for a retry or linger time that has passed. Such a batch is waiting for a
         // response or a connection, and either event wakes the session.
         let ahead = [lane.retry_at(), lingers].into_iter().flatten();
@@ -683,11 +700,3 @@ impl<T> Session for Producing<T> {
         self.hub.problem()
     }
 }
-
-#[cfg(test)]
-#[path = "producing_tests.rs"]
-mod tests;
-
-#[cfg(test)]
-#[path = "slow_line_tests.rs"]
-mod slow_line_tests;

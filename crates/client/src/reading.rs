@@ -11,15 +11,20 @@
 //! node had mirrored by then. That holds only if the node is current. A *confirmed* reader makes
 //! sure of it: it reads where appends go, and a majority confirms each answer.
 
+mod last_batch;
+pub(super) mod records;
+
+#[cfg(test)]
+mod tests;
+
 use super::codec::{self, CodecError};
 use super::event::{Action, Event, Failure, Session};
+use super::hub::pauses::pause_us;
+use super::hub::routes::Refusal;
+use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
-use super::last_batch::{Held, LastBatch};
-use super::pauses::pause_us;
-use super::records::{RecordBatch, tied};
-use super::routes::Refusal;
-use super::scouts::Moves;
 use bytes::Bytes;
+use last_batch::{Held, LastBatch};
 use millrace_wire::batch::{self, BatchPrefix};
 use millrace_wire::body::{Body, CONFIRMED, Find, MetadataOk, Read, ReadOk};
 use millrace_wire::code::{CUT_OFF, Code, Retry};
@@ -28,6 +33,7 @@ use millrace_wire::record;
 use millrace_wire::types::{
     ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Tick, Time,
 };
+use records::{RecordBatch, tied};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
@@ -62,7 +68,7 @@ pub enum At {
 /// Settings of a reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReaderOptions {
-    /// The shard.
+    /// The shard to read. A reader reads exactly one.
     pub shard: ShardId,
     /// The origin to read. None: the log that this cluster's clients append to.
     pub origin: Option<OriginId>,
@@ -103,7 +109,7 @@ impl ReaderOptions {
 /// What a reader has for the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Records.
+    /// The next records, in the order of the log.
     Batch(RecordBatch),
     /// No more records. The node confirmed this after the application asked for a batch.
     End,
@@ -588,8 +594,13 @@ impl Reading {
         // Only a fully valid response changes the reader's position and `not_before`.
         let mut not_before = self.not_before;
         let (batches, end, tick) = self.decode(offset, payload, &mut not_before)?;
-        let cut_epoch = batches.last().map(|batch| batch.epoch);
-        let cut_epoch = cut_epoch.filter(|_| self.is_sparing && end < ok.next);
+        // A reader that spares memory may decode only the first batches of an answer.
+        let is_cut = self.is_sparing && end < ok.next;
+        let cut_epoch = if is_cut {
+            batches.last().map(|batch| batch.epoch)
+        } else {
+            None
+        };
         if end <= offset || end != ok.next && cut_epoch.is_none() {
             let (offset, what) = (offset.0, "the batches are not the ones asked for");
             return Err(Failure::Damaged { offset, what });
@@ -632,7 +643,7 @@ impl Reading {
             end = Some(prefix.end_offset());
             if prefix.record_count > 0 && prefix.end_offset() > from {
                 tick = prefix.tick;
-                let batch = self.decode_batch((from, not_before), &prefix, &whole)?;
+                let batch = self.decode_batch(from, not_before, &prefix, &whole)?;
                 unpacked += batch.as_ref().map_or(0, |batch| batch.body.len());
                 batches.extend(batch);
             }
@@ -643,7 +654,8 @@ impl Reading {
     /// Decodes a batch, skipping records before the start offset or time. `None` if none remain.
     fn decode_batch(
         &self,
-        (from, not_before): (Offset, &mut Option<u64>),
+        from: Offset,
+        not_before: &mut Option<u64>,
         prefix: &BatchPrefix,
         whole: &Bytes,
     ) -> Result<Option<RecordBatch>, Failure> {
@@ -711,7 +723,9 @@ impl Reading {
             }));
         }
         let retry = Some(self.retry_at).filter(|at| *at > now);
-        let wanted = self.wanted.filter(|_| waits && self.outcome.is_none());
+        // The deadline of a call matters only while the call has nothing to return.
+        let still_waits = waits && self.outcome.is_none();
+        let wanted = if still_waits { self.wanted } else { None };
         let times = [retry, wanted, self.hub.retry_at(now)];
         self.wake_at = times.into_iter().flatten().min();
     }
@@ -785,7 +799,3 @@ impl Session for Reading {
         self.hub.problem()
     }
 }
-
-#[cfg(test)]
-#[path = "reading_tests.rs"]
-mod tests;

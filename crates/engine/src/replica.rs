@@ -6,27 +6,21 @@
 //! [`Replica::poll`] until it returns none. When [`Replica::poll_timeout`] is due, the owner calls
 //! [`Replica::on_time`].
 //!
-//! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`.
+//! A cluster has *nodes*. A log's *voters* are the nodes whose votes and acks count. Its *members*
+//! are the nodes that get its blocks: the voters, and any learners. In a resized cluster, a log's
+//! *roster* says which nodes those are.
+//!
+//! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`. To follow
+//! an election, read `election.rs`, then `election/opening.rs`.
 
 pub mod admit;
 
 mod config;
-mod confirming;
-mod copying;
-mod doubts;
 mod election;
 mod follower;
-mod fresh_epoch;
-mod gathering;
-mod handover;
 mod leader;
-mod member;
-mod moves;
-mod opening;
 mod output;
-mod pausing;
 mod pending;
-mod promises;
 mod repair;
 mod roster;
 mod state;
@@ -35,13 +29,13 @@ mod view;
 pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Pulses, Refused, SendRun};
 pub use config::{Config, Membership};
-pub use confirming::{Confirmation, Ticket};
-pub use doubts::DoubtView;
+pub use election::doubts::DoubtView;
+pub use election::fresh_epoch::fresh_epoch;
 pub use follower::PAUSED_THERE;
-pub use fresh_epoch::fresh_epoch;
+pub use leader::confirming::{Confirmation, Ticket};
 pub use leader::empty_run;
-pub use member::link_view;
-pub use moves::Obstacle;
+pub use leader::member::link_view;
+pub use leader::moves::Obstacle;
 pub use output::{Following, Output, Promise, Role, SaveToken, ServeFetch, Verdict, with_run};
 pub use pending::Pending;
 pub use repair::{Damaged, RepairResult};
@@ -50,6 +44,7 @@ pub use view::LogView;
 use crate::faults::{Fault, active};
 use crate::link::Cause;
 use admit::Run;
+use election::opening::Phase;
 use follower::Follower;
 use leader::Leader;
 use millrace_wire::block::BlockHeader;
@@ -58,9 +53,8 @@ use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Group, Listed, Roster};
+use millrace_wire::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
-use opening::Phase;
 use repair::Repairs;
 use roster::Change;
 use state::State;
@@ -80,12 +74,12 @@ impl Replica {
     /// A replica whose log is still being recovered.
     ///
     /// # Panics
-    /// If this node or the preferred leader is not a member. Also if several nodes may lead a mesh
-    /// log, or a log with fewer than three members.
+    /// If this node or the preferred leader is not a voter. Also if several nodes may lead a mesh
+    /// log, or a log with fewer than three voters.
     pub fn new(config: Config) -> Replica {
-        let members = &config.members;
-        assert!(members.contains(&config.node) && members.contains(&config.leader));
-        assert!(!config.electing || !config.mesh && members.len() >= 3);
+        let voters = &config.voters;
+        assert!(voters.contains(&config.node) && voters.contains(&config.leader));
+        assert!(!config.electing || !config.mesh && voters.len() >= 3);
         Replica {
             follower: Follower::new(&config),
             leader: Leader::new(&config),
@@ -98,12 +92,14 @@ impl Replica {
     /// Recovery found this roster. Call it before [`Replica::started`].
     pub fn recovered_roster(&mut self, saved: Option<Roster>, log: &dyn LogView) {
         let (config, is_saved) = (self.state.config(), saved.is_some());
-        let first = Roster::first(&config.members, config.log.shard);
-        let listed = config.listed.clone();
+        let first = Roster::first(&config.voters, config.log.shard);
+        let nodes = config.cluster_nodes.clone();
         let rosters = self.state.rosters_mut();
-        let listed = rosters.take_listed().or(listed);
+        let nodes = rosters.take_cluster_nodes().or(nodes);
         rosters.start(saved.or(first), is_saved);
-        listed.into_iter().for_each(|it| rosters.list(it));
+        if let Some(nodes) = nodes {
+            rosters.set_cluster_nodes(nodes);
+        }
         if rosters.is_resized() {
             self.follow_roster(log);
         }
@@ -157,7 +153,7 @@ impl Replica {
 
     /// The durable end of the log moved.
     pub fn durable(&mut self, now: Time, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let end = log.durable_end();
         let is_reached = |doubt: Doubt| (log.epoch_before(end), end) >= doubt.position();
         if self.state.tail().doubt.is_some_and(is_reached) || active(Fault::DoubtEndsEarly) {
@@ -169,7 +165,7 @@ impl Replica {
 
     /// An [`Output::Save`] is on disk.
     pub fn saved(&mut self, now: Time, token: SaveToken, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         let was_whole = state.is_whole();
         let Some(is_new_roster) = state.saved(token) else {
@@ -219,14 +215,14 @@ impl Replica {
 
     /// Advances the time. Call it before trusting [`Replica::role`]: a leader's lease may have
     /// expired while the process was stalled.
-    pub fn look(&mut self, now: Time) {
+    pub fn advance_time(&mut self, now: Time) {
         self.state.set_time(now);
         self.leader.check_expiry(&mut self.state);
     }
 
     /// Handles the timers that are due.
     pub fn on_time(&mut self, now: Time, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         self.follower.on_time(&mut self.state, log);
         self.leader.on_time(&mut self.state, log);
     }
@@ -286,7 +282,7 @@ impl Replica {
         let state = &mut self.state;
         state.set_time(now);
         let config = state.config();
-        let is_resized = config.listed.is_some() || state.rosters().is_resized();
+        let is_resized = config.cluster_nodes.is_some() || state.rosters().is_resized();
         if peer == config.node || !is_resized && !config.is_voter(peer) {
             return state.close(connection, Code::WrongNode);
         }
@@ -320,7 +316,7 @@ impl Replica {
 
     /// A part of a frame arrived. That is a sign of life, and the sender must learn of it.
     pub fn receiving(&mut self, now: Time, connection: ConnectionId, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         self.repairs.receiving(connection, state);
         self.leader.receiving(connection, state);
@@ -352,7 +348,7 @@ impl Replica {
 
     /// A frame without payload arrived.
     pub fn on_body(&mut self, now: Time, connection: ConnectionId, body: &Body, log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         let peer = self.follower.peer_of(connection);
         let dialed = self.leader.link_on(connection).is_some();
@@ -421,7 +417,7 @@ impl Replica {
         headers: Option<&[BlockHeader]>,
         log: &dyn LogView,
     ) -> Verdict {
-        self.look(now);
+        self.advance_time(now);
         let state = &mut self.state;
         let (run, committed_end) = match body {
             Body::Replicate(body) => {
@@ -442,11 +438,17 @@ impl Replica {
         verdict
     }
 
-    /// Completes an [`Output::SendRun`]. `run` is the headers of the queued blocks and the size of
-    /// their buffer. The headers are empty if no block fitted or could be read.
-    pub fn run_sent(&mut self, now: Time, connection: ConnectionId, run: (&[BlockHeader], usize)) {
+    /// Completes an [`Output::SendRun`]. The blocks with these `headers` are queued, in a buffer of
+    /// `buffer_bytes`. The headers are empty if no block fitted or could be read.
+    pub fn run_sent(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        headers: &[BlockHeader],
+        buffer_bytes: usize,
+    ) {
         if let Some(link) = self.leader.link_on(connection) {
-            link.sent(now, run.0, run.1);
+            link.sent(now, headers, buffer_bytes);
         }
     }
 
@@ -461,9 +463,9 @@ impl Replica {
 // Rosters.
 impl Replica {
     /// The cluster is resized, and has these nodes.
-    pub fn list(&mut self, listed: Listed, log: &dyn LogView) {
+    pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes, log: &dyn LogView) {
         let was_resized = self.state.rosters().is_resized();
-        self.state.rosters_mut().list(listed);
+        self.state.rosters_mut().set_cluster_nodes(nodes);
         if !was_resized && self.state.is_started() {
             // A log with a roster keeps its voters, and its leader.
             if self.roster().is_none() {
@@ -493,13 +495,12 @@ impl Replica {
 
     /// The roster that counts; none unless the cluster is resized and this node knows one.
     pub fn roster(&self) -> Option<&Roster> {
-        let rosters = self.state.rosters();
-        rosters.current().filter(|_| rosters.is_resized())
+        self.state.rosters().if_resized()
     }
 
     /// The nodes of a resized cluster.
-    pub fn listed(&self) -> Option<&[NodeId]> {
-        self.state.rosters().listed()
+    pub fn cluster_nodes(&self) -> Option<&[NodeId]> {
+        self.state.rosters().cluster_nodes()
     }
 
     /// Whether this node takes no part in the log of its resized cluster.
@@ -509,9 +510,10 @@ impl Replica {
 
     /// What this leader's move waits for.
     pub fn obstacle(&self) -> Option<Obstacle> {
-        self.leader
-            .is_open()
-            .then(|| self.leader.moves().obstacle())?
+        if !self.leader.is_open() {
+            return None;
+        }
+        self.leader.moves().obstacle()
     }
 
     fn advance_roster(&mut self, log: &dyn LogView) {
@@ -575,7 +577,7 @@ impl Replica {
 
     /// Fetches damaged blocks from another member, unless a fetch is in flight.
     pub fn repair(&mut self, now: Time, damaged: &[Damaged], log: &dyn LogView) {
-        self.look(now);
+        self.advance_time(now);
         let follows = self.leader.phase() == Phase::Idle;
         let sources = if follows {
             Vec::from_iter(self.follower.followed())
@@ -723,7 +725,7 @@ impl Replica {
         repair::serve_repair(connection, fetch, end, &mut self.state, log);
     }
 
-    /// The settings.
+    /// The settings, with the voters of the current roster.
     pub fn config(&self) -> &Config {
         self.state.config()
     }
@@ -936,34 +938,8 @@ impl Replica {
 }
 
 #[cfg(test)]
-mod cause_tests;
-#[cfg(test)]
-mod commit_tests;
-#[cfg(test)]
-mod election_tests;
-#[cfg(test)]
-mod exchange_tests;
-#[cfg(test)]
-mod flow_tests;
-#[cfg(test)]
-mod follower_tests;
-#[cfg(test)]
-mod hostile_tests;
-#[cfg(test)]
-mod link_tests;
-#[cfg(test)]
-mod mesh_tests;
-#[cfg(test)]
-mod opening_tests;
-#[cfg(test)]
-mod repair_tests;
-#[cfg(test)]
-mod slow_line_tests;
-#[cfg(test)]
-mod soak_tests;
-#[cfg(test)]
-mod space_tests;
-#[cfg(test)]
 pub(crate) mod test_kit;
 #[cfg(test)]
 mod test_log;
+#[cfg(test)]
+mod tests;

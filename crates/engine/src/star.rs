@@ -28,7 +28,7 @@ use crate::faults::{Fault, active};
 use crate::link::{LinkView, Refused};
 use crate::replica::admit::Place;
 use crate::replica::{self, LogView, Replica, Role, Verdict};
-use change::{Order, Refusal};
+use change::{Order, OrderError};
 use choice::Choice;
 use feeds::Feeds;
 use millrace_wire::block::BlockHeader;
@@ -48,8 +48,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub struct Star {
     config: Config,
-    /// Its `members` are all nodes of this cluster, whichever of them hold the log.
     set: replica::Config,
+    /// All nodes of this cluster, whichever of them hold the log.
+    nodes: Vec<NodeId>,
     standing: Standing,
     node: NodeView,
     sources: Sources,
@@ -72,7 +73,9 @@ pub struct Star {
     settled_at: Time,
     /// Nodes of this cluster that reported being mirrors while this log was one too.
     fellow_mirrors: BTreeSet<NodeId>,
-    state: (MirrorState, Time),
+    state: MirrorState,
+    /// When the name of `state` last changed.
+    state_since: Time,
 }
 
 // Events.
@@ -82,6 +85,7 @@ impl Star {
         Star {
             standing: Standing::new(&config, None, Version(0)),
             mirror: Mirror::new(&set),
+            nodes: set.voters.clone(),
             config,
             set,
             node: NodeView::default(),
@@ -97,12 +101,13 @@ impl Star {
             asks_join: false,
             settled_at: Time(0),
             fellow_mirrors: BTreeSet::new(),
-            state: Default::default(),
+            state: MirrorState::default(),
+            state_since: Time(0),
         }
     }
 
     /// Advances the time. Call it before each event.
-    pub fn look(&mut self, now: Time) {
+    pub fn advance_time(&mut self, now: Time) {
         self.now = self.now.max(now);
     }
 
@@ -115,9 +120,11 @@ impl Star {
         log: &dyn LogView,
     ) {
         self.standing = Standing::new(&self.config, known, joined);
-        (self.running, self.settled_at, self.state.1) = (true, self.now, self.now);
+        self.running = true;
+        self.settled_at = self.now;
+        self.state_since = self.now;
         replica.set_membership(self.standing.membership(log));
-        self.follow_list(replica);
+        self.follow_cluster_nodes(replica);
         if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
             self.asks_until = self.now.plus_us(STAR_START_MS * 1000);
             self.watch(log);
@@ -213,7 +220,7 @@ impl Star {
                 if peer.cluster == self.config.cluster && self.sources.is_empty() {
                     // A node of this cluster is in a star that this log does not know yet. Ask the
                     // cluster's nodes for the topology.
-                    self.follow_list(replica);
+                    self.follow_cluster_nodes(replica);
                     self.watch(log);
                 }
                 self.feeds
@@ -300,8 +307,14 @@ impl Star {
     }
 
     /// See [`Replica::run_sent`].
-    pub fn run_sent(&mut self, connection: ConnectionId, run: (&[BlockHeader], usize)) {
-        self.feeds.run_sent(self.now, connection, run);
+    pub fn run_sent(
+        &mut self,
+        connection: ConnectionId,
+        headers: &[BlockHeader],
+        buffer_bytes: usize,
+    ) {
+        self.feeds
+            .run_sent(self.now, connection, headers, buffer_bytes);
     }
 
     /// Lets the feeds ask again for blocks that found no room.
@@ -328,8 +341,14 @@ impl Star {
 
     /// When to poll again.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let due = self.sources.due().into_iter().chain(self.mirror.due());
-        self.running.then(|| due.min())?
+        if !self.running {
+            return None;
+        }
+        self.sources
+            .due()
+            .into_iter()
+            .chain(self.mirror.due())
+            .min()
     }
 
     fn is_intake(&self, connection: ConnectionId) -> bool {
@@ -357,10 +376,11 @@ impl Star {
             self.mirror.forget();
         }
         self.mirror.advance(now, replica, log, &mut self.out);
-        let is_new_list = self.follow_list(replica);
+        let has_new_nodes = self.follow_cluster_nodes(replica);
         self.learn_locally(replica, log);
         let watches = !self.sources.is_empty() || self.standing.known().is_some();
-        if is_new_list && watches || self.asks_join != self.needs_join() && !self.sources.is_empty()
+        if has_new_nodes && watches
+            || self.asks_join != self.needs_join() && !self.sources.is_empty()
         {
             self.watch(log);
         }
@@ -391,22 +411,35 @@ impl Star {
         report.topology = correction;
         self.feeds
             .report(now, &report, standing.known(), &self.set, &mut self.out);
-        let share = |cluster| standing.share(cluster, report.committed_end, report.sound);
-        let share = |cluster| share(cluster).filter(|_| !replica.is_idle());
+        let share = |cluster| {
+            // An idle log offers no blocks, even if it still has some.
+            if replica.is_idle() {
+                return None;
+            }
+            standing.share(cluster, report.committed_end, report.sound)
+        };
         self.feeds.send(now, share, &self.set, log, &mut self.out);
     }
 
     /// Takes over the nodes of a resized cluster. Returns whether they have changed.
-    fn follow_list(&mut self, replica: &Replica) -> bool {
-        let changed = replica.listed().filter(|it| *it != self.set.members);
-        changed.map(|it| self.set.members = it.to_vec()).is_some()
+    fn follow_cluster_nodes(&mut self, replica: &Replica) -> bool {
+        match replica.cluster_nodes() {
+            Some(nodes) if nodes != self.nodes => {
+                self.nodes = nodes.to_vec();
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Orders the topology change for nodes that have moved, come or gone, if this log takes orders
     /// now. Returns the correction for this node's reports; see `addresses.rs`.
     fn follow_addresses(&mut self, replica: &Replica, log: &dyn LogView) -> Option<Topology> {
-        let known = self.standing.known();
-        let known = known.filter(|_| self.set.log.shard == ShardId(0))?;
+        // Shard 0 decides every change of the topology.
+        if self.set.log.shard != ShardId(0) {
+            return None;
+        }
+        let known = self.standing.known()?;
         let here = self.config.cluster;
         let correction = addresses::corrected(known, here, &self.node.neighbours);
         if replica.role() == Role::Leader && !self.is_busy(log) {
@@ -414,7 +447,8 @@ impl Star {
             let reports = reports.filter(|it| it.cluster != here && it.reign == known.reign);
             let is_due = reports.clone().any(|it| it.topology.is_some());
             let reported = is_due.then(|| addresses::reported(known, reports));
-            let resized = addresses::resized(known, here, &self.node.neighbours, replica.listed());
+            let resized =
+                addresses::resized(known, here, &self.node.neighbours, replica.cluster_nodes());
             if let Some(mut next) = correction.clone().or(reported.flatten()).or(resized) {
                 next.version = next.version.next();
                 self.ordered = Some(next);
@@ -434,7 +468,10 @@ impl Star {
 
     /// Learns from the log's own blocks, and from the other logs of this node.
     fn learn_locally(&mut self, replica: &mut Replica, log: &dyn LogView) {
-        if let Some(logged) = log.topology().filter(|_| !replica.is_idle()) {
+        // The blocks that an idle log still has are no longer kept equal to the leader's.
+        if !replica.is_idle()
+            && let Some(logged) = log.topology()
+        {
             if self.standing.knows(logged) && logged.block < log.durable_end() {
                 // The block holds the known topology, so it is committed. Do not wait for a
                 // heartbeat to say so: the leader that committed it may never send another.
@@ -525,7 +562,7 @@ impl Star {
                 add(OriginId(0), NodeId(index), Some(address.clone()));
             }
         }
-        for node in self.set.members.iter().filter(|it| **it != self.set.node) {
+        for node in self.nodes.iter().filter(|it| **it != self.set.node) {
             add(self.config.cluster, *node, None);
         }
         self.sources.set(peers, &mut self.out);
@@ -565,7 +602,7 @@ impl Star {
         // This node may have forgotten votes and acks. They matter only while some node of this
         // cluster is a member, so the history counts as complete once all of them are mirrors.
         let is_mirror = |it: &NodeId| *it == self.set.node || self.fellow_mirrors.contains(it);
-        let is_between_reigns = self.set.members.iter().all(is_mirror)
+        let is_between_reigns = self.nodes.iter().all(is_mirror)
             && (!self.standing.is_primary() || self.standing.is_levelling());
         if is_between_reigns && self.standing.known().is_some() {
             replica.restore_history();
@@ -596,7 +633,8 @@ impl Star {
 
     fn update_state(&mut self, replica: &Replica, log: &dyn LogView) {
         if !self.is_mirror() || replica.is_idle() {
-            self.state = (MirrorState::NoSource, self.now);
+            self.state = MirrorState::NoSource;
+            self.state_since = self.now;
             return;
         }
         let state = match self.choice(replica, log).state() {
@@ -607,8 +645,8 @@ impl Star {
         if state == MirrorState::Replicating {
             self.settled_at = self.now;
         }
-        if core::mem::replace(&mut self.state.0, state).name() != state.name() {
-            self.state.1 = self.now;
+        if core::mem::replace(&mut self.state, state).name() != state.name() {
+            self.state_since = self.now;
             let text = format!("mirror is {}: {}", state.name(), self.cause(replica, log));
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
@@ -630,7 +668,7 @@ impl Star {
             return false;
         }
         let differs = self.mirror.diverged_at().is_some();
-        let (reign, nodes) = (self.standing.reign(), self.set.members.len());
+        let (reign, nodes) = (self.standing.reign(), self.nodes.len());
         let own = self
             .sources
             .seen()
@@ -684,22 +722,24 @@ impl Star {
         replica: &Replica,
         log: &dyn LogView,
     ) -> Option<core::ops::Range<BlockNo>> {
+        if replica.is_idle() {
+            return None;
+        }
         let sound = self.is_sound(replica, log);
-        let share = self
-            .standing
-            .share(cluster, replica.high_watermark(), sound);
-        share.filter(|_| !replica.is_idle())
+        self.standing
+            .share(cluster, replica.high_watermark(), sound)
     }
 
     fn report(&self, replica: &Replica, log: &dyn LogView) -> Report {
         let leads = replica.role() == Role::Leader;
         // An idle log offers no blocks, even if it still has some.
-        let (log_start, committed_end) = match replica.is_idle() {
-            true => (BlockNo(0), BlockNo(0)),
-            false => (log.log_start(), replica.high_watermark()),
+        let (log_start, committed_end) = if replica.is_idle() {
+            (BlockNo(0), BlockNo(0))
+        } else {
+            (log.log_start(), replica.high_watermark())
         };
         let fed = if self.is_mirror() {
-            self.state.0 == MirrorState::Replicating
+            self.state == MirrorState::Replicating
         } else {
             replica.epoch_known_open(self.now).is_some()
         };
@@ -732,12 +772,12 @@ impl Star {
         order: &Order,
         replica: &mut Replica,
         log: &dyn LogView,
-    ) -> Result<Version, Refusal> {
+    ) -> Result<Version, OrderError> {
         if self.set.mesh {
-            return Err(Refusal::Mesh);
+            return Err(OrderError::Mesh);
         }
         if !self.running {
-            return Err(Refusal::Busy);
+            return Err(OrderError::Busy);
         }
         let (known, version) = (self.standing.known(), self.standing.version());
         let leads = replica.role() == Role::Leader;
@@ -748,32 +788,34 @@ impl Star {
             if let Some(primary) = leader.or(leads.then_some(self.config.cluster))
                 && self.standing.removed_at().is_none()
             {
-                return Err(Refusal::PrimaryAnswers(primary));
+                return Err(OrderError::PrimaryAnswers(primary));
             }
             self.learn(&next.placed(known, BlockNo(0), Epoch(0)), replica, log);
             return Ok(next.version);
         }
         let next = change::next(known, self.config.cluster, order)?;
-        let own = next.cluster(self.config.cluster).ok_or(Refusal::NoStar)?;
-        let nodes = replica.listed().unwrap_or(&self.set.members);
+        let own = next
+            .cluster(self.config.cluster)
+            .ok_or(OrderError::NoStar)?;
+        let nodes = replica.cluster_nodes().unwrap_or(&self.nodes);
         if !own.nodes.iter().map(|it| &it.id).eq(nodes) {
-            return Err(Refusal::BadNodes(own.id));
+            return Err(OrderError::BadNodes(own.id));
         }
         if !leads {
-            return Err(Refusal::NotLeader);
+            return Err(OrderError::NotLeader);
         }
         if self.is_busy(log) {
-            return Err(Refusal::Busy);
+            return Err(OrderError::Busy);
         }
         if let Order::Switch(to) = order {
             let is_near = |(cluster, feed): &(OriginId, LinkView)| {
                 cluster == to && feed.lag_us.is_some_and(|us| us < SWITCH_LAG_MS * 1000)
             };
             if !self.feeds.views(self.now, log).iter().any(is_near) {
-                return Err(Refusal::Behind(*to));
+                return Err(OrderError::Behind(*to));
             }
             if replica.epoch().0 > SWITCH_EPOCH_MAX {
-                return Err(Refusal::NoEpochs);
+                return Err(OrderError::NoEpochs);
             }
         }
         Ok(self.ordered.insert(next).version)
@@ -800,6 +842,8 @@ impl Star {
         if self.standing.is_levelling() {
             return self.standing.known().filter(|it| it.version > logged);
         }
+        // Shard 0 commits a change first, and the other leaders copy it from their own node. So one
+        // commit decides for all shards, and a crash cannot leave a change half decided.
         let all = [
             self.ordered.as_ref(),
             self.node.newest.as_ref().filter(follows),
@@ -844,9 +888,10 @@ impl Star {
 
     /// For a log that is idle and a mirror: a connected node that holds it, if possible a fed one.
     pub fn holder(&self, replica: &Replica) -> Option<NodeId> {
-        let roster = replica
-            .roster()
-            .filter(|_| replica.is_idle() && self.is_mirror())?;
+        if !replica.is_idle() || !self.is_mirror() {
+            return None;
+        }
+        let roster = replica.roster()?;
         let holders = self
             .sources
             .seen()
@@ -879,9 +924,10 @@ impl Star {
             None => String::new(),
         };
         let known = self.standing.known();
-        let held = match replica.is_idle() {
-            true => known.filter(|it| it.is_written()).map(|it| it.version),
-            false => Some(self.standing.held(replica.high_watermark(), log)),
+        let held = if replica.is_idle() {
+            known.filter(|it| it.is_written()).map(|it| it.version)
+        } else {
+            Some(self.standing.held(replica.high_watermark(), log))
         };
         let mirrors = self.is_mirror() && !replica.is_idle();
         Status {
@@ -910,7 +956,7 @@ impl Star {
 
     /// What the mirror's state means, and its fix.
     fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
-        match (self.state.0, self.choice(replica, log).stall()) {
+        match (self.state, self.choice(replica, log).stall()) {
             (MirrorState::Stalled, Some(stall)) => stall.to_owned(),
             (state, _) => state.cause(),
         }
@@ -922,16 +968,16 @@ impl Star {
     }
 
     fn mirror_view(&self, now: Time, replica: &Replica, log: &dyn LogView) -> MirrorView {
-        let (state, since) = self.state;
+        let state = self.state;
         // A leader with a topology is sound, unless a forced promotion has started its reign.
         let primary = self.standing.known().map(|it| it.primary);
         let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
             Some(it.cluster) == primary && it.leads.0 > 0 && !it.sound && it.reign.0 == 0
         });
         let cause = match (state, self.sources.refusal()) {
-            (MirrorState::NoSource, _) if has_forgotten => Refusal::LostStar.to_string(),
+            (MirrorState::NoSource, _) if has_forgotten => OrderError::LostStar.to_string(),
             (MirrorState::NoSource, Some(refusal)) => refusal,
-            _ if self.standing.known().is_none() => Refusal::NoStar.to_string(),
+            _ if self.standing.known().is_none() => OrderError::NoStar.to_string(),
             _ => self.cause(replica, log),
         };
         let reached = log
@@ -946,7 +992,7 @@ impl Star {
         MirrorView {
             state,
             cause,
-            since_us: now.since_us(since),
+            since_us: now.since_us(self.state_since),
             source: self.mirror.source().map(|it| it.0),
             lag_records: lag.filter(|lag| is_comparable || *lag > 0),
             hears_leader: leader.is_some(),

@@ -5,7 +5,7 @@
 
 use crate::cli::Failure;
 use crate::cli::nodes;
-use millrace::star::change::Refusal;
+use millrace::star::change::OrderError;
 use millrace::status::cluster::NoStatus;
 use millrace::status::problems::Problem;
 use millrace::status_json::{Log, LogStar, Role, Roster, Settings, Status};
@@ -214,12 +214,12 @@ impl Watch {
     }
 
     /// The topology with the highest version that any node has reported.
-    pub(super) fn topology(&self) -> Result<&Topology, Refusal> {
-        self.newest.as_ref().ok_or(Refusal::NoStar)
+    pub(super) fn topology(&self) -> Result<&Topology, OrderError> {
+        self.newest.as_ref().ok_or(OrderError::NoStar)
     }
 
     /// Waits for the nodes that are still silent or recovering, unless a topology is known.
-    pub(super) fn find_topology(&mut self) -> Result<(), Refusal> {
+    pub(super) fn find_topology(&mut self) -> Result<(), OrderError> {
         self.wait(PATIENCE, |it| {
             it.newest.is_some() || it.is_complete() && it.all().all(Seen::is_recovered)
         });

@@ -108,6 +108,12 @@ rules! {
         "A mirror that was away too long stops and names the missing offsets.";
     /// Such a mirror is emptied, if it really holds a block that the primary lacks.
     DIVERGED = "operating/star.md": "its logs show `diverged` if they hold unmirrored blocks";
+    /// At rest, such a reader starts again.
+    READER_OF_THE_LOSER = "operating/star.md":
+        "A reader that has read the loser's own records may get a timeout instead of `Truncated`";
+    /// With damage to a second node, the run ends and is counted as undecidable.
+    LEFT_BEHIND = "operating/star.md":
+        "A node of the promoted cluster that shows `gap` does not vote, so it counts as a lost disk";
     /// A switch to a cluster with a gap is undone by force.
     SWITCH_STOPS = "operating/star.md": "To go on sooner, promote the surviving cluster by force.";
 

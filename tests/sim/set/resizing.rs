@@ -100,7 +100,7 @@ impl World {
         let all = listed(options.members, options.members);
         let first = options.first_members.unwrap_or_default();
         for node in self.nodes_of(site) {
-            self.deliver(node, Event::Listed(all.clone()))?;
+            self.deliver(node, Event::ClusterNodes(all.clone()))?;
         }
         let machines = self.machines_of(site);
         self.start_machines(machines.start + first..machines.end)
@@ -258,6 +258,7 @@ impl World {
             checkpoint: &checkpoint,
             last_epoch,
             has_lost_checkpoint: nodes[node].blank,
+            is_harmed: excuses::MINORITY_OF_DISKS.covers(nodes[node].harm.is_harmed()),
         };
         let checker = self.checker.branch(shard, nodes[node].branch);
         let committed = checker.committed_end().checked_sub(1);

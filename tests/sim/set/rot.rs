@@ -220,8 +220,9 @@ impl World {
             .rng
             .pick(&[128, image.chained(block)?.padded_len as u64]);
         let name = FileName::Segment(BlockNo(base));
-        self.nodes[node].disk.content(name)?;
-        Some((name, position + self.chaos.rng.below(len)))
+        let file_len = self.nodes[node].disk.content(name)?.len();
+        let position = position + self.chaos.rng.below(len);
+        (position < file_len).then_some((name, position))
     }
 
     /// A mesh leader waits for no vote, so the manual covers only its recorded blocks. And no other
@@ -331,7 +332,7 @@ impl World {
             self.shards()
                 .map(|it| self.checker.current(it).committed_end()),
         );
-        for pass in 0..2 {
+        for pass in 0..3 {
             let before = self.scrubs()?;
             for node in 0..self.nodes.len() {
                 self.deliver(node, Event::Scrub { read: true })?;
@@ -344,8 +345,11 @@ impl World {
                     Ok(ended && passes.iter().all(|(_, open, _)| *open == 0))
                 },
             )?;
-            for (node, (_, _, found)) in self.scrubbed().into_iter().zip(self.scrubs()?) {
-                ensure(pass == 0 || found == 0, Name::BytesDiffer, || {
+            // The second pass may have begun before the last repair.
+            let scrubs = self.scrubs()?;
+            let is_clean = pass > 0 && scrubs.iter().all(|(.., found)| *found == 0);
+            for (node, (_, _, found)) in self.scrubbed().into_iter().zip(scrubs) {
+                ensure(pass < 2 || found == 0, Name::BytesDiffer, || {
                     format!("node {node}: the pass after the repairs finds {found}")
                 })?;
                 // If a leader lost its tail, unrepaired damage may remain past its log end.
@@ -356,6 +360,9 @@ impl World {
                     format!("node {node}: sound up to {end} of {committed} after {REST_WITHIN_US}")
                 })?;
                 at.rot = Rot::default();
+            }
+            if is_clean {
+                break;
             }
         }
         Ok(())

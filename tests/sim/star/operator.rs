@@ -104,6 +104,19 @@ impl Operator {
         })
     }
 
+    /// Whether a shard of the primary has no leader, one damaged replica, and another that the
+    /// promotion left behind with a gap.
+    fn has_lost_two_ways(&self) -> bool {
+        let has_gap = |it: &Node| matches!(it.state(), Some(MirrorState::Gap(..)));
+        self.world.shards().any(|shard| {
+            let set = self.world.set(self.world.primary(), shard);
+            let logs = || set.iter().map(|log| &self.world.nodes[*log]);
+            self.leader(shard).is_none()
+                && logs().any(has_gap)
+                && logs().any(|it| it.has_lost_blocks() && !has_gap(it))
+        })
+    }
+
     fn describe(&self) -> String {
         let line = |(log, it): (usize, &Node)| match it.live() {
             None => format!("\n  n{log} is down"),
@@ -153,7 +166,14 @@ impl Operator {
         self.world.note(format_args!("operator waits for {what}"));
         while !attempt(self)? {
             let waited_us = self.world.now_us - since_us;
-            ensure(waited_us < STUCK_US, Name::Stuck, || {
+            let is_excused =
+                waited_us >= STUCK_US && excuses::LEFT_BEHIND.covers(self.has_lost_two_ways());
+            let name = if is_excused {
+                Name::Undecidable
+            } else {
+                Name::Stuck
+            };
+            ensure(waited_us < STUCK_US, name, || {
                 format!("waiting for {what} since {since_us}:{}", self.describe())
             })?;
             if waited_us >= CALM_AFTER_US {

@@ -13,6 +13,18 @@
 //! the time for which it must stay caught up before it leads again. Otherwise a node that keeps
 //! crashing would cause one outage after another.
 
+mod copying;
+pub(super) mod doubts;
+pub(super) mod fresh_epoch;
+mod gathering;
+pub(super) mod opening;
+pub(super) mod promises;
+
+#[cfg(test)]
+mod opening_tests;
+#[cfg(test)]
+mod tests;
+
 use super::{Config, Promise};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::types::{Epoch, LogId, NodeId, Time};
@@ -154,7 +166,7 @@ impl Election {
             has_deferred: false,
         });
         let own = turn(config.node, node);
-        let earlier = config.members.iter().filter(|it| turn(**it, node) < own);
+        let earlier = config.voters.iter().filter(|it| turn(**it, node) < own);
         let wait_us = earlier.count() as u64 * self.shortest_us / TURNS;
         self.due = self.due.min(now.plus_us(wait_us));
     }

@@ -7,10 +7,14 @@
 //! the leader's. Neither acks nor the high watermark pass it, so a stale suffix is never
 //! acknowledged or committed. `admit.rs` has the rules for runs, `promises.rs` those for votes.
 
+mod pausing;
+
+#[cfg(test)]
+mod tests;
+
 use super::admit::{self, Place, Run};
-use super::member::{STOPPED_BY_OPERATOR, STOPPED_DIVERGED};
-use super::pausing::Pausing;
-use super::promises::Request;
+use super::election::promises::Request;
+use super::leader::member::{STOPPED_BY_OPERATOR, STOPPED_DIVERGED};
 use super::{Config, Following, LogView, State, Verdict, repair, roster};
 use crate::faults::{Fault, active};
 use crate::link::credit::{Account, NOTHING, Receiver};
@@ -26,6 +30,7 @@ use millrace_wire::message::Message;
 use millrace_wire::roster::Stamp;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use pausing::Pausing;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The cause that a follower shows when an operator paused its link at the leader.
@@ -792,8 +797,9 @@ impl Follower {
     pub fn due(&self, state: &State) -> Option<Time> {
         self.connected_leader(state)?;
         let timeout = Some(self.heard_at.plus_us(state.config().rpc_timeout_us));
-        let check = self.following.filter(|_| !self.rests());
-        let check = check.map(|_| self.pausing.due());
+        // A resting log gets no runs, so it cannot be overloaded.
+        let may_be_overloaded = self.following.is_some() && !self.rests();
+        let check = may_be_overloaded.then(|| self.pausing.due());
         let rest_ends = self.rest.map(|rest| rest.until);
         [timeout, check, rest_ends, self.pace.due()]
             .into_iter()
@@ -840,9 +846,10 @@ impl Follower {
 
     /// A resting log has not seen the latest pulses, but would have been told of a silence.
     fn silence_us(&self, now: Time) -> u64 {
-        match self.rests() {
-            true => 0,
-            false => now.since_us(self.heard_at),
+        if self.rests() {
+            0
+        } else {
+            now.since_us(self.heard_at)
         }
     }
 

@@ -7,27 +7,36 @@
 //! This file also decides when the node starts an election and when it steps down. It steps down at
 //! once if any member has voted in a higher epoch. `opening.rs` has the election steps.
 
+pub(super) mod confirming;
+pub(super) mod handover;
+pub(super) mod member;
+pub(super) mod moves;
+mod sealed;
+
+#[cfg(test)]
+mod commit_tests;
+
 use super::admit::{self, Hints, Run};
-use super::confirming::{Confirmation, Confirming, Ticket};
-use super::doubts::TailReport;
+use super::election::doubts::TailReport;
+use super::election::opening::{Opening, Phase};
 use super::election::turn;
-use super::handover::{Handover, can_replace_leader};
-use super::member::{Member, Stage, has};
-use super::moves::Moves;
-use super::opening::{Opening, Phase};
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
-use crate::link::{Cause, Link, Mode, Pulses, Refusal, credit};
+use crate::link::{Cause, Link, Mode, NackAction, Pulses};
+use confirming::{Confirmation, Confirming, Ticket};
+use handover::{Handover, can_replace_leader};
+use member::{Member, Stage, has};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{
-    Body, CreditLimits, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
+    Body, Error, Nack, Ping, Position, ReplicaHistory, Replicate, ReplicateOk, Where,
 };
 use millrace_wire::code::Code;
 use millrace_wire::limits::HEARTBEATS_TO_COMPARE;
 use millrace_wire::message::Message;
 use millrace_wire::roster::Roster;
-use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Tick, Time};
-use std::collections::VecDeque;
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use moves::Moves;
+use sealed::SealedBlocks;
 
 /// The leader's part of a replica. It is idle while the node follows.
 #[derive(Debug, Default)]
@@ -42,11 +51,7 @@ pub struct Leader {
     tell_idle_at: Time,
     /// First block of the open epoch.
     epoch_block: BlockNo,
-    /// Credit cost and last append time of the newest blocks sealed here, from `recent_first` on.
-    recent: VecDeque<(CreditLimits, Tick)>,
-    recent_first: BlockNo,
-    /// Padded bytes sealed here since the process started.
-    sealed_bytes: u64,
+    recent: SealedBlocks,
     heartbeat_at: Time,
     heartbeats: u32,
     /// While the log rests (`link/pulses.rs`): the log start that the members were told.
@@ -59,19 +64,9 @@ pub struct Leader {
 // Replication.
 impl Leader {
     pub fn sealed(&mut self, header: &BlockHeader, state: &mut State, log: &dyn LogView) {
-        if header.block.0 != self.recent_first.0 + self.recent.len() as u64 {
-            self.recent.clear();
-            self.recent_first = header.block;
-        }
-        if self.recent.len() == state.config().held_blocks {
-            self.recent.pop_front();
-            self.recent_first = self.recent_first.next();
-        }
-        let (weight, epoch) = (credit::weight(header), self.epoch());
-        self.sealed_bytes += weight.bytes;
-        // Ticks may be ahead of the clock, which would hide the lag.
-        let tick = header.last_tick.min(Tick(state.now().0));
-        self.recent.push_back((weight, tick));
+        self.recent
+            .push(header, state.now(), state.config().held_blocks);
+        let epoch = self.epoch();
         if self.phase() == Phase::Appending && header.epoch == epoch {
             assert!(
                 header.record_count == 0,
@@ -102,7 +97,7 @@ impl Leader {
             self.send(index, state, log);
             let link = self.members[index].link();
             let has_more = link.next() < send_end(state, log);
-            let lacks_credit = has_more && link.lacks_credit(self.weight(link.next()));
+            let lacks_credit = has_more && link.lacks_credit(self.recent.weight(link.next()));
             self.members[index].update_status(lacks_credit, state);
         }
         if self.is_open() && self.confirming.is_wanted() {
@@ -122,8 +117,8 @@ impl Leader {
             self.handover.advance(&self.members, state, log);
         }
         if self.is_open() && state.rosters().is_resized() {
-            let parts = (&self.members[..], &mut self.handover);
-            self.moves.advance(parts, state, log);
+            self.moves
+                .advance(&self.members, &mut self.handover, state, log);
             self.tell_idle(state, log);
         }
     }
@@ -163,12 +158,13 @@ impl Leader {
         }
         let connection = link.connection().expect("a started link is connected");
         if link.next() < log.log_start() {
-            // The blocks that the follower lacks are trimmed. It will reset its log.
+            // The blocks that the follower lacks are trimmed. A run at the log start makes it reset
+            // its log, so a reset needs no frame of its own.
             link.probe(log.log_start());
         }
         let (from, end) = (link.next(), send_end(state, log));
         assert!(self.is_open(), "blocks are sent only in an open epoch");
-        let (epoch, weight) = (self.epoch(), self.weight(from));
+        let (epoch, weight) = (self.epoch(), self.recent.weight(from));
         let link = self.members[index].link_mut();
         if from < end {
             let head = empty_run(epoch, from, state.high_watermark(), log);
@@ -180,12 +176,6 @@ impl Leader {
             link.sent_empty(state.now(), from);
             state.send(connection, head);
         }
-    }
-
-    /// The credit cost of a block that was recently sealed here.
-    fn weight(&self, block: BlockNo) -> Option<CreditLimits> {
-        let index = block.0.checked_sub(self.recent_first.0)?;
-        self.recent.get(index as usize).map(|(weight, _)| *weight)
     }
 
     /// Handles a frame without payload. Returns false if it is not meant for a leader.
@@ -248,9 +238,7 @@ impl Leader {
             state.notice(Message::AckPastEnd, text);
             return member.fail(Code::BadFrame, state);
         }
-        let slot = |block: BlockNo| block.0.saturating_sub(self.recent_first.0) as usize;
-        let below_ack = self.recent.iter().take(slot(acked));
-        for (_, tick) in below_ack.skip(slot(link.matched())) {
+        for tick in self.recent.ticks(link.matched(), acked) {
             link.record_lag(state.now().0.saturating_sub(tick.0));
         }
         assert!(
@@ -326,17 +314,18 @@ impl Leader {
         }
         let link = member.link_mut();
         match link.refused(state.now(), nack, code) {
-            Refusal::Handled => {}
-            Refusal::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
-            Refusal::Suspect => state.push(Output::Suspect { block: nack.first }),
-            Refusal::Diverged => {
+            NackAction::Handled => {}
+            NackAction::OutOfSync => link.probe(admit::step_back(log, Hints::of_nack(nack))),
+            NackAction::Suspect => state.push(Output::Suspect { block: nack.first }),
+            // The link stays paused: only an operator can choose which committed records to drop.
+            NackAction::Diverged => {
                 let (peer, at) = (link.peer(), nack.next);
                 let text = format!(
                     "node {peer} holds other committed blocks at block {at}; nothing is deleted"
                 );
                 state.notice(Message::LogsDiverged, text);
             }
-            Refusal::Fatal => member.fail(code, state),
+            NackAction::Fatal => member.fail(code, state),
         }
     }
 
@@ -385,12 +374,13 @@ impl Leader {
         state.hear(state.config().node, epoch);
         let ping = self.ping(state, log);
         for member in &mut self.members {
-            member.heartbeat(&ping, self.sealed_bytes, state);
+            member.heartbeat(&ping, self.recent.bytes(), state);
             if self.rest.is_some() {
                 member.rest(epoch, state);
             }
         }
         self.heartbeats = self.heartbeats.wrapping_add(1);
+        // Without this, an idle follower whose log differs would show only at the next append.
         if has_rested || self.heartbeats.is_multiple_of(HEARTBEATS_TO_COMPARE) {
             self.compare(state.high_watermark(), state, log);
         }
@@ -463,7 +453,7 @@ impl Leader {
     pub fn new(config: &Config) -> Leader {
         let mut leader = Leader::default();
         if config.is_candidate(config.node) {
-            let peers = config.members.iter().filter(|peer| **peer != config.node);
+            let peers = config.voters.iter().filter(|peer| **peer != config.node);
             leader.members = peers.copied().map(Member::new).collect();
         }
         leader
@@ -484,9 +474,9 @@ impl Leader {
         for peer in peers {
             let (mut member, (control, can)) = (Member::new(peer), state.rosters().peer(peer));
             member.set_capabilities(can);
-            control
-                .into_iter()
-                .for_each(|it| member.control_up(it, state));
+            if let Some(control) = control {
+                member.control_up(control, state);
+            }
             self.members.push(member);
         }
         self.members.sort_by_key(Member::id);
@@ -591,14 +581,23 @@ impl Leader {
     /// timer: the shell reports the end of the pulses.
     pub fn due(&self, follower_rests: bool, state: &State) -> Option<Time> {
         if self.phase() == Phase::Idle {
-            return self.election_at(state).filter(|_| !follower_rests);
+            return if follower_rests {
+                None
+            } else {
+                self.election_at(state)
+            };
         }
         let timeout_us = state.config().rpc_timeout_us;
+        let expires_at = if self.rest.is_some() {
+            None
+        } else {
+            self.expires_at(state)
+        };
         let links = self.members.iter().map(Member::link);
         links
             .filter_map(|link| link.timeout_at(timeout_us).or(link.dial_at()))
             .chain(self.opening.due(state))
-            .chain(self.rest.map_or_else(|| self.expires_at(state), |_| None))
+            .chain(expires_at)
             .chain(self.handover.due())
             .chain([self.heartbeat_at])
             .min()
@@ -836,6 +835,8 @@ impl Leader {
         if let Some(end) = self.committed_past_trimmed(block, state, log) {
             return state.commit(end);
         }
+        // The block may be committed without this leader knowing. So it may be truncated only once
+        // a majority is known to lack it.
         let why = format!("block {block} is damaged, and no reachable member has a copy");
         let mut successors = self.repair_sources();
         successors.retain(|(peer, _)| state.config().is_candidate(*peer));

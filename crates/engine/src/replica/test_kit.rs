@@ -35,7 +35,7 @@ pub struct Node {
     pub alive: bool,
     /// A batch of the next run that is written turns out to be damaged.
     pub damage_next: bool,
-    /// Its disk is full: no run is written.
+    /// The node's disk is full: no run is written.
     pub full: bool,
 }
 
@@ -108,9 +108,9 @@ pub fn config(node: u32, members: u32) -> Config {
         node: NodeId(node),
         leader: NodeId(1),
         electing: false,
-        members: (1..=members).map(NodeId).collect(),
+        voters: (1..=members).map(NodeId).collect(),
         halves: None,
-        listed: None,
+        cluster_nodes: None,
         new_member: false,
         mesh: false,
         initial_credit: CreditLimits {
@@ -415,7 +415,7 @@ impl Net {
                 }
                 let used = taken.iter().map(|header| header.used_len as usize).sum();
                 let held = self.buffer_bytes.max(used);
-                it.replica.run_sent(now, run.connection, (&taken, held));
+                it.replica.run_sent(now, run.connection, &taken, held);
                 if !self.stuck.contains(&run.peer) {
                     it.replica.payload_left(run.connection, used);
                 }

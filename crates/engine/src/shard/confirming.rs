@@ -2,13 +2,14 @@
 //!
 //! A write needs none of this: its commit proves the leadership. A confirmed read writes nothing,
 //! nor does a refused condition or a cursor request that changes nothing. A deposed leader would
-//! answer those from a stale log. `replica/confirming.rs` asks the majority.
+//! answer those from a stale log. `replica/leader/confirming.rs` asks the majority.
 
 use super::held::Release;
 use super::reads::{Read, Reads};
-use super::{Context, Refusal, Request, Role, View};
+use super::{Context, Request, Role, View};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::link::Refused;
 use crate::replica::{Confirmation, Ticket};
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
@@ -35,7 +36,13 @@ enum What {
     /// An answer that is already decided.
     Answer(Box<Body>),
     /// The same for a change of a cursor that is not committed, with the trim that it allows.
-    Change(Box<(Body, Option<Release>)>),
+    Change(Box<Change>),
+}
+
+#[derive(Debug)]
+struct Change {
+    body: Body,
+    release: Option<Release>,
 }
 
 impl Unconfirmed {
@@ -70,21 +77,31 @@ pub(super) fn reply(cx: &mut Context, request: Request, body: Body, deadline: Ti
 pub(super) fn reply_held(
     cx: &mut Context,
     request: Request,
-    answer: (Body, Option<Release>),
+    body: Body,
+    release: Option<Release>,
     deadline: Time,
 ) {
-    match cx.replica.config().electing {
-        true => hold(cx, request, What::Change(Box::new(answer)), deadline),
-        false => send_change(cx, request, answer),
+    if cx.replica.config().electing {
+        hold(
+            cx,
+            request,
+            What::Change(Box::new(Change { body, release })),
+            deadline,
+        );
+    } else {
+        // No other node can depose a sole candidate.
+        send_change(cx, request, body, release);
     }
 }
 
-fn send_change(cx: &mut Context, request: Request, (body, release): (Body, Option<Release>)) {
-    release.into_iter().for_each(|it| cx.held.on_answer(it));
+fn send_change(cx: &mut Context, request: Request, body: Body, release: Option<Release>) {
+    if let Some(release) = release {
+        cx.held.on_answer(release);
+    }
     cx.reply(request, body, None);
 }
 
-fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refusal) {
+fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refused) {
     match what {
         What::Change(_) => cx.refuse(request, Code::Unknown, [0; 2]),
         What::Read(..) | What::Answer(_) => cx.refuse(request, code, detail),
@@ -138,7 +155,7 @@ pub(super) fn advance(
                 match held.what {
                     What::Read(read, wait_ms) => reads.begin(cx, now, read, wait_ms, buffers),
                     What::Answer(body) => cx.reply(held.request, *body, None),
-                    What::Change(answer) => send_change(cx, held.request, *answer),
+                    What::Change(it) => send_change(cx, held.request, it.body, it.release),
                 }
                 continue;
             }
@@ -156,7 +173,7 @@ pub(super) fn advance(
 }
 
 /// Why this node can confirm nothing now. Only a log that takes the appends is current.
-fn refusal(cx: &Context) -> Option<Refusal> {
+fn refusal(cx: &Context) -> Option<Refused> {
     let not_ready = (Code::NotReady, [0; 2]);
     let of_star = cx.star.refuses_appends(&View(&cx.log));
     match cx.role() {

@@ -13,9 +13,10 @@ use super::event::BlocksWanted;
 use super::loading::Purpose;
 use super::picking::Picked;
 use super::view::View;
-use super::{Context, Event, LinkStatus, Part, Refusal, Request, Role, confirming};
+use super::{Context, Event, LinkStatus, Part, Request, Role, confirming};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::link::Refused;
 use crate::star::MirrorState;
 use crate::wal::{Common, From, Load, Loaded};
 use millrace_wire::body::{BlocksOk, ReadOk};
@@ -152,11 +153,13 @@ impl Reads {
         if read.offset >= end_offset {
             return false;
         }
-        let is_served = self.has_room(cx, request.connection, buffers)
-            && match read.offset >= sealed {
-                true => self.read_open(cx, read, buffers),
-                false => self.read_sealed(cx, read, end, buffers),
-            };
+        let is_served = if !self.has_room(cx, request.connection, buffers) {
+            false
+        } else if read.offset >= sealed {
+            self.read_open(cx, read, buffers)
+        } else {
+            self.read_sealed(cx, read, end, buffers)
+        };
         self.is_room_wanted |= !is_served;
         is_served
     }
@@ -214,7 +217,8 @@ impl Reads {
         &mut self,
         cx: &mut Context,
         now: Time,
-        (read, loaded): (Read, &Loaded),
+        read: Read,
+        loaded: &Loaded,
         buffers: &mut dyn Buffers,
     ) {
         if buffers.may_queue(read.request.connection) || cx.stopping {
@@ -244,7 +248,7 @@ impl Reads {
         let end = readable(cx, read.level).0.max(header.block.next());
         let max_bytes = cx.config.wal.block_bytes().min(read.max_bytes as usize);
         let mut picked = Picked::new(read.offset, max_bytes);
-        picked.gather(first, (&cx.log, end), buffers);
+        picked.gather(first, &cx.log, end, buffers);
         let mut copy = None;
         if picked.whole().is_none() {
             copy = picked.copy(buffers);
@@ -511,7 +515,7 @@ fn why_spent(cx: &Context, now: Time) -> Option<u64> {
 }
 
 /// The reason to refuse a read at once, if there is one.
-fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
+fn refusal(cx: &Context, read: &Read) -> Option<Refused> {
     match cx.role() {
         Role::Failed => return Some((Code::LogFailed, [0; 2])),
         Role::Recovering => return Some((Code::NotReady, [0; 2])),

@@ -1,7 +1,7 @@
 //! The settings of a WAL: which log it stores, and its limits.
 
-use super::hints::HintBudget;
 use super::retention::Retention;
+use super::write::hints::HintBudget;
 use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::limits;
@@ -10,7 +10,7 @@ use millrace_wire::types::{LogId, NodeId, padded};
 /// Settings of one log's WAL.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The log.
+    /// The log that is stored. Recovery refuses files of any other log.
     pub log: LogId,
     /// The replicas' node ids, ascending. Written into the checkpoint when the log is created.
     pub members: Vec<NodeId>,
@@ -71,9 +71,11 @@ impl Config {
 
     /// The members for a new checkpoint.
     pub fn first_members(&self) -> Vec<NodeId> {
-        match self.is_resized && !active(Fault::RosterFromConfiguration) {
-            true => Vec::new(),
-            false => self.members.clone(),
+        // In a resized cluster, the configuration may name former holders.
+        if self.is_resized && !active(Fault::RosterFromConfiguration) {
+            Vec::new()
+        } else {
+            self.members.clone()
         }
     }
 

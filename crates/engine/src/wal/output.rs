@@ -82,7 +82,7 @@ pub struct Damage {
     pub file: String,
     /// Position in it, bytes.
     pub position: u64,
-    /// First block.
+    /// The first of these blocks.
     pub from: BlockNo,
     /// One past the last.
     pub end: BlockNo,
@@ -115,7 +115,7 @@ pub enum Health {
     Damaged(Damage),
     /// Blocks are sound again: the right bytes were written and read back.
     Repaired {
-        /// First block.
+        /// The first of these blocks.
         from: BlockNo,
         /// One past the last.
         end: BlockNo,
@@ -129,7 +129,7 @@ pub enum Health {
 /// Damaged blocks to fetch from another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// First block.
+    /// The first of these blocks.
     pub from: BlockNo,
     /// Epoch of the block before; 0 if there is none.
     pub prev_epoch: Epoch,
@@ -150,7 +150,7 @@ pub enum RepairRefusal {
 
 /// Why recovery refuses a log. The log's files are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RecoveryError {
     /// The file, by its name in the log's directory.
     pub file: String,
     /// Position in it, bytes.
@@ -163,7 +163,7 @@ pub struct Refusal {
     pub fix: &'static str,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RecoveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}, ", self.file, self.position)?;
         write!(f, "block {}: {}; fix: {}", self.block, self.rule, self.fix)
@@ -177,7 +177,7 @@ pub struct Appended {
     pub block: BlockNo,
     /// Offset of its first record.
     pub base_offset: Offset,
-    /// Its append time.
+    /// The time at which the leader accepted the batch.
     pub tick: Tick,
 }
 
@@ -271,7 +271,7 @@ pub enum ReadError {
         file: BlockNo,
         /// Position in the file, bytes.
         position: u64,
-        /// The block.
+        /// The block that failed its checks.
         block: BlockNo,
         /// Whether the read found only zeros, or the end of the file.
         blank: bool,
@@ -288,7 +288,7 @@ pub enum Output {
     /// Recovery is over and the log in service.
     Recovered(Recovered),
     /// Recovery is over and the log stays closed.
-    Refused(Refusal),
+    Refused(RecoveryError),
     /// A block was sealed and queued for writing. It begins at the start of the buffer. The log
     /// owns the buffer at least until the block is durable.
     Sealed(BlockHeader, BufferId),
@@ -310,9 +310,9 @@ pub enum Output {
     Saved(SaveId),
     /// A truncation is about to erase these blocks and records.
     Truncating {
-        /// The blocks.
+        /// The blocks that are being erased.
         blocks: Range<BlockNo>,
-        /// Their records.
+        /// The offsets of the records in those blocks.
         records: Range<Offset>,
     },
     /// A truncation is done, and the log takes blocks again. If any block was removed, all
@@ -322,7 +322,7 @@ pub enum Output {
     Loaded {
         /// The request number passed to `Log::load`.
         request: u64,
-        /// The blocks.
+        /// The checked blocks, or why there are none.
         result: Result<Loaded, ReadError>,
     },
     /// A search by time ended.

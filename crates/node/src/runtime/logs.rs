@@ -120,7 +120,7 @@ impl Logs {
         log: usize,
         now: Time,
         order: &change::Order,
-    ) -> Result<Version, change::Refusal> {
+    ) -> Result<Version, change::OrderError> {
         self.entries.borrow_mut()[log].log.order(now, order)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Only the leader of shard 0 changes the list (`wire/src/node_list.rs`). The change closes its
 //! connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
-//! (`replica/moves.rs`). A wrong list can stall a log, but changes no majority.
+//! (`replica/leader/moves.rs`). A wrong list can stall a log, but changes no majority.
 
 use super::dial;
 use super::driver::Core;
@@ -45,7 +45,7 @@ pub(super) fn follow_list(core: &Rc<Core>) {
         if listed.nodes().is_empty() && config.cluster.join && core.index == 0 {
             tracing::info!("waiting until the cluster lists this node: see `millrace resize`");
         }
-        core.deliver_to_all(|| Event::Listed(listed.clone()));
+        core.deliver_to_all(|| Event::ClusterNodes(listed.clone()));
     }
     for node in members.known(config) {
         if node == config.node.id || !core.followed.dialed.borrow_mut().insert(node) {

@@ -364,7 +364,7 @@ problems! {
             text("{node}, shard {shard}: it cannot vote yet"),
             fix("start all nodes of its cluster, and let it catch up");
         PrimaryLostStar {} => Unhealthy,
-            text("{}", millrace_engine::star::change::Refusal::LostStar);
+            text("{}", millrace_engine::star::change::OrderError::LostStar);
         PrimaryLeaderless { cluster: u32, shard: u16 } => Unhealthy,
             text("shard {shard} has no leader with the current topology in the primary, cluster \
                   {cluster}"),
