@@ -90,6 +90,20 @@ impl Rot {
         self.pages.entry((name, page)).or_insert((bytes, None));
     }
 
+    /// Keeps the contents of a segment that is about to lose its blocks from byte `cut` on.
+    fn note_gap(&mut self, disk: &Disk, image: &Image, name: FileName, cut: u64) {
+        let (FileName::Segment(base), Some(sound)) = (name, self.sound(disk, name)) else {
+            return;
+        };
+        let mut ends = (image.start()..image.end()).filter_map(|block| {
+            let len = image.chained(block)?.padded_len as u64;
+            image.place_of(block).map(|(file, at)| (file, at + len))
+        });
+        if ends.any(|(file, end)| file == base.0 && end > cut) {
+            self.gaps.entry(base).or_insert(sound);
+        }
+    }
+
     /// Replaces a page. Returns false if that changes nothing.
     fn spoil(&mut self, disk: &mut Disk, name: FileName, page: u64, bytes: Vec<u8>) -> bool {
         let pages = disk.durable_content(name).expect("the file is there");
@@ -269,20 +283,12 @@ impl World {
         at.harm.note_held(&at.image);
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
-            if let (FileName::Segment(base), Some(sound)) = (name, at.rot.sound(&at.disk, name)) {
-                let mut places = (at.image.start()..at.image.end()).filter_map(|block| {
-                    let len = at.image.chained(block)?.padded_len as u64;
-                    at.image.place_of(block).map(|(file, at)| (file, at + len))
-                });
-                let cut = if damage == Damage::Missing {
-                    0
-                } else {
-                    page * PAGE
-                };
-                if places.any(|(file, end)| file == base.0 && end > cut) {
-                    at.rot.gaps.entry(base).or_insert(sound);
-                }
-            }
+            let cut = if damage == Damage::Missing {
+                0
+            } else {
+                page * PAGE
+            };
+            at.rot.note_gap(&at.disk, &at.image, name, cut);
             let mut rest = Content::zeros(0);
             rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
             at.disk
