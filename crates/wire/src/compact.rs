@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// The table in `docs/protocol.md`, at both sides of each bound.
+    /// The table in `docs/reference/protocol.md`, at both sides of each bound.
     #[test]
     fn heads_have_the_documented_sizes() {
         let head = |value_len: usize, step_us: i64| {
