@@ -113,7 +113,8 @@ rules! {
         "A reader that has read the loser's own records may get a timeout instead of `Truncated`";
     /// With damage to a second node, the run ends and is counted as undecidable.
     LEFT_BEHIND = "operating/star.md":
-        "A node of the promoted cluster that shows `gap` does not vote, so it counts as a lost disk";
+        "A node of the promoted cluster that shows `gap` does not vote, so it counts as a lost \
+         disk";
     /// A switch to a cluster with a gap is undone by force.
     SWITCH_STOPS = "operating/star.md": "To go on sooner, promote the surviving cluster by force.";
 

@@ -421,6 +421,7 @@ fn the_topology_survives_trims_and_restarts_and_is_truncated_with_its_block() {
     let id = millrace_wire::types::OriginId(9);
     let cluster = Cluster {
         id,
+        from_now: true,
         nodes: vec![node],
         ..Cluster::default()
     };
