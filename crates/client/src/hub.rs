@@ -259,6 +259,7 @@ impl Hub {
     }
 
     /// Learns the leader of a shard anew, from the node that led it if possible.
+    #[cfg(feature = "driver")]
     pub(super) fn doubt_leader(&mut self, now: Time, shard: ShardId) {
         let leader = self.routes.forget_leader(shard);
         if let Some(connection) = leader.and_then(|node| self.detour(node)) {

@@ -258,11 +258,13 @@ impl Reading {
 
     /// From now on, holds one answer at most: it fetches nothing ahead, and unpacks about one
     /// block's worth of an answer. The answer's payload lives as long as any of its batches.
+    #[cfg(feature = "driver")]
     pub(super) fn spare(&mut self) {
         self.is_sparing = true;
     }
 
     /// Drops all batches, and asks for no more until the next `want`.
+    #[cfg(feature = "driver")]
     pub(super) fn rest(&mut self) {
         self.seek(Start::First);
         (self.wanted, self.ready) = (None, VecDeque::new());
@@ -270,6 +272,7 @@ impl Reading {
 
     /// Begins another read on the same connections. Like a new session, it first asks who leads,
     /// because a former leader would answer too.
+    #[cfg(feature = "driver")]
     pub(super) fn restart(&mut self, now: Time, options: ReaderOptions, last_epoch: Epoch) {
         self.hub.doubt_leader(now, options.shard);
         self.seek(options.start);
