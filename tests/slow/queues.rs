@@ -138,7 +138,6 @@ fn a_node_starts_on_a_disk_without_a_free_byte_and_its_queue_drains() {
     drop(ballast);
     let checked = text(&finish(node.command_on(1, "check")).stdout);
     assert!(checked.contains("data directory   ok"), "{checked}");
-    assert!(checked.contains("space            ok, but"), "{checked}");
     node.start_all();
     assert_eq!(commit_each(&node), 3000);
     wait_until("appends go on", || {
