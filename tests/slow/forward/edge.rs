@@ -1,7 +1,7 @@
 //! An edge node with a bucket and forward tasks, as a real process, and access to its status.
 
 use crate::forward::kit::store::Store;
-use crate::support::{Node, Place, finish, millrace, ports, text, wait_until};
+use crate::support::{Node, Place, finish, millrace, ports, text, wait_up_to};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
 use millrace::client::driver::blocking::Producer;
@@ -96,7 +96,9 @@ impl Edge {
     /// Waits until a task has nothing pending, and everything that was committed is indexed.
     pub fn wait_until_sent(&self, name: &str, queued: u64) -> Value {
         let mut task = Value::Null;
-        wait_until("everything is sent", || {
+        // Each broken connection costs a pause of a second or two, and some tests break many.
+        let limit = Duration::from_secs(360);
+        wait_up_to(limit, "everything is sent", || {
             task = self.task(name);
             let counts = &task["counts"];
             let done = counts["queued"].as_u64() >= Some(queued) && task["pending"] == 0;
