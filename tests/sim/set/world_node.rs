@@ -446,7 +446,11 @@ impl World {
         let at = &self.nodes[node];
         // The positions of a harmed disk may fall. `check_recovery` says how far at a start.
         let disk_end = at.image.end();
-        if excuses::MINORITY_OF_DISKS.covers(at.harm.is_harmed()) {
+        // A checkpoint may still list damage that is repaired. The node checks those blocks first.
+        let checks_again = marks.durable_end < marks.log_end
+            && marks.log_end == disk_end
+            && at.checkpoint().is_some_and(|it| !it.faulty.is_empty());
+        if excuses::MINORITY_OF_DISKS.covers(at.harm.is_harmed() || checks_again) {
             self.disk_checker(node).marks_beside_damage(node, marks);
         } else {
             self.disk_checker(node).marks_seen(node, marks, disk_end)?;
