@@ -44,7 +44,7 @@ build_commit() {
         from="$tree/target/release"
         mkdir -p "$from/deps"
         git -C "$root" archive "$hash" | tar -x -C "$tree"
-        # Reuse this tree's built dependencies, but nothing of its own two packages.
+        # Reuse this tree's built dependencies, but nothing of its own packages.
         cp -a "$bin/build" "$bin/.fingerprint" "$from"
         rm -rf "$from"/.fingerprint/{millrace,loadgen}-*
         find "$bin/deps" -name '*.*' ! -name '*millrace*' ! -name '*loadgen*' \
@@ -110,35 +110,4 @@ supervise() {
 # The flags that tell loadgen where everything is.
 place() {
     printf '%s\n' --cluster "$root/scripts/cluster" --bin "$bin" --work "$work"
-}
-
-# Builds, and runs one command of loadgen in a folder of its own, with the flags of this script:
-#   run_experiment COMMAND 'FLAG...' ARGUMENT...
-# The listed flags are passed on unchanged; --json, --dir and --help are always accepted.
-run_experiment() {
-    local command="$1" known=" $2 " dir="$root" flags=() places=()
-    shift 2
-    while (($# > 0)); do
-        case "$1" in
-            --help | -h)
-                usage
-                exit 0
-                ;;
-        esac
-        (($# > 1)) || refuse "$1: no such flag, or its value is missing"
-        case "$1" in
-            --json) flags+=("$1" "$(absolute "$2")") ;;
-            --dir) dir="$(absolute "$2")" ;;
-            *)
-                [[ "$known" == *" $1 "* ]] || refuse "$1: no such flag"
-                flags+=("$1" "$2")
-                ;;
-        esac
-        shift 2
-    done
-    echo '== building' >&2
-    build
-    begin_work "$dir"
-    mapfile -t places < <(place)
-    supervise "$bin/loadgen" "$command" "${places[@]}" "${flags[@]}"
 }

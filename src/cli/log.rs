@@ -16,7 +16,7 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Lines that may wait for standard error.
 const WAITING_LINES: usize = 4096;
 /// How often dropped lines are looked for.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a node's logging, with two threads. Dropping the guard flushes queued lines for up to a
 /// second.
@@ -55,13 +55,22 @@ fn filter() -> Result<EnvFilter, ConfigError> {
         LEVELS.contains(&level.trim().to_ascii_lowercase().as_str())
     };
     let filter = text.split(',').all(has_level);
-    let filter = filter.then(|| EnvFilter::try_new(&*text).ok()).flatten();
+    let filter = filter
+        .then(|| EnvFilter::try_new(in_every_crate(&text)).ok())
+        .flatten();
     filter.ok_or_else(|| {
         let levels = LEVELS.join(", ");
         let rule = format!("must be one of {levels}, or MODULE=LEVEL, separated by commas");
         let fix = "write for example info or info,glommio=error, or unset it";
         ConfigError::new("MILLRACE_LOG", &text, rule, fix)
     })
+}
+
+/// Lets `millrace::MODULE` name that module in whichever of our crates has it.
+fn in_every_crate(directives: &str) -> String {
+    let crates = ["millrace::", "millrace_node::", "millrace_forward::"];
+    let spelled = crates.map(|name| directives.replace("millrace::", name));
+    spelled.join(",")
 }
 
 fn write_to<W>(writer: W, format: LogFormat, filter: EnvFilter)
@@ -82,7 +91,7 @@ where
 fn tell_of_dropped(counter: &ErrorCounter) {
     let mut told = 0;
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let dropped = counter.dropped_lines();
         if dropped > told {
             let lines = dropped - told;

@@ -1,7 +1,8 @@
 //! Real monitoring tools against real nodes.
 //!
 //! See `monitoring/prometheus.rs` and `monitoring/browser.rs` for the tools, `examples/monitoring`
-//! for the alerts and the board that are tested here, and `docs/monitoring.md` for the manual.
+//! for the alerts and the board that are tested here, and `docs/operating/monitoring.md` for the
+//! manual.
 
 pub mod browser;
 pub mod prometheus;
@@ -15,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-const MANUAL: &str = include_str!("../../docs/monitoring.md");
+const MANUAL: &str = include_str!("../../docs/operating/monitoring.md");
 /// Only a node with TLS and access rules serves these; `security.rs` checks them.
 const OF_SECURITY: [&str; 2] = ["tls_certificate_expiry_seconds", "access_denials"];
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
@@ -85,7 +86,7 @@ fn add_a_cursor(set: &Cluster) {
 
 /// Read from the source, because a node serves some of them only while forwarding fails.
 fn bucket_metrics() -> BTreeSet<String> {
-    let source = include_str!("../../src/admin/metrics/bucket.rs");
+    let source = include_str!("../../crates/node/src/admin/metrics/bucket.rs");
     let parts: Vec<&str> = source.split('"').collect();
     let mut names = BTreeSet::new();
     for pair in parts.windows(2) {
@@ -199,7 +200,8 @@ fn the_page_shows_a_node_that_is_killed_and_back() {
     wait_until("the page shows that the node is back", is_back);
     // Untrusted text must be shown as text, even if it contains markup.
     let evil = "<img src=x onerror=alert(1)>; fix: `<b>x</b>`";
-    let script = format!("document.getElementById('all').append(reason({evil:?})); return 1");
+    let item = format!("problem({{ text: {evil:?}, fix: {evil:?} }})");
+    let script = format!("document.getElementById('all').append({item}); return 1");
     browser.run(&script);
     browser.wait_for("<img src=x onerror=alert(1)>");
     assert_eq!(browser.run("return document.images.length"), 0);

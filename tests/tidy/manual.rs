@@ -16,11 +16,6 @@ fn pages() -> Vec<String> {
     pages
 }
 
-/// README and manual in one text.
-fn all_pages() -> String {
-    pages().iter().map(|name| read(name) + "\n\n").collect()
-}
-
 /// The lines of a page that are outside its code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
     page.split("```").step_by(2).flat_map(str::lines)
@@ -32,10 +27,17 @@ fn plain(text: &str) -> String {
     words.join(" ").replace("**", "")
 }
 
-/// The spans between backquotes.
-fn quoted(text: &str) -> Vec<String> {
-    let parts = text.split('`').skip(1).step_by(2);
-    parts.map(str::to_owned).collect()
+/// The spans between backquotes, in the README and the manual.
+fn quoted() -> Vec<String> {
+    let mut spans = Vec::new();
+    for name in pages() {
+        let page = read(&name);
+        // One unpaired backquote would hide all later spans.
+        let is_paired = page.matches('`').count().is_multiple_of(2);
+        assert!(is_paired, "{name} has an unpaired backquote");
+        spans.extend(page.split('`').skip(1).step_by(2).map(str::to_owned));
+    }
+    spans
 }
 
 /// The anchor of a Markdown heading.
@@ -46,7 +48,7 @@ fn anchor(heading: &str) -> String {
 }
 
 /// Whether `FILE` or `FILE#anchor`, relative to the root, exists.
-pub(crate) fn target_exists(target: &str) -> bool {
+fn target_exists(target: &str) -> bool {
     let Some((file, wanted)) = target.split_once('#') else {
         return root().join(target).exists();
     };
@@ -91,12 +93,12 @@ fn broken_links_are_found() {
     );
 }
 
-/// The format tests compare the layouts in `src/wire` with the golden bytes.
+/// The format tests compare the layouts in `crates/wire/src` with the golden bytes.
 #[test]
 fn the_protocol_page_has_every_layout_frame_and_code() {
-    let manual = plain(&read("docs/protocol.md"));
+    let manual = plain(&read("docs/reference/protocol.md"));
     for format in "frame record batch block segment checkpoint producers".split(' ') {
-        let source = read(&format!("src/wire/{format}.rs")).replace("//!", "");
+        let source = read(&format!("crates/wire/src/{format}.rs")).replace("//!", "");
         let layout = source.split("```").nth(1).expect("a layout");
         assert!(manual.contains(&plain(layout)), "{format} differs");
     }
@@ -112,9 +114,16 @@ fn the_protocol_page_has_every_layout_frame_and_code() {
 
 #[test]
 fn every_file_that_the_pages_name_is_there() {
-    let places = ["src/", "scripts/", "tests/", "examples/", "loadgen/"];
+    let places = [
+        "crates/",
+        "src/",
+        "scripts/",
+        "tests/",
+        "examples/",
+        "loadgen/",
+    ];
     let mut seen = 0;
-    for name in quoted(&all_pages()) {
+    for name in quoted() {
         let path = name.split_whitespace().next().unwrap_or_default();
         if places.iter().any(|place| path.starts_with(place)) {
             assert!(
@@ -127,7 +136,6 @@ fn every_file_that_the_pages_name_is_there() {
     assert!(seen > 10, "the pages name files: {seen}");
 }
 
-#[cfg(feature = "node")]
 #[test]
 fn every_key_that_the_pages_name_is_one() {
     let arguments = "config --node-id 1 --data-dir none --cluster-id 1 --nodes 1=127.0.0.1:7100";
@@ -140,9 +148,10 @@ fn every_key_that_the_pages_name_is_one() {
         "node.", "cluster.", "cores.", "log.", "link.", "tls.", "bucket.",
     ];
     let mut seen = 0;
-    for name in quoted(&all_pages()) {
+    for name in quoted() {
         let key = name.split([' ', '=']).next().unwrap_or_default();
-        if sections.iter().any(|section| key.starts_with(section)) {
+        let is_file = key == "node.toml";
+        if !is_file && sections.iter().any(|section| key.starts_with(section)) {
             assert!(
                 printed
                     .lines()

@@ -13,13 +13,13 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use millrace::limits::{
+use millrace_wire::block::{self, BlockHeader};
+use millrace_wire::checkpoint::{self, Checkpoint, LogStart};
+use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW,
 };
-use millrace::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
-use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::checkpoint::{self, Checkpoint, LogStart};
-use millrace::wire::segment::{self, SegmentHeader};
+use millrace_wire::segment::{self, SegmentHeader};
+use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 
 use super::reader::{Progress, Reader};
 
@@ -36,7 +36,7 @@ pub struct Damage {
     pub block: BlockNo,
     /// Offsets that cannot be read because of it; empty if all can.
     pub lost: Range<u64>,
-    /// What is wrong.
+    /// A description of the damage.
     pub text: String,
 }
 
@@ -53,7 +53,7 @@ pub trait Visitor {
 pub struct Segment {
     /// The file.
     pub path: PathBuf,
-    /// Its first block.
+    /// The segment's first block.
     pub base: BlockNo,
     /// Position after its last block.
     pub end_position: u64,
@@ -77,7 +77,7 @@ pub struct Shape {
     pub committed_end: BlockNo,
     /// Blocks that were sound.
     pub blocks: u64,
-    /// Its files that hold blocks, in order.
+    /// The log's files that hold blocks, in order.
     pub segments: Vec<Segment>,
 }
 
@@ -95,7 +95,9 @@ pub fn logs(data: &Path) -> io::Result<BTreeMap<LogId, PathBuf>> {
         for entry in fs::read_dir(folder).map_err(named)? {
             let entry = entry.map_err(named)?;
             let log = entry.file_name().to_str().and_then(log_of);
-            if let Some(log) = log.filter(|_| entry.path().is_dir()) {
+            if let Some(log) = log
+                && entry.path().is_dir()
+            {
                 logs.insert(log, entry.path());
             }
         }
@@ -444,7 +446,7 @@ impl Walk<'_> {
         };
         let mut model = [0; BLOCK_HEADER];
         block::write_header(&mut model, &expected);
-        // Magic, chain, number, origin and shard, as `wire/block.rs` lays them out.
+        // Magic, chain, number, origin and shard, as `wire/src/block.rs` lays them out.
         let fields = [0..4, 16..20, 36..44, 68..74];
         let equal = fields.into_iter().filter(|field| {
             let there = &head[field.clone()];

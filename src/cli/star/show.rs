@@ -9,7 +9,7 @@ use crate::cli::nodes::Nodes;
 use crate::cli::table::{age, aligned, cell};
 use crate::cli::{Failure, say};
 use clap::Args;
-use millrace::star::change::Refusal;
+use millrace::star::change::OrderError;
 use millrace::status_json::{Link, Log, LogStar, Role, StarCluster};
 use millrace::types::OriginId;
 use millrace::wire::topology::Node;
@@ -60,7 +60,7 @@ struct LogRow<'a> {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let watch = problems::look(&arguments.nodes.addresses)?;
+    let watch = problems::ask_all(&arguments.nodes.addresses)?;
     if arguments.toml {
         let text = millrace::plans::star::write(watch.topology()?);
         say(format_args!("{text}"))?;
@@ -68,7 +68,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let newest = watch.all().max_by_key(|it| it.version());
     let star = newest.unwrap_or(watch.first()).status.star.as_ref();
-    let star = star.ok_or(Refusal::NoStar)?;
+    let star = star.ok_or(OrderError::NoStar)?;
     let mut nodes = Vec::new();
     for cluster in problems::clusters(&watch) {
         nodes.extend(cluster.nodes.iter().map(|it| node(&watch, cluster.id, it)));
@@ -108,7 +108,7 @@ fn node<'a>(watch: &'a Watch, cluster: OriginId, node: &'a Node) -> NodeRow<'a> 
         cluster: cluster.0,
         node: node.id.0,
         address: &node.address,
-        error: seen.is_none().then(|| watch.absence(&node.address)),
+        error: seen.is_none().then(|| watch.absence(&node.address).why),
         shards: seen
             .iter()
             .flat_map(|it| &it.status.shards)

@@ -9,7 +9,7 @@ use crate::cli::nodes::Nodes;
 use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::limits::SWITCH_LAG_MS;
-use millrace::star::change::{self, Order, Refusal};
+use millrace::star::change::{self, Order, OrderError};
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::{OriginId, whole};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let led = watch.find_leaders(PATIENCE);
     let (current, order) = (watch.topology()?.clone(), Order::Switch(to));
     let next = match change::next(Some(&current), current.primary, &order) {
-        Err(Refusal::Unchanged) => {
+        Err(OrderError::Unchanged) => {
             say(format_args!("cluster {to} is already the primary"))?;
             if arguments.yes {
                 order::await_appends(&mut watch, to, current.reign)?;
@@ -88,7 +88,7 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     let weak = |it: &Watch| {
         let is_ready = |node: &Seen| obstacle(node, &ends).is_none();
         it.shards()
-            .find(|shard| it.lacks_majority((to, *shard), is_ready).is_some())
+            .find(|shard| it.lacks_majority(to, *shard, is_ready).is_some())
     };
     let patience = Duration::from_millis(SWITCH_LAG_MS);
     if watch.wait(patience, |it| ready(it) >= needed && weak(it).is_none()) {
@@ -98,7 +98,7 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
     let causes = listed.flat_map(|it| &it.nodes).filter_map(|node| {
         let why = match watch.nodes(to).find(|it| it.node == node.id) {
             Some(seen) => obstacle(seen, &ends)?,
-            None => watch.absence(&node.address),
+            None => watch.absence(&node.address).why,
         };
         Some(format!("\n  node {}: {why}", node.id))
     });

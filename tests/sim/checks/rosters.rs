@@ -30,6 +30,8 @@ pub struct Disk<'a> {
     pub last_epoch: u32,
     /// It has lost its checkpoint or its disk, and has not caught up since.
     pub has_lost_checkpoint: bool,
+    /// The world has damaged it. Its leader may not have heard of that yet.
+    pub is_harmed: bool,
 }
 
 #[derive(Debug)]
@@ -130,13 +132,15 @@ impl Rosters {
             self.written.insert(roster.stamp, written);
         }
         self.acted_on(node, &roster, None)?;
-        if checkpoint.history == History::Whole && checkpoint.promised == roster.stamp.epoch {
+        let counts = checkpoint.history == History::Whole || disk.is_harmed;
+        if counts && checkpoint.promised == roster.stamp.epoch {
             let written = self.written.get_mut(&roster.stamp).expect("just seen");
             written.witnesses.insert(node);
         }
-        match checkpoint.deleting {
-            true => self.check_deletion(disk, &roster),
-            false => Ok(()),
+        if checkpoint.deleting {
+            self.check_deletion(disk, &roster)
+        } else {
+            Ok(())
         }
     }
 

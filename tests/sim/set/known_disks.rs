@@ -1,4 +1,4 @@
-//! Applies the disk membership rule of `wire/disks.rs` to simulated nodes.
+//! Applies the disk membership rule of `wire/src/disks.rs` to simulated nodes.
 //!
 //! Two nodes compare their disk lists as soon as either sees a new connection. Updates are durable
 //! at once. A set starts with a complete list.

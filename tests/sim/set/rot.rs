@@ -15,6 +15,7 @@ use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
 use millrace::wal::op::FileName;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -63,21 +64,44 @@ impl Damage {
 /// The original contents of a page, and its damaged contents if known.
 type Versions = (Vec<u8>, Option<Vec<u8>>);
 
-/// One node's damaged pages.
+/// The damage on one node's disk.
 #[derive(Clone, Debug, Default)]
-pub struct Rot(BTreeMap<(FileName, u64), Versions>);
+pub struct Rot {
+    pages: BTreeMap<(FileName, u64), Versions>,
+    /// The contents of removed or shortened segments that are not the last. A node may notice such
+    /// a gap only when it reads there.
+    gaps: BTreeMap<BlockNo, Pages>,
+}
 
 impl Rot {
-    /// Whether no page is corrupt.
+    /// Whether nothing is damaged.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.pages.is_empty() && self.gaps.is_empty()
+    }
+
+    pub fn gaps(&self) -> &BTreeMap<BlockNo, Pages> {
+        &self.gaps
     }
 
     /// Keeps the contents of a page that is about to be corrupted.
     pub fn note(&mut self, disk: &Disk, name: FileName, page: u64) {
         let pages = disk.durable_content(name).expect("the file is there");
         let bytes = pages.read(page * PAGE, DISK_ALIGNMENT);
-        self.0.entry((name, page)).or_insert((bytes, None));
+        self.pages.entry((name, page)).or_insert((bytes, None));
+    }
+
+    /// Keeps the contents of a segment that is about to lose its blocks from byte `cut` on.
+    fn note_gap(&mut self, disk: &Disk, image: &Image, name: FileName, cut: u64) {
+        let (FileName::Segment(base), Some(sound)) = (name, self.sound(disk, name)) else {
+            return;
+        };
+        let mut ends = (image.start()..image.end()).filter_map(|block| {
+            let len = image.chained(block)?.padded_len as u64;
+            image.place_of(block).map(|(file, at)| (file, at + len))
+        });
+        if ends.any(|(file, end)| file == base.0 && end > cut) {
+            self.gaps.entry(base).or_insert(sound);
+        }
     }
 
     /// Replaces a page. Returns false if that changes nothing.
@@ -91,7 +115,7 @@ impl Rot {
             self.note(disk, name, page);
         }
         disk.overwrite(name, page * PAGE, &bytes);
-        if let Some((_, damaged)) = self.0.get_mut(&(name, page)) {
+        if let Some((_, damaged)) = self.pages.get_mut(&(name, page)) {
             *damaged = Some(bytes);
         }
         true
@@ -101,24 +125,29 @@ impl Rot {
     fn has_header_and_more(&self) -> bool {
         let is_header =
             |(name, page): &(FileName, u64)| *page == 0 && *name != FileName::Checkpoint;
-        self.0.len() > 1 && self.0.keys().any(is_header)
+        self.pages.len() > 1 && self.pages.keys().any(is_header)
     }
 
     /// Forgets the damage in a range that was rewritten.
     pub fn written(&mut self, name: FileName, position: u64, len: usize) {
         let pages = position / PAGE..(position + len as u64).div_ceil(PAGE);
-        self.0
+        self.pages
             .retain(|(file, page), _| *file != name || !pages.contains(page));
     }
 
     /// Forgets the damage in a freed file.
     pub fn freed(&mut self, name: FileName) {
-        self.0.retain(|(file, _), _| *file != name);
+        self.pages.retain(|(file, _), _| *file != name);
     }
 
     /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
     pub fn keep_within(&mut self, disk: &Disk) {
-        self.0.retain(|(file, page), (sound, damaged)| {
+        self.gaps.retain(|base, whole| {
+            let has = |order| disk.segments().any(|(it, _)| it.cmp(base) == order);
+            let file = disk.content(FileName::Segment(*base));
+            has(Ordering::Greater) && file.map_or(has(Ordering::Less), |it| it.len() < whole.len())
+        });
+        self.pages.retain(|(file, page), (sound, damaged)| {
             let pages = disk.content(*file).and(disk.durable_content(*file));
             let Some(pages) = pages.filter(|it| *page * PAGE < it.len()) else {
                 return false;
@@ -134,7 +163,7 @@ impl Rot {
     /// What the node durably wrote into a file.
     pub fn sound(&self, disk: &Disk, name: FileName) -> Option<Pages> {
         let mut pages = disk.durable_content(name)?.clone();
-        for ((_, page), (bytes, _)) in self.0.iter().filter(|((file, _), _)| *file == name) {
+        for ((_, page), (bytes, _)) in self.pages.iter().filter(|((file, _), _)| *file == name) {
             for (index, sector) in bytes.chunks(SECTOR).enumerate() {
                 pages.set_sector(page * (PAGE / SECTOR as u64) + index as u64, sector);
             }
@@ -205,8 +234,9 @@ impl World {
             .rng
             .pick(&[128, image.chained(block)?.padded_len as u64]);
         let name = FileName::Segment(BlockNo(base));
-        self.nodes[node].disk.content(name)?;
-        Some((name, position + self.chaos.rng.below(len)))
+        let file_len = self.nodes[node].disk.content(name)?.len();
+        let position = position + self.chaos.rng.below(len);
+        (position < file_len).then_some((name, position))
     }
 
     /// A mesh leader waits for no vote, so the manual covers only its recorded blocks. And no other
@@ -253,6 +283,12 @@ impl World {
         at.harm.note_held(&at.image);
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
+            let cut = if damage == Damage::Missing {
+                0
+            } else {
+                page * PAGE
+            };
+            at.rot.note_gap(&at.disk, &at.image, name, cut);
             let mut rest = Content::zeros(0);
             rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
             at.disk
@@ -302,7 +338,7 @@ impl World {
             self.shards()
                 .map(|it| self.checker.current(it).committed_end()),
         );
-        for pass in 0..2 {
+        for pass in 0..3 {
             let before = self.scrubs()?;
             for node in 0..self.nodes.len() {
                 self.deliver(node, Event::Scrub { read: true })?;
@@ -315,8 +351,11 @@ impl World {
                     Ok(ended && passes.iter().all(|(_, open, _)| *open == 0))
                 },
             )?;
-            for (node, (_, _, found)) in self.scrubbed().into_iter().zip(self.scrubs()?) {
-                ensure(pass == 0 || found == 0, Name::BytesDiffer, || {
+            // The second pass may have begun before the last repair.
+            let scrubs = self.scrubs()?;
+            let is_clean = pass > 0 && scrubs.iter().all(|(.., found)| *found == 0);
+            for (node, (_, _, found)) in self.scrubbed().into_iter().zip(scrubs) {
+                ensure(pass < 2 || found == 0, Name::BytesDiffer, || {
                     format!("node {node}: the pass after the repairs finds {found}")
                 })?;
                 // If a leader lost its tail, unrepaired damage may remain past its log end.
@@ -327,6 +366,9 @@ impl World {
                     format!("node {node}: sound up to {end} of {committed} after {REST_WITHIN_US}")
                 })?;
                 at.rot = Rot::default();
+            }
+            if is_clean {
+                break;
             }
         }
         Ok(())

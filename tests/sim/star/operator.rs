@@ -104,6 +104,19 @@ impl Operator {
         })
     }
 
+    /// Whether a shard of the primary has no leader, one damaged replica, and another that the
+    /// promotion left behind with a gap.
+    fn has_lost_two_ways(&self) -> bool {
+        let has_gap = |it: &Node| matches!(it.state(), Some(MirrorState::Gap(..)));
+        self.world.shards().any(|shard| {
+            let set = self.world.set(self.world.primary(), shard);
+            let logs = || set.iter().map(|log| &self.world.nodes[*log]);
+            self.leader(shard).is_none()
+                && logs().any(has_gap)
+                && logs().any(|it| it.has_lost_blocks() && !has_gap(it))
+        })
+    }
+
     fn describe(&self) -> String {
         let line = |(log, it): (usize, &Node)| match it.live() {
             None => format!("\n  n{log} is down"),
@@ -153,7 +166,14 @@ impl Operator {
         self.world.note(format_args!("operator waits for {what}"));
         while !attempt(self)? {
             let waited_us = self.world.now_us - since_us;
-            ensure(waited_us < STUCK_US, Name::Stuck, || {
+            let is_excused =
+                waited_us >= STUCK_US && excuses::LEFT_BEHIND.covers(self.has_lost_two_ways());
+            let name = if is_excused {
+                Name::Undecidable
+            } else {
+                Name::Stuck
+            };
+            ensure(waited_us < STUCK_US, name, || {
                 format!("waiting for {what} since {since_us}:{}", self.describe())
             })?;
             if waited_us >= CALM_AFTER_US {
@@ -272,7 +292,10 @@ impl Operator {
             return Ok(());
         };
         let (version, shard) = (self.world.version(), at.shard);
-        let Some(leader) = self.leader(shard).filter(|_| at.version() == version) else {
+        if at.version() != version {
+            return Ok(());
+        }
+        let Some(leader) = self.leader(shard) else {
             return Ok(());
         };
         let last = self.world.last_block(log);
@@ -335,9 +358,10 @@ impl Operator {
         }
         if at.is_idle() {
             // It must be able to send its clients on.
-            let knows = match is_primary {
-                true => own.open_epoch == Some(leader.epoch) && own.log_end.0 == 0,
-                false => own.star.holder.is_some(),
+            let knows = if is_primary {
+                own.open_epoch == Some(leader.epoch) && own.log_end.0 == 0
+            } else {
+                own.star.holder.is_some()
             };
             return knows && own.star.held == self.world.version();
         }

@@ -16,7 +16,7 @@ use crate::set::world::World;
 use millrace::limits::{MIRROR_SEGMENTS, STAR_START_MS};
 use millrace::link::LinkStatus;
 use millrace::star::MirrorState;
-use millrace::star::change::{Order, Refusal};
+use millrace::star::change::{Order, OrderError};
 use millrace::wire::topology::Version;
 
 const SHARDS: usize = 2;
@@ -149,6 +149,28 @@ fn a_stuck_shard_stops_no_other_mirror_but_holds_up_a_switch() {
 }
 
 /// The first change stays unfinished, because shard 1 cannot commit it.
+/// The follower holds the block that ends the reign, and the leader has no ack for it.
+#[test]
+fn a_pair_ends_its_switch_after_a_lost_checkpoint() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[3, 2], seed, trace))?;
+        it.switch(B)?;
+        it.wait("the old primary", |it| it.is_ready(A))?;
+        let (leader, set) = (it.world.leader_in(B, 1), it.world.set(B, 1));
+        let follower = set[usize::from(set[0] == leader)];
+        let now_us = it.world.now_us;
+        it.world.net.set_blocked(now_us, follower, leader, true);
+        it.begin_switch(A)?;
+        it.pass(50_000)?;
+        it.world.lose_checkpoint(follower);
+        let now_us = it.world.now_us;
+        it.world.net.set_blocked(now_us, follower, leader, false);
+        it.await_acks(A)?;
+        it.finish()
+    };
+    runs(script, "pair_switch", 2);
+}
+
 #[test]
 fn a_second_change_is_refused_until_every_shard_has_the_first() {
     let script = |seed, trace| {
@@ -161,7 +183,7 @@ fn a_second_change_is_refused_until_every_shard_has_the_first() {
         for _ in 0..2 {
             let now = it.world.nodes[0].time(it.world.now_us);
             let answer = it.world.process(0).shard.order(now, &switch);
-            assert_eq!(answer, Err(Refusal::Busy));
+            assert_eq!(answer, Err(OrderError::Busy));
             it.pass(SECOND / 3)?;
             assert_eq!(it.world.version(), Version(2));
         }
@@ -363,6 +385,34 @@ fn one_of_two_promoted_secondaries_ends_as_diverged() {
         it.finish()
     };
     runs(script, "two_promotions", 2);
+}
+
+/// A loses to C, and forgets its epoch when it rejoins. Its next range of epochs is the same.
+#[test]
+fn the_loser_of_two_promotions_does_not_reuse_its_epoch() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[3, 1, 1], seed, trace))?;
+        it.switch(B)?;
+        it.wait("the mirrors", |it| it.is_complete(A) && it.is_complete(C))?;
+        it.world.isolate_site(B, true);
+        it.world.isolate_site(A, true);
+        it.force(A)?;
+        it.await_acks(A)?;
+        it.wait("leaders", Operator::is_writable)?;
+        let epoch = |it: &Operator| it.leader(0).expect("it has acknowledged").epoch;
+        let abandoned = epoch(&it);
+        it.force(C)?;
+        it.await_acks(C)?;
+        it.world.net.heal(it.world.now_us);
+        it.repairs = true;
+        it.switch(A)?;
+        it.wait("leaders", Operator::is_writable)?;
+        ensure(epoch(&it) != abandoned, Name::BytesDiffer, || {
+            format!("two branches share the epoch {abandoned}")
+        })?;
+        it.finish()
+    };
+    runs(script, "loser_leads_again", 2);
 }
 
 /// A and C learn of B's promotion while B cannot feed them. A is ahead of C, with a stale tail.

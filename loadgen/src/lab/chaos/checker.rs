@@ -10,14 +10,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use millrace::types::Level;
+use millrace_wire::types::Level;
 
 use super::history::{Append, Content, Cut, End, History};
 
 /// Findings that are spelled out, of each kind.
 const TOLD: usize = 3;
 
-/// What can be wrong.
+/// A kind of broken guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// An acknowledged record is nowhere.
@@ -39,7 +39,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// In a word.
+    /// The word in the report.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Missing => "missing",
@@ -54,7 +54,7 @@ impl Kind {
     }
 }
 
-/// What was found.
+/// The violations that the checker found.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     counts: BTreeMap<Kind, u64>,
@@ -313,8 +313,8 @@ fn one(
     }
 }
 
-/// "Levels" in `docs/guarantees.md`: an ack at `leader` holds "if the leader's disk survives", and
-/// "records that only the old leader held are dropped, and a log line names them".
+/// "Levels" in `docs/concepts/guarantees.md`: an ack at `leader` holds "if the leader's disk
+/// survives", and "records that only the old leader held are dropped, and a log line names them".
 fn may_be_cut(append: &Append, offset: u64, history: &History) -> bool {
     let names_it = |cut: &Cut| cut.shard == append.shard && cut.offsets.contains(&offset);
     let mut damages = history.damages_us.iter();

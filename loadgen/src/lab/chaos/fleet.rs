@@ -17,12 +17,13 @@ use std::time::{Duration, Instant};
 
 use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
-use crate::damage;
+use crate::disk::damage;
+use crate::disk::space;
 use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
-use crate::lab::{Paths, go_on, space};
-use crate::nodes::NodeStatus;
-use crate::proxy::{Proxy, Trouble};
+use crate::lab::{Paths, go_on};
+use crate::net::nodes::NodeStatus;
+use crate::net::proxy::{Proxy, Trouble};
 use crate::random::Random;
 use crate::verify::walk;
 
@@ -32,14 +33,14 @@ const DISK_BYTES: u64 = 8 << 30;
 const SEGMENT_BYTES: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 256 << 10;
 /// The segments that retention keeps. In a star they must outlast a cut line and a restore: "A
-/// mirror that was away too long stops" (`docs/star.md`).
+/// mirror that was away too long stops" (`docs/operating/star.md`).
 const KEPT_SEGMENTS: u64 = 4;
 const KEPT_SEGMENTS_OF_STAR: u64 = 128;
 /// How long a node may take to end when it is asked to.
 const STOP: Duration = Duration::from_secs(30);
 /// How long `replace`, `backup` or `restore` may take.
 const COMMAND: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 const BALLAST: &str = "ballast";
 
 /// All nodes, by id from 1 on.
@@ -129,7 +130,8 @@ impl Fleet {
         fs::remove_dir_all(self.disk(node).join("data")).map_err(Failure::failed)
     }
 
-    /// Replaces a node at a new port, as `docs/replace.md` says. Returns the running command.
+    /// Replaces a node at a new port, as `docs/operating/replace.md` says. Returns the running
+    /// command.
     pub fn replace(&mut self, node: u16) -> Result<child::Child, Failure> {
         self.erase(node)?;
         let port = &mut self.ports[usize::from(node) - 1];
@@ -177,7 +179,7 @@ impl Fleet {
     }
 
     /// The logs of stopped nodes that have lost more than `fifo` may trim: "the oldest segments
-    /// above `log.retention_bytes`" (`docs/operations.md`).
+    /// above `log.retention_bytes`" (`docs/operating/operations.md`).
     pub fn trimmed_too_far(&self) -> io::Result<Vec<String>> {
         let mut found = Vec::new();
         for data in self.data() {
@@ -301,7 +303,7 @@ impl Fleet {
             .open(self.file(node, "log"))
             .map_err(Failure::failed)?;
         let own = self.paths.bin.join("millrace");
-        let faulty = self.faulty.as_ref().filter(|_| clock_ms.is_some());
+        let faulty = clock_ms.and(self.faulty.as_ref());
         let program = faulty.unwrap_or(&own);
         let mut command = self.net.command(node, program);
         command
@@ -426,7 +428,7 @@ impl Processes for Fleet {
                     let text = format!("node {node} did not exit within {STOP:?}");
                     return Err(Failure::Failed(text));
                 }
-                thread::sleep(LOOK);
+                thread::sleep(POLL);
             }
             *self.child(node) = None;
         }

@@ -6,16 +6,17 @@
 use std::process::Command;
 use std::time::Instant;
 
-use millrace::types::{LogId, Offset, OriginId, ShardId};
+use millrace_wire::types::{LogId, Offset, OriginId, ShardId};
 
 use super::{PATIENCE, SIZE, Star};
+use crate::Failure;
 use crate::lab::chaos::history::{End, History};
 use crate::lab::chaos::load::{Clients, Setting};
 use crate::lab::{child::Child, cluster::Cluster, say};
-use crate::ledger::{Entry, Ledger, State};
-use crate::payload::Payload;
+use crate::records::ledger::{Entry, Ledger, State};
+use crate::records::payload::Payload;
+use crate::summary;
 use crate::verify::Verdict;
-use crate::{Failure, summary};
 
 /// The id in every value. The clusters are new, so they hold no other run.
 pub const RUN: u32 = 1;
@@ -114,7 +115,7 @@ pub fn history_of(acks: &[(u16, u64, u64)]) -> History {
             shard,
             sequence,
             digest: 0,
-            level: millrace::types::Level::Quorum,
+            level: millrace_wire::types::Level::Quorum,
             invoked_us: 0,
             ended_us: ms * 1000,
             end: End::Acked(offset),

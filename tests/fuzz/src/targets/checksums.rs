@@ -1,7 +1,7 @@
 //! Corrects lengths and CRCs in fuzz input, so that it reaches the code behind the checks.
 //!
-//! All other bytes stay. Positions follow the layouts in `src/wire`. [`sums`] also makes a block's
-//! header agree with its batches, so that whole blocks are accepted.
+//! All other bytes stay. Positions follow the layouts in `crates/wire/src`. [`sums`] also makes a
+//! block's header agree with its batches, so that whole blocks are accepted.
 
 use millrace::limits::{
     BATCH_HEADER, BLOCK_HEADER, CHECKPOINT_COPY, FRAME_BODY, FRAME_HEADER, SEGMENT_HEADER,

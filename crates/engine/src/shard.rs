@@ -1,0 +1,746 @@
+//! One replicated log on one node: its WAL, its replica and its clients.
+//!
+//! This code has no clock, no I/O and no callbacks. Its *shell* (the runtime or the simulator)
+//! passes each event to [`ReplicatedLog::handle`], calls [`ReplicatedLog::poll_action`] until it
+//! returns `None`, and sends [`Event::Timer`] when [`ReplicatedLog::poll_timeout`] is due. Payloads
+//! stay in the shell's buffers (see `buffers.rs`).
+//!
+//! `wal` makes bytes durable; `replica` decides who leads and which blocks to accept. This file
+//! connects the two. An append passes through `shard/appends.rs`, `pump` and `shard/sending.rs` on
+//! the leader, `shard/receiving.rs` on a follower, and then `note_committed` on the leader.
+
+mod answers;
+mod appends;
+pub mod config;
+mod confirming;
+mod context;
+mod cursors;
+mod disk;
+pub mod event;
+mod held;
+mod loading;
+mod picking;
+mod reads;
+mod receiving;
+mod repair;
+pub mod restored;
+mod retention;
+mod saves;
+mod sending;
+mod stamps;
+pub mod status;
+mod view;
+
+use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
+pub use crate::replica::Pulses;
+use crate::replica::{self, LogView, Promise};
+use crate::star::{self, change};
+pub use crate::wal::HintBudget;
+pub use crate::wal::config::Config as WalConfig;
+pub use crate::wal::least_remembered;
+pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
+pub use crate::wal::retention::Retention;
+use crate::wal::{self, Loaded, ReadError, Recovered, State};
+use appends::Appends;
+pub use config::{LinkConfig, LogSettings};
+use context::{Context, error_of};
+use disk::DiskWatch;
+pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
+use held::Held;
+use loading::Purpose;
+use millrace_wire::body::{Body, FindOk, ReplicaHistory};
+use millrace_wire::code::Code;
+use millrace_wire::limits;
+use millrace_wire::message::Message;
+use millrace_wire::producers::Producer;
+use millrace_wire::summary::Summary;
+use millrace_wire::topology::Version;
+use millrace_wire::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
+use reads::Reads;
+use receiving::Receiving;
+use repair::Repair;
+use retention::Trimming;
+use saves::Saves;
+pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role, Size};
+use view::View;
+
+/// One log on this node.
+#[derive(Debug)]
+pub struct ReplicatedLog {
+    cx: Context,
+    appends: Appends,
+    reads: Reads,
+    repair: Repair,
+    trimming: Trimming,
+    disk: DiskWatch,
+    saves: Saves,
+    receiving: Receiving,
+    /// An epoch whose first block the WAL could not accept yet.
+    opening: Option<Epoch>,
+    /// A stopping leader tries to hand over until this time.
+    handover_until: Option<Time>,
+    /// Why the log is closed and how to fix it; empty while it is not.
+    failed: String,
+    /// See [`LogStatus::recovered_end`].
+    recovered_end: Option<(Offset, Epoch)>,
+}
+
+impl ReplicatedLog {
+    /// Starts recovery of a log whose directory holds `files`.
+    pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
+        (config.wal.repairs, config.wal.is_mesh) = (config.wal.members.len() > 1, config.mesh);
+        (config.wal.node, config.wal.is_resized) = (config.node, config.cluster_nodes.is_some());
+        ReplicatedLog {
+            reads: Reads::new(config.wal.answer_bytes),
+            cx: Context::new(config, &files, now),
+            appends: Appends::default(),
+            repair: Repair::default(),
+            trimming: Trimming::default(),
+            disk: DiskWatch::default(),
+            saves: Saves::default(),
+            receiving: Receiving::default(),
+            opening: None,
+            handover_until: None,
+            failed: String::new(),
+            recovered_end: None,
+        }
+    }
+
+    /// See [`wal::Log::set_summary`].
+    pub fn set_summary(&mut self, summary: Summary) {
+        self.cx.log.set_summary(summary);
+    }
+
+    /// See [`wal::Log::poll_summary`].
+    pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
+        self.cx.log.poll_summary(now, is_last)
+    }
+
+    /// See [`replica::Replica::note_pulses`].
+    pub fn note_pulses(&mut self, now: Time, pulses: &Pulses) {
+        self.cx.replica.note_pulses(now, pulses);
+    }
+
+    /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
+    pub fn handle(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
+        self.cx.replica.advance_time(now);
+        self.cx.log.advance_time(now);
+        self.cx.star.advance_time(now);
+        if matches!(event, Event::Promote { .. } | Event::Stop) {
+            held::write_all(&mut self.cx, now, true, buffers);
+        }
+        self.dispatch(now, event, buffers);
+        self.disk.check(&mut self.cx, now);
+        self.continue_stop(now, buffers);
+    }
+
+    /// The next action for the shell, or `None` if there is nothing to do.
+    pub fn poll_action(&mut self, now: Time, buffers: &mut dyn Buffers) -> Option<Action> {
+        loop {
+            if self.cx.actions.is_empty() {
+                self.pump(now, buffers);
+            }
+            let action = self.cx.actions.pop_front();
+            let action = action.or_else(|| self.cx.log.poll_op(buffers).map(Action::Disk));
+            // `poll_op` may finish a job that needs no I/O, which leaves an output to pump.
+            if action.is_some() || !self.cx.log.has_output() {
+                return action;
+            }
+        }
+    }
+
+    /// When the shell must send the next [`Event::Timer`].
+    pub fn poll_timeout(&self) -> Option<Time> {
+        // While a mirror delays retention, the star's heartbeats provide the timer.
+        let trims =
+            matches!(self.role(), Role::Leader | Role::Mirror) && self.cx.star.needed().is_none();
+        let timeouts = [
+            self.cx.log.poll_timeout(),
+            self.cx.replica.poll_timeout(),
+            self.cx.star.poll_timeout(),
+            trims
+                .then(|| self.trimming.poll_timeout(&self.cx))
+                .flatten(),
+            self.appends.poll_timeout(),
+            held::poll_timeout(&self.cx),
+            self.reads.poll_timeout(),
+            self.cx.unconfirmed.poll_timeout(),
+            self.disk.poll_timeout(&self.cx),
+            self.handover_until,
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// Starts an operator's change of the star; see [`star::Star::order`]. Poll afterwards.
+    pub fn order(
+        &mut self,
+        now: Time,
+        order: &change::Order,
+    ) -> Result<Version, change::OrderError> {
+        let cx = &mut self.cx;
+        cx.replica.advance_time(now);
+        cx.star.advance_time(now);
+        cx.star.order(order, &mut cx.replica, &View(&cx.log))
+    }
+
+    /// This node's role for the log.
+    pub fn role(&self) -> Role {
+        self.cx.role()
+    }
+
+    /// Bytes of buffers that [`Event::MemoryShort`] could free.
+    pub fn spare_bytes(&self) -> usize {
+        self.cx.log.spare_bytes()
+    }
+
+    /// The known producers of sealed blocks, ascending by id.
+    pub fn producers(&self) -> Vec<Producer> {
+        self.cx.log.producers().cloned().collect()
+    }
+
+    /// The leader of the log, as far as this node knows.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.cx.replica.leader()
+    }
+
+    /// The epoch in which the leader accepts appends, as far as this node knows.
+    pub fn epoch_known_open(&self, now: Time) -> Option<Epoch> {
+        let knows = matches!(self.role(), Role::Leader | Role::Follower | Role::Idle);
+        if !knows || self.cx.stopping {
+            return None;
+        }
+        self.cx.replica.epoch_known_open(now)
+    }
+
+    /// Two high watermarks: the one that the leader last reported, and this node's own.
+    pub fn committed_there_and_here(&self) -> Option<(BlockNo, BlockNo)> {
+        let (cx, view) = (&self.cx, View(&self.cx.log));
+        let report = cx.star.leader_report(&cx.replica, &view);
+        let mirrored = report.map(|it| it.committed_end);
+        let there = mirrored.or(cx.replica.leader_committed())?;
+        Some((there, self.cx.replica.high_watermark()))
+    }
+
+    /// Whether an operator has paused the link with `peer`; `None` if there is no such link.
+    pub fn is_link_paused(&self, peer: NodeId) -> Option<bool> {
+        self.cx.replica.is_paused(peer)
+    }
+
+    /// Whether the leadership could be handed to `to` now; `None` if this node does not lead.
+    pub fn can_promote(&self, to: NodeId) -> Option<bool> {
+        self.cx.replica.can_promote(to, &View(&self.cx.log))
+    }
+
+    /// Whether this node scrubs the log: it is open, and other members can supply repairs.
+    pub fn can_scrub(&self) -> bool {
+        self.cx.log.repairs() && self.failed.is_empty() && self.role() != Role::Idle
+    }
+
+    /// The state of the log, for operators.
+    pub fn status(&self, now: Time) -> LogStatus {
+        let Context { log, replica, .. } = &self.cx;
+        let view = View(log);
+        let high_watermark = replica.high_watermark();
+        let mut durable_end = view.durable_end();
+        if !self.failed.is_empty() {
+            // The log may have closed during a write or truncation: trust only committed blocks.
+            durable_end = durable_end.min(high_watermark);
+        }
+        LogStatus {
+            log: self.cx.config.wal.log,
+            role: self.role(),
+            leader: replica.leader(),
+            epoch: replica.epoch(),
+            open_epoch: self.epoch_known_open(now),
+            log_start: log.log_start().block,
+            log_start_offset: log.log_start().offset,
+            high_watermark,
+            durable_end,
+            log_end: view.log_end(),
+            durable_offset: view
+                .end_offset_of(durable_end)
+                .unwrap_or(log.durable_offset()),
+            committed_offset: self.cx.committed_offset,
+            recovered_end: self.recovered_end,
+            is_full: log.is_full(),
+            disk_waits_us: log.owed_since().map(|at| now.since_us(at)),
+            waits_for: replica.waits_for().to_owned(),
+            doubt: replica.doubt(),
+            verified_end: replica.verified_end(),
+            following: replica.following(now),
+            append_latency: self.appends.latency(),
+            failed: self.failed.clone(),
+            damage: Repair::status(&self.cx, now, self.can_scrub()),
+            catch_up_bytes_per_s: replica.catch_up_bytes_per_s(),
+            catches_up: replica.catches_up() || self.cx.star.catches_up(),
+            counters: Counters {
+                bytes_written: log.bytes_written(),
+                ..self.cx.counters
+            },
+            granted: replica.granted(),
+            cursors: held::applied(&self.cx, log.cursors().sealed()),
+            size: Size {
+                record_bytes: log.record_bytes(),
+                bookkeeping_bytes: log.bookkeeping_bytes(),
+                refuse_bytes: self.cx.config.wal.retention.refuse_bytes,
+            },
+            links: replica.links(now, &view),
+            roster: replica.roster().cloned(),
+            obstacle: replica.obstacle(),
+            star: self.cx.star.status(now, replica, &view),
+        }
+    }
+
+    fn dispatch(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
+        let cx = &mut self.cx;
+        let view = View(&cx.log);
+        match event {
+            Event::Append { .. } => self.appends.on_append(cx, now, &event, buffers),
+            Event::Cursor(order) => self.appends.on_cursor(cx, now, order, buffers),
+            Event::Read { .. } => self.reads.on_read(cx, now, &event, buffers),
+            Event::ConfirmedRead { .. } => reads::on_confirmed_read(cx, now, &event),
+            Event::Find { request, timestamp } => self.reads.on_find(cx, request, timestamp),
+            Event::Blocks(wanted) => self.reads.on_blocks(cx, wanted, buffers),
+            Event::ClientGone { connection } => self.forget_client(connection),
+            Event::Disk { ticket, result } => cx.log.on_disk(now, ticket, result, buffers),
+            Event::PeerUp {
+                peer,
+                connection,
+                channel,
+                dialed,
+                capabilities,
+            } => {
+                cx.replica.peer_can(peer, capabilities);
+                cx.replica.peer_up(now, peer, connection, channel, dialed);
+            }
+            Event::PeerDown { connection } => {
+                cx.replica.peer_down(now, connection);
+                cx.star.peer_down(connection);
+            }
+            Event::StarUp {
+                peer,
+                connection,
+                dialed,
+            } => cx.star.peer_up(peer, connection, dialed, &mut cx.replica),
+            Event::StarDialFailed { peer, why } => cx.star.dial_failed(peer, why),
+            Event::NodeView(view) => cx.star.set_node_view(view),
+            Event::DialFailed { peer, why } => cx.replica.dial_failed(now, peer, why),
+            Event::PeerRefused { peer, why } => cx.replica.peer_refused(peer, why),
+            Event::Frame {
+                connection,
+                body,
+                payload,
+            } => self.on_frame(now, connection, &body, payload, buffers),
+            Event::Receiving { connection } => cx.receiving(now, connection),
+            Event::Sent { connection, bytes } => {
+                self.reads.on_sent(connection, bytes);
+                cx.replica.payload_left(connection, bytes);
+                cx.star.payload_left(connection, bytes);
+            }
+            Event::Timer => {
+                cx.log.on_time(now, buffers);
+                self.disk.on_time(cx, now);
+                cx.replica.on_time(now, &View(&cx.log));
+                self.appends.on_time(cx, now);
+                self.reads.on_time(cx, now);
+                self.reads.recheck_room();
+                cx.star.retry_loads();
+            }
+            Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
+            Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
+            Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
+            Event::Move(target) => _ = cx.replica.move_to(target),
+            Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
+            Event::Scrub { read } => {
+                if read {
+                    cx.log.scrub(now);
+                }
+                cx.replica.repair_now();
+            }
+            Event::MemoryShort { bytes } => cx.log.relieve(bytes),
+            Event::Stop => self.begin_stop(now, buffers),
+        }
+    }
+
+    fn forget_client(&mut self, connection: ConnectionId) {
+        self.appends.forget(&mut self.cx, connection);
+        self.reads.forget(connection);
+        self.cx.loads.forget(connection);
+        self.cx.unconfirmed.forget(connection);
+    }
+
+    /// Passes outputs between the WAL and the replica until both are idle. Sealing happens here
+    /// and not per append, so the appends of one round of events share a block.
+    fn pump(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let mut idle = false;
+        while !idle {
+            idle = true;
+            if self.repair.advance(&mut self.cx, now) {
+                self.reads.recheck_room();
+            }
+            self.open_epoch(now, buffers);
+            self.appends.retry(&mut self.cx, now, buffers);
+            held::advance(&mut self.cx, now, buffers);
+            self.cx.log.seal_if_due(now, buffers);
+            while let Some(output) = self.cx.log.poll_output() {
+                idle = false;
+                self.on_log_output(now, output, buffers);
+            }
+            while let Some(output) = self.cx.replica.poll(now, &View(&self.cx.log)) {
+                idle = false;
+                self.on_replica_output(now, output, buffers);
+            }
+            self.appends.answer(&mut self.cx, now);
+            idle &= !self.pump_star(now, buffers);
+            idle &= !confirming::advance(&mut self.cx, &mut self.reads, now, buffers);
+        }
+        self.trimming.advance(&mut self.cx, now);
+        self.reads.retry(&mut self.cx, buffers);
+    }
+
+    /// Carries out what the star has decided. Returns whether the WAL or the replica may have work.
+    fn pump_star(&mut self, now: Time, buffers: &mut dyn Buffers) -> bool {
+        let cx = &mut self.cx;
+        cx.star.advance_time(now);
+        if let Some(topology) = cx.star.topology_to_append(&cx.replica, &View(&cx.log)) {
+            cx.log
+                .append_topology(now, cx.replica.epoch(), topology, buffers);
+        }
+        let role = cx.replica.role();
+        while let Some(output) = self.cx.star.poll(&mut self.cx.replica, &View(&self.cx.log)) {
+            let cx = &mut self.cx;
+            match output {
+                star::Output::Common(output) => self.on_replica_output(now, output, buffers),
+                star::Output::Dial(peer, address) => {
+                    cx.actions.push_back(Action::DialStar { peer, address })
+                }
+                star::Output::Save(topology, joined) => {
+                    self.saves.save_topology(cx, topology, joined)
+                }
+            }
+        }
+        let Context { log, replica, .. } = &self.cx;
+        log.has_output() || replica.has_output() || replica.role() != role
+    }
+
+    fn on_log_output(&mut self, now: Time, output: wal::Output, buffers: &mut dyn Buffers) {
+        use wal::Output;
+        let cx = &mut self.cx;
+        let view = View(&cx.log);
+        match output {
+            Output::Recovered(recovered) => self.on_recovered(now, &recovered),
+            Output::Refused(refusal) => self.close(now, refusal.to_string()),
+            Output::Failed(text) => self.close(now, text),
+            Output::Sealed(header, _) => {
+                cx.counters.blocks_sealed += 1;
+                cx.replica.sealed(now, &header, &view);
+            }
+            Output::Durable { end, .. } => {
+                cx.replica.durable(now, &view);
+                self.appends.durable(end);
+            }
+            Output::Health(health) => Repair::on_health(cx, now, health),
+            Output::Space { full } => self.disk.on_space(cx, now, full),
+            Output::Saved(id) => self.saves.on_saved(cx, now, id),
+            Output::Truncating { blocks, records } => {
+                self.receiving.on_truncating(cx, blocks, records)
+            }
+            Output::Truncated => {
+                // The durable end moved back: the replacement blocks are not durable yet.
+                self.appends.durable(cx.log.durable_end());
+                cx.replica.deleted();
+                cx.replica.truncated();
+            }
+            Output::Loaded { request, result } => self.on_loaded(now, request, result, buffers),
+            Output::Found { request, result } => match (cx.loads.end(request), result) {
+                (Some(Purpose::Find(client)), Ok(found)) if cx.role() != Role::Idle => {
+                    let offset = found.unwrap_or(cx.committed_offset);
+                    cx.reply(client, FindOk { offset }.into(), None);
+                }
+                (Some(purpose), result) => {
+                    self.on_load_error(now, purpose, result.err().unwrap_or(ReadError::NotHeld));
+                }
+                (None, _) => {}
+            },
+            Output::Release(buffer) => cx.release(buffer),
+            Output::Stopped => self.on_stopped(now),
+        }
+    }
+
+    fn on_replica_output(&mut self, now: Time, output: replica::Output, buffers: &mut dyn Buffers) {
+        use replica::Output;
+        let cx = &mut self.cx;
+        match output {
+            Output::Send { connection, body } => cx.send(connection, body, Vec::new()),
+            Output::SendRun(run) => sending::load_run(cx, now, run, buffers),
+            Output::ServeFetch(fetch) => sending::load_fetch(cx, fetch),
+            Output::Save { token, promise } => self.saves.save_promise(cx, token, promise),
+            Output::SaveRoster(roster) => self.saves.set_roster(roster),
+            Output::EndDoubt => cx.log.end_doubt(),
+            Output::Delete => self.delete(),
+            Output::AppendEpoch { epoch } => {
+                self.opening = Some(epoch);
+                (cx.held, cx.stamps) = Default::default();
+                self.open_epoch(now, buffers);
+            }
+            Output::Truncate { from } => {
+                let reason = "they are damaged, and no other member can replace them";
+                self.receiving.truncate(cx, from, reason.to_owned());
+            }
+            Output::Committed { end } => self.note_committed(end),
+            Output::CommitNears => self.appends.commit_nears(cx, now),
+            Output::Dial { peer } => cx.actions.push_back(Action::Dial { peer }),
+            Output::Close { connection, code } => {
+                cx.actions.push_back(Action::Close { connection, code });
+            }
+            Output::Fenced { epoch } => {
+                self.opening = None;
+                cx.log.discard_open();
+                cx.held = Held::default();
+                self.appends.abandon();
+                let text = format!("lost the leadership of epoch {epoch}");
+                cx.notice(Message::EpochLost, text);
+            }
+            Output::Suspect { block } => cx.log.forget_recent(block),
+            Output::Notice { message, text } => cx.notice(message, text),
+        }
+    }
+
+    fn note_committed(&mut self, end: BlockNo) {
+        let cx = &mut self.cx;
+        cx.log.note_committed(end);
+        cx.committed_offset = cx.log.end_offset_of(end).unwrap_or(cx.committed_offset);
+        self.appends.committed(end);
+    }
+
+    /// Appends the first block of a new epoch as soon as the WAL accepts it.
+    fn open_epoch(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        if let Some(epoch) = self.opening
+            && self.cx.log.append_local(now, epoch, buffers).is_ok()
+        {
+            self.opening = None;
+        }
+    }
+
+    /// Deletes this node's copy. A former leader's last records may be on no other node.
+    fn delete(&mut self) {
+        let cx = &mut self.cx;
+        let mut text = Message::CopyDeleted.meaning().to_owned();
+        let (from, end) = (cx.committed_offset, cx.log.end_offset());
+        if from < end {
+            // The checker in `chaos/history.rs` parses the range of records.
+            text += &format!(", records {from} to {end}: this node has not seen them committed");
+        }
+        cx.notice(Message::CopyDeleted, text);
+        cx.log.delete();
+        cx.committed_offset = Offset(0);
+        self.appends.committed(BlockNo(0));
+    }
+
+    fn on_frame(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        body: &Body,
+        payload: Option<(BufferId, usize)>,
+        buffers: &mut dyn Buffers,
+    ) {
+        if matches!(body, Body::Replicate(_) | Body::FetchOk(_)) {
+            return self
+                .receiving
+                .on_run(&mut self.cx, now, connection, body, payload, buffers);
+        }
+        let cx = &mut self.cx;
+        if cx.star.uses(connection) {
+            cx.star
+                .on_body(connection, body, &mut cx.replica, &View(&cx.log));
+        } else {
+            cx.replica.on_body(now, connection, body, &View(&cx.log));
+        }
+        if let Some((buffer, _)) = payload {
+            cx.release(buffer);
+        }
+    }
+
+    // Completed loads from disk.
+
+    fn on_loaded(
+        &mut self,
+        now: Time,
+        id: u64,
+        mut result: Result<Loaded, ReadError>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let (cx, reads) = (&mut self.cx, &mut self.reads);
+        let purpose = cx.loads.end(id).expect("every load has a purpose");
+        let is_for_readers = matches!(purpose, Purpose::Read(_) | Purpose::Ahead(_));
+        reads.recheck_room();
+        match (purpose, &mut result) {
+            (purpose @ (Purpose::Read(_) | Purpose::Blocks(_)), _) if cx.role() == Role::Idle => {
+                self.on_load_error(now, purpose, ReadError::NotHeld);
+            }
+            (Purpose::Read(read), Ok(loaded)) => reads.on_loaded(cx, now, read, loaded, buffers),
+            // If this load met damage, so will the reader that gets there.
+            (Purpose::Ahead(_), _) => {}
+            (Purpose::Read(read), Err(ReadError::NotHeld)) => reads.on_removed(cx, &read),
+            (Purpose::Blocks(wanted), Ok(loaded)) => {
+                reads.answer_blocks(cx, wanted.request, Some(loaded), buffers);
+            }
+            (Purpose::Run(run), Ok(loaded)) => {
+                if faults::active(Fault::ReEncodeOnCatchUp) {
+                    sending::rewrite_headers(loaded, buffers);
+                }
+                sending::send_run(cx, now, &run, loaded, buffers);
+            }
+            (Purpose::Fetch(fetch), Ok(loaded)) => sending::send_fetch(cx, &fetch, Some(loaded)),
+            (Purpose::Find(_), _) => panic!("a search is answered by Found"),
+            (purpose, Err(error)) => self.on_load_error(now, purpose, *error),
+        }
+        match result {
+            Ok(loaded) if is_for_readers => self.cx.log.shelve(loaded, buffers),
+            Ok(loaded) => self.cx.release(loaded.buffer),
+            Err(_) => {}
+        }
+    }
+
+    /// Tells the client or peer that its load failed, then reports any damage.
+    fn on_load_error(&mut self, now: Time, purpose: Purpose, error: ReadError) {
+        let cx = &mut self.cx;
+        let repairable = matches!(error, ReadError::Corrupt { .. }) && cx.log.repairs();
+        let code = match error {
+            _ if repairable => Code::BlocksDamaged,
+            ReadError::NotHeld => Code::NotReady,
+            ReadError::Corrupt { .. } | ReadError::Disk(_) => Code::LogFailed,
+        };
+        // If the log has moved away during the load, its ends may already be 0.
+        let (refusal, detail) = match cx.role() {
+            Role::Idle => cx.redirect(),
+            _ => (code, [0; 2]),
+        };
+        match purpose {
+            Purpose::Read(read) => cx.refuse(read.request, refusal, detail),
+            Purpose::Blocks(wanted) => cx.refuse(wanted.request, refusal, detail),
+            Purpose::Find(request) => cx.refuse(request, refusal, detail),
+            Purpose::Ahead(_) => {}
+            Purpose::Run(run) if repairable => {
+                cx.replica.run_damaged(now, run.connection);
+                cx.star.run_sent(run.connection, &[], 0);
+            }
+            Purpose::Run(run) => cx.run_sent(now, run.connection, &[], 0),
+            Purpose::Fetch(fetch) if repairable => sending::refuse_fetch(cx, &fetch),
+            Purpose::Fetch(fetch) => sending::send_fetch(cx, &fetch, None),
+        }
+        self.reads.recheck_room();
+        Repair::on_read_error(&mut self.cx, error);
+    }
+
+    // Start and stop.
+
+    /// Starts the star and the replica with what recovery found.
+    fn on_recovered(&mut self, now: Time, recovered: &Recovered) {
+        let promise = Promise {
+            epoch: recovered.promised,
+            leader: recovered.vote,
+            history: recovered.history,
+        };
+        self.recovered_end = Some((self.cx.log.end_offset(), self.cx.log.last_epoch()));
+        let cx = &mut self.cx;
+        let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
+        let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));
+        cx.replica.recovered_roster(saved.roster(), &view);
+        cx.replica
+            .recovered_tail(recovered.doubt, recovered.is_clean);
+        cx.star.advance_time(now);
+        cx.star.started(topology, joined, &mut cx.replica, &view);
+        cx.replica
+            .started(now, promise, recovered.high_watermark, &view);
+        self.appends.durable(cx.log.durable_end());
+        self.note_committed(self.cx.replica.high_watermark());
+        report_recovery(&mut self.cx, recovered);
+    }
+
+    /// Closes the log until the node restarts.
+    fn close(&mut self, now: Time, mut text: String) {
+        if !text.contains("fix: ") {
+            text = format!("{text}; fix: {}", Code::LogFailed.fix());
+        }
+        let line = format!("log closed until restart: {text}");
+        self.cx.notice(Message::LogClosed, line);
+        self.failed = text;
+        self.cx.replica.latched(now);
+        self.cx.star.stop();
+        self.appends.abandon();
+        if self.cx.stopping {
+            self.on_stopped(now);
+        }
+    }
+
+    /// Begins a planned stop. A leader hands over first, which takes milliseconds instead of an
+    /// election timeout. It holds new appends back meanwhile, then redirects them to its successor.
+    fn begin_stop(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        if self.cx.stopping {
+            return;
+        }
+        self.cx.stopping = true;
+        self.reads.stop(&mut self.cx);
+        self.handover_until = Some(now.plus_us(limits::LEAVE_MS * 1000));
+        self.continue_stop(now, buffers);
+    }
+
+    /// Stops the WAL once the handover is done, impossible or out of time.
+    fn continue_stop(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let Some(until) = self.handover_until else {
+            return;
+        };
+        if now < until && self.cx.replica.leave(now, &View(&self.cx.log)) {
+            return;
+        }
+        self.handover_until = None;
+        self.appends.stop();
+        self.cx.star.stop();
+        match self.cx.log.state() {
+            State::Refused | State::Failed | State::Stopped => self.on_stopped(now),
+            State::Recovering | State::Open | State::Stopping => self.cx.log.stop(now, buffers),
+        }
+    }
+
+    fn on_stopped(&mut self, now: Time) {
+        self.cx.replica.stopped(now);
+        self.handover_until = None;
+        self.appends.stop();
+        self.appends.abandon();
+        self.cx.actions.push_back(Action::Stopped);
+    }
+}
+
+/// Tells operators what recovery found.
+fn report_recovery(cx: &mut Context, recovered: &Recovered) {
+    Repair::on_recovered(cx, recovered);
+    if recovered.history == ReplicaHistory::Lost && cx.log.repairs() && cx.role() != Role::Idle {
+        let text = Message::MemoryLost.meaning().to_owned();
+        cx.notice(Message::MemoryLost, text);
+    }
+    if !recovered.is_clean {
+        let text = format!(
+            "not stopped cleanly: records acknowledged at `local` may be lost; offsets from {} \
+                 on will be reused",
+            recovered.end_offset
+        );
+        cx.notice(Message::UncleanStart, text);
+    }
+    if let Some(torn) = recovered.torn {
+        let (count, from) = (torn.blocks, torn.from);
+        cx.counters.blocks_cut += count;
+        let text = format!("truncated {count} torn or damaged block(s) at block {from}");
+        cx.notice(Message::TornTail, text);
+    }
+    // A mirror does not vote, so its doubt delays no election.
+    if cx.replica.is_member()
+        && let Some(doubt) = cx.replica.doubt()
+    {
+        let (text, end) = (doubt.text(), recovered.log_end);
+        let text = format!("this node {text}; its log now ends at block {end}");
+        cx.notice(Message::DoubtKept, text);
+    }
+}

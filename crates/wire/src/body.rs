@@ -1,0 +1,1372 @@
+//! The typed bodies of all frames.
+//!
+//! | number | frame | direction | answered by | payload |
+//! |---|---|---|---|---|
+//! | 0x01 | Hello | dialing node -> node | HelloOk, Error | |
+//! | 0x02 | HelloOk | node -> dialing node | | |
+//! | 0x03 | Where | leader -> replica | Position, Nack | |
+//! | 0x04 | Position | replica -> leader | | |
+//! | 0x05 | Replicate | leader -> replica | ReplicateOk, Nack | run of blocks |
+//! | 0x06 | ReplicateOk | replica -> leader | | |
+//! | 0x07 | Nack | replica -> leader, asked member -> asking one | | |
+//! | 0x08 | Limits | replica -> leader | | |
+//! | 0x09 | Pause | replica -> leader | | |
+//! | 0x0A | Resume | replica -> leader | | |
+//! | 0x0B | Fetch | opening leader -> replica, member -> member to repair | FetchOk, Nack | |
+//! | 0x0C | FetchOk | answers to Fetch, back | | run of blocks |
+//! | 0x0D | Ping | leader -> replica, control connection | Pong | |
+//! | 0x0E | Pong | replica -> leader, control connection | | |
+//! | 0x0F | Sealed | leader -> replica, control connection | | |
+//! | 0x10 | Metadata | client -> node | MetadataOk, Error | |
+//! | 0x11 | MetadataOk | node -> client | | opt-in capabilities, if any |
+//! | 0x12 | Append | client -> node | AppendOk, Error | one batch |
+//! | 0x13 | AppendOk | node -> client | | |
+//! | 0x14 | Read | client -> node | ReadOk, Error | |
+//! | 0x15 | ReadOk | node -> client | | whole batches |
+//! | 0x16 | Find | client -> node | FindOk, Error | |
+//! | 0x17 | FindOk | node -> client | | |
+//! | 0x18 | Status | client -> node | StatusOk, Error | |
+//! | 0x19 | StatusOk | node -> client | | JSON |
+//! | 0x1A | Blocks | client -> node | BlocksOk, Error | |
+//! | 0x1B | BlocksOk | node -> client | | blocks as on the disk |
+//! | 0x1C | Star | client -> node | StarOk, Error | |
+//! | 0x1D | StarOk | node -> client | | |
+//! | 0x1E | Token | client -> node | | |
+//! | 0x1F | Error | any -> any | | |
+//! | 0x20 | Challenge | node -> dialing node | Proof, Error | |
+//! | 0x21 | Proof | dialing node -> node | ProofOk, Error | |
+//! | 0x22 | ProofOk | node -> dialing node | | |
+//! | 0x23 | Trusted | dialing node -> node | | |
+//! | 0x24 | Disks | node <-> node, before any frame about a log | Disks, Error | |
+//! | 0x25 | Progress | client <-> node | | |
+//! | 0x30 | TakeOver | leader -> replica | | |
+//! | 0x31 | Stopped | leader -> replica, control connection | | |
+//! | 0x32 | Pulse | node <-> node, control connection | | |
+//! | 0x33 | Rest | leader -> replica, control connection, after a Ping | | |
+//! | 0x34 | Roster | node <-> node, in a resized cluster | | |
+//! | 0x35 | Doubt | replica -> leader, before a Position | | |
+//! | 0x40 | Watch | dialing node -> node, star connection | Report | |
+//! | 0x41 | Report | node -> dialing node, star connection | | |
+//! | 0x42 | Reign | leader -> replica, before Where | | |
+//! | 0x50 | AppendIf | client -> node | AppendOk, Error | one batch |
+//! | 0x51 | Cursor | client -> node | CursorOk, Error | |
+//! | 0x52 | CursorOk | node -> client | | |
+//! | 0x53 | CursorIf | client -> node | CursorOk, Error | |
+//!
+//! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
+//! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
+//! of each block. The receiver places each block at a multiple of 4096 and zeroes the padding. Log
+//! positions are block numbers unless their type is `Offset`. Every end is exclusive.
+
+use super::cursors;
+use super::disks::Member;
+use super::field::Field;
+use super::frame;
+use super::topology::{Topology, Version};
+use crate::limits::FRAME_HEADER;
+use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
+
+/// Version of the protocol, exchanged in Hello and Metadata. Nodes with different numbers refuse
+/// each other. To allow rolling upgrades, consecutive releases keep this number and differ only in
+/// capabilities (`capability.rs`).
+pub const PROTOCOL: u16 = 4;
+
+/// The `level` of a `Read` that a majority confirms. Older nodes answer `UnknownLevel`.
+pub const CONFIRMED: u8 = 3;
+
+/// Flow-control credit that a receiver grants for one link. The limits are totals since the
+/// connection opened, not increments, and never decrease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CreditLimits {
+    /// Total records that the sender may send on this connection.
+    pub records: u64,
+    /// Total bytes that the sender may send on this connection, with blocks padded to 4096.
+    pub bytes: u64,
+}
+
+/// What a connection between nodes carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Channel {
+    /// Blocks and acks of one shard.
+    Data,
+    /// Heartbeats and votes of one core.
+    Control,
+    /// Reports and mirrored blocks of one log, between any two nodes of a star.
+    Star,
+}
+
+/// Why a replica asked for a pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PauseReason {
+    /// A run has waited too long for the follower's disk.
+    SlowDisk,
+    /// It has too much to do.
+    HighLoad,
+    /// An operator asked.
+    Manual,
+}
+
+/// Whether a replica still has its votes and acknowledged blocks, as reported in its Position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaHistory {
+    /// The replica has everything that it promised or acknowledged.
+    Whole,
+    /// The replica has or may have lost data or promises.
+    Lost,
+    /// There is no valid checkpoint and no segment: a new or a replaced disk.
+    Blank,
+}
+
+/// A node of a cluster, and where clients reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeAddress {
+    /// The node.
+    pub node: NodeId,
+    /// Host and base port, `host:port`.
+    pub address: String,
+    /// Cores it listens with: shard `s` is at `port + s % cores`; 0 if not known.
+    pub cores: u16,
+}
+
+/// The received bytes are not a valid body for the frame's type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BodyError;
+
+macro_rules! frames {
+    ($($(#[$doc:meta])* $name:ident $number:literal {
+        $($(#[$field_doc:meta])* $field:ident: $ty:ty,)*
+    })*) => {
+        $(
+            $(#[$doc])*
+            #[derive(Clone, Debug, PartialEq, Eq)]
+            pub struct $name {
+                $($(#[$field_doc])* pub $field: $ty,)*
+            }
+        )*
+
+        /// A frame's typed body.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum Body {
+            $(#[doc = concat!("See [`", stringify!($name), "`].")] $name($name),)*
+        }
+
+        $(
+            impl $name {
+                fn take_fields(_from: &mut &[u8]) -> Result<$name, BodyError> {
+                    Ok($name { $($field: Field::take(_from)?,)* })
+                }
+            }
+
+            impl From<$name> for Body {
+                fn from(body: $name) -> Body {
+                    Body::$name(body)
+                }
+            }
+        )*
+
+        /// Number and name of every type of frame.
+        pub const TYPES: &[(u8, &str)] = &[$(($number, stringify!($name)),)*];
+
+        impl Body {
+            /// The number of the frame's type.
+            pub fn kind(&self) -> u8 {
+                match self { $(Body::$name(_) => $number,)* }
+            }
+
+            /// The name of the frame's type.
+            pub fn name(&self) -> &'static str {
+                match self { $(Body::$name(_) => stringify!($name),)* }
+            }
+
+            /// Reads the typed body of a frame of type `kind`; none if no frame has that number.
+            pub fn decode(kind: u8, mut bytes: &[u8]) -> Option<Result<Body, BodyError>> {
+                let from = &mut bytes;
+                let body: Result<Body, BodyError> = match kind {
+                    $($number => $name::take_fields(from).map(Body::$name),)*
+                    _ => return None,
+                };
+                Some(if bytes.is_empty() { body } else { Err(BodyError) })
+            }
+
+            fn put_fields(&self, out: &mut Vec<u8>) {
+                match self {
+                    $(Body::$name(body) => {
+                        let _ = &body;
+                        $(body.$field.put(out);)*
+                    })*
+                }
+            }
+        }
+    };
+}
+
+impl Field for Cursor {
+    fn put(&self, out: &mut Vec<u8>) {
+        Body::Cursor(self.clone()).put_fields(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Cursor, BodyError> {
+        Cursor::take_fields(from)
+    }
+}
+
+impl Body {
+    /// Header and typed body of a frame whose payload of `payload_len` bytes follows. Panics on a
+    /// body above `FRAME_BODY` or a payload above `FRAME_PAYLOAD`.
+    pub fn encode(&self, correlation: u64, log: LogId, payload_len: usize) -> Vec<u8> {
+        let mut out = vec![0; FRAME_HEADER];
+        self.put_fields(&mut out);
+        frame::write_header(&mut out, self.kind(), correlation, log, payload_len);
+        out
+    }
+}
+
+frames! {
+    /// First frame of a connection between nodes. For a data connection, the frame header names the
+    /// log that the connection carries.
+    Hello 0x01 {
+        /// Version of the protocol.
+        protocol: u16,
+        /// Id of the sender's cluster.
+        cluster: OriginId,
+        /// The sender.
+        node: NodeId,
+        /// The intended receiver.
+        target: NodeId,
+        /// What the connection will carry.
+        channel: Channel,
+        /// Cores of the sender.
+        cores: u16,
+        /// The sender's core that opened the connection. A control connection serves the logs that
+        /// this core and the receiving core both own.
+        core: u16,
+        /// CRC over the settings that all nodes must share: shards, limits, node list.
+        fingerprint: u32,
+        /// The sender's capabilities (`capability.rs`); bit 0: it has a secret (`trust.rs`).
+        capabilities: u64,
+    }
+    /// Accepts a Hello.
+    HelloOk 0x02 {
+        /// Version of the protocol.
+        protocol: u16,
+        /// The receiver of the Hello.
+        node: NodeId,
+        /// Cores the receiver listens with.
+        cores: u16,
+        /// The receiver's capabilities (`capability.rs`).
+        capabilities: u64,
+    }
+    /// Asks for a replica's position. If `epoch` is above every epoch that the replica has
+    /// promised, it also asks for a *promise*: to refuse lower epochs from now on.
+    Where 0x03 {
+        /// Epoch of the candidate or leader; 0 asks only for the position.
+        epoch: Epoch,
+        /// The leader's log end.
+        log_end: BlockNo,
+        /// 1: the log is new, because every configured node reported a blank replica.
+        founding: u8,
+        /// Epoch of the leader's last block; 0 if it holds none. A replica votes only for a log at
+        /// least as up to date as its own.
+        last_epoch: Epoch,
+        /// A majority has already promised the epoch to this leader, so this is not a vote request.
+        won: u8,
+    }
+    /// Answers a Where with the state of the replica's log.
+    Position 0x04 {
+        /// Highest epoch promised.
+        promised: Epoch,
+        /// Epoch of its last block; 0 if it holds none.
+        last_epoch: Epoch,
+        /// `header_crc` of its last block; 0 if it holds none or does not know it.
+        last_crc: u32,
+        /// First block it does not hold.
+        next: BlockNo,
+        /// First block that is not durable.
+        durable_end: BlockNo,
+        /// The sender's high watermark: it knows the blocks below to be committed.
+        committed_end: BlockNo,
+        /// The first block that the sender has not trimmed.
+        log_start: BlockNo,
+        /// Whether it may have lost votes or acknowledged blocks.
+        history: ReplicaHistory,
+        /// It leads, or hears a leader other than the asking node: no election is due.
+        hears_leader: u8,
+        /// Credit it grants on this connection.
+        limits: CreditLimits,
+    }
+    /// Blocks to be written verbatim. An empty frame probes whether `first` continues the log.
+    Replicate 0x05 {
+        /// Epoch of the sending leader.
+        epoch: Epoch,
+        /// First block of the run.
+        first: BlockNo,
+        /// Epoch of the block before it; 0 if there is none.
+        prev_epoch: Epoch,
+        /// `header_crc` of the block before it; 0 if there is none or the sender does not know it.
+        prev_crc: u32,
+        /// The leader's high watermark.
+        committed_end: BlockNo,
+        /// The leader's log start: what lies below may be trimmed.
+        log_start: BlockNo,
+        /// Blocks in the payload.
+        count: u32,
+        /// Records in the blocks.
+        records: u32,
+        /// Bytes of the blocks as padded.
+        padded_len: u32,
+    }
+    /// Acknowledges that the blocks below `durable_end` are durable on the replica, and verified to
+    /// match the log of this epoch's leader.
+    ReplicateOk 0x06 {
+        /// Epoch the replica follows.
+        epoch: Epoch,
+        /// First block that is not durable or not verified.
+        durable_end: BlockNo,
+        /// The record offset at `durable_end`; 0 if the replica no longer knows it.
+        durable_offset: Offset,
+        /// Whether the replica may have lost data. If so, its ack counts towards no majority.
+        history: ReplicaHistory,
+        /// Credit it grants on this connection.
+        limits: CreditLimits,
+    }
+    /// Refuses a Replicate, a Where or a Fetch. The connection stays open.
+    Nack 0x07 {
+        /// Number of the code.
+        code: u16,
+        /// First block of the refused frame.
+        first: BlockNo,
+        /// First block the replica does not hold.
+        next: BlockNo,
+        /// Highest epoch the replica promised.
+        promised: Epoch,
+        /// Epoch of the block before `next`; 0 if there is none.
+        hint_epoch: Epoch,
+        /// First block of that epoch.
+        hint_first: BlockNo,
+        /// Credit it grants on this connection.
+        limits: CreditLimits,
+    }
+    /// Credit granted outside an ack.
+    Limits 0x08 {
+        /// The new limits.
+        limits: CreditLimits,
+    }
+    /// Stops granting credit and gives the reason.
+    Pause 0x09 {
+        /// Why the follower wants no blocks for now.
+        reason: PauseReason,
+    }
+    /// Ends a pause. Harmless if the link is not paused.
+    Resume 0x0A {
+        /// First block wanted.
+        next: BlockNo,
+    }
+    /// Requests blocks. A new leader fetches blocks that it lacks before it opens its epoch. To
+    /// repair its own damaged blocks, a leader fetches from a peer and a follower from its leader.
+    Fetch 0x0B {
+        /// Epoch that the leader is opening; for a repair, the sender's promised epoch.
+        epoch: Epoch,
+        /// First block wanted.
+        first: BlockNo,
+        /// Epoch of the block before it in the asker's log; 0 if there is none.
+        prev_epoch: Epoch,
+        /// Most bytes to return, with blocks padded to 4096.
+        max_bytes: u32,
+    }
+    /// Blocks asked for with Fetch.
+    FetchOk 0x0C {
+        /// The epoch of the Fetch.
+        epoch: Epoch,
+        /// First block of the run.
+        first: BlockNo,
+        /// Epoch of the block before it; 0 if there is none.
+        prev_epoch: Epoch,
+        /// The sender's high watermark.
+        committed_end: BlockNo,
+        /// Blocks in the payload; 0 if the sender holds none from `first` on.
+        count: u32,
+        /// Bytes of the blocks as padded.
+        padded_len: u32,
+    }
+    /// A leader's heartbeat for one log.
+    Ping 0x0D {
+        /// Epoch of the leader.
+        epoch: Epoch,
+        /// The sender's high watermark: it knows the blocks below to be committed.
+        committed_end: BlockNo,
+        /// The first block that the sender has not trimmed.
+        log_start: BlockNo,
+        /// The end of the leader's sealed blocks, durable or not.
+        log_end: BlockNo,
+        /// The leader's clock, which the `Pong` returns unchanged.
+        sent_at_us: u64,
+    }
+    /// Answers a Ping.
+    Pong 0x0E {
+        /// Highest epoch promised.
+        promised: Epoch,
+        /// As in ReplicateOk.
+        durable_end: BlockNo,
+        /// From the Ping.
+        sent_at_us: u64,
+    }
+    /// Bytes that the leader has sealed, sent with heartbeats (capability `sealed_bytes`). They
+    /// give the log's growth rate, which a lagging follower must exceed to catch up.
+    Sealed 0x0F {
+        /// Epoch of the leader.
+        epoch: Epoch,
+        /// Bytes of the blocks that it sealed since its start, as padded to 4096.
+        bytes: u64,
+    }
+    /// First frame of a client's connection: asks for the nodes and each shard's leader.
+    Metadata 0x10 {
+        /// Version of the protocol.
+        protocol: u16,
+    }
+    /// A cluster's nodes, shards, leaders and limits. Answers a Metadata.
+    MetadataOk 0x11 {
+        /// Version of the protocol.
+        protocol: u16,
+        /// The answering node.
+        node: NodeId,
+        /// Id of its cluster.
+        cluster: OriginId,
+        /// Number of the default ack level.
+        default_level: u8,
+        /// Largest batch, header included.
+        max_batch_bytes: u32,
+        /// Records of a batch at most.
+        max_batch_records: u32,
+        /// The cluster's nodes.
+        nodes: Vec<NodeAddress>,
+        /// Each shard's leader as known to this node; 0 if unknown. In a mesh, where a shard has
+        /// one log per node, the entry is for this node's own log. A secondary cluster of a star
+        /// has no leaders: each node names itself, with epoch 0, so that readers stay on that node.
+        leaders: Vec<NodeId>,
+        /// Each leader's open epoch as known to this node; 0 if it accepts no appends yet.
+        epochs: Vec<Epoch>,
+        /// Origin of the logs to which this node's clients append.
+        origin: OriginId,
+        /// Origins of all logs that this node holds. Each shard has one log per origin.
+        origins: Vec<OriginId>,
+        /// Number of the default read level.
+        default_read_level: u8,
+    }
+    /// Append the batch in the payload to the log in the frame's header.
+    Append 0x12 {
+        /// Number of the ack level.
+        level: u8,
+        /// If the ack level is not reached within this time, the answer is the error `Unknown`.
+        timeout_ms: u32,
+    }
+    /// The batch is in the log and has reached the requested ack level.
+    AppendOk 0x13 {
+        /// Offset of its first record.
+        base_offset: Offset,
+        /// Block it is in.
+        block: BlockNo,
+        /// Epoch that accepted it.
+        epoch: Epoch,
+    }
+    /// Reads whole batches, starting with the batch that holds `offset`.
+    Read 0x14 {
+        /// First record wanted.
+        offset: Offset,
+        /// Largest payload; one batch may be larger.
+        max_bytes: u32,
+        /// How long to wait if there is nothing yet.
+        wait_ms: u32,
+        /// Number of the read level, or [`CONFIRMED`].
+        level: u8,
+        /// Epoch of the reader's last batch, the one that ends at `offset`; 0 if it names none. If
+        /// that batch is no longer in the log the answer is `Truncated`.
+        last_epoch: Epoch,
+    }
+    /// Batches; the first one holds the offset asked for.
+    ReadOk 0x15 {
+        /// Offset after the last record in the payload.
+        next: Offset,
+        /// Offset after the last committed record.
+        high_watermark: Offset,
+        /// First offset kept.
+        log_start: Offset,
+        /// Epoch of the payload's last batch. Together with `next` it identifies that batch.
+        last_epoch: Epoch,
+    }
+    /// Which offset has this record time?
+    Find 0x16 {
+        /// Microseconds since the Unix epoch.
+        timestamp: u64,
+    }
+    /// Answers a Find with the first batch that has a record at or after the requested time.
+    FindOk 0x17 {
+        /// The batch's first offset, or the log's end if there is no such batch.
+        offset: Offset,
+    }
+    /// The node's status, as JSON.
+    Status 0x18 {}
+    /// Answers a Status; the JSON is the payload.
+    StatusOk 0x19 {}
+    /// Copy committed blocks as they are on the disk, from `first` on: for backups.
+    Blocks 0x1A {
+        /// First block wanted.
+        first: BlockNo,
+        /// Largest payload; one block may be larger.
+        max_bytes: u32,
+    }
+    /// Consecutive committed blocks, each padded to 4096 bytes. The payload is empty if `first` is
+    /// below the log start or not committed yet.
+    BlocksOk 0x1B {
+        /// The node's high watermark.
+        committed_end: BlockNo,
+        /// First block that the log keeps.
+        log_start: BlockNo,
+        /// Offset of its first record.
+        start_offset: Offset,
+        /// Epoch of the block before it; 0 if there is none.
+        prev_epoch: Epoch,
+        /// `header_crc` of the block before it; 0 if there is none.
+        prev_crc: u32,
+    }
+    /// Asks for the clusters of the node's star. An older node answers `Unsupported`.
+    Star 0x1C {}
+    /// Answers a Star.
+    StarOk 0x1D {
+        /// The newest topology that any log of the node knows; none without a star.
+        topology: Option<Topology>,
+    }
+    /// Says who the client is. A wrong token is refused with the next request.
+    Token 0x1E {
+        /// As `millrace token new` printed it.
+        token: String,
+    }
+    /// A refusal.
+    Error 0x1F {
+        /// Number of the code.
+        code: u16,
+        /// A number whose meaning depends on the code, such as a leader, a port or a limit.
+        detail: u64,
+        /// A second number where the code has two.
+        detail_two: u64,
+    }
+    /// A node that has a secret answers a Hello with this frame, to ask for proof of the secret.
+    /// `trust.rs` shows the exchange.
+    Challenge 0x20 {
+        /// The accepting node's nonce.
+        nonce: [u8; 32],
+    }
+    /// The dialing node's answer.
+    Proof 0x21 {
+        /// The dialing node's nonce.
+        nonce: [u8; 32],
+        /// Made with the secret over both nonces and the Hello.
+        proof: [u8; 32],
+    }
+    /// The accepting node's own proof.
+    ProofOk 0x22 {
+        /// Computed with the secret over the same input, with a different label.
+        proof: [u8; 32],
+    }
+    /// The dialing node accepts the ProofOk and the HelloOk. Later frames are trusted.
+    Trusted 0x23 {}
+    /// The sender's disk and the disks that it accepts for other nodes (capability `disk_numbers`).
+    /// Both sides resend it until they agree: see `disks.rs`.
+    Disks 0x24 {
+        /// Number of the sender's disk.
+        disk: u64,
+        /// 1: the disk is blank.
+        is_new: u8,
+        /// 1: an operator ordered that this disk replace the sender's previously accepted disk.
+        replaces: u8,
+        /// The node's address after the replacement.
+        address: String,
+        /// Number of the sender's cluster; 0 if it has no list of members yet.
+        cluster: u64,
+        /// The members of the cluster.
+        members: Vec<Member>,
+        /// The rest of a resized cluster's list.
+        resized: super::node_list::Resized,
+    }
+    /// A transfer is slow but moves, so its sender should keep waiting. A node sends this only to a
+    /// client that has sent one.
+    Progress 0x25 {}
+    /// Tells the receiver to open the next epoch immediately. The leader has paused appends, and
+    /// the receiver has all its blocks.
+    TakeOver 0x30 {
+        /// Epoch of the leader.
+        epoch: Epoch,
+    }
+    /// Whether the leader has stopped replicating to this replica (capability `stopped_links`).
+    /// Sent with heartbeats while stopped, and a few times after resuming.
+    Stopped 0x31 {
+        /// Epoch of the leader.
+        epoch: Epoch,
+        /// 0: replicating. 1: an operator paused the link. 2: the logs differ.
+        why: u8,
+        /// The block at which they differ.
+        block: BlockNo,
+    }
+    /// The heartbeat of a core, for all its resting logs (capability `pulses`).
+    Pulse 0x32 {}
+    /// The log is idle. Until the next Ping on this connection, and for at most five seconds,
+    /// pulses count as the leader's heartbeats. Sent only to a node that sends pulses.
+    Rest 0x33 {
+        /// Epoch of the leader.
+        epoch: Epoch,
+    }
+    /// What the sender's checkpoint holds. It is sent on each new control connection, after each
+    /// save, and before `Where` and `Position`.
+    Roster 0x34 {
+        /// None if the sender has saved no roster.
+        saved: Option<super::roster::Roster>,
+        /// Highest epoch that the sender has promised.
+        promised: Epoch,
+        /// Whether the sender has its whole history.
+        history: ReplicaHistory,
+    }
+    /// What a vote must be weighed against after a crash (capability `doubts`). It belongs to the
+    /// next `Position`. A replica sends it only if a field is not 0.
+    Doubt 0x35 {
+        /// Epoch of the replica's doubt (`doubt.rs`).
+        epoch: Epoch,
+        /// End of the doubt; 0 if there is none.
+        end: BlockNo,
+        /// The erased blocks below it were committed.
+        committed_end: BlockNo,
+        /// The last epoch that the replica knows it has led; 0 for none.
+        led: Epoch,
+        /// 1: the replica was not stopped cleanly, and has neither caught up nor led since.
+        crashed: u8,
+    }
+    /// The heartbeat of a star connection.
+    Watch 0x40 {
+        /// Version of the sender's topology; 0 if it has none.
+        version: Version,
+        /// The epoch in which that topology was written to the log; 0 if it is not written yet.
+        epoch: Epoch,
+    }
+    /// The state of a log on a node of a star. It answers a Watch, or announces a change.
+    Report 0x41 {
+        /// The sender's cluster.
+        cluster: OriginId,
+        /// The sender.
+        node: NodeId,
+        /// The topology version that last changed the primary, as known to the sender.
+        reign: Version,
+        /// The epoch that it leads; 0 if it does not lead.
+        leads: Epoch,
+        /// Whether the sender is a replica in the primary cluster, not a mirror in a secondary.
+        member: bool,
+        /// Whether its committed blocks are known to be the primary's.
+        sound: bool,
+        /// Whether the leader's new blocks reach it.
+        fed: bool,
+        /// Whether the sender has caught up with the node that it currently copies from.
+        level: bool,
+        /// The first block that the sender has not trimmed.
+        log_start: BlockNo,
+        /// Offset of its first record.
+        start_offset: Offset,
+        /// The sender's high watermark: it knows the blocks below to be committed.
+        committed_end: BlockNo,
+        /// Offset after its last committed record.
+        committed_offset: Offset,
+        /// Padded bytes that it has written since its process started.
+        bytes: u64,
+        /// The sender's topology, if that is newer than the receiver's.
+        topology: Option<Topology>,
+    }
+    /// Precedes Where on a data connection, once the primary of a star has changed. A *reign* lasts
+    /// from one change of the primary to the next. A replica votes for and follows only nodes that
+    /// are in the same reign as itself.
+    Reign 0x42 {
+        /// The version that made the sender's cluster the primary.
+        reign: Version,
+    }
+    /// Like Append, but only if the batch's first record gets `offset`.
+    AppendIf 0x50 {
+        /// Number of the lowest ack level. The leader raises it to the cluster's default.
+        level: u8,
+        /// As in Append.
+        timeout_ms: u32,
+        /// The offset that the first record must get.
+        offset: Offset,
+        /// The epoch that the record before it must have; 0 for any.
+        epoch: Epoch,
+    }
+    /// Reads or changes the cursors of the log in the frame's header.
+    Cursor 0x51 {
+        /// What to do.
+        operation: cursors::Operation,
+        /// Which cursor; none for a list.
+        name: Option<cursors::Name>,
+        /// Where the cursor is to stand.
+        position: cursors::Position,
+        /// The next record to read, if `position` says so.
+        offset: Offset,
+        /// Epoch of the record before it; 0 lets the leader fill it in.
+        epoch: Epoch,
+        /// The reader's random id, to open and to commit.
+        holder: u64,
+        /// Whether `trim_after_s` counts.
+        marking: cursors::Marking,
+        /// The new mark; none removes it.
+        trim_after_s: Option<u32>,
+        /// As in Append.
+        timeout_ms: u32,
+    }
+    /// The cursors are as durable as records at the cluster's default ack level.
+    CursorOk 0x52 {
+        /// Offset of the log's first record.
+        log_start: Offset,
+        /// Offset after its last committed record.
+        high_watermark: Offset,
+        /// The named cursor, or all for a list; none after a deletion.
+        entries: Vec<cursors::Entry>,
+    }
+    /// As `Cursor`, unless the cursor was opened, set or deleted since the stamp.
+    CursorIf 0x53 {
+        /// From the error `CursorChanged`.
+        stamp: cursors::Stamp,
+        /// To set a cursor, `holder` is a random id of the request.
+        request: Cursor,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Tests of the typed bodies: golden bytes of every frame, round trips, malformed input.
+
+    use super::*;
+    use crate::golden;
+    use crate::limits::{EPOCH_MAX, FRAME_BODY, MAX_NODES, MAX_SHARDS, POSITION_MAX};
+    use crate::topology::{Cluster, Node};
+    use crate::types::ShardId;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    const GOLDEN: &str = include_str!("../../../tests/data/wire/frames.txt");
+
+    const B1: BlockNo = BlockNo(0x2122_2324_2526_2728);
+    const B2: BlockNo = BlockNo(0x2a2b_2c2d_2e2f_2021);
+    const B3: BlockNo = BlockNo(0x3132_3334_3536_3738);
+    const B4: BlockNo = BlockNo(0x3a3b_3c3d_3e3f_3031);
+    const E1: Epoch = Epoch(0x5152_5354);
+    const E2: Epoch = Epoch(0x4142_4344);
+    const NODE: NodeId = NodeId(0xb1b2_b3b4);
+    const OFFSET: Offset = Offset(0xe1e2_e3e4_e5e6_e7e8);
+    const U64: u64 = 0xe1e2_e3e4_e5e6_e7e8;
+    const VERSION: Version = Version(0x1112_1314_1516_1718);
+    const REIGN: Version = Version(0x1112_1314_0506_0708);
+    const C: u32 = 0xc1c2_c3c4;
+    const D: u32 = 0xd1d2_d3d4;
+    const LIMITS: CreditLimits = CreditLimits {
+        records: 0x8182_8384_8586_8788,
+        bytes: 0x9192_9394_9596_9798,
+    };
+
+    /// The bodies of the golden frames, in their order.
+    fn golden_bodies() -> Vec<Body> {
+        [
+            node_bodies(),
+            block_bodies(),
+            heartbeat_bodies(),
+            client_bodies(),
+            backup_bodies(),
+            later_peer_bodies(),
+            star_bodies(),
+            cursor_bodies(),
+        ]
+        .concat()
+    }
+
+    fn node_bodies() -> Vec<Body> {
+        vec![
+            Hello {
+                protocol: 0x0102,
+                cluster: OriginId(0x6162_6364),
+                node: NODE,
+                target: NodeId(C),
+                channel: Channel::Control,
+                cores: 0x0304,
+                core: 0x0506,
+                fingerprint: D,
+                capabilities: U64,
+            }
+            .into(),
+            HelloOk {
+                protocol: 0x0102,
+                node: NODE,
+                cores: 0x0304,
+                capabilities: U64,
+            }
+            .into(),
+            Where {
+                epoch: E1,
+                log_end: B1,
+                founding: 1,
+                last_epoch: E2,
+                won: 1,
+            }
+            .into(),
+            Position {
+                promised: E1,
+                last_epoch: E2,
+                last_crc: 0x0a0b_0c0d,
+                next: B1,
+                durable_end: B2,
+                committed_end: B3,
+                log_start: B4,
+                history: ReplicaHistory::Lost,
+                hears_leader: 1,
+                limits: LIMITS,
+            }
+            .into(),
+        ]
+    }
+
+    fn later_peer_bodies() -> Vec<Body> {
+        let bytes = |first: u8| std::array::from_fn(|index| first + index as u8);
+        let (nonce, proof) = (bytes(0x40), bytes(0xa0));
+        vec![
+            Challenge { nonce }.into(),
+            Proof { nonce, proof }.into(),
+            ProofOk { proof }.into(),
+            Trusted {}.into(),
+            Disks {
+                disk: U64,
+                is_new: 1,
+                replaces: 1,
+                address: "n3:7000".to_owned(),
+                cluster: U64 + 1,
+                members: vec![Member {
+                    node: NODE,
+                    generation: C,
+                    disk: U64,
+                    address: String::new(),
+                }],
+                resized: Default::default(),
+            }
+            .into(),
+            Progress {}.into(),
+            TakeOver { epoch: E1 }.into(),
+            Stopped {
+                epoch: E1,
+                why: 2,
+                block: B1,
+            }
+            .into(),
+            Pulse {}.into(),
+            Rest { epoch: E1 }.into(),
+            Roster {
+                saved: crate::roster::Roster::first(&[NodeId(1), NodeId(2)], ShardId(1)),
+                promised: E1,
+                history: ReplicaHistory::Lost,
+            }
+            .into(),
+            Doubt {
+                epoch: E1,
+                end: B1,
+                committed_end: BlockNo(7),
+                led: Epoch(3),
+                crashed: 1,
+            }
+            .into(),
+        ]
+    }
+
+    fn topology() -> Topology {
+        let cluster = |id, slot, address: &str| Cluster {
+            id: OriginId(id),
+            slot,
+            from_now: slot == 0,
+            removed: slot == 1,
+            first: B2,
+            end: B3,
+            nodes: vec![Node {
+                id: NODE,
+                address: address.to_owned(),
+            }],
+        };
+        Topology {
+            version: VERSION,
+            reign: REIGN,
+            primary: OriginId(C),
+            block: B1,
+            epoch: E1,
+            clusters: vec![cluster(C, 0, "a:7000"), cluster(D, 1, "b:7000")],
+        }
+    }
+
+    fn cursor_bodies() -> Vec<Body> {
+        let name = cursors::Name::new("billing").unwrap();
+        let entry = cursors::Entry {
+            name,
+            offset: OFFSET,
+            epoch: E1,
+            holder: U64,
+            moved_us: U64,
+            trim_after_s: None,
+        };
+        let set = Cursor {
+            operation: cursors::Operation::Set,
+            name: Some(name),
+            position: cursors::Position::End,
+            offset: OFFSET,
+            epoch: E1,
+            holder: U64,
+            marking: cursors::Marking::Replace,
+            trim_after_s: Some(D),
+            timeout_ms: C,
+        };
+        vec![
+            AppendIf {
+                level: 3,
+                timeout_ms: C,
+                offset: OFFSET,
+                epoch: E1,
+            }
+            .into(),
+            set.clone().into(),
+            CursorOk {
+                log_start: Offset(1),
+                high_watermark: OFFSET,
+                entries: vec![cursors::Entry {
+                    offset: Offset(2),
+                    ..entry
+                }],
+            }
+            .into(),
+            CursorIf {
+                stamp: cursors::Stamp::from_details([U64, 7]),
+                request: set,
+            }
+            .into(),
+        ]
+    }
+
+    fn star_bodies() -> Vec<Body> {
+        vec![
+            Watch {
+                version: VERSION,
+                epoch: E1,
+            }
+            .into(),
+            Report {
+                cluster: OriginId(C),
+                node: NODE,
+                reign: REIGN,
+                leads: E2,
+                member: true,
+                sound: false,
+                fed: true,
+                level: false,
+                log_start: B1,
+                start_offset: OFFSET,
+                committed_end: B2,
+                committed_offset: Offset(U64 + 1),
+                bytes: U64 + 2,
+                topology: None,
+            }
+            .into(),
+            Reign { reign: REIGN }.into(),
+        ]
+    }
+
+    fn block_bodies() -> Vec<Body> {
+        vec![
+            Replicate {
+                epoch: E1,
+                first: B1,
+                prev_epoch: E2,
+                prev_crc: 0x0a0b_0c0d,
+                committed_end: B2,
+                log_start: B3,
+                count: C,
+                records: 0xf5f6_f7f8,
+                padded_len: D,
+            }
+            .into(),
+            ReplicateOk {
+                epoch: E1,
+                durable_end: B1,
+                durable_offset: OFFSET,
+                history: ReplicaHistory::Blank,
+                limits: LIMITS,
+            }
+            .into(),
+            Nack {
+                code: 0x0102,
+                first: B1,
+                next: B2,
+                promised: E1,
+                hint_epoch: E2,
+                hint_first: B3,
+                limits: LIMITS,
+            }
+            .into(),
+            Limits { limits: LIMITS }.into(),
+            Pause {
+                reason: PauseReason::HighLoad,
+            }
+            .into(),
+            Resume { next: B1 }.into(),
+            Fetch {
+                epoch: E1,
+                first: B1,
+                prev_epoch: E2,
+                max_bytes: C,
+            }
+            .into(),
+            FetchOk {
+                epoch: E1,
+                first: B1,
+                prev_epoch: E2,
+                committed_end: B2,
+                count: C,
+                padded_len: D,
+            }
+            .into(),
+        ]
+    }
+
+    fn heartbeat_bodies() -> Vec<Body> {
+        vec![
+            Ping {
+                epoch: E1,
+                committed_end: B1,
+                log_start: B2,
+                log_end: B3,
+                sent_at_us: U64,
+            }
+            .into(),
+            Pong {
+                promised: E1,
+                durable_end: B1,
+                sent_at_us: U64,
+            }
+            .into(),
+            Sealed {
+                epoch: E1,
+                bytes: U64,
+            }
+            .into(),
+        ]
+    }
+
+    fn backup_bodies() -> Vec<Body> {
+        vec![
+            Blocks {
+                first: B1,
+                max_bytes: C,
+            }
+            .into(),
+            BlocksOk {
+                committed_end: B1,
+                log_start: B2,
+                start_offset: OFFSET,
+                prev_epoch: E1,
+                prev_crc: C,
+            }
+            .into(),
+            Star {}.into(),
+            StarOk {
+                topology: Some(topology()),
+            }
+            .into(),
+            Token {
+                token: "mr_1".to_owned(),
+            }
+            .into(),
+            Error {
+                code: 0x0102,
+                detail: U64,
+                detail_two: 0xf1f2_f3f4_f5f6_f7f8,
+            }
+            .into(),
+        ]
+    }
+
+    fn client_bodies() -> Vec<Body> {
+        let address = |node, address: &str, cores| NodeAddress {
+            node,
+            address: address.to_owned(),
+            cores,
+        };
+        vec![
+            Metadata { protocol: 0x0102 }.into(),
+            MetadataOk {
+                protocol: 0x0102,
+                node: NODE,
+                cluster: OriginId(0x6162_6364),
+                default_level: 3,
+                max_batch_bytes: C,
+                max_batch_records: C + 1,
+                nodes: vec![
+                    address(NODE, "n1:7000", 0x0304),
+                    address(NodeId(NODE.0 + 1), "", 0),
+                ],
+                leaders: vec![NODE, NodeId(0), NodeId(NODE.0 + 1)],
+                epochs: vec![E1, Epoch(0), E2],
+                origin: OriginId(0x4142_4344),
+                origins: vec![OriginId(0x4142_4344), OriginId(0x4142_4345)],
+                default_read_level: 2,
+            }
+            .into(),
+            Append {
+                level: 2,
+                timeout_ms: C,
+            }
+            .into(),
+            AppendOk {
+                base_offset: OFFSET,
+                block: B1,
+                epoch: E1,
+            }
+            .into(),
+            Read {
+                offset: OFFSET,
+                max_bytes: C,
+                wait_ms: D,
+                level: 2,
+                last_epoch: E1,
+            }
+            .into(),
+            ReadOk {
+                next: OFFSET,
+                high_watermark: Offset(0xf1f2_f3f4_f5f6_f7f8),
+                log_start: Offset(B1.0),
+                last_epoch: E2,
+            }
+            .into(),
+            Find { timestamp: U64 }.into(),
+            FindOk { offset: OFFSET }.into(),
+            Status {}.into(),
+            StatusOk {}.into(),
+        ]
+    }
+
+    /// Number, name and bytes (header and body) of each golden frame.
+    fn golden_frames() -> Vec<(u8, &'static str, Vec<u8>)> {
+        golden::lines(GOLDEN)
+            .map(|words| {
+                let number = u8::from_str_radix(&words[0][2..], 16).expect("a number");
+                (number, words[1], golden::unhex(&words[2..]))
+            })
+            .collect()
+    }
+
+    fn decode(kind: u8, bytes: &[u8]) -> Option<Body> {
+        Body::decode(kind, bytes).expect("a known type").ok()
+    }
+
+    /// The first frames of either side, Hello and Metadata, begin with the protocol version.
+    #[test]
+    fn golden_bytes_are_written_and_read() {
+        let bodies = golden_bodies();
+        let frames = golden_frames();
+        assert_eq!(bodies.len(), frames.len());
+        for (body, (number, name, bytes)) in bodies.iter().zip(&frames) {
+            assert_eq!((body.kind(), body.name()), (*number, *name));
+            assert_eq!(decode(*number, &bytes[FRAME_HEADER..]).as_ref(), Some(body));
+            let log = LogId {
+                origin: OriginId(0x6162_6364),
+                shard: ShardId(0x7172),
+            };
+            let head = bytes.first_chunk().expect("a header");
+            let payload = frame::read_header(head).expect("a header").payload_len;
+            let written = body.encode(0x7172_7374_7576_7778, log, payload);
+            assert_eq!(&written, bytes, "{name}");
+            if ["Hello", "HelloOk", "Metadata", "MetadataOk"].contains(name) {
+                assert_eq!(bytes[FRAME_HEADER..][..2], 0x0102_u16.to_le_bytes());
+            }
+        }
+        let all: Vec<(u8, &str)> = frames.iter().map(|frame| (frame.0, frame.1)).collect();
+        assert_eq!(all, TYPES, "every frame is golden");
+    }
+
+    #[test]
+    fn a_flipped_golden_bit_shows() {
+        for (number, _, bytes) in golden_frames() {
+            let body = &bytes[FRAME_HEADER..];
+            let value = decode(number, body).expect("a body");
+            golden::assert_flips_show(body, &value, |bytes| decode(number, bytes));
+        }
+    }
+
+    #[test]
+    fn cut_off_and_trailing_bytes_are_refused() {
+        for (number, name, bytes) in golden_frames() {
+            let body = &bytes[FRAME_HEADER..];
+            for len in 0..body.len() {
+                assert_eq!(decode(number, &body[..len]), None, "{name} of {len} bytes");
+            }
+            let longer = [body, &[0]].concat();
+            assert_eq!(decode(number, &longer), None, "{name} and one byte");
+        }
+    }
+
+    /// Frame type numbers are unique, and an unassigned number decodes to no body.
+    #[test]
+    fn unknown_types_are_told_from_bad_bodies() {
+        let numbers: BTreeSet<u8> = TYPES.iter().map(|(number, _)| *number).collect();
+        let names: BTreeSet<&str> = TYPES.iter().map(|(_, name)| *name).collect();
+        assert_eq!((numbers.len(), names.len()), (TYPES.len(), TYPES.len()));
+        assert!(!numbers.contains(&frame::UNKNOWN_KIND));
+        for kind in 0..=u8::MAX {
+            let known = Body::decode(kind, &[0; 3]).is_some();
+            assert_eq!(known, numbers.contains(&kind), "{kind}");
+        }
+    }
+
+    #[test]
+    fn the_table_lists_every_type() {
+        let listed: Vec<(u8, &str)> = include_str!("body.rs")
+            .lines()
+            .filter_map(|line| {
+                let mut cells = line.strip_prefix("//! | 0x")?.split(" | ");
+                let number = u8::from_str_radix(cells.next()?, 16).ok()?;
+                Some((number, cells.next()?))
+            })
+            .collect();
+        assert_eq!(listed, TYPES);
+    }
+
+    #[test]
+    fn numbers_that_could_harm_their_reader_are_refused() {
+        let resume = |next: u64| decode(0x0A, &next.to_le_bytes());
+        assert!(resume(POSITION_MAX).is_some());
+        assert_eq!(resume(POSITION_MAX + 1), None);
+        let promised = |epoch: u32| decode(0x0E, &[&epoch.to_le_bytes()[..], &[0; 16]].concat());
+        assert!(promised(EPOCH_MAX).is_some());
+        assert_eq!(promised(EPOCH_MAX + 1), None);
+        for reason in [0, 4, 0xff] {
+            assert_eq!(decode(0x09, &[reason]), None, "no such reason");
+        }
+    }
+
+    /// A body that claims 65,535 addresses, or ends inside a UTF-8 character, is refused.
+    #[test]
+    fn lengths_and_texts_that_lie_are_refused() {
+        let fixed = [0; 19];
+        let claims = [&fixed[..], &[0xff; 2], &[0; 100]].concat();
+        assert_eq!(decode(0x11, &claims), None);
+        let text = |text: &[u8]| {
+            let address = [&[1, 0, 7, 0, 0, 0, text.len() as u8, 0], text, &[0; 2]].concat();
+            decode(0x11, &[&fixed[..], &address, &[0; 11]].concat())
+        };
+        assert!(text("n\u{e9}".as_bytes()).is_some());
+        assert_eq!(text(&[b'n', 0xc3]), None);
+    }
+
+    /// The metadata of the largest allowed cluster fits into one body.
+    #[test]
+    fn the_largest_metadata_fits() {
+        let body = MetadataOk {
+            protocol: PROTOCOL,
+            node: NODE,
+            cluster: OriginId(1),
+            default_level: 3,
+            max_batch_bytes: C,
+            max_batch_records: C + 1,
+            nodes: vec![
+                NodeAddress {
+                    node: NODE,
+                    address: "x".repeat(253 + 6),
+                    cores: 1,
+                };
+                MAX_NODES
+            ],
+            leaders: vec![NODE; MAX_SHARDS],
+            epochs: vec![Epoch(1); MAX_SHARDS],
+            origin: OriginId(1),
+            origins: vec![OriginId(1); MAX_NODES],
+            default_read_level: 2,
+        };
+        let bytes = Body::from(body.clone()).encode(1, LogId::default(), 0);
+        assert!(bytes.len() - FRAME_HEADER <= FRAME_BODY);
+        assert_eq!(decode(0x11, &bytes[FRAME_HEADER..]), Some(body.into()));
+    }
+
+    #[test]
+    #[should_panic(expected = "bounded")]
+    fn a_text_that_does_not_fit_is_never_cut_short() {
+        "x".repeat(1 << 16).put(&mut Vec::new());
+    }
+
+    /// Bytes of the body of each golden frame.
+    fn any_golden() -> impl Strategy<Value = (u8, Vec<u8>)> {
+        let bodies: Vec<_> = golden_frames()
+            .into_iter()
+            .map(|(number, _, bytes)| (number, bytes[FRAME_HEADER..].to_vec()))
+            .collect();
+        prop::sample::select(bodies)
+    }
+
+    fn addresses() -> impl Strategy<Value = Vec<NodeAddress>> {
+        let one = (any::<u32>(), ".{0,20}", any::<u16>());
+        let one = one.prop_map(|(node, address, cores)| NodeAddress {
+            node: NodeId(node),
+            address,
+            cores,
+        });
+        prop::collection::vec(one, 0..MAX_NODES)
+    }
+
+    fn round_trip(body: &Body) -> Option<Body> {
+        let bytes = body.encode(7, LogId::default(), 0);
+        decode(body.kind(), &bytes[FRAME_HEADER..])
+    }
+
+    proptest! {
+        /// Fields hold arbitrary bytes. Any body that parses round-trips to the same bytes.
+        #[test]
+        fn bodies_round_trip(
+            (kind, golden) in any_golden(),
+            noise in prop::collection::vec(any::<u8>(), 0..80),
+            at in 0..60_usize,
+        ) {
+            let mut bytes = golden;
+            for (byte, with) in bytes.iter_mut().skip(at).zip(noise) {
+                *byte = with;
+            }
+            if let Some(body) = decode(kind, &bytes) {
+                prop_assert_eq!(&body.encode(7, LogId::default(), 0)[FRAME_HEADER..], &bytes[..]);
+                prop_assert_eq!(round_trip(&body), Some(body));
+            }
+        }
+
+        #[test]
+        fn metadata_round_trips(
+            nodes in addresses(),
+            leaders in prop::collection::vec(any::<u32>(), 0..MAX_SHARDS),
+            numbers in any::<(u16, u32, u32, u8, u32)>(),
+        ) {
+            let body = Body::from(MetadataOk {
+                protocol: numbers.0,
+                node: NodeId(numbers.1),
+                cluster: OriginId(numbers.2),
+                default_level: numbers.3,
+                max_batch_bytes: numbers.4,
+                max_batch_records: numbers.4,
+                nodes,
+                epochs: leaders.iter().map(|number| Epoch(number >> 1)).collect(),
+                origins: leaders.iter().copied().map(OriginId).collect(),
+                leaders: leaders.into_iter().map(NodeId).collect(),
+                origin: OriginId(numbers.4),
+                default_read_level: numbers.3,
+            });
+            prop_assert_eq!(round_trip(&body), Some(body));
+        }
+
+        #[test]
+        fn arbitrary_bytes_do_no_harm(
+            kind: u8,
+            bytes in prop::collection::vec(any::<u8>(), 0..200),
+        ) {
+            if let Some(Ok(body)) = Body::decode(kind, &bytes) {
+                prop_assert_eq!(&body.encode(7, LogId::default(), 0)[FRAME_HEADER..], &bytes[..]);
+            }
+        }
+    }
+}

@@ -1,0 +1,585 @@
+//! Which disks belong to a cluster: the nodes agree on exactly one disk for each node id.
+//!
+//! Each data directory has a permanent, random *disk number*. All nodes keep the same member list:
+//! a random cluster number, and the accepted disk of each node id. Two nodes exchange frames about
+//! logs only if their lists are equal and name both their disks. Otherwise a replaced disk could
+//! come back, and one node id could count in two different majorities.
+//!
+//! A list without [`Proof`] never overrules another one. `docs/reference/protocol.md` has the full
+//! rule and the argument. `datadir/members.rs` stores the list. `node_list.rs` has what resizing
+//! adds.
+//!
+//! Without the rule about [`Proof`], one wrong digit on one node could shut out a sound node.
+
+use super::body::{Body, Disks};
+use super::code::Code;
+use super::node_list::{Resized, Shape};
+use crate::types::NodeId;
+use std::collections::BTreeSet;
+
+/// Longest address of a node, in bytes: a host name has 253 at most.
+const ADDRESS_MAX: usize = 300;
+
+/// The `address` of a `Disks` frame that is no order, if the sender's list is [`Proof::Checked`].
+/// Releases without checksums send an empty address there, and ignore this one.
+const CHECKED: &str = "checked";
+
+/// Whether `text` is empty or a plausible `host:port`. A peer's address is checked because it is
+/// printed in commands that operators copy.
+pub fn is_address(text: &str) -> bool {
+    let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
+    text.len() <= ADDRESS_MAX && text.bytes().all(of_host)
+}
+
+/// Whether this frame from a member can give a disk votes or blocks, so that it is no longer blank.
+///
+/// Asking for positions cannot. So two blank disks that meet each other first are both still
+/// accepted by the other nodes.
+pub fn starts_history(body: &Body) -> bool {
+    match body {
+        Body::Where(request) => request.epoch.0 != 0,
+        Body::Position(position) => position.promised.0 != 0,
+        Body::Replicate(_) | Body::FetchOk(_) => true,
+        _ => false,
+    }
+}
+
+/// The disk that a cluster accepts for a node id.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Member {
+    /// The id that the disk belongs to.
+    pub node: NodeId,
+    /// How often its disk was replaced.
+    pub generation: u32,
+    /// Number of its disk.
+    pub disk: u64,
+    /// The address set by `millrace replace`; empty to use the configured address.
+    pub address: String,
+}
+
+impl Member {
+    /// Whether one wrong number could explain the difference between two entries of a node. A
+    /// replacement changes the generation together with the disk or the address.
+    pub fn contradicts(&self, other: &Member) -> bool {
+        let is_same = (self.disk, &self.address) == (other.disk, &other.address);
+        is_same != (self.generation == other.generation)
+    }
+}
+
+/// The members of a cluster, as all nodes know them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// Random number of the cluster; 0 if there is no list yet.
+    pub cluster: u64,
+    /// One entry for each node, by ascending id.
+    pub members: Vec<Member>,
+    /// The rest of the list, once the cluster is resized.
+    pub shape: Option<Shape>,
+}
+
+/// How far a node can trust its own member list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The list has a checksum, or a peer holds the same list.
+    Checked,
+    /// A release without checksums stored the list, and no peer has confirmed it yet.
+    Unchecked,
+    /// The stored list was damaged. These peers have sent theirs since; see [`Standing::recall`].
+    Lost(BTreeSet<NodeId>),
+}
+
+/// What a node knows of its own disk and of the others'.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Standing {
+    /// The id that the disk belongs to.
+    pub node: NodeId,
+    /// Number of its disk.
+    pub disk: u64,
+    /// The disk is blank: it has received no frame that [`starts_history`].
+    pub is_new: bool,
+    /// The members of its cluster.
+    pub membership: Membership,
+    /// How far that list can be trusted.
+    pub proof: Proof,
+}
+
+/// What a node does after it has received a peer's `Disks` frame.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Both lists are equal and name both disks: frames may flow.
+    Agree,
+    /// Write this list to the disk, then compare again.
+    Learn(Membership),
+    /// The peer must update its list: compare again.
+    Again,
+    /// Refuse the peer, with this error code and its details.
+    Refuse(Code, [u64; 2]),
+}
+
+impl Membership {
+    /// Creates a cluster's first member list. `cluster` is a random number, not 0.
+    pub fn found(cluster: u64, disks: impl IntoIterator<Item = Member>) -> Membership {
+        let mut members: Vec<Member> = disks.into_iter().collect();
+        members.sort();
+        Membership {
+            cluster,
+            members,
+            shape: None,
+        }
+    }
+
+    fn of_frame(said: &Disks) -> Membership {
+        Membership {
+            cluster: said.cluster,
+            members: said.members.clone(),
+            shape: said.resized.shape.clone(),
+        }
+    }
+
+    /// Whether the cluster has no list yet.
+    pub fn is_none(&self) -> bool {
+        self.cluster == 0
+    }
+
+    /// Whether the list, and no longer the configuration, says which nodes the cluster has.
+    pub fn is_resized(&self) -> bool {
+        self.shape.is_some()
+    }
+
+    /// The nodes that a peer's list must have: the configured ones, until the cluster is resized.
+    fn fixed_nodes<'a>(&self, configured: &'a [NodeId]) -> Option<&'a [NodeId]> {
+        if self.is_resized() {
+            None
+        } else {
+            Some(configured)
+        }
+    }
+
+    /// Whether this id was removed from the cluster.
+    pub fn has_removed(&self, node: NodeId) -> bool {
+        self.shape
+            .as_ref()
+            .is_some_and(|it| it.removed.contains(&node))
+    }
+
+    /// The entry of a node.
+    pub fn of(&self, node: NodeId) -> Option<&Member> {
+        self.members.iter().find(|member| member.node == node)
+    }
+
+    /// This list with the replacements that only `other` knows. It keeps every disputed entry.
+    fn updated(&self, other: &Membership) -> Membership {
+        self.merged(other, |own, other| other > own && !own.contradicts(other))
+    }
+
+    /// This list with those entries of `other` that `wins` prefers to the own one.
+    fn merged(&self, other: &Membership, wins: fn(&Member, &Member) -> bool) -> Membership {
+        let entry = |own: &Member| {
+            let winner = other.of(own.node).filter(|other| wins(own, other));
+            winner.unwrap_or(own).clone()
+        };
+        let mut list = Membership::found(self.cluster, self.members.iter().map(entry));
+        list.shape = match (&self.shape, &other.shape) {
+            (Some(own), Some(other)) => Some(own.merged(other)),
+            (own, other) => own.clone().or(other.clone()),
+        };
+        if let Some(shape) = &list.shape {
+            let added = other.members.iter().filter(|it| self.of(it.node).is_none());
+            list.members.extend(added.cloned());
+            list.members
+                .retain(|it| shape.places.contains_key(&it.node));
+            list.members.sort();
+        }
+        list
+    }
+
+    /// Makes `disk` the accepted disk of `node`.
+    fn replace(&mut self, node: NodeId, disk: u64, address: Option<&str>) {
+        if let Some(member) = self.members.iter_mut().find(|member| member.node == node) {
+            member.generation = member.generation.saturating_add(1);
+            member.disk = disk;
+            if let Some(address) = address {
+                address.clone_into(&mut member.address);
+            }
+        }
+    }
+
+    /// Whether the list is plausible, or does not exist yet. Unless it is resized, it must have
+    /// exactly `nodes`, if those are given.
+    fn fits(&self, nodes: Option<&[NodeId]>) -> bool {
+        if self.is_none() {
+            return self.members.is_empty() && !self.is_resized();
+        }
+        let ids = self.members.iter().map(|member| &member.node);
+        let has_ids = match &self.shape {
+            Some(shape) => shape.fits(&self.members),
+            None => nodes.is_none_or(|nodes| ids.eq(nodes)),
+        };
+        has_ids && self.members.iter().all(|one| is_address(&one.address))
+    }
+}
+
+impl Standing {
+    /// Whether the list was damaged and is not complete again. The node then accepts no peer.
+    pub fn is_lost(&self) -> bool {
+        matches!(self.proof, Proof::Lost(_))
+    }
+
+    /// Rebuilds a lost list from `peer`'s. It is complete once half of the nodes, rounded up, have
+    /// sent theirs: one of them belongs to every majority that has stored a replacement.
+    pub fn recall(&self, peer: NodeId, said: &Disks, nodes: &[NodeId]) -> Standing {
+        let mut after = self.clone();
+        let (mine, theirs) = (&self.membership, Membership::of_frame(said));
+        let Proof::Lost(heard) = &mut after.proof else {
+            return after;
+        };
+        if said.replaces != 0 || !theirs.fits(mine.fixed_nodes(nodes)) {
+            return after;
+        }
+        let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
+        if mine.cluster == theirs.cluster {
+            after.membership = if said.address == CHECKED {
+                theirs.updated(mine)
+            } else {
+                mine.updated(&theirs)
+            };
+        } else if mine.is_none() || is_own(&theirs) {
+            after.membership = theirs;
+        }
+        heard.insert(peer);
+        let list = &after.membership;
+        let nodes = if list.is_resized() {
+            list.members.len()
+        } else {
+            nodes.len()
+        };
+        if heard.len() >= nodes.div_ceil(2) {
+            after.proof = Proof::Checked;
+        }
+        after
+    }
+
+    /// The `Disks` frame that this node sends on a new connection.
+    pub fn says(&self) -> Disks {
+        let (address, list) = match self.proof {
+            Proof::Checked => (CHECKED, self.membership.clone()),
+            Proof::Unchecked => ("", self.membership.clone()),
+            Proof::Lost(_) => ("", Membership::default()),
+        };
+        Disks {
+            disk: self.disk,
+            is_new: u8::from(self.is_new),
+            replaces: 0,
+            address: address.to_owned(),
+            cluster: list.cluster,
+            members: list.members,
+            resized: Resized {
+                shape: list.shape,
+                finalized: 0,
+            },
+        }
+    }
+
+    /// Combines this node's list with a peer's list of the same cluster. Fails with an entry on
+    /// which the lists contradict each other, if nothing shows which list is right.
+    fn reconcile(&self, theirs: &Membership, is_checked: bool) -> Result<Membership, &Member> {
+        let mine = &self.membership;
+        let is_fixed = !mine.is_resized() && !theirs.is_resized();
+        let is_disputed =
+            |it: &&Member| theirs.of(it.node).map_or(is_fixed, |to| it.contradicts(to));
+        let mut disputed = mine.members.iter().filter(is_disputed);
+        match (self.proof == Proof::Checked, is_checked) {
+            (true, false) => Ok(mine.updated(theirs)),
+            (false, true) => Ok(theirs.updated(mine)),
+            (false, false) => disputed.next().map_or(Ok(mine.updated(theirs)), Err),
+            // Both lists are as they were written, so two nodes have each accepted a replacement
+            // without knowing of the other. That cannot explain an entry of the first list.
+            (true, true) => {
+                let first = disputed.find(|it| it.generation == 0);
+                first.map_or(Ok(mine.merged(theirs, |own, other| other > own)), Err)
+            }
+        }
+    }
+
+    /// Decides how to act on `peer`'s answer to [`Standing::says`]. `nodes`: all configured ids,
+    /// ascending. `at_home`: the peer is at its known address.
+    pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
+        let mine = &self.membership;
+        let theirs = Membership::of_frame(said);
+        if !theirs.fits(mine.fixed_nodes(nodes)) || !is_address(&said.address) {
+            return Outcome::Refuse(Code::BadFrame, [0, 0]);
+        }
+        if mine.has_removed(peer) || mine.has_removed(self.node) {
+            return Outcome::Refuse(Code::Removed, [0, 0]);
+        }
+        let mut merged = match (mine.is_none(), theirs.is_none()) {
+            (true, true) => return Outcome::Agree,
+            (true, false) => theirs.clone(),
+            (false, true) => mine.clone(),
+            (false, false) if mine.cluster != theirs.cluster => {
+                return Outcome::Refuse(Code::ForeignDisk, [mine.cluster, theirs.cluster]);
+            }
+            (false, false) => match self.reconcile(&theirs, said.address == CHECKED) {
+                Ok(list) => list,
+                Err(entry) => return Outcome::Refuse(Code::DisksUnknown, [entry.node.0.into(), 0]),
+            },
+        };
+        if merged.is_resized() && !merged.fits(None) {
+            return Outcome::Refuse(Code::DisksUnknown, [0, 0]);
+        }
+        if merged.has_removed(self.node) {
+            return Outcome::Learn(merged);
+        }
+        if merged.is_resized() && merged.of(peer).is_none() {
+            return Outcome::Refuse(Code::NotJoined, [0, 0]);
+        }
+        let known = |list: &Membership, node| list.of(node).map_or(0, |member| member.disk);
+        if mine.is_none() && known(&merged, self.node) != self.disk {
+            // The peer must first add this node's disk to its list, or refuse the disk.
+            return Outcome::Again;
+        }
+        let accepted = known(&merged, peer);
+        let order = (said.replaces != 0).then_some(said.address.as_str());
+        if accepted != said.disk {
+            let disks = [accepted, said.disk];
+            if said.is_new == 0 || !theirs.is_none() {
+                if merged != *mine && !mine.is_none() {
+                    // Persist the newer list, even though its sender's disk is not accepted.
+                    return Outcome::Learn(merged);
+                }
+                return Outcome::Refuse(Code::WrongDisk, disks);
+            }
+            if !at_home && order.is_none() {
+                return Outcome::Refuse(Code::NotReplaced, disks);
+            }
+            merged.replace(peer, said.disk, order);
+        } else if order.is_some_and(|to| merged.of(peer).is_some_and(|one| one.address != to)) {
+            merged.replace(peer, said.disk, order);
+        }
+        if merged != *mine {
+            return Outcome::Learn(merged);
+        }
+        let both = theirs == *mine && known(mine, self.node) == self.disk;
+        if both { Outcome::Agree } else { Outcome::Again }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Tests of the disk-number rules: which node is refused, and that the exchange always ends.
+
+    use super::*;
+
+    const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+    fn blank(node: u32, disk: u64) -> Standing {
+        Standing {
+            node: NodeId(node),
+            disk,
+            is_new: true,
+            membership: Membership::default(),
+            proof: Proof::Checked,
+        }
+    }
+
+    fn member(node: u32, generation: u32, disk: u64) -> Member {
+        Member {
+            node: NodeId(node),
+            generation,
+            disk,
+            address: String::new(),
+        }
+    }
+
+    /// Three nodes with disks 11, 12 and 13 of one cluster.
+    fn cluster(number: u64) -> [Standing; 3] {
+        let entries = [1, 2, 3].map(|node| member(node, 0, 10 + u64::from(node)));
+        let membership = Membership::found(number, entries);
+        [1, 2, 3].map(|node| Standing {
+            is_new: false,
+            membership: membership.clone(),
+            ..blank(node, 10 + u64::from(node))
+        })
+    }
+
+    /// Runs the exchange of `runtime/meeting.rs` between two nodes. Returns the refusal, if any.
+    fn meet(one: &mut Standing, two: &mut Standing, at_home: bool) -> Result<(), Code> {
+        for _ in 0..8 {
+            let (first, second) = (one.says(), two.says());
+            let outcomes = [
+                one.meet(two.node, &second, &NODES, at_home),
+                two.meet(one.node, &first, &NODES, at_home),
+            ];
+            if outcomes == [Outcome::Agree, Outcome::Agree] {
+                return Ok(());
+            }
+            let mut refused = None;
+            for (standing, outcome) in [&mut *one, &mut *two].into_iter().zip(outcomes) {
+                match outcome {
+                    Outcome::Learn(list) => standing.membership = list,
+                    Outcome::Refuse(code, _) => refused = Some(code),
+                    Outcome::Agree => panic!("one node agrees alone"),
+                    Outcome::Again => {}
+                }
+            }
+            if let Some(code) = refused {
+                return Err(code);
+            }
+        }
+        panic!("{one:?} and {two:?} never end");
+    }
+
+    #[test]
+    fn members_of_a_cluster_agree() {
+        let [mut one, mut two, _] = cluster(7);
+        assert_eq!(meet(&mut one, &mut two, false), Ok(()));
+        let (mut three, mut four) = (blank(1, 1), blank(2, 2));
+        assert_eq!(meet(&mut three, &mut four, false), Ok(()), "no list yet");
+        assert!(three.membership.is_none());
+    }
+
+    #[test]
+    fn a_node_without_the_list_gets_it_from_any_member() {
+        let [mut one, mut two, _] = cluster(7);
+        two.membership = Membership::default();
+        assert_eq!(meet(&mut two, &mut one, false), Ok(()));
+        assert_eq!(one.membership, two.membership);
+    }
+
+    #[test]
+    fn a_disk_of_another_cluster_is_refused() {
+        let [mut one, ..] = cluster(7);
+        let [_, _, mut foreign] = cluster(8);
+        assert_eq!(meet(&mut one, &mut foreign, true), Err(Code::ForeignDisk));
+        // A directory of an older version has records, and no list yet.
+        foreign.membership = Membership::default();
+        foreign.disk = 99;
+        assert_eq!(meet(&mut one, &mut foreign, true), Err(Code::WrongDisk));
+        assert_eq!(one, cluster(7)[0]);
+    }
+
+    #[test]
+    fn an_emptied_disk_is_taken_at_its_address_only() {
+        let [mut one, mut two, mut old] = cluster(7);
+        let mut new = blank(3, 23);
+        assert_eq!(meet(&mut one, &mut new, false), Err(Code::NotReplaced));
+        assert_eq!(meet(&mut one, &mut new, true), Ok(()));
+        assert_eq!(new.membership.of(NodeId(3)), Some(&member(3, 1, 23)));
+        // The old disk comes back before node 2 has heard of the new one.
+        assert_eq!(meet(&mut one, &mut old, true), Err(Code::WrongDisk));
+        assert_eq!(meet(&mut old, &mut two, true), Err(Code::WrongDisk));
+        assert_eq!(two.membership, one.membership, "it tells of its end itself");
+    }
+
+    #[test]
+    fn an_order_names_the_new_address() {
+        let [mut one, ..] = cluster(7);
+        let mut new = blank(3, 23);
+        let mut said = new.says();
+        said.replaces = 1;
+        said.address = "n4:7100".to_owned();
+        let Outcome::Learn(list) = one.meet(NodeId(3), &said, &NODES, false) else {
+            panic!("the order is refused");
+        };
+        let entry = list.of(NodeId(3)).expect("it is a member").clone();
+        assert_eq!((entry.disk, entry.address.as_str()), (23, "n4:7100"));
+        one.membership = list;
+        let again = one.meet(NodeId(3), &said, &NODES, false);
+        assert_eq!(again, Outcome::Again, "the same order changes nothing");
+        assert_eq!(meet(&mut one, &mut new, false), Ok(()));
+        // A disk with records is never accepted as a replacement, even on an operator's request.
+        said.disk = 33;
+        said.is_new = 0;
+        let refused = one.meet(NodeId(3), &said, &NODES, true);
+        assert_eq!(refused, Outcome::Refuse(Code::WrongDisk, [23, 33]));
+    }
+
+    #[test]
+    fn of_two_orders_at_once_one_wins_everywhere() {
+        let [mut one, mut two, _] = cluster(7);
+        let (mut new, mut newer) = (blank(3, 23), blank(3, 33));
+        assert_eq!(meet(&mut one, &mut new, true), Ok(()));
+        assert_eq!(meet(&mut two, &mut newer, true), Ok(()));
+        assert_eq!(meet(&mut one, &mut two, true), Ok(()));
+        assert_eq!(one.membership, two.membership);
+        assert_eq!(meet(&mut one, &mut newer, true), Ok(()));
+        assert_eq!(meet(&mut two, &mut new, true), Err(Code::WrongDisk));
+    }
+
+    #[test]
+    fn lists_of_other_nodes_are_refused() {
+        let [one, mut two, _] = cluster(7);
+        two.membership.members.pop();
+        let outcome = one.meet(NodeId(2), &two.says(), &NODES, true);
+        assert_eq!(outcome, Outcome::Refuse(Code::BadFrame, [0, 0]));
+        two.membership = cluster(7)[1].membership.clone();
+        two.membership.members[0].address = "a".repeat(ADDRESS_MAX + 1);
+        let outcome = one.meet(NodeId(2), &two.says(), &NODES, true);
+        assert_eq!(outcome, Outcome::Refuse(Code::BadFrame, [0, 0]));
+    }
+
+    /// Node 3 with a list from a release without checksums, once for each number that can be wrong.
+    fn with_one_wrong_number(sound: &Standing) -> Vec<Standing> {
+        let changes: [fn(&mut Member); 5] = [
+            |it| it.disk += 8,
+            |it| it.disk -= 8,
+            |it| it.generation ^= 1,
+            |it| it.generation += 4,
+            |it| it.address.push('1'),
+        ];
+        let wrong = |at: usize, change: fn(&mut Member)| {
+            let mut standing = sound.clone();
+            standing.proof = Proof::Unchecked;
+            change(&mut standing.membership.members[at]);
+            standing
+        };
+        (0..3)
+            .flat_map(|at| changes.map(|it| wrong(at, it)))
+            .collect()
+    }
+
+    #[test]
+    fn a_wrong_number_in_an_unchecked_list_never_spreads() {
+        for generation in [0, 1] {
+            let mut nodes = cluster(7);
+            let entries = nodes.iter_mut().flat_map(|it| &mut it.membership.members);
+            entries.for_each(|entry| entry.generation = generation);
+            let [sound, _, three] = nodes;
+            for mut wrong in with_one_wrong_number(&three) {
+                let (mut one, before) = (sound.clone(), wrong.clone());
+                one.proof = Proof::Unchecked;
+                assert_eq!(meet(&mut one, &mut wrong, true), Err(Code::DisksUnknown));
+                assert_eq!((&one.membership, &wrong), (&sound.membership, &before));
+                // Node 2 has confirmed the list of node 1.
+                one.proof = Proof::Checked;
+                assert_eq!(meet(&mut one, &mut wrong, true), Ok(()), "{before:?}");
+                assert_eq!((&one, &wrong.membership), (&sound, &sound.membership));
+            }
+        }
+    }
+
+    #[test]
+    fn checked_lists_with_different_first_disks_are_not_merged() {
+        let [mut one, _, mut three] = cluster(7);
+        three.membership.members[0].disk += 1;
+        assert_eq!(meet(&mut one, &mut three, true), Err(Code::DisksUnknown));
+        assert_eq!(one, cluster(7)[0]);
+    }
+
+    #[test]
+    fn a_lost_list_needs_every_peer_that_may_know_of_a_replacement() {
+        let [mut one, mut two, old] = cluster(7);
+        assert_eq!(meet(&mut two, &mut blank(3, 23), true), Ok(()));
+        (one.membership, one.proof) = (Membership::default(), Proof::Lost(BTreeSet::new()));
+        for _ in 0..2 {
+            one = one.recall(old.node, &old.says(), &NODES);
+            assert!(one.is_lost(), "it would accept the replaced disk");
+            assert_eq!(one.says().cluster, 0, "it passes nothing on");
+        }
+        one = one.recall(two.node, &two.says(), &NODES);
+        assert_eq!(
+            (one.proof, one.membership),
+            (Proof::Checked, two.membership)
+        );
+    }
+}

@@ -1,0 +1,622 @@
+//! Records inside a batch's body. Only clients decode them; replication treats the body as opaque.
+//!
+//! ```text
+//! offset size field
+//!      0    4 len           bytes of the record behind this field
+//!      4    8 timestamp     microseconds since the Unix epoch
+//!     12    2 key_len
+//!     14    2 label_count
+//!     16    4 value_len
+//!     20      key, then per label: name_len u16, value_len u16, name, value; then the value
+//! ```
+//!
+//! That is the *fixed* encoding. In a *compact* batch, the shorter head of `compact.rs` replaces
+//! the first 20 bytes. [`read_body`] reads both, without allocation.
+//!
+//! Records follow one another without gaps. The encoder refuses a value that does not fit its
+//! field, and never shortens it. The encoder also counts the records it encodes, so tests can check
+//! that a node encodes none.
+
+use super::batch::{self, ClientHalf};
+use super::bytes::{put, u16_at, u32_at, u64_at};
+use super::compact::Head;
+use crate::limits::{BATCH_HEADER, BLOCK_HEADER, WRITE_WINDOW};
+use core::sync::atomic::{AtomicU64, Ordering};
+
+/// Bytes of a record before its key: exactly in the fixed encoding, at most in the compact one.
+pub const HEADER: usize = 20;
+
+/// Maximum bytes of a key, label name or label value, and maximum labels per record.
+pub const FIELD_MAX: usize = u16::MAX as usize;
+
+/// Maximum size of a batch, header included, so that it fits into a block. A cluster's
+/// `max_batch_bytes` is lower.
+pub const BATCH_MAX: usize = WRITE_WINDOW as usize - BLOCK_HEADER;
+
+static ENCODED: AtomicU64 = AtomicU64::new(0);
+
+/// Records in all batches that this process has finished.
+pub fn records_encoded() -> u64 {
+    ENCODED.load(Ordering::Relaxed)
+}
+
+/// One record, borrowed from its batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    /// Record time, microseconds since the Unix epoch.
+    pub timestamp: u64,
+    /// The record's key; empty in a log without keys.
+    pub key: &'a [u8],
+    /// Encoded labels: read them with [`Record::labels`].
+    labels: Labels<'a>,
+    /// The payload: arbitrary bytes.
+    pub value: &'a [u8],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Labels<'a> {
+    count: u16,
+    bytes: &'a [u8],
+}
+
+/// The input is not a valid record, or a record is too large for a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordError;
+
+impl<'a> Record<'a> {
+    /// A record with a value and nothing else.
+    pub fn new(timestamp: u64, value: &'a [u8]) -> Record<'a> {
+        Record {
+            timestamp,
+            key: &[],
+            labels: Labels {
+                count: 0,
+                bytes: &[],
+            },
+            value,
+        }
+    }
+
+    /// The same record under a key.
+    pub fn with_key(self, key: &'a [u8]) -> Record<'a> {
+        Record { key, ..self }
+    }
+
+    /// The name and value of each label, in the order in which they were written.
+    pub fn labels(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let mut rest = self.labels.bytes;
+        (0..self.labels.count).map_while(move |_| {
+            let (head, tail) = take_label(rest)?;
+            rest = tail;
+            Some(head)
+        })
+    }
+}
+
+type Label<'a> = (&'a [u8], &'a [u8]);
+
+fn take_label(bytes: &[u8]) -> Option<(Label<'_>, &[u8])> {
+    if bytes.len() < 4 {
+        return None;
+    }
+    let name_len = usize::from(u16_at(bytes, 0));
+    let value_len = usize::from(u16_at(bytes, 2));
+    let (name, rest) = bytes[4..].split_at_checked(name_len)?;
+    let (value, rest) = rest.split_at_checked(value_len)?;
+    Some(((name, value), rest))
+}
+
+/// Splits `count` labels off the front of `bytes`.
+#[inline]
+fn take_labels(bytes: &[u8], count: u16) -> Option<(Labels<'_>, &[u8])> {
+    let mut rest = bytes;
+    for _ in 0..count {
+        rest = take_label(rest)?.1;
+    }
+    let bytes = &bytes[..bytes.len() - rest.len()];
+    Some((Labels { count, bytes }, rest))
+}
+
+/// Reads the record at the start of `bytes`, in the fixed encoding; returns it and what follows.
+pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
+    if bytes.len() < HEADER {
+        return Err(RecordError);
+    }
+    let len = u32_at(bytes, 0) as usize;
+    let (body, rest) = bytes[4..].split_at_checked(len).ok_or(RecordError)?;
+    if body.len() < HEADER - 4 {
+        return Err(RecordError);
+    }
+    let key_len = usize::from(u16_at(body, 8));
+    let count = u16_at(body, 10);
+    let value_len = u32_at(body, 12) as usize;
+    let (key, tail) = body[HEADER - 4..]
+        .split_at_checked(key_len)
+        .ok_or(RecordError)?;
+    let (labels, value) = take_labels(tail, count).ok_or(RecordError)?;
+    if value.len() != value_len {
+        return Err(RecordError);
+    }
+    Ok((
+        Record {
+            timestamp: u64_at(body, 0),
+            key,
+            labels,
+            value,
+        },
+        rest,
+    ))
+}
+
+/// Like [`read`], for a compact record that follows a record of time `previous_us`.
+#[inline]
+fn read_compact(mut bytes: &[u8], previous_us: u64) -> Option<(Record<'_>, &[u8])> {
+    let head = Head::take(&mut bytes)?;
+    let (key, rest) = bytes.split_at_checked(head.key_len.into())?;
+    let (labels, rest) = take_labels(rest, head.label_count)?;
+    let (value, rest) = rest.split_at_checked(head.value_len as usize)?;
+    let record = Record {
+        timestamp: previous_us.wrapping_add(head.step_us),
+        key,
+        labels,
+        value,
+    };
+    Some((record, rest))
+}
+
+/// Like [`read_body`], for a body that is known to have the fixed encoding.
+pub fn read_all(body: &[u8]) -> impl Iterator<Item = Result<Record<'_>, RecordError>> {
+    read_body(&ClientHalf::default(), body)
+}
+
+/// The records of an uncompressed body, in the encoding that its batch's header names.
+pub fn read_body<'a>(half: &ClientHalf, body: &'a [u8]) -> Records<'a> {
+    Records {
+        rest: body,
+        is_compact: half.flags & batch::FLAG_COMPACT != 0,
+        previous_us: half.base_timestamp,
+    }
+}
+
+/// The records of a body, in order. Ends after the first that does not parse.
+#[derive(Clone, Debug)]
+pub struct Records<'a> {
+    rest: &'a [u8],
+    is_compact: bool,
+    previous_us: u64,
+}
+
+impl<'a> Records<'a> {
+    /// The bytes that are not read yet.
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Result<Record<'a>, RecordError>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let bytes = core::mem::take(&mut self.rest);
+        if bytes.is_empty() {
+            return None;
+        }
+        let found = if self.is_compact {
+            read_compact(bytes, self.previous_us).ok_or(RecordError)
+        } else {
+            read(bytes)
+        };
+        Some(found.map(|(record, rest)| {
+            (self.rest, self.previous_us) = (rest, record.timestamp);
+            record
+        }))
+    }
+}
+
+/// Makes one batch out of records: the only place where records are ever encoded.
+#[derive(Clone, Debug)]
+pub struct BatchBuilder {
+    bytes: Vec<u8>,
+    half: ClientHalf,
+    /// Time of the last record.
+    previous_us: u64,
+}
+
+impl Default for BatchBuilder {
+    fn default() -> BatchBuilder {
+        BatchBuilder::new()
+    }
+}
+
+impl BatchBuilder {
+    /// An empty batch.
+    pub fn new() -> BatchBuilder {
+        BatchBuilder {
+            bytes: vec![0; BATCH_HEADER],
+            half: ClientHalf::default(),
+            previous_us: 0,
+        }
+    }
+
+    /// An empty batch that holds `bytes` bytes, header included, without reallocating.
+    pub fn with_capacity(bytes: usize) -> BatchBuilder {
+        let mut builder = BatchBuilder::new();
+        builder
+            .bytes
+            .reserve_exact(bytes.saturating_sub(BATCH_HEADER));
+        builder
+    }
+
+    /// Sets the producer's id and epoch, and the sequence number of the batch's first record.
+    pub fn producer(&mut self, id: u64, epoch: u16, base_sequence: u32) -> &mut BatchBuilder {
+        self.half.producer_id = id;
+        self.half.producer_epoch = epoch;
+        self.half.base_sequence = base_sequence;
+        self
+    }
+
+    /// Makes this a batch of label updates. Each record identifies an earlier record by key and
+    /// time, and carries the labels to change.
+    pub fn update(&mut self) -> &mut BatchBuilder {
+        self.half.flags |= batch::FLAG_UPDATE;
+        self
+    }
+
+    /// Makes this a compact batch. Older readers cannot read one, so use it only for a cluster that
+    /// has finalized `Capability::CompactRecords`. Panics if the batch already has records.
+    pub fn compact(&mut self) -> &mut BatchBuilder {
+        assert!(self.is_empty(), "a batch has one encoding");
+        self.half.flags |= batch::FLAG_COMPACT;
+        self
+    }
+
+    /// Adds a record. Panics on one that [`BatchBuilder::try_push`] refuses.
+    pub fn push(&mut self, record: &Record<'_>) {
+        self.push_labelled(record, &[]);
+    }
+
+    /// Adds a record, using `labels` instead of the record's own labels. Panics if
+    /// [`BatchBuilder::try_push`] would refuse the record.
+    pub fn push_labelled(&mut self, record: &Record<'_>, labels: &[(&[u8], &[u8])]) {
+        let pushed = self.try_push(record, labels);
+        assert_eq!(pushed, Ok(()), "above FIELD_MAX or BATCH_MAX");
+    }
+
+    /// Adds a record, using `labels` instead of the record's own labels. Fails and adds nothing if
+    /// the key, the labels or the label count exceed [`FIELD_MAX`], or if the batch would exceed
+    /// [`BATCH_MAX`].
+    pub fn try_push(
+        &mut self,
+        record: &Record<'_>,
+        labels: &[(&[u8], &[u8])],
+    ) -> Result<(), RecordError> {
+        let short = |bytes: &[u8]| bytes.len() <= FIELD_MAX;
+        let labels_fit = labels
+            .iter()
+            .all(|(name, value)| short(name) && short(value));
+        if !short(record.key) || labels.len() > FIELD_MAX || !labels_fit {
+            return Err(RecordError);
+        }
+        let labels_len: usize = labels.iter().map(|(n, v)| 4 + n.len() + v.len()).sum();
+        let len = HEADER - 4 + record.key.len() + labels_len + record.value.len();
+        if self.bytes.len() + 4 + len > BATCH_MAX {
+            return Err(RecordError);
+        }
+        if self.half.flags & batch::FLAG_COMPACT == 0 {
+            self.put_header(record, labels.len(), len);
+        } else {
+            self.put_compact_head(record, labels.len());
+        }
+        self.put_contents(record, labels);
+        self.count(record, !labels.is_empty());
+        Ok(())
+    }
+
+    /// The casts here and below are safe: `try_push` has tested every length.
+    fn put_header(&mut self, record: &Record<'_>, label_count: usize, len: usize) {
+        let start = self.bytes.len();
+        self.bytes.resize(start + HEADER, 0);
+        let header = &mut self.bytes[start..];
+        put(header, 0, &(len as u32).to_le_bytes());
+        put(header, 4, &record.timestamp.to_le_bytes());
+        put(header, 12, &(record.key.len() as u16).to_le_bytes());
+        put(header, 14, &(label_count as u16).to_le_bytes());
+        put(header, 16, &(record.value.len() as u32).to_le_bytes());
+    }
+
+    fn put_compact_head(&mut self, record: &Record<'_>, label_count: usize) {
+        if self.is_empty() {
+            self.previous_us = record.timestamp;
+        }
+        let head = Head {
+            value_len: record.value.len() as u32,
+            step_us: record.timestamp.wrapping_sub(self.previous_us),
+            key_len: record.key.len() as u16,
+            label_count: label_count as u16,
+        };
+        head.put(&mut self.bytes);
+        self.previous_us = record.timestamp;
+    }
+
+    fn put_contents(&mut self, record: &Record<'_>, labels: &[(&[u8], &[u8])]) {
+        self.bytes.extend_from_slice(record.key);
+        for (name, value) in labels {
+            self.bytes
+                .extend_from_slice(&(name.len() as u16).to_le_bytes());
+            self.bytes
+                .extend_from_slice(&(value.len() as u16).to_le_bytes());
+            self.bytes.extend_from_slice(name);
+            self.bytes.extend_from_slice(value);
+        }
+        self.bytes.extend_from_slice(record.value);
+    }
+
+    fn count(&mut self, record: &Record<'_>, labelled: bool) {
+        if self.half.record_count == 0 {
+            self.half.base_timestamp = record.timestamp;
+        }
+        self.half.max_timestamp = self.half.max_timestamp.max(record.timestamp);
+        self.half.record_count += 1;
+        if !record.key.is_empty() {
+            self.half.flags |= batch::FLAG_KEYED;
+        }
+        if labelled {
+            self.half.flags |= batch::FLAG_LABELS;
+        }
+    }
+
+    /// Records so far.
+    pub fn record_count(&self) -> u32 {
+        self.half.record_count
+    }
+
+    /// Bytes of the batch so far, header included.
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Whether no record was added.
+    pub fn is_empty(&self) -> bool {
+        self.half.record_count == 0
+    }
+
+    /// The finished batch: the client's half of the header, its CRC and the body.
+    pub fn finish(mut self) -> Vec<u8> {
+        let stored = self.bytes.len() - BATCH_HEADER;
+        self.half.stored_len = stored as u32;
+        self.half.raw_len = stored as u32;
+        batch::write_client_half(&mut self.bytes, &self.half);
+        ENCODED.fetch_add(self.half.record_count.into(), Ordering::Relaxed);
+        self.bytes
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    //! Tests of the record encoding: golden bytes, round trips, malformed input, and size limits.
+
+    use super::*;
+    use crate::golden;
+    use proptest::prelude::*;
+
+    const GOLDEN: &str = include_str!("../../../tests/data/wire/records.txt");
+
+    type Labels = [(&'static [u8], &'static [u8])];
+    const GOLDEN_LABELS: &Labels = &[(b"unit", b"K"), (b"", &[0xff, 0])];
+
+    fn golden_bytes() -> Vec<u8> {
+        golden::unhex(&golden::lines(GOLDEN).flatten().collect::<Vec<_>>())
+    }
+
+    fn golden_records() -> [Record<'static>; 2] {
+        [
+            Record::new(0x0102_0304_0506_0708, &[0, 0x7f, 0x80, 0xff]).with_key(b"key"),
+            Record::new(0x1112_1314_1516_1718, &[]),
+        ]
+    }
+
+    /// A record as plain values: timestamp, key, labels, value.
+    pub(crate) type Plain = (u64, Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>, Vec<u8>);
+
+    pub(crate) fn plain(record: &Record<'_>) -> Plain {
+        let labels = record
+            .labels()
+            .map(|(name, value)| (name.to_vec(), value.to_vec()));
+        let (key, value) = (record.key.to_vec(), record.value.to_vec());
+        (record.timestamp, key, labels.collect(), value)
+    }
+
+    fn read_plain(body: &[u8]) -> Option<Vec<Plain>> {
+        read_all(body).map(|one| Some(plain(&one.ok()?))).collect()
+    }
+
+    pub(crate) fn push_all(builder: &mut BatchBuilder, records: &[Plain]) {
+        for (timestamp, key, labels, value) in records {
+            let labels: Vec<_> = labels.iter().map(|(n, v)| (&n[..], &v[..])).collect();
+            builder.push_labelled(&Record::new(*timestamp, value).with_key(key), &labels);
+        }
+    }
+
+    fn builder_with(records: &[Plain]) -> BatchBuilder {
+        let mut builder = BatchBuilder::new();
+        push_all(&mut builder, records);
+        builder
+    }
+
+    /// What a client puts in comes out, byte for byte, and the header counts it.
+    #[test]
+    fn golden_bytes_are_written_and_read() {
+        let [first, second] = golden_records();
+        let mut builder = BatchBuilder::new();
+        builder.producer(7, 8, 9);
+        builder.push_labelled(&first, GOLDEN_LABELS);
+        builder.push(&second);
+        assert_eq!(builder.record_count(), 2);
+        assert_eq!(builder.len(), BATCH_HEADER + golden_bytes().len());
+        let batch = builder.finish();
+        assert_eq!(batch[BATCH_HEADER..], golden_bytes());
+        let half = batch::check_from_client(&batch).expect("a batch");
+        let expected = ClientHalf {
+            record_count: 2,
+            stored_len: 62,
+            raw_len: 62,
+            base_timestamp: first.timestamp,
+            max_timestamp: second.timestamp,
+            producer_id: 7,
+            producer_epoch: 8,
+            flags: batch::FLAG_KEYED | batch::FLAG_LABELS,
+            base_sequence: 9,
+        };
+        assert_eq!(half, expected);
+
+        let found: Vec<_> = read_all(&batch[BATCH_HEADER..])
+            .collect::<Result<_, _>>()
+            .expect("records");
+        assert_eq!(found[0].key, first.key);
+        assert_eq!(found[0].value, first.value);
+        assert_eq!(found[0].labels().collect::<Vec<_>>(), GOLDEN_LABELS);
+        assert_eq!(found[1], second);
+        assert_eq!(found.len(), 2);
+    }
+
+    #[test]
+    fn a_flipped_golden_bit_shows() {
+        let value = read_plain(&golden_bytes()).expect("records");
+        golden::assert_flips_show(&golden_bytes(), &value, read_plain);
+    }
+
+    #[test]
+    fn cut_off_records_are_refused() {
+        let golden = golden_bytes();
+        for len in 0..golden.len() {
+            let whole = [0, 42].contains(&len);
+            assert_eq!(read_plain(&golden[..len]).is_some(), whole, "{len} bytes");
+        }
+        let mut ended = read_all(&golden[..50]);
+        assert!(ended.by_ref().any(|one| one.is_err()));
+        assert_eq!(ended.next(), None, "nothing follows what does not parse");
+    }
+
+    /// All zeros and all ones are never a valid record.
+    #[test]
+    fn blank_and_erased_bytes_are_no_record() {
+        for len in 0..64 {
+            assert_eq!(read(&vec![0; len]), Err(RecordError));
+            assert_eq!(read(&vec![0xff; len]), Err(RecordError));
+        }
+    }
+
+    #[test]
+    fn lengths_that_contradict_each_other_are_refused() {
+        for (what, at, with) in [
+            ("len below the header", 0, 15),
+            ("len past the bytes", 3, 1),
+            ("key past the record", 12, 0xff),
+            ("labels that are not there", 14, 3),
+            ("labels not counted", 14, 1),
+            ("value past the record", 18, 1),
+            ("value into the labels", 16, 5),
+            ("value too short", 16, 3),
+            ("label past the record", 24, 0xff),
+        ] {
+            let bytes = golden::patched(&golden_bytes(), at..at + 1, &[with]);
+            assert_eq!(read(&bytes).err(), Some(RecordError), "{what}");
+        }
+    }
+
+    #[test]
+    fn what_does_not_fit_is_refused_whole() {
+        let long = vec![0; FIELD_MAX + 1];
+        let most = &long[..FIELD_MAX];
+        let value = vec![0; BATCH_MAX - BATCH_HEADER - HEADER];
+        let record = Record::new(1, b"v");
+        let mut builder = BatchBuilder::new();
+        assert_eq!(
+            builder.try_push(&record.with_key(&long), &[]),
+            Err(RecordError)
+        );
+        assert_eq!(builder.try_push(&record, &[(&long, b"")]), Err(RecordError));
+        assert_eq!(builder.try_push(&record, &[(b"", &long)]), Err(RecordError));
+        let labels: Vec<(&[u8], &[u8])> = vec![(b"", b""); FIELD_MAX + 1];
+        assert_eq!(builder.try_push(&record, &labels), Err(RecordError));
+        let larger = [&value[..], &[0]].concat();
+        assert_eq!(
+            builder.try_push(&Record::new(1, &larger), &[]),
+            Err(RecordError)
+        );
+        assert!(builder.is_empty());
+        assert_eq!(builder.len(), BATCH_HEADER);
+
+        let full = BatchBuilder::new().try_push(&Record::new(1, &value), &[]);
+        assert_eq!(full, Ok(()), "as large as a batch can be");
+        assert_eq!(
+            builder.try_push(&record.with_key(most), &[(most, most)]),
+            Ok(())
+        );
+        assert_eq!(builder.try_push(&record, &labels[..FIELD_MAX]), Ok(()));
+        let batch = builder.finish();
+        let found: Vec<_> = read_all(&batch[BATCH_HEADER..])
+            .map(|one| one.expect("a record"))
+            .collect();
+        assert_eq!(found[0].key, most);
+        assert_eq!(found[0].labels().next(), Some((most, most)));
+        assert_eq!(found[1].labels().count(), FIELD_MAX);
+    }
+
+    #[test]
+    #[should_panic(expected = "above FIELD_MAX")]
+    fn a_key_that_does_not_fit_is_never_cut_short() {
+        BatchBuilder::new().push(&Record::new(1, b"").with_key(&vec![0; FIELD_MAX + 1]));
+    }
+
+    #[test]
+    fn encoding_is_counted() {
+        let before = records_encoded();
+        builder_with(&[(1, vec![], vec![], vec![]), (2, vec![], vec![], vec![])]).finish();
+        assert!(records_encoded() >= before + 2);
+    }
+
+    pub(crate) fn bytes_up_to(len: usize) -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(any::<u8>(), 0..len)
+    }
+
+    pub(crate) fn records() -> impl Strategy<Value = Vec<Plain>> {
+        let labels = prop::collection::vec((bytes_up_to(9), bytes_up_to(9)), 0..4);
+        let record = (any::<u64>(), bytes_up_to(20), labels, bytes_up_to(50));
+        prop::collection::vec(record, 1..8)
+    }
+
+    proptest! {
+        #[test]
+        fn records_round_trip(records in records()) {
+            let batch = builder_with(&records).finish();
+            let half = batch::check_from_client(&batch).expect("a batch");
+            prop_assert_eq!(half.record_count as usize, records.len());
+            prop_assert_eq!(half.base_timestamp, records[0].0);
+            prop_assert_eq!(Some(half.max_timestamp), records.iter().map(|record| record.0).max());
+            let keyed = records.iter().any(|record| !record.1.is_empty());
+            prop_assert_eq!(half.flags & batch::FLAG_KEYED != 0, keyed);
+            let labelled = records.iter().any(|record| !record.2.is_empty());
+            prop_assert_eq!(half.flags & batch::FLAG_LABELS != 0, labelled);
+            prop_assert_eq!(read_plain(&batch[BATCH_HEADER..]), Some(records));
+        }
+
+        #[test]
+        fn arbitrary_bytes_do_no_harm(bytes in bytes_up_to(200)) {
+            let found = read_all(&bytes).filter(Result::is_ok).count();
+            prop_assert!(found * HEADER <= bytes.len());
+        }
+
+        /// Any modified body that still parses round-trips to the same bytes.
+        #[test]
+        fn changed_bodies_do_no_harm(noise in bytes_up_to(8), at in 0..62_usize) {
+            let mut bytes = golden_bytes();
+            let end = (at + noise.len()).min(bytes.len());
+            bytes[at..end].copy_from_slice(&noise[..end - at]);
+            if let Some(found) = read_plain(&bytes) {
+                prop_assert_eq!(&builder_with(&found).finish()[BATCH_HEADER..], &bytes[..]);
+            }
+        }
+    }
+}

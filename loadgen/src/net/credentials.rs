@@ -1,0 +1,26 @@
+//! The credentials of all connections of `exchange.rs`.
+
+use std::sync::{Mutex, PoisonError};
+
+use millrace_client::driver::Credentials;
+use millrace_client::transport::Flags;
+
+use crate::Failure;
+
+static CURRENT: Mutex<Option<Credentials>> = Mutex::new(None);
+
+/// Reads the files that the flags name, for all later connections.
+pub fn load(flags: Flags) -> Result<(), Failure> {
+    flags.load().map(set).map_err(Failure::BadInput)
+}
+
+/// Sets the credentials of all later connections.
+pub fn set(credentials: Credentials) {
+    *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(credentials);
+}
+
+/// The credentials for a new connection.
+pub fn current() -> Credentials {
+    let current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+    current.clone().unwrap_or_default()
+}
