@@ -392,6 +392,41 @@ fn the_table_is_a_function_of_the_log() {
     }
 }
 
+fn example() -> Topology {
+    use millrace_wire::types::{NodeId, OriginId};
+    let nodes = |id, address: &str| {
+        vec![Node {
+            id: NodeId(id),
+            address: address.to_owned(),
+        }]
+    };
+    let block = BlockNo(0x2122_2324_2526_2728);
+    Topology {
+        version: Version(17 << 32 | 2),
+        reign: Version(17 << 32),
+        primary: OriginId(9),
+        block,
+        epoch: Epoch(0x1_0003),
+        clusters: vec![
+            Cluster {
+                id: OriginId(7),
+                removed: true,
+                end: block.next(),
+                nodes: nodes(1, "a:1"),
+                ..Cluster::default()
+            },
+            Cluster {
+                id: OriginId(9),
+                slot: 1,
+                from_now: true,
+                first: BlockNo(5),
+                nodes: nodes(4, "b:2"),
+                ..Cluster::default()
+            },
+        ],
+    }
+}
+
 fn append_topology(rig: &mut Rig, topology: &Topology) -> Topology {
     let block = rig.log.log_end();
     rig.log
@@ -414,26 +449,8 @@ fn the_topology_survives_trims_and_restarts_and_is_truncated_with_its_block() {
     };
     // The largest topology must fit beside a full table of producers.
     fill(&mut rig, 1..200);
-    let node = Node {
-        id: millrace_wire::types::NodeId(1),
-        address: "x".repeat(2_850),
-    };
-    let id = millrace_wire::types::OriginId(9);
-    let cluster = Cluster {
-        id,
-        from_now: true,
-        nodes: vec![node],
-        ..Cluster::default()
-    };
-    let version = Version(17 << 32);
-    let mut topology = Topology {
-        version,
-        reign: version,
-        primary: id,
-        block: BlockNo(0),
-        epoch: EPOCH,
-        clusters: vec![cluster],
-    };
+    let mut topology = example();
+    topology.clusters[0].nodes[0].address += &"x".repeat(2_800);
     let first = append_topology(&mut rig, &topology);
     assert!(
         rig.disk.segments().contains(&first.block.0),
