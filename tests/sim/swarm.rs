@@ -56,14 +56,10 @@ fn swarm_of_resized_sets() {
 }
 
 /// Meshes of two and three nodes.
-///
-/// Known defect, which `SEED=185` shows: in a mesh of two, commits stop if the follower has a
-/// damaged block at the leader's high watermark. A repair takes only committed blocks, and a mesh
-/// follower never truncates. Raise the seeds to 200 when that is fixed.
 #[test]
 fn swarm_of_meshes() {
     let script = |seed, trace| seed::run(Wanted::of(Shape::Mesh, false), seed, trace);
-    if let Some(sum) = swarm(script, "swarm_of_meshes", 4, 185) {
+    if let Some(sum) = swarm(script, "swarm_of_meshes", 4, 200) {
         assert_none(&sum.missing_in_mesh());
         assert!(sum.acked.iter().all(|acked| *acked > 0), "{sum}");
     }

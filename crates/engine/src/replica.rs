@@ -618,7 +618,9 @@ impl Replica {
         let uncommitted = log.damaged_from() == Some(from) && from >= state.high_watermark();
         // A save in flight could overwrite the `Lost` mark that `repair_ended` sets.
         let busy = state.is_saving() || log.is_truncating();
-        let allowed = state.is_running() && leader.is_open && !state.config().mesh;
+        // A mesh follower may hold the only copy of blocks that its origin has lost.
+        let may_drop = !state.config().mesh || self.follower.verified_end() >= log.log_end();
+        let allowed = state.is_running() && leader.is_open && may_drop;
         (hopeless && uncommitted && allowed && !busy).then_some(from)
     }
 

@@ -964,7 +964,7 @@ impl Leader {
 }
 
 /// The end of the blocks that may be sent. A mesh leader sends only durable blocks: mesh followers
-/// never truncate, so a follower that is ahead after a crash could diverge for good.
+/// keep blocks that their leader lacks, so one that is ahead after a crash could diverge for good.
 fn send_end(state: &State, log: &dyn LogView) -> BlockNo {
     if state.config().mesh {
         log.durable_end()

@@ -1,4 +1,4 @@
-//! Tests of mesh logs: the leader needs no votes, and the log is never truncated.
+//! Tests of mesh logs: the leader needs no votes, and followers keep what it lacks.
 
 use crate::link::LinkStatus;
 use crate::replica::Role;

@@ -103,8 +103,10 @@ fn repairing(mesh: bool, leader_start: Option<u64>) -> Lone {
 
 #[test]
 fn a_follower_gives_up_a_block_that_its_leader_cannot_replace() {
-    for (leader_start, result) in [(0, RepairResult::Unproven), (3, RepairResult::Useless)] {
-        let mut lone = repairing(false, Some(leader_start));
+    let cases = [(0, RepairResult::Unproven), (3, RepairResult::Useless)];
+    let cases = [false, true].map(|mesh| cases.map(|case| (mesh, case)));
+    for (mesh, (leader_start, result)) in cases.into_iter().flatten() {
+        let mut lone = repairing(mesh, Some(leader_start));
         lone.replica.repair_ended(result, &lone.log);
         assert_eq!(lone.replica.promise().history, ReplicaHistory::Lost);
         lone.act();
@@ -136,7 +138,9 @@ fn a_follower_keeps_a_damaged_block_in_all_other_cases() {
         RepairResult::Unproven,
         "epoch not open",
     );
-    keeps(repairing(true, Some(3)), RepairResult::Unproven, "mesh");
+    let mut lone = repairing(true, Some(3));
+    lone.replica.follower.forget_from(BlockNo(3));
+    keeps(lone, RepairResult::Unproven, "the origin may lack block 3");
     let mut lone = repairing(false, Some(3));
     lone.log.damaged_from = None;
     keeps(lone, RepairResult::Unproven, "committed");
