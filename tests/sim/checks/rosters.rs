@@ -30,8 +30,6 @@ pub struct Disk<'a> {
     pub last_epoch: u32,
     /// It has lost its checkpoint or its disk, and has not caught up since.
     pub has_lost_checkpoint: bool,
-    /// The world has damaged it. Its leader may not have heard of that yet.
-    pub is_harmed: bool,
 }
 
 #[derive(Debug)]
@@ -132,8 +130,7 @@ impl Rosters {
             self.written.insert(roster.stamp, written);
         }
         self.acted_on(node, &roster, None)?;
-        let counts = checkpoint.history == History::Whole || disk.is_harmed;
-        if counts && checkpoint.promised == roster.stamp.epoch {
+        if checkpoint.history == History::Whole && checkpoint.promised == roster.stamp.epoch {
             let written = self.written.get_mut(&roster.stamp).expect("just seen");
             written.witnesses.insert(node);
         }

@@ -258,7 +258,6 @@ impl World {
             checkpoint: &checkpoint,
             last_epoch,
             has_lost_checkpoint: nodes[node].blank,
-            is_harmed: excuses::MINORITY_OF_DISKS.covers(nodes[node].harm.is_harmed()),
         };
         let checker = self.checker.branch(shard, nodes[node].branch);
         let committed = checker.committed_end().checked_sub(1);

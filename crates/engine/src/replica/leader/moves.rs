@@ -180,7 +180,9 @@ impl Moves {
             let report = scene.state.rosters().report_of(member.id());
             report.is_some_and(|it| {
                 let is_loyal = it.promised == self.epoch || active(Fault::CountLaterPromise);
-                it.stamp == Some(scene.roster.stamp) && is_loyal
+                // The report may be the first news that this voter's disk is damaged.
+                let is_whole = it.history == ReplicaHistory::Whole;
+                it.stamp == Some(scene.roster.stamp) && is_loyal && is_whole
             }) || active(Fault::SettleWithoutSave)
         };
         let config = scene.state.config();
