@@ -111,7 +111,7 @@ rules! {
     /// At rest, such a reader starts again.
     READER_OF_THE_LOSER = "operating/star.md":
         "A reader that has read the loser's own records may get a timeout instead of `Truncated`";
-    /// With damage to a second node, the run ends and is counted as undecidable.
+    /// With damage to a second node, the run ends and is counted.
     LEFT_BEHIND = "operating/star.md":
         "A node of the promoted cluster that shows `gap` does not vote, so it counts as a lost \
          disk";

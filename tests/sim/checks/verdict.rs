@@ -59,6 +59,9 @@ pub enum Name {
     /// A committed block is lost in the one way that the manual excuses (`harm.rs`). The run ends
     /// here, and is counted.
     Undecidable,
+    /// A promoted cluster has no majority: one node has a gap, and another a damaged disk. The run
+    /// ends here, and is counted.
+    LeftBehind,
     /// A required event missed its deadline.
     Stuck,
     /// An assertion of the code under test failed.
@@ -94,6 +97,7 @@ impl Name {
             Name::RosterBroken => "roster_broken",
             Name::VoterDeleted => "voter_deleted",
             Name::Undecidable => "undecidable",
+            Name::LeftBehind => "left_behind",
             Name::Stuck => "stuck",
             Name::Panic => "panic",
         }

@@ -10,7 +10,7 @@ pub mod report;
 pub mod seed;
 pub mod trace;
 
-use self::report::{Report, UNDECIDABLE};
+use self::report::{LEFT_BEHIND, Report, UNDECIDABLE};
 use self::trace::Trace;
 use crate::checks::verdict::{Name, Verdict};
 use crate::set::world::World;
@@ -81,11 +81,14 @@ pub fn run(
         })
     });
     let result = result.or_else(|verdict| {
+        let ending = match verdict.name {
+            Name::Undecidable => UNDECIDABLE,
+            Name::LeftBehind => LEFT_BEHIND,
+            _ => return Err(verdict),
+        };
         let mut report = Report::default();
-        report.count(UNDECIDABLE, 1);
-        (verdict.name == Name::Undecidable)
-            .then_some(report)
-            .ok_or(verdict)
+        report.count(ending, 1);
+        Ok(report)
     });
     (result, trace)
 }

@@ -82,7 +82,7 @@ pub const OF_STARS: [&str; 14] = [
 ];
 
 /// Every kind of fault that a full run must have reached.
-pub const KINDS: [&str; 42] = [
+pub const KINDS: [&str; 43] = [
     "delay",
     "cut",
     "one_way_cut",
@@ -115,6 +115,7 @@ pub const KINDS: [&str; 42] = [
     "shortened_file",
     "missing_file",
     "damage_in_a_crash",
+    "damage_one_behind",
     "damaged_header",
     "damaged_checkpoint",
     "hung_disk",
@@ -130,9 +131,13 @@ pub const KINDS: [&str; 42] = [
 /// Runs that ended in the loss that the manual excuses.
 pub const UNDECIDABLE: &str = "undecidable";
 
+/// Runs that ended because a promoted cluster had lost its majority.
+pub const LEFT_BEHIND: &str = "left_behind";
+
 /// What follows from damage and power losses. No run needs to reach these.
-pub const AFTERMATH: [&str; 4] = [
+pub const AFTERMATH: [&str; 5] = [
     UNDECIDABLE,
+    LEFT_BEHIND,
     "log_rebuilt",
     "bare_majority_waits",
     "bare_majority_elects",

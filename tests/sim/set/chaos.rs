@@ -400,6 +400,7 @@ impl World {
             let longest_us = if is_first { 50_000 } else { 3_000_000 };
             self.crash_for(other, power_lost, longest_us);
         }
+        self.report.count("damage_one_behind", 1);
         self.damage_in_crash(node, false);
         self.count_two_harmed(node);
     }

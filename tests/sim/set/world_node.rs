@@ -207,7 +207,7 @@ impl World {
             node,
             run,
         };
-        debug_assert!(outgoing.head_len >= FRAME_HEADER);
+        assert!(outgoing.head_len >= FRAME_HEADER);
         self.net.send(self.now_us, connection, outgoing);
         Ok(())
     }

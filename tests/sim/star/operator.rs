@@ -107,10 +107,14 @@ impl Operator {
     /// Whether a shard of the primary has no leader, one damaged replica, and another that the
     /// promotion left behind with a gap.
     fn has_lost_two_ways(&self) -> bool {
-        let has_gap = |it: &Node| matches!(it.state(), Some(MirrorState::Gap(..)));
         self.world.shards().any(|shard| {
             let set = self.world.set(self.world.primary(), shard);
             let logs = || set.iter().map(|log| &self.world.nodes[*log]);
+            // The node's own word is not enough: the disks must show the gap too.
+            let has_gap = |it: &Node| {
+                matches!(it.state(), Some(MirrorState::Gap(..)))
+                    && logs().any(|other| other.image.start() > it.image.end())
+            };
             self.leader(shard).is_none()
                 && logs().any(has_gap)
                 && logs().any(|it| it.has_lost_blocks() && !has_gap(it))
@@ -169,7 +173,7 @@ impl Operator {
             let is_excused =
                 waited_us >= STUCK_US && excuses::LEFT_BEHIND.covers(self.has_lost_two_ways());
             let name = if is_excused {
-                Name::Undecidable
+                Name::LeftBehind
             } else {
                 Name::Stuck
             };
