@@ -38,7 +38,7 @@ pub struct Config {
     pub cluster_nodes: Option<ClusterNodes>,
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
-    /// Whether the log belongs to a mesh: only its origin leads, and no replica truncates it.
+    /// Whether the log belongs to a mesh: only its origin leads, and a conflict never truncates it.
     pub mesh: bool,
     /// Credit that this node grants to its leader.
     pub initial_credit: CreditLimits,

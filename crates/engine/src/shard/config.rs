@@ -21,7 +21,7 @@ pub struct LogSettings {
     pub electing: bool,
     /// Seed for this node's random election timeouts.
     pub seed: u64,
-    /// Whether this is a mesh log: its origin always leads, and followers keep what it lacks.
+    /// Whether this is a mesh log: its origin always leads, and a conflict never truncates it.
     pub mesh: bool,
     /// The WAL's settings, with the log and the members.
     pub wal: WalConfig,

@@ -1,4 +1,4 @@
-//! Tests of mesh logs: the leader needs no votes, and followers keep what it lacks.
+//! Tests of mesh logs: the leader needs no votes, and a conflict never truncates the log.
 
 use crate::link::LinkStatus;
 use crate::replica::Role;
