@@ -633,7 +633,7 @@ mod tests {
 
     /// A mesh log never changes its leader, so a conflict is never resolved by truncation.
     #[test]
-    fn mesh_follower_never_truncates() {
+    fn a_conflict_never_truncates_a_mesh_follower() {
         for case in cases() {
             let (held, sender) = (log(case.held), log(case.sender));
             let (run, headers) = run_of(&sender, case.run.0, case.run.1);
