@@ -21,6 +21,7 @@ use crate::disk::writelog::WriteLog;
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
 use crate::lab::chaos::{self, ChaosArgs};
+use crate::lab::disturbance;
 use crate::lab::reach::{self, ReachArgs};
 use crate::lab::reconnect::ReconnectArgs;
 use crate::lab::rolling::{self, RollingArgs};
@@ -29,10 +30,10 @@ use crate::lab::star::{self, stall::StarStallArgs, switches::SwitchesArgs};
 use crate::lab::star::{tour::TourArgs, wan::WanArgs};
 use crate::lab::sweep::{self, SweepArgs};
 use crate::lab::tokens::{self, TokensArgs};
-use crate::lab::{self, experiment};
 use crate::load::readers::command::{self as read, ReadArgs};
 use crate::load::report::Report;
 use crate::load::run::{self, RunArgs};
+use crate::local::command::{self as local, ClusterArgs};
 use crate::net::credentials::load;
 use crate::net::nodes;
 use crate::net::proxy::{Proxy, Route, Trouble};
@@ -80,6 +81,8 @@ enum Command {
         #[command(flatten)]
         credentials: Flags,
     },
+    /// Start and stop nodes on this machine; see scripts/cluster --help
+    Cluster(ClusterArgs),
     /// Run the benchmark cases, each on a fresh cluster of three nodes
     Bench(Box<BenchArgs>),
     /// Find the fastest combination of some settings, each tried on a fresh cluster
@@ -241,11 +244,12 @@ pub fn main() -> ExitCode {
         Command::Verify(args) => verify(&args),
         Command::Tamper(args) => tamper(&args),
         Command::Wait { args, credentials } => load(credentials).and_then(|()| wait(&args)),
+        Command::Cluster(args) => local::cluster(&args),
         Command::Bench(args) => bench::bench(&args),
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),
-        Command::Stall(args) => experiment::run(&args, &args.common),
-        Command::Reconnect(args) => experiment::run(&args, &args.common),
+        Command::Stall(args) => disturbance::run(&args, &args.common),
+        Command::Reconnect(args) => disturbance::run(&args, &args.common),
         Command::Rolling(args) => rolling::rolling(&args),
         Command::Catchup(args) => catchup::catchup(&args),
         Command::Reach(args) => reach::reach(&args),
@@ -408,7 +412,7 @@ fn proxy(args: &ProxyArgs) -> Result<bool, Failure> {
     let proxy = proxy.map_err(|error| Failure::BadInput(format!("--route {error}")))?;
     let mut cuts = 0_u64;
     let step = Duration::from_millis(args.cut_every_ms.unwrap_or(100));
-    while lab::rest(step).is_ok() {
+    while crate::signals::rest(step).is_ok() {
         if args.cut_every_ms.is_some() && proxy.cut_oldest() {
             cuts += 1;
         }

@@ -1,6 +1,10 @@
 //! Turns a signal into a flag, so that a load or an experiment can end in order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::Failure;
 
 /// Set by a signal: stop sending, keep what is known, write the ledger.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -15,4 +19,23 @@ pub fn catch_signals() {
         // SAFETY: the handler does nothing but store to an atomic.
         unsafe { libc::signal(signal, handler) };
     }
+}
+
+/// Sleeps in steps; ends early with an error when a signal came.
+pub fn rest(time: Duration) -> Result<(), Failure> {
+    let until = Instant::now() + time;
+    while Instant::now() < until {
+        go_on()?;
+        let left = until.saturating_duration_since(Instant::now());
+        thread::sleep(left.min(Duration::from_millis(50)));
+    }
+    go_on()
+}
+
+/// Fails once a signal asked for the end.
+pub fn go_on() -> Result<(), Failure> {
+    if INTERRUPTED.load(Ordering::Relaxed) {
+        return Err(Failure::Failed("interrupted".to_owned()));
+    }
+    Ok(())
 }

@@ -109,5 +109,5 @@ supervise() {
 
 # The flags that tell loadgen where everything is.
 place() {
-    printf '%s\n' --cluster "$root/scripts/cluster" --bin "$bin" --work "$work"
+    printf '%s\n' --bin "$bin" --work "$work"
 }

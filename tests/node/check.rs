@@ -26,7 +26,7 @@ fn check(cluster: &Cluster, code: i32, words: &str) {
 #[test]
 fn settings_that_differ_from_the_data_directory_fail_check_and_serve_alike() {
     let mut single = used();
-    let (own, address) = (single.node_list(1), single.address(1));
+    let (own, address) = (single.node_list(1).to_string(), single.address(1));
     let second = format!(
         ", {{ id = 2, address = '127.0.0.1:{}' }}]",
         ports::reserve(1)

@@ -209,6 +209,7 @@ fn what_is_no_full_mesh_is_refused() {
     let (mut mesh, _ways) = mesh(2);
     let three = mesh
         .node_list(2)
+        .to_string()
         .replace(']', ", { id = 3, address = '127.0.0.1:9' }]");
     mesh.set_node(2, &format!("cluster.nodes = {three}"));
     mesh.start_all();

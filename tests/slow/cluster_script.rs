@@ -98,7 +98,7 @@ fn a_node_that_dies_at_its_start_is_not_said_to_be_started() {
     cluster.script(&["start", "1"]).is(1, &["runs already"]);
 }
 
-/// On a busy machine the shell's copy needs a while to become the node's program.
+/// On a busy machine a new process needs a while to become the node's program.
 #[test]
 fn a_node_whose_program_begins_late_is_not_said_to_have_ended() {
     let cluster = Script::new(1);
@@ -117,6 +117,7 @@ fn a_node_whose_program_begins_late_is_not_said_to_have_ended() {
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster"))
         .args(["start", "1", "--dir"])
         .arg(cluster.dir())
+        .env("LOADGEN_BIN", loadgen().get_program())
         .stderr(said.try_clone().expect("the same file"))
         .stdout(said);
     let mut strace = command.spawn().expect("strace runs");

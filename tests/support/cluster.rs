@@ -5,14 +5,15 @@
 //! `http.rs` asks their admin ports, and `load.rs` loads them.
 
 use super::{Node, copies, die_with_us, millrace, ports, tail, wait_until};
+use loadgen::local::config::{Config, node_list};
+use loadgen::local::process::log_to;
 use millrace::client::driver::blocking::Client;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::Command;
-use toml::Table;
 
 /// A node's ports: one for each of two cores, then the admin port.
 const PORTS: u16 = 3;
@@ -34,7 +35,7 @@ struct Member {
     port: u16,
     /// Where this node dials each node. Usually that is the node's own address.
     routes: Vec<String>,
-    settings: Table,
+    settings: Config,
 }
 
 // Configuration.
@@ -45,7 +46,7 @@ impl Cluster {
         let member = |port: &u16| Member {
             port: *port,
             routes: ports.iter().copied().map(loopback).collect(),
-            settings: Table::new(),
+            settings: Config::default(),
         };
         Cluster {
             id: 7,
@@ -81,14 +82,15 @@ impl Cluster {
     }
 
     pub fn set_node(&mut self, node: usize, settings: &str) {
-        merge(&mut self.members[node - 1].settings, parse(settings));
+        let parsed = settings.parse();
+        let parsed = parsed.unwrap_or_else(|error| panic!("{error} in {settings}"));
+        self.members[node - 1].settings.merge(&parsed);
     }
 
     /// Takes back a setting such as `cluster.secret_file`.
     pub fn unset_node(&mut self, node: usize, key: &str) {
-        let (section, key) = key.split_once('.').expect("section.key");
-        let section = self.members[node - 1].settings[section].as_table_mut();
-        section.expect("a section").remove(key).expect("it was set");
+        let settings = &mut self.members[node - 1].settings;
+        settings.remove(key).expect("it was set");
     }
 
     /// Makes node `from` dial node `to` at another address, such as a proxy's.
@@ -118,31 +120,23 @@ impl Cluster {
     }
 
     /// `cluster.nodes` as this node has it.
-    pub fn node_list(&self, node: usize) -> String {
-        let entry = |(address, id)| format!("{{ id = {id}, address = {address:?} }}");
-        let entries = self.members[node - 1].routes.iter().zip(1..).map(entry);
-        format!("[{}]", entries.collect::<Vec<_>>().join(", "))
+    pub fn node_list(&self, node: usize) -> toml::Value {
+        node_list((1..).zip(self.members[node - 1].routes.clone()))
     }
 
     /// Writes the configuration of a node, and returns its path.
     pub fn config(&self, node: usize) -> PathBuf {
-        let mut config = parse(&format!(
-            "node = {{ id = {node}, data_dir = {:?}, admin = {:?}, admin_control = true }}\n\
-             cluster = {{ id = {}, shards = {}, nodes = {} }}\n\
-             log.segment_bytes = 4194304",
-            self.data(node),
-            self.admin(node),
-            self.id,
-            self.shards,
-            self.node_list(node),
-        ));
+        let mut config = Config::new(self.id, node as u32, &self.data(node));
+        config.take_orders_at(&self.admin(node));
+        config.set("cluster.shards", u32::from(self.shards));
+        config.set("cluster.nodes", self.node_list(node));
+        config.set("log.segment_bytes", 4 << 20);
         if !self.join.is_empty() {
-            let star = format!("star = {{ origin = 1, join = {:?} }}", self.join);
-            merge(&mut config, parse(&star));
+            config.join_star(self.join.clone());
         }
-        merge(&mut config, self.members[node - 1].settings.clone());
+        config.merge(&self.members[node - 1].settings);
         let path = self.file(&format!("node-{node}.toml"));
-        fs::write(&path, config.to_string()).expect("the configuration is written");
+        config.write(&path).expect("the configuration is written");
         path
     }
 }
@@ -237,9 +231,7 @@ impl Cluster {
     /// Starts a node by this command, and waits until its port is open.
     pub fn spawn(&mut self, node: usize, mut command: Command) {
         assert!(!self.is_running(node), "node {node} runs");
-        let mut options = File::options();
-        let log = options.create(true).append(true).open(self.log_file(node));
-        command.stderr(log.expect("the node's log opens"));
+        log_to(&mut command, &self.log_file(node)).expect("the node's log opens");
         die_with_us(&mut command);
         let started = Node::spawn(command, &self.address(node));
         self.running.insert(node, started);
@@ -406,18 +398,4 @@ impl Drop for Cluster {
 
 fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
-}
-
-fn parse(settings: &str) -> Table {
-    let parsed = settings.parse();
-    parsed.unwrap_or_else(|error| panic!("{error} in {settings}"))
-}
-
-fn merge(into: &mut Table, from: Table) {
-    for (key, value) in from {
-        match (into.get_mut(&key), value) {
-            (Some(toml::Value::Table(old)), toml::Value::Table(new)) => merge(old, new),
-            (_, value) => drop(into.insert(key, value)),
-        }
-    }
 }

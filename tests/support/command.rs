@@ -31,19 +31,6 @@ pub fn tail(path: &Path) -> String {
     lines[lines.len().saturating_sub(25)..].join("\n")
 }
 
-/// The kernel kills the child when this thread ends, however it ends.
-pub fn die_with_us(command: &mut Command) {
-    let die = || {
-        // SAFETY: the call takes integers and changes this process only, which is the child.
-        match unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) } {
-            0 => Ok(()),
-            _ => Err(std::io::Error::last_os_error()),
-        }
-    };
-    // SAFETY: the closure makes one system call and touches no memory of the parent.
-    unsafe { command.pre_exec(die) };
-}
-
 /// Leaves a command with so much locked memory, and without the right to lock what it likes.
 pub fn lock_at_most(command: &mut Command, kib: u64) {
     let limit = move || {

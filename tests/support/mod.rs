@@ -25,10 +25,11 @@ pub mod star;
 mod wait;
 pub mod wire;
 
+pub use ::loadgen::local::process::die_with_us;
 pub use cluster::Cluster;
 pub use command::{
-    append, assert_appended, die_with_us, fails, feed, finish, lines, lock_at_most, millrace,
-    prints, read, refuses, succeeds, tail, text,
+    append, assert_appended, fails, feed, finish, lines, lock_at_most, millrace, prints, read,
+    refuses, succeeds, tail, text,
 };
 pub use network::Network;
 pub use node::{Node, Place};

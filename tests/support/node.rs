@@ -1,10 +1,11 @@
 //! One node as a real process, and the files of a cluster of one.
 
-use super::{millrace, ports, succeeds, wait_until};
+use super::{PATIENCE, millrace, ports, succeeds, wait_until};
+use loadgen::local::process::{Process, serve};
 use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 
 /// The directory, port and configuration of a single node that a test starts by hand.
 pub struct Place {
@@ -49,7 +50,7 @@ impl Place {
 
 /// A running node.
 pub struct Node {
-    child: Child,
+    process: Process,
     pub address: String,
 }
 
@@ -57,22 +58,18 @@ impl Node {
     /// Starts a node and waits until its port is open.
     pub fn start(config: &Path, address: &str) -> Node {
         let mut command = millrace();
-        command.arg("serve").arg("--config").arg(config);
+        serve(&mut command, config);
         Node::spawn(command, address)
     }
 
     /// Starts a node by this command and waits until its port is open.
     pub fn spawn(mut command: Command, address: &str) -> Node {
-        let child = command
-            .stdin(Stdio::null())
-            .spawn()
-            .expect("the node starts");
         let mut node = Node {
-            child,
+            process: Process::start(&mut command).expect("the node starts"),
             address: address.to_owned(),
         };
         wait_until("the node's port opens", || {
-            let ended = node.child.try_wait().expect("the child is ours");
+            let ended = node.process.ended();
             assert!(ended.is_none(), "the node ended: {ended:?}");
             TcpStream::connect(address).is_ok()
         });
@@ -80,12 +77,11 @@ impl Node {
     }
 
     pub fn pid(&self) -> i32 {
-        self.child.id() as i32
+        self.process.pid() as i32
     }
 
     pub fn signal(&self, signal: i32) {
-        // SAFETY: the child is ours and was not waited for, so its number is not another process's.
-        unsafe { libc::kill(self.pid(), signal) };
+        self.process.signal(signal);
     }
 
     /// Suspends the node, and waits until all its threads stand still.
@@ -116,26 +112,22 @@ impl Node {
 
     /// Kills the node. Returns when its port is closed, which takes the kernel a little longer than
     /// to end the process.
-    pub fn kill(mut self) {
-        self.child.kill().expect("the child is ours");
-        self.child.wait().expect("the child is ours");
-        self.wait_until_closed();
-    }
-
-    fn wait_until_closed(&self) {
-        wait_until("the port of a dead node closes", || {
-            TcpStream::connect(&self.address).is_err()
-        });
+    pub fn kill(self) {
+        self.end(libc::SIGKILL);
     }
 
     /// Stops the node cleanly.
-    pub fn stop(mut self) -> ExitStatus {
-        self.signal(libc::SIGTERM);
-        wait_until("the node stops", || {
-            self.child.try_wait().expect("the child is ours").is_some()
+    pub fn stop(self) -> ExitStatus {
+        self.end(libc::SIGTERM)
+    }
+
+    fn end(mut self, signal: i32) -> ExitStatus {
+        self.signal(signal);
+        let status = self.process.wait(4 * PATIENCE).expect("the node ends");
+        wait_until("the port of a dead node closes", || {
+            TcpStream::connect(&self.address).is_err()
         });
-        self.wait_until_closed();
-        self.child.wait().expect("the child is ours")
+        status
     }
 
     /// The node's status.
@@ -143,12 +135,5 @@ impl Node {
         let mut command = millrace();
         command.args(["status", "--json", "--node", &self.address]);
         serde_json::from_str(&succeeds(command)).expect("the status is JSON")
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

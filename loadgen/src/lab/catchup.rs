@@ -15,17 +15,18 @@ use millrace_node::status_json::LinkState;
 use millrace_wire::types::whole;
 use serde::Serialize;
 
-use super::cluster::{Cluster, Setup};
-use super::experiment::{Common, set_up};
+use super::cluster::Cluster;
+use super::experiment::{Common, Outcome};
 use super::load::Load;
 use super::{go_on, median, say};
 use crate::Failure;
+use crate::local::Setup;
 use crate::net::nodes::NodeStatus;
-use crate::output::{grouped, print, write_json};
+use crate::output::grouped;
 
 /// The node that leads the only shard, and the one that is emptied.
-const LEADER: u64 = 1;
-const EMPTIED: u64 = 3;
+const LEADER: u16 = 1;
+const EMPTIED: u16 = 3;
 /// What a catch-up may do to the p99 of appends.
 const MOST_RATIO: f64 = 2.0;
 /// Bytes of the log that are kept: more than a window's worth at any pace worth setting.
@@ -83,11 +84,15 @@ pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
         ..Setup::default()
     };
     // The files of three nodes, and those that a follower had before.
-    let cluster = set_up(&args.common.paths, &setup, 4 * KEPT_BYTES)?;
+    let written_bytes = 4 * KEPT_BYTES;
+    (args.common).run(&setup, written_bytes, |cluster| measure(args, cluster))
+}
+
+fn measure(args: &CatchupArgs, cluster: &Cluster) -> Result<Outcome, Failure> {
     say("filling the log, as fast as it goes");
     let mut most = f64::INFINITY;
-    while log_bytes(&cluster)? < KEPT_BYTES * 9 / 10 {
-        let report = load("max", FILL_S, 60).run(&cluster)?;
+    while log_bytes(cluster)? < KEPT_BYTES * 9 / 10 {
+        let report = load("max", FILL_S, 60).run(cluster)?;
         most = most.min(report.records_per_s.unwrap_or_default());
     }
     let rate = (most * args.percent as f64 / 100.0).max(100.0);
@@ -97,16 +102,22 @@ pub fn catchup(args: &CatchupArgs) -> Result<bool, Failure> {
     ));
     let mut pairs = Vec::new();
     for number in 1..=args.pairs {
-        let pair = pair(args, &cluster, &rate)?;
+        let pair = pair(args, cluster, &rate)?;
         say(&line(number, &pair));
         pairs.push(pair);
     }
-    let ratios: Vec<f64> = pairs.iter().map(Pair::ratio).collect();
-    let holds = median(&ratios) <= MOST_RATIO;
-    show(args, &rate, &pairs, median(&ratios), holds)?;
-    let all = serde_json::json!({ "rate": rate, "pairs": pairs, "median": median(&ratios) });
-    write_json(args.common.json.as_deref(), &all)?;
-    Ok(holds)
+    let ratio = median(&Vec::from_iter(pairs.iter().map(Pair::ratio)));
+    let text = format!(
+        "at {} records of 1 KiB a second ({} percent of the maximum), a catch-up raises the p99 \
+         {ratio:.2} times in the median (allowed: {MOST_RATIO}; a lower pace lowers it)",
+        grouped(rate.parse().unwrap_or_default()),
+        args.percent,
+    );
+    Ok(Outcome {
+        text: table(&pairs),
+        checks: vec![(ratio <= MOST_RATIO, text)],
+        figures: serde_json::json!({ "rate": rate, "pairs": pairs, "median": ratio }),
+    })
 }
 
 fn load(rate: &str, seconds: f64, settle_s: u64) -> Load {
@@ -155,7 +166,7 @@ fn pause_or_time_out(began: Instant, what: &str) -> Result<(), Failure> {
 fn lacks(cluster: &Cluster) -> Result<Option<u64>, Failure> {
     let status = ask(cluster, LEADER)?;
     let links = status.links();
-    let link = links.iter().find(|link| link.peer == EMPTIED);
+    let link = links.iter().find(|link| link.peer == u64::from(EMPTIED));
     let connected = link.filter(|link| link.status != LinkState::Disconnected);
     Ok(connected.map(|link| link.lag_records))
 }
@@ -165,14 +176,14 @@ fn held(cluster: &Cluster) -> Result<u64, Failure> {
     Ok(ask(cluster, EMPTIED)?.granted_used_bytes())
 }
 
-fn ask(cluster: &Cluster, node: u64) -> Result<NodeStatus, Failure> {
-    NodeStatus::ask(&cluster.addresses()[node as usize - 1]).map_err(Failure::failed)
+fn ask(cluster: &Cluster, node: u16) -> Result<NodeStatus, Failure> {
+    NodeStatus::ask(&cluster.address(node)).map_err(Failure::failed)
 }
 
 /// Bytes of the leader's segment files.
 fn log_bytes(cluster: &Cluster) -> Result<u64, Failure> {
     let mut bytes = 0;
-    let logs = fs::read_dir(&cluster.data()[LEADER as usize - 1]).map_err(Failure::failed)?;
+    let logs = fs::read_dir(cluster.data_of(LEADER)).map_err(Failure::failed)?;
     for log in logs {
         let path = log.map_err(Failure::failed)?.path();
         if !path.join("checkpoint").is_file() {
@@ -205,13 +216,7 @@ fn line(number: u64, pair: &Pair) -> String {
     )
 }
 
-fn show(
-    args: &CatchupArgs,
-    rate: &str,
-    pairs: &[Pair],
-    median: f64,
-    holds: bool,
-) -> Result<(), Failure> {
+fn table(pairs: &[Pair]) -> String {
     let mut out = format!(
         "{:>4} {:>10} {:>10} {:>7} {:>12} {:>8}\n",
         "pair", "p99 ms", "beside ms", "ratio", "caught MB/s", "took s"
@@ -219,20 +224,5 @@ fn show(
     for (number, pair) in (1..).zip(pairs) {
         let _ = writeln!(out, "{}", line(number, pair));
     }
-    let rate = rate.parse().unwrap_or_default();
-    let _ = writeln!(
-        out,
-        "{} records of 1 KiB a second ({} percent of the maximum), windows of {} s: the median \
-         ratio of {} pairs is {median:.2} (at most {MOST_RATIO})",
-        grouped(rate),
-        args.percent,
-        args.seconds,
-        pairs.len()
-    );
-    out.push_str(if holds {
-        "ok          a catch-up leaves live appends within twice their p99\n"
-    } else {
-        "FAILED      a catch-up slows live appends too much: set a lower pace\n"
-    });
-    print(&out)
+    out
 }

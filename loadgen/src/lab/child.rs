@@ -6,12 +6,13 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{self, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::go_on;
 use crate::Failure;
+use crate::local::process::{Process, last_lines};
 
 const POLL: Duration = Duration::from_millis(50);
 
@@ -20,7 +21,7 @@ const END: Duration = Duration::from_secs(20);
 
 /// A running process.
 pub struct Child {
-    process: process::Child,
+    process: Process,
     files: [PathBuf; 2],
     name: String,
     until: Instant,
@@ -47,8 +48,7 @@ impl Ended {
     pub fn tail(&self, lines: usize) -> String {
         let said = [&self.stdout, &self.stderr].map(|text| text.trim_end());
         let said = if said[1].is_empty() { said[0] } else { said[1] };
-        let all: Vec<&str> = said.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        last_lines(said, lines)
     }
 }
 
@@ -62,16 +62,10 @@ impl Child {
     ) -> Result<Child, Failure> {
         go_on()?;
         let files = ["out", "err"].map(|end| folder.join(format!("{name}.{end}")));
-        let place = |path: &Path, error| Failure::Failed(format!("{}: {error}", path.display()));
-        let open = |path: &PathBuf| File::create(path).map_err(|error| place(path, error));
-        command
-            .stdin(Stdio::null())
-            .stdout(open(&files[0])?)
-            .stderr(open(&files[1])?);
-        let program = PathBuf::from(command.get_program());
-        let process = command.spawn().map_err(|error| place(&program, error))?;
+        let open = |path: &PathBuf| File::create(path).map_err(|error| Failure::at(path, error));
+        command.stdout(open(&files[0])?).stderr(open(&files[1])?);
         Ok(Child {
-            process,
+            process: Process::start(command)?,
             files,
             name: name.to_owned(),
             until: Instant::now() + limit,
@@ -80,19 +74,18 @@ impl Child {
 
     /// The process id, valid until the child is waited for.
     pub fn pid(&self) -> u32 {
-        self.process.id()
+        self.process.pid()
     }
 
     /// Whether it has ended by itself.
     pub fn has_ended(&mut self) -> Result<bool, Failure> {
-        let ended = self.process.try_wait().map_err(Failure::failed)?;
-        Ok(ended.is_some())
+        Ok(self.process.ended().is_some())
     }
 
     /// Waits for its end; an error if a signal or the time limit came first.
     pub fn wait(mut self) -> Result<Ended, Failure> {
         loop {
-            if let Some(status) = self.process.try_wait().map_err(Failure::failed)? {
+            if let Some(status) = self.process.ended() {
                 return Ok(self.ended(status));
             }
             go_on()?;
@@ -112,29 +105,12 @@ impl Child {
             stderr: text(&self.files[1]),
         }
     }
-
-    fn end(&mut self) {
-        let pid = self.process.id() as libc::pid_t;
-        // SAFETY: the process was started here and was not waited for yet, so it is its number.
-        unsafe { libc::kill(pid, libc::SIGTERM) };
-        let until = Instant::now() + END;
-        while Instant::now() < until {
-            if !matches!(self.process.try_wait(), Ok(None)) {
-                return;
-            }
-            thread::sleep(POLL);
-        }
-        // An error means that it has ended meanwhile.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl Drop for Child {
     fn drop(&mut self) {
-        if matches!(self.process.try_wait(), Ok(None)) {
-            self.end();
-        }
+        self.process.signal(libc::SIGTERM);
+        self.process.wait(END);
         for path in &self.files {
             // If this fails, the file is removed later with its folder.
             let _ = fs::remove_file(path);

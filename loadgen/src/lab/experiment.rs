@@ -1,23 +1,20 @@
-//! The steps that experiments share.
+//! The runner of all experiments on loopback that end with a verdict.
 //!
-//! [`set_up`] checks the disk and starts a cluster. An [`Experiment`] disturbs that cluster while a
-//! single load runs: [`run`] starts the load, lets the experiment act, probes the idle nodes,
-//! verifies their files, and prints the verdict. `stall.rs` and `reconnect.rs` are such
-//! experiments.
+//! An experiment is a [`Setup`], and a function that loads, disturbs and probes the cluster.
+//! [`Common::run`] does the rest: it checks the disk, starts and removes the cluster, prints the
+//! checks, writes the figures, and keeps the nodes' output after a failure.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use serde::Serialize;
-use serde_json::json;
+use serde_json::Value;
 
-use super::cluster::{Cluster, Setup};
-use super::load::{Load, Running};
-use super::{Paths, prove, say};
+use super::cluster::Cluster;
+use super::{Paths, go_on, keep_logs};
 use crate::Failure;
 use crate::disk::space;
-use crate::load::report::Report;
+use crate::local::Setup;
 use crate::output::{print, write_json};
 use crate::signals::catch_signals;
 
@@ -32,102 +29,70 @@ pub struct Common {
     pub json: Option<PathBuf>,
 }
 
-/// Checks the paths and the free space, and starts a cluster that will write `written_bytes`.
-pub fn set_up(paths: &Paths, setup: &Setup, written_bytes: u64) -> Result<Cluster, Failure> {
-    let paths = paths.checked()?;
-    space::check(&paths.work, setup.nodes.into(), written_bytes)?;
-    catch_signals();
-    Cluster::up(&paths, setup)
+/// Whether a bound holds, and the figure with its bound in words.
+pub type Check = (bool, String);
+
+/// What an experiment found.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// Tables and figures, which are printed before the checks.
+    pub text: String,
+    /// The experiment passes if all of these hold.
+    pub checks: Vec<Check>,
+    /// The content of `--json`.
+    pub figures: Value,
 }
 
-/// A disturbance of a cluster under one load.
-pub trait Experiment {
-    /// The observations, which the JSON has as `seen`.
-    type Seen: Serialize;
-    /// The last line of a run that passes.
-    const SUCCESS: &str;
-
-    /// The cluster, and the most bytes that its nodes write.
-    fn setup(&self) -> (Setup, u64);
-    /// The load, which lasts longer than [`Experiment::act`].
-    fn load(&self, cluster: &Cluster) -> Load;
-    /// Disturbs the cluster. The load has just started.
-    fn act(&self, cluster: &Cluster, load: &mut Running) -> Result<Self::Seen, Failure>;
-    /// Completes the observations after the load, while the nodes still run.
-    fn probe(cluster: &Cluster, report: &Report, seen: &mut Self::Seen) -> Result<(), Failure>;
-    /// One sentence for each failed check.
-    fn failures(seen: &Self::Seen) -> Vec<String>;
-    /// The observations as text.
-    fn text(&self, seen: &Self::Seen, report: &Report) -> String;
-}
-
-/// The observations of an experiment, and the two checks that end every experiment.
-#[derive(Serialize)]
-struct Observed<T> {
-    #[serde(flatten)]
-    own: T,
-    /// Whether every follower caught up after the load.
-    settled: bool,
-    /// Whether the files of all nodes hold every acked record.
-    proven: bool,
-}
-
-fn common_failures(settled: bool, proven: bool) -> Vec<String> {
-    let mut failures = Vec::new();
-    if !settled {
-        failures.push("a follower still lacked records a minute after the load".to_owned());
+impl Common {
+    /// Runs an experiment on a new cluster that will write at most `written_bytes`. Returns whether
+    /// every check passed.
+    pub fn run(
+        &self,
+        setup: &Setup,
+        written_bytes: u64,
+        experiment: impl FnOnce(&mut Cluster) -> Result<Outcome, Failure>,
+    ) -> Result<bool, Failure> {
+        let paths = self.paths.checked()?;
+        space::check(&paths.work, setup.nodes.into(), written_bytes)?;
+        catch_signals();
+        let mut cluster = Cluster::up(&paths, setup)?;
+        let result = experiment(&mut cluster).and_then(|outcome| {
+            print(&(outcome.text + &verdict(&outcome.checks)))?;
+            write_json(self.json.as_deref(), &outcome.figures)?;
+            Ok(failed(&outcome.checks).is_empty())
+        });
+        let was_interrupted = go_on().is_err();
+        if matches!(result, Ok(false) | Err(Failure::Failed(_))) && !was_interrupted {
+            keep_logs("lab", cluster.dir(), 1..=setup.nodes);
+        }
+        result
     }
-    if !proven {
-        failures.push("the files of the nodes do not hold what was acked, see above".to_owned());
-    }
-    failures
 }
 
-/// Runs an experiment. Returns whether every check passed.
-pub fn run<E: Experiment>(experiment: &E, common: &Common) -> Result<bool, Failure> {
-    let (setup, written_bytes) = experiment.setup();
-    let cluster = set_up(&common.paths, &setup, written_bytes)?;
-    let mut running = experiment.load(&cluster).start(&cluster)?;
-    let mut own = experiment.act(&cluster, &mut running)?;
-    say("waiting for the load to end and for the followers to catch up");
-    let report = running.finish()?;
-    E::probe(&cluster, &report, &mut own)?;
-    let seen = Observed {
-        own,
-        settled: report.settled,
-        proven: prove(&cluster, &report)?,
-    };
-    let mut failures = E::failures(&seen.own);
-    failures.extend(common_failures(seen.settled, seen.proven));
-    let mut out = experiment.text(&seen.own, &report);
-    for failure in &failures {
-        let _ = writeln!(out, "FAILED      {failure}");
-    }
+/// One failed check for each sentence of `failures`. Without any, the one check `success`.
+pub fn checks_of(failures: &[String], success: &str) -> Vec<Check> {
     if failures.is_empty() {
-        let _ = writeln!(out, "ok          {}", E::SUCCESS);
+        return vec![(true, success.to_owned())];
     }
-    print(&out)?;
-    let all = json!({ "seen": seen, "report": report, "failures": failures });
-    write_json(common.json.as_deref(), &all)?;
-    Ok(failures.is_empty())
+    failures.iter().map(|text| (false, text.clone())).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The positions of the checks that do not hold.
+pub fn failed(checks: &[Check]) -> Vec<usize> {
+    (0..checks.len()).filter(|at| !checks[*at].0).collect()
+}
 
-    #[test]
-    fn a_lagging_follower_and_bad_files_each_fail() {
-        assert!(common_failures(true, true).is_empty());
-        assert!(
-            common_failures(false, true)
-                .concat()
-                .contains("lacked records")
-        );
-        assert!(
-            common_failures(true, false)
-                .concat()
-                .contains("do not hold")
-        );
+fn verdict(checks: &[Check]) -> String {
+    let mut out = String::new();
+    for (holds, text) in checks {
+        let word = if *holds { "holds" } else { "FAILED" };
+        let _ = writeln!(out, "{word:<11} {text}");
+    }
+    match failed(checks).len() {
+        0 => out + "ok          every check holds\n",
+        count => format!(
+            "{out}NOT OK      {count} of {} checks failed\n",
+            checks.len()
+        ),
     }
 }

@@ -1,5 +1,8 @@
 //! Tests of what the experiments share.
 
+use std::process::Command;
+use std::time::Duration;
+
 use super::child::Child;
 use super::*;
 
@@ -43,7 +46,7 @@ fn the_output_of_a_child_is_kept() {
 fn a_place_without_programs_is_refused_by_name() {
     let folder = tempfile::tempdir().expect("a folder");
     let paths = Paths {
-        cluster: folder.path().to_owned(),
+        cluster: None,
         bin: folder.path().join("nowhere"),
         work: folder.path().to_owned(),
     };

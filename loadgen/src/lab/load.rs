@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::child::Child;
 use super::cluster::Cluster;
-use super::without_credentials;
 use crate::Failure;
 use crate::load::report::Report;
+use crate::net::credentials;
 
 /// How long a load may take beyond its own time: connecting, settling, writing the ledger.
 const GRACE: Duration = Duration::from_secs(120);
@@ -54,14 +54,14 @@ impl Load {
         let mut command = Command::new(bin.join("loadgen"));
         command
             .args(["run", "--nodes", &cluster.seeds().join(",")])
-            .args(["--pids", &cluster.pids()?])
+            .args(["--pids", &cluster.pids_flag()])
             .args(["--warmup", &self.warmup_s.to_string()])
             .args(["--seconds", &self.seconds.to_string()])
             .args(&self.flags);
         command.arg("--ledger").arg(cluster.ledger());
         command.arg("--json").arg(&json);
         command.arg("--disk").arg(cluster.dir());
-        without_credentials(&mut command);
+        credentials::withhold(&mut command);
         let limit = Duration::from_secs_f64(self.warmup_s + self.seconds) + GRACE;
         let child = Child::start(&mut command, cluster.dir(), "load", limit)?;
         Ok(Running { child, json })

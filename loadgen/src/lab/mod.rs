@@ -2,8 +2,8 @@
 //!
 //! `bench` and `sweep` measure performance. `stall`, `reconnect`, `rolling`, `catchup` and `chaos`
 //! inject faults and check the outcome. `tokens` and `reach` measure the cost of one feature, and
-//! `star` has the experiments on two clusters. They share `cluster.rs`, which starts nodes through
-//! `scripts/cluster`, `load.rs`, and this file's helpers. Read `experiment.rs` next.
+//! `star` has the experiments on two clusters. They share `cluster.rs`, `load.rs` and this file's
+//! helpers. Read `experiment.rs` next.
 
 pub mod accounts;
 pub mod bench;
@@ -11,6 +11,7 @@ pub mod catchup;
 pub mod chaos;
 pub mod child;
 pub mod cluster;
+pub mod disturbance;
 pub mod experiment;
 pub mod load;
 pub mod reach;
@@ -24,17 +25,13 @@ pub mod tokens;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::atomic::Ordering;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use crate::Failure;
 use crate::load::report::Report;
 use crate::records::ledger::Ledger;
-use crate::signals::INTERRUPTED;
+use crate::signals::{go_on, rest};
 use crate::summary;
 use crate::verify::{self, Verdict, reader::Progress};
 use cluster::Cluster;
@@ -42,9 +39,9 @@ use cluster::Cluster;
 /// Where an experiment finds its programs and puts its files.
 #[derive(Args, Clone, Debug)]
 pub struct Paths {
-    /// The script that starts and stops clusters
-    #[arg(long, default_value = "scripts/cluster")]
-    pub cluster: PathBuf,
+    /// A released flag, which has no effect: no script starts the nodes.
+    #[arg(long, hide = true)]
+    cluster: Option<PathBuf>,
     /// The folder with the programs millrace and loadgen
     #[arg(long, default_value = "target/release")]
     pub bin: PathBuf,
@@ -64,7 +61,7 @@ impl Paths {
             whole("--bin", &self.bin.join(program))?;
         }
         Ok(Paths {
-            cluster: whole("--cluster", &self.cluster)?,
+            cluster: None,
             bin: whole("--bin", &self.bin)?,
             work: whole("--work", &self.work)?,
         })
@@ -79,16 +76,9 @@ impl Paths {
     }
 }
 
-/// Keeps the user's credentials, which are for another cluster, from a program.
-fn without_credentials(command: &mut Command) {
-    for name in ["CA", "CERT", "KEY", "TOKEN"] {
-        command.env_remove(format!("MILLRACE_{name}_FILE"));
-    }
-}
-
 /// Stops the nodes and compares their files with the ledger of the last load.
 pub fn verify_files(cluster: &Cluster) -> Result<Verdict, Failure> {
-    cluster.stop()?;
+    cluster.down()?;
     let ledger = Ledger::read(&cluster.ledger()).map_err(Failure::failed)?;
     verify::verify(&ledger, &cluster.data(), &Progress::default()).map_err(Failure::failed)
 }
@@ -121,25 +111,6 @@ fn keep_logs(experiment: &str, dir: &Path, mut nodes: RangeInclusive<u16>) {
 /// Writes a line of progress to stderr. A closed stderr is no reason to stop.
 fn say(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
-}
-
-/// Sleeps in steps; ends early with an error when a signal came.
-pub fn rest(time: Duration) -> Result<(), Failure> {
-    let until = Instant::now() + time;
-    while Instant::now() < until {
-        go_on()?;
-        let left = until.saturating_duration_since(Instant::now());
-        thread::sleep(left.min(Duration::from_millis(50)));
-    }
-    go_on()
-}
-
-/// Fails once a signal asked for the end.
-pub fn go_on() -> Result<(), Failure> {
-    if INTERRUPTED.load(Ordering::Relaxed) {
-        return Err(Failure::Failed("interrupted".to_owned()));
-    }
-    Ok(())
 }
 
 /// The middle of the numbers, or the mean of the middle two; 0 without numbers.

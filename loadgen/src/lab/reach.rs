@@ -17,14 +17,14 @@ use millrace_wire::types::whole;
 
 use super::bench::paired::Ratio;
 use super::child::Child;
-use super::cluster::{Cluster, Setup};
-use super::experiment::Common;
+use super::cluster::Cluster;
+use super::experiment::{Check, Common, Outcome};
 use super::load::Load;
-use super::{go_on, median, rest, say, without_credentials};
+use super::{go_on, median, rest};
 use crate::Failure;
+use crate::local::Setup;
+use crate::net::credentials;
 use crate::net::nodes::Process;
-use crate::output::write_json;
-use crate::signals::catch_signals;
 
 /// The least share of the Rust client's rate that the gateway must reach.
 const GATEWAY_LEAST: f64 = 0.5;
@@ -33,6 +33,8 @@ const CPU_MOST_S: f64 = 0.6;
 /// The least share of its rate that a load must keep beside the cursors.
 const CURSORS_LEAST: f64 = 0.97;
 const SHARDS: u16 = 3;
+/// Bytes of each log that retention keeps.
+const KEPT_BYTES: u64 = 256 << 20;
 /// Threads that each wait for their request.
 const SENDERS: u16 = 6;
 const RECORDS: usize = 1000;
@@ -55,40 +57,32 @@ pub struct ReachArgs {
 
 /// Runs the experiment. Returns whether the goals are met.
 pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
-    let paths = args.common.paths.checked()?;
-    catch_signals();
-    let settings = ["log.retention=fifo", "log.retention_bytes=268435456"];
     let setup = Setup {
         shards: Some(SHARDS),
         is_compact: true,
-        settings: settings.map(str::to_owned).to_vec(),
+        settings: vec![
+            "log.retention=fifo".to_owned(),
+            format!("log.retention_bytes={KEPT_BYTES}"),
+        ],
         ..Setup::default()
     };
-    let cluster = Cluster::up(&paths, &setup)?;
-    let (gateway, cpu_s) = gateway(&cluster, &cluster.spare_address(), args.pairs)?;
-    let http = report(
-        ["Rust transactions", "through the gateway"],
-        &gateway,
-        GATEWAY_LEAST,
-    );
-    say(&format!(
-        "gateway's CPU seconds a million records: {cpu_s:.2}, goal at most {CPU_MOST_S}"
-    ));
-    let cursors = cursors(&cluster, args.pairs)?;
-    let beside = report(
-        ["loadgen alone", "beside 64 cursors"],
-        &cursors,
-        CURSORS_LEAST,
-    );
-    let holds = http && beside && cpu_s <= CPU_MOST_S;
-    say(if holds {
-        "verdict: holds"
-    } else {
-        "verdict: DOES NOT HOLD"
-    });
-    let all = serde_json::json!({ "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors });
-    write_json(args.common.json.as_deref(), &all)?;
-    Ok(holds)
+    let written_bytes = u64::from(setup.nodes * SHARDS) * KEPT_BYTES;
+    args.common.run(&setup, written_bytes, |cluster| {
+        let (gateway, cpu_s) = gateway(cluster, &cluster.spare_address(), args.pairs)?;
+        let cursors = cursors(cluster, args.pairs)?;
+        let cpu = format!(
+            "gateway's CPU seconds a million records: {cpu_s:.2}, goal at most {CPU_MOST_S}"
+        );
+        Ok(Outcome {
+            text: String::new(),
+            checks: vec![
+                reaches(["Rust transactions", "gateway"], &gateway, GATEWAY_LEAST),
+                (cpu_s <= CPU_MOST_S, cpu),
+                reaches(["load alone", "beside cursors"], &cursors, CURSORS_LEAST),
+            ],
+            figures: serde_json::json!({ "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors }),
+        })
+    })
 }
 
 /// Records a second of the control and of the other side, in each pair of turns.
@@ -110,18 +104,17 @@ fn in_turns(
 }
 
 /// Whether the second side reaches this share of the first.
-fn report(names: [&str; 2], rates: &Rates, least: f64) -> bool {
-    for (side, name) in names.iter().enumerate() {
-        let rate = median(&rates.iter().map(|it| it[side]).collect::<Vec<_>>());
-        say(&format!("{name}: {rate:.0} records/s"));
-    }
-    let ratio = Ratio::of(&rates.iter().map(|it| it[1] / it[0]).collect::<Vec<_>>());
-    say(&format!(
-        "ratio {:.3} ({}), goal at least {least}",
+fn reaches([first, second]: [&str; 2], rates: &Rates, least: f64) -> Check {
+    let rate = |side: usize| median(&Vec::from_iter(rates.iter().map(|it| it[side])));
+    let ratio = Ratio::of(&Vec::from_iter(rates.iter().map(|it| it[1] / it[0])));
+    let text = format!(
+        "records/s: {first} {:.0}, {second} {:.0}; ratio {:.3} ({}), goal at least {least}",
+        rate(0),
+        rate(1),
         ratio.estimate,
         ratio.range()
-    ));
-    ratio.estimate >= least
+    );
+    (ratio.estimate >= least, text)
 }
 
 /// Runs `work` on so many threads, and adds up what they return.
@@ -149,7 +142,7 @@ fn gateway(cluster: &Cluster, address: &str, pairs: u32) -> Result<(Rates, f64),
         "--node",
         &cluster.seeds().join(","),
     ]);
-    without_credentials(&mut command);
+    credentials::withhold(&mut command);
     let process = Child::start(&mut command, cluster.dir(), "gateway", Duration::ZERO)?;
     let producer = Producer::connect(cluster.seeds(), &ProducerConfig::new());
     let producer = producer.map_err(Failure::failed)?;

@@ -12,13 +12,15 @@ use millrace_wire::types::whole;
 use serde::Serialize;
 
 use super::accounts::{self, Account};
-use super::cluster::{Cluster, Setup};
-use super::experiment::{Common, Experiment};
+use super::cluster::Cluster;
+use super::disturbance::Disturbance;
+use super::experiment::Common;
 use super::load::{Load, Running};
 use super::{rest, say};
 use crate::Failure;
 use crate::disk::space;
 use crate::load::report::Report;
+use crate::local::Setup;
 use crate::output::grouped;
 
 /// The longest reconnect backoff. With the default of one second, a link would be down most of the
@@ -68,7 +70,7 @@ impl ReconnectArgs {
     }
 }
 
-impl Experiment for ReconnectArgs {
+impl Disturbance for ReconnectArgs {
     type Seen = Seen;
     const SUCCESS: &str = "all credit counters agree and every acked record is there";
 

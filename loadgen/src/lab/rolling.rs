@@ -21,15 +21,16 @@ use millrace_client::driver::{Credentials, ProducerConfig, ReaderConfig};
 use millrace_wire::types::{Level, whole};
 use serde::Serialize;
 
-use super::cluster::{Cluster, Setup};
-use super::experiment::{Common, set_up};
+use super::cluster::Cluster;
+use super::experiment::{Common, Outcome, checks_of};
 use super::{rest, say};
 use crate::Failure;
 use crate::disk::space;
+use crate::local::Setup;
+use crate::local::config::Config;
 use crate::net::credentials;
 use crate::net::exchange;
 use crate::net::nodes::{wait_until_equal, wait_until_led, wait_until_near};
-use crate::output::write_json;
 use crate::records::ledger::Ledger;
 use crate::verify::{self, reader::Progress};
 
@@ -109,17 +110,28 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
         settings: Vec::from_iter(args.tls.then(|| "tls.mode=off".to_owned())),
         ..Setup::default()
     };
-    let cluster = set_up(&paths.with_bin(&programs), &setup, written)?;
-    let orders = Arc::new(Orders::default());
-    let start = |shard| load(&cluster, shard, args.rate / u64::from(SHARDS), &orders);
-    let loads = (0..SHARDS).map(start).collect::<Result<Vec<_>, _>>()?;
+    let common = Common {
+        paths: paths.with_bin(&programs),
+        ..args.common.clone()
+    };
     let upgrade = |_| swap_in(&paths.bin.join("millrace"), &programs);
+    common.run(&setup, written, |cluster| roll(args, cluster, upgrade))
+}
+
+fn roll(
+    args: &RollingArgs,
+    cluster: &Cluster,
+    upgrade: impl Fn(u16) -> Result<(), Failure>,
+) -> Result<Outcome, Failure> {
+    let orders = Arc::new(Orders::default());
+    let start = |shard| load(cluster, shard, args.rate / u64::from(SHARDS), &orders);
+    let loads = (0..SHARDS).map(start).collect::<Result<Vec<_>, _>>()?;
     let restarted = rest(CALM).and_then(|()| {
         if args.tls {
-            switch_tls_on(args, &cluster, &orders)?;
+            switch_tls_on(args, cluster, &orders)?;
         } else {
             for round in 1..=args.rounds {
-                restart_all(args, &cluster, &format!("round {round}"), upgrade)?;
+                restart_all(args, cluster, &format!("round {round}"), &upgrade)?;
             }
         }
         rest(CALM)
@@ -129,16 +141,20 @@ pub fn rolling(args: &RollingArgs) -> Result<bool, Failure> {
     let mut seen: Vec<Shard> = seen.map(|one| one.expect("a panic ends it")).collect();
     restarted?;
     for shard in &mut seen {
-        read_back(&cluster, shard)?;
+        read_back(cluster, shard)?;
     }
-    let identical = wait_until_equal(cluster.addresses(), CAUGHT_UP) && compare(&cluster)?;
+    let identical = wait_until_equal(cluster.addresses(), CAUGHT_UP) && compare(cluster)?;
     let failures = failures(args, &seen, identical);
-    show(&seen, &failures);
-    let all = serde_json::json!({
-        "shards": seen, "identical": identical, "failures": failures,
-    });
-    write_json(args.common.json.as_deref(), &all)?;
-    Ok(failures.is_empty())
+    Ok(Outcome {
+        text: seen.iter().map(line).collect(),
+        checks: checks_of(
+            &failures,
+            "every append is acked, and is on every node once",
+        ),
+        figures: serde_json::json!({
+            "shards": seen, "identical": identical, "failures": failures,
+        }),
+    })
 }
 
 /// Puts a program into a folder, in place of one of the same name that may be running.
@@ -155,12 +171,12 @@ fn restart_all(
     args: &RollingArgs,
     cluster: &Cluster,
     step: &str,
-    change: impl Fn(u64) -> Result<(), Failure>,
+    change: impl Fn(u16) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    for node in 1..=cluster.addresses().len() as u64 {
+    for node in cluster.ids() {
         cluster.stop_node(node)?;
         change(node)?;
-        cluster.start_node(node)?;
+        cluster.start(node)?;
         wait_until_led(cluster.addresses(), CAUGHT_UP).map_err(Failure::Failed)?;
         // What is under way at any moment is no backlog.
         if !wait_until_near(cluster.addresses(), args.rate / 4, CAUGHT_UP) {
@@ -174,12 +190,11 @@ fn restart_all(
 
 /// The steps of `docs/operating/security.md`.
 fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Result<(), Failure> {
-    for [from, to] in [["off", "accept"], ["accept", "require"]] {
-        restart_all(args, cluster, to, |node| {
-            let path = cluster.dir().join(format!("node-{node}.toml"));
-            let text = fs::read_to_string(&path).map_err(Failure::failed)?;
-            let text = text.replace(&format!("mode = {from:?}"), &format!("mode = {to:?}"));
-            fs::write(path, text).map_err(Failure::failed)
+    for mode in ["accept", "require"] {
+        restart_all(args, cluster, mode, |node| {
+            let mut config = Config::read(&cluster.config_file(node))?;
+            config.set("tls.mode", mode);
+            config.write(&cluster.config_file(node))
         })?;
         let tls = cluster.tls()?;
         credentials::set(orders.tls.get_or_init(|| tls).clone());
@@ -328,7 +343,7 @@ fn read_back(cluster: &Cluster, seen: &mut Shard) -> Result<(), Failure> {
 
 /// Stops the nodes and compares their files.
 fn compare(cluster: &Cluster) -> Result<bool, Failure> {
-    cluster.stop()?;
+    cluster.down()?;
     // No record of this run is in a ledger: only the files are held against each other.
     let verdict = verify::verify(&Ledger::default(), &cluster.data(), &Progress::default());
     let verdict = verdict.map_err(Failure::failed)?;
@@ -365,17 +380,9 @@ fn failures(args: &RollingArgs, seen: &[Shard], identical: bool) -> Vec<String> 
     failures
 }
 
-fn show(seen: &[Shard], failures: &[String]) {
-    for shard in seen {
-        say(&format!(
-            "shard {}: {} acked, {} failed, {} unknown, longest time without an ack {} ms",
-            shard.shard, shard.acked, shard.failed, shard.unknown, shard.gap_ms
-        ));
-    }
-    failures.iter().for_each(|failure| say(failure));
-    say(if failures.is_empty() {
-        "verdict     holds"
-    } else {
-        "verdict     DOES NOT HOLD"
-    });
+fn line(shard: &Shard) -> String {
+    format!(
+        "shard {}: {} acked, {} failed, {} unknown, longest time without an ack {} ms\n",
+        shard.shard, shard.acked, shard.failed, shard.unknown, shard.gap_ms
+    )
 }

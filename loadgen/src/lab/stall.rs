@@ -17,20 +17,22 @@ use millrace_wire::limits::INITIAL_CREDIT_BYTES;
 use millrace_wire::types::whole;
 use serde::Serialize;
 
-use super::cluster::{Cluster, Setup};
-use super::experiment::{Common, Experiment};
+use super::cluster::Cluster;
+use super::disturbance::Disturbance;
+use super::experiment::Common;
 use super::load::{Load, Running};
 use super::{rest, say};
 use crate::Failure;
 use crate::disk::space;
 use crate::load::report::Report;
+use crate::local::Setup;
 use crate::measure::progress::wall_us;
 use crate::net::nodes::{NodeStatus, Process};
 use crate::output::grouped;
 
 /// The node that leads the only shard, and the follower that is stopped.
-const LEADER: u64 = 1;
-const STOPPED: u64 = 3;
+const LEADER: u16 = 1;
+const STOPPED: u16 = 3;
 
 /// Bytes that the leader's memory may grow by besides the credit of the link.
 pub(super) const MORE_BYTES: u64 = 16 << 20;
@@ -93,7 +95,7 @@ impl StallArgs {
     }
 }
 
-impl Experiment for StallArgs {
+impl Disturbance for StallArgs {
     type Seen = Seen;
     const SUCCESS: &str = "a stopped follower costs its credit and nothing else";
 
@@ -133,7 +135,7 @@ impl Experiment for StallArgs {
         for second in 1..=self.seconds {
             let due = start + Duration::from_secs(second);
             rest(due.saturating_duration_since(Instant::now()))?;
-            let row = sample(&cluster.addresses()[LEADER as usize - 1], leader, second)?;
+            let row = sample(&cluster.address(LEADER), leader, second)?;
             say(&line(&row, rss_at_stop));
             seconds.push(row);
         }
@@ -261,7 +263,7 @@ fn signal(pid: u32, number: libc::c_int) -> Result<(), Failure> {
 fn sample(address: &str, leader: u32, second: u64) -> Result<Second, Failure> {
     let status = NodeStatus::ask(address).map_err(Failure::failed)?;
     let links = status.links();
-    let link = links.iter().find(|link| link.peer == STOPPED);
+    let link = links.iter().find(|link| link.peer == u64::from(STOPPED));
     let link = link.ok_or_else(|| Failure::failed("the leader shows no link to the follower"))?;
     Ok(Second {
         second,

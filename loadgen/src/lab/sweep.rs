@@ -17,12 +17,13 @@ use millrace_wire::types::whole;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, Setup};
+use super::cluster::Cluster;
 use super::load::Load;
 use super::{Paths, median, say};
 use crate::Failure;
 use crate::disk::space;
 use crate::load::report::Report;
+use crate::local::Setup;
 use crate::output::{grouped, print, write_json};
 use crate::signals::catch_signals;
 use search::{Figures, Search};
@@ -421,7 +422,7 @@ fn measure(args: &SweepArgs, paths: &Paths, point: Point) -> Result<Row, Failure
     let run = || {
         let cluster = Cluster::up(paths, &setup)?;
         let report = load.run(&cluster)?;
-        cluster.stop()?;
+        cluster.down()?;
         Ok(report)
     };
     let (report, refused) = match run() {

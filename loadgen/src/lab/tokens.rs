@@ -21,13 +21,13 @@ use millrace_wire::record::{BatchBuilder, Record};
 use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
 
 use super::bench::paired::Ratio;
-use super::cluster::{Cluster, Setup};
-use super::experiment::Common;
-use super::{Paths, go_on, median, rest, say};
+use super::cluster::Cluster;
+use super::experiment::{Common, Outcome};
+use super::{go_on, median, rest};
 use crate::Failure;
+use crate::disk::space;
+use crate::local::Setup;
 use crate::net::exchange;
-use crate::output::write_json;
-use crate::signals::catch_signals;
 
 /// The largest factor on the p99 of other clients that passes.
 const P99_MOST: f64 = 1.1;
@@ -58,20 +58,38 @@ pub struct TokensArgs {
 }
 
 /// A cluster, and the credentials that it refuses.
-struct Target {
-    cluster: Cluster,
+struct Target<'a> {
+    cluster: &'a Cluster,
     wrong: Credentials,
 }
 
 /// Runs the experiment. Returns whether the goal is met.
 pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
-    let paths = args.common.paths.checked()?;
-    catch_signals();
-    let targets = [target(args, &paths, 1)?, target(args, &paths, 3)?];
+    let rules = args.common.paths.checked()?.work.join("access.toml");
+    fs::write(&rules, "[anonymous]\nappend = true\nstatus = true\n").map_err(Failure::failed)?;
+    let setup = |nodes| Setup {
+        nodes,
+        shards: Some(1),
+        is_tls: true,
+        settings: vec![
+            format!("access.file={}", rules.display()),
+            "tls.mode=accept".to_owned(),
+        ],
+        ..Setup::default()
+    };
+    let seconds = f64::from(args.pairs * PAIR_S);
+    let written_bytes = space::written(3, 4096, Some(APPENDS_PER_S.into()), seconds);
+    args.common.run(&setup(3), written_bytes, |loaded| {
+        let bystander = Cluster::up(loaded.paths(), &setup(1))?;
+        measure(args, &[target(args, &bystander)?, target(args, loaded)?])
+    })
+}
+
+fn measure(args: &TokensArgs, targets: &[Target; 2]) -> Result<Outcome, Failure> {
     rest(CALM)?;
     let (began, seconds) = (Instant::now(), args.pairs * PAIR_S);
     let (appends, refused) = thread::scope(|scope| {
-        let (targets, loaded) = (&targets, &targets[1].cluster);
+        let loaded = targets[1].cluster;
         let times = |rate, threads, index| times(began, seconds * rate, rate, threads, index);
         let floods = (0..FLOOD_THREADS).map(|index| times(args.rate, FLOOD_THREADS, index));
         let floods = floods.map(|times| scope.spawn(move || flood(targets, times)));
@@ -85,34 +103,27 @@ pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
     let pairs = p99_ms[0].iter().zip(&p99_ms[1]);
     let ratio = Ratio::of(&pairs.map(|(aside, at)| at / aside).collect::<Vec<_>>());
     let [aside, at] = p99_ms.each_ref().map(|all| median(all));
-    let holds = ratio.estimate < P99_MOST && rate >= 0.97 * f64::from(args.rate);
-    say(&format!(
-        "{rate:.0} wrong tokens a second, all refused\n\
-         p99 of other clients: {aside:.2} ms with the flood aside, {at:.2} ms at their node\n\
-         ratio       {:.3} ({}), goal below {P99_MOST}\nverdict     {}",
+    let cost = format!(
+        "p99 of other clients: {aside:.2} ms with the flood aside, {at:.2} ms at their node; \
+         ratio {:.3} ({}), goal below {P99_MOST}",
         ratio.estimate,
         ratio.range(),
-        if holds { "holds" } else { "DOES NOT HOLD" }
-    ));
-    let all = serde_json::json!({ "p99_ms": p99_ms, "ratio": ratio, "tokens_per_s": rate });
-    write_json(args.common.json.as_deref(), &all)?;
-    Ok(holds)
+    );
+    let refusals = format!(
+        "{rate:.0} wrong tokens a second refused (asked: {})",
+        args.rate
+    );
+    Ok(Outcome {
+        text: String::new(),
+        checks: vec![
+            (rate >= 0.97 * f64::from(args.rate), refusals),
+            (ratio.estimate < P99_MOST, cost),
+        ],
+        figures: serde_json::json!({ "p99_ms": p99_ms, "ratio": ratio, "tokens_per_s": rate }),
+    })
 }
 
-fn target(args: &TokensArgs, paths: &Paths, nodes: u16) -> Result<Target, Failure> {
-    let rules = paths.work.join("access.toml");
-    fs::write(&rules, "[anonymous]\nappend = true\nstatus = true\n").map_err(Failure::failed)?;
-    let setup = Setup {
-        nodes,
-        shards: Some(1),
-        is_tls: true,
-        settings: vec![
-            format!("access.file={}", rules.display()),
-            "tls.mode=accept".to_owned(),
-        ],
-        ..Setup::default()
-    };
-    let cluster = Cluster::up(paths, &setup)?;
+fn target<'a>(args: &TokensArgs, cluster: &'a Cluster) -> Result<Target<'a>, Failure> {
     let base = match &args.tls[..] {
         "yes" => cluster.tls()?,
         _ => Credentials::default(),

@@ -61,7 +61,7 @@ pub enum Figure {
     ReadP99Ms,
     BehindRecords,
     DiskReadMbPerS,
-    /// From the start of `scripts/cluster up`, which adds about half a second.
+    /// From the start of `Cluster::up`, which adds about half a second.
     LedS,
     IdlePercent,
     ResidentMb,

@@ -21,13 +21,14 @@ use super::measure::Side;
 use super::results::{Round, Series};
 use super::table::NOT_COMPACT;
 use crate::Failure;
-use crate::lab::cluster::{Cluster, Setup};
+use crate::lab::cluster::Cluster;
 use crate::lab::load::Load;
-use crate::lab::{Paths, go_on, rest, say, verify_files, without_credentials};
+use crate::lab::{Paths, go_on, rest, say, verify_files};
 use crate::load::report::Report;
-use crate::net::exchange;
+use crate::local::Setup;
 use crate::net::nodes::{self, Process};
 use crate::net::proxy::{Proxy, Route, Trouble};
+use crate::net::{credentials, exchange};
 
 /// Time limit of a load that fills the shards.
 const FILL_S: f64 = 120.0;
@@ -243,7 +244,7 @@ impl Steps<'_> {
                 "--to",
                 &count.to_string(),
             ]);
-            without_credentials(&mut command);
+            credentials::withhold(&mut command);
             let limit = Duration::from_secs_f64(self.seconds) + PATIENCE;
             time(&mut command, limit).map(|seconds| count as f64 / seconds)
         };
@@ -344,8 +345,8 @@ fn wait_until_quiet(pids: &[u32]) -> Result<(), Failure> {
 }
 
 fn restart(cluster: &Cluster, figures: &mut Figures) -> Result<(), Failure> {
-    cluster.stop()?;
-    (1..=NODES).try_for_each(|node| cluster.start_node(node))?;
+    cluster.down()?;
+    cluster.ids().try_for_each(|node| cluster.start(node))?;
     nodes::wait_until_led(cluster.seeds(), PATIENCE).map_err(Failure::Failed)?;
     let nodes = processes(&cluster.node_pids()?)?;
     let peak = highest(nodes.iter().map(|node| node.rss_max as f64));

@@ -4,16 +4,14 @@
 //! are mounted in this process's mount namespace (from `ip netns exec`) and vanish with it.
 //! `faults.rs` chooses the faults.
 
-use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
 use std::ops::RangeInclusive;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
@@ -22,6 +20,8 @@ use crate::disk::space;
 use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
 use crate::lab::{Paths, go_on};
+use crate::local::config::{Config, node_list, star_file};
+use crate::local::process::{Process, STOP, die_with_us, last_lines, log_to, serve};
 use crate::net::nodes::NodeStatus;
 use crate::net::proxy::{Proxy, Trouble};
 use crate::random::Random;
@@ -30,17 +30,14 @@ use crate::verify::walk;
 /// Bytes of a node's file system; its image takes what is used of it.
 const DISK_BYTES: u64 = 8 << 30;
 /// Small, so that the logs roll, and get their trimmed files back within seconds.
-const SEGMENT_BYTES: u64 = 1 << 20;
-const BLOCK_BYTES: u64 = 256 << 10;
+const SEGMENT_BYTES: u32 = 1 << 20;
+const BLOCK_BYTES: u32 = 256 << 10;
 /// The segments that retention keeps. In a star they must outlast a cut line and a restore: "A
 /// mirror that was away too long stops" (`docs/operating/star.md`).
-const KEPT_SEGMENTS: u64 = 4;
-const KEPT_SEGMENTS_OF_STAR: u64 = 128;
-/// How long a node may take to end when it is asked to.
-const STOP: Duration = Duration::from_secs(30);
+const KEPT_SEGMENTS: u32 = 4;
+const KEPT_SEGMENTS_OF_STAR: u32 = 128;
 /// How long `replace`, `backup` or `restore` may take.
 const COMMAND: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(50);
 const BALLAST: &str = "ballast";
 
 /// All nodes, by id from 1 on.
@@ -49,7 +46,7 @@ pub struct Fleet {
     net: Net,
     /// The program that knows of clocks that are wrong, if there is one.
     faulty: Option<PathBuf>,
-    nodes: Vec<Option<Child>>,
+    nodes: Vec<Option<Process>>,
     /// The base port of each node.
     ports: Vec<u16>,
     is_star: bool,
@@ -100,18 +97,7 @@ impl Fleet {
 
     /// Joins the two running clusters into a star.
     pub fn found_star(&mut self) -> Result<Star, Failure> {
-        let mut text = "primary = 1\n".to_owned();
-        for cluster in [1, 2] {
-            let _ = writeln!(text, "[[clusters]]\nid = {cluster}");
-            for (id, node) in (1..).zip(star::nodes_of(cluster)) {
-                let address = Net::long_line(node).listen;
-                let _ = writeln!(
-                    text,
-                    "[[clusters.nodes]]\nid = {id}\naddress = \"{address}\""
-                );
-            }
-        }
-        fs::write(self.paths.work.join("star.toml"), text).map_err(Failure::failed)?;
+        star_file(&[1, 2].map(far_addresses)).write(&self.paths.work.join("star.toml"))?;
         let routes: Vec<_> = self.ids().map(Net::long_line).collect();
         let trouble = Trouble {
             delay: star::ONE_WAY,
@@ -166,11 +152,11 @@ impl Fleet {
     }
 
     fn write_configs(&self) -> Result<(), Failure> {
-        let write = |node| fs::write(self.file(node, "toml"), self.config(node));
-        self.ids().try_for_each(write).map_err(Failure::failed)
+        let write = |node| self.config(node).write(&self.file(node, "toml"));
+        self.ids().try_for_each(write)
     }
 
-    fn kept_segments(&self) -> u64 {
+    fn kept_segments(&self) -> u32 {
         if self.is_star {
             KEPT_SEGMENTS_OF_STAR
         } else {
@@ -187,7 +173,7 @@ impl Fleet {
                 let bases = walk::segment_bases(&folder)?;
                 let is_trimmed = bases.first().is_some_and(|first| first.0 > 0);
                 // A truncation may have removed the newest segment since the last trim.
-                if is_trimmed && (bases.len() as u64) < self.kept_segments() - 1 {
+                if is_trimmed && (bases.len() as u32) < self.kept_segments() - 1 {
                     let (folder, count) = (folder.display(), bases.len());
                     found.push(format!(
                         "{folder}: retention has left only {count} segments"
@@ -254,7 +240,7 @@ impl Fleet {
         Ok(())
     }
 
-    fn config(&self, node: u16) -> String {
+    fn config(&self, node: u16) -> Config {
         let cpus = thread::available_parallelism().map_or(1, |count| count.get() as u16);
         let id = node + 1 - self.cluster_of(node).start();
         let cluster = if self.is_star {
@@ -262,34 +248,20 @@ impl Fleet {
         } else {
             77
         };
-        let mut text = format!(
-            "[node]\nid = {id}\ndata_dir = {:?}\nadmin = \"{}:{ADMIN}\"\nadmin_control = true\n\
-             [cores]\ncpus = [{}]\n[log]\nsegment_bytes = {SEGMENT_BYTES}\n\
-             max_block_bytes = {BLOCK_BYTES}\nretention = \"fifo\"\nretention_bytes = {}\n\
-             [cluster]\nid = {cluster}\n",
-            self.disk(node).join("data"),
-            Net::host(node),
-            (node - 1) % cpus,
-            self.kept_segments() * SEGMENT_BYTES,
-        );
-        for (id, other) in (1..).zip(self.cluster_of(node)) {
-            let port = self.ports[usize::from(other) - 1];
-            let address = format!("{}:{port}", Net::host(other));
-            let _ = write!(
-                text,
-                "[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n"
-            );
-        }
+        let mut config = Config::new(cluster.into(), id.into(), &self.disk(node).join("data"));
+        config.take_orders_at(&format!("{}:{ADMIN}", Net::host(node)));
+        config.set("cores.cpus", vec![u32::from((node - 1) % cpus)]);
+        config.set("log.segment_bytes", SEGMENT_BYTES);
+        config.set("log.max_block_bytes", BLOCK_BYTES);
+        config.set("log.retention", "fifo");
+        config.set("log.retention_bytes", self.kept_segments() * SEGMENT_BYTES);
+        let address = |it| format!("{}:{}", Net::host(it), self.ports[usize::from(it) - 1]);
+        let nodes = (1..).zip(self.cluster_of(node).map(address));
+        config.set("cluster.nodes", node_list(nodes));
         if cluster == 2 || self.is_founded {
-            let join =
-                star::nodes_of(3 - cluster).map(|other| Net::long_line(other).listen.to_string());
-            let _ = writeln!(
-                text,
-                "[star]\norigin = 1\njoin = {:?}",
-                join.collect::<Vec<_>>()
-            );
+            config.join_star(far_addresses(3 - cluster));
         }
-        text
+        config
     }
 
     /// Starts a stopped node and returns at once. `clock_ms` is its clock skew, which only the
@@ -297,38 +269,23 @@ impl Fleet {
     pub fn start(&mut self, node: u16, clock_ms: Option<i64>) -> Result<(), Failure> {
         go_on()?;
         assert!(self.child(node).is_none(), "node {node} runs");
-        let mut options = File::options();
-        options.create(true).append(true);
-        let log = options
-            .open(self.file(node, "log"))
-            .map_err(Failure::failed)?;
         let own = self.paths.bin.join("millrace");
         let faulty = clock_ms.and(self.faulty.as_ref());
         let program = faulty.unwrap_or(&own);
         let mut command = self.net.command(node, program);
-        command
-            .args(["serve", "--config"])
-            .arg(self.file(node, "toml"))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(Failure::failed)?)
-            .stderr(log);
+        log_to(
+            serve(&mut command, &self.file(node, "toml")),
+            &self.log(node),
+        )?;
         if let Some(ms) = clock_ms {
             command.env("MILLRACE_CLOCK_OFFSET_MS", ms.to_string());
         }
-        // SAFETY: prctl is one system call, allowed between fork and exec.
-        unsafe {
-            command.pre_exec(
-                || match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-                    0 => Ok(()),
-                    _ => Err(io::Error::last_os_error()),
-                },
-            )
-        };
-        *self.child(node) = Some(command.spawn().map_err(Failure::failed)?);
+        die_with_us(&mut command);
+        *self.child(node) = Some(Process::start(&mut command)?);
         Ok(())
     }
 
-    fn child(&mut self, node: u16) -> &mut Option<Child> {
+    fn child(&mut self, node: u16) -> &mut Option<Process> {
         &mut self.nodes[usize::from(node) - 1]
     }
 
@@ -338,11 +295,10 @@ impl Fleet {
             .child(node)
             .take()
             .expect("only nodes that run are killed");
-        if let Some(status) = child.try_wait().map_err(Failure::failed)? {
+        if let Some(status) = child.ended() {
             return Err(Failure::Failed(format!("node {node} had ended: {status}")));
         }
-        child.kill().map_err(Failure::failed)?;
-        child.wait().map_err(Failure::failed)?;
+        drop(child);
         Ok(())
     }
 
@@ -352,11 +308,8 @@ impl Fleet {
             .child(node)
             .as_ref()
             .expect("only nodes that run are signalled");
-        // SAFETY: the process was started here and was not waited for.
-        match unsafe { libc::kill(child.id() as libc::pid_t, number) } {
-            0 => Ok(()),
-            _ => Err(Failure::failed(io::Error::last_os_error())),
-        }
+        child.signal(number);
+        Ok(())
     }
 
     /// Leaves a node's disk without a free byte.
@@ -386,11 +339,10 @@ impl Fleet {
             let Some(child) = self.child(node) else {
                 continue;
             };
-            if let Some(status) = child.try_wait().map_err(Failure::failed)? {
+            if let Some(status) = child.ended() {
                 *self.child(node) = None;
                 let said = fs::read_to_string(self.file(node, "log")).unwrap_or_default();
-                let lines: Vec<&str> = said.lines().collect();
-                let said = lines[lines.len().saturating_sub(12)..].join("\n");
+                let said = last_lines(&said, 12);
                 let text = format!("node {node} exited unexpectedly, {status}:\n{said}");
                 return Err(Failure::Failed(text));
             }
@@ -420,15 +372,11 @@ impl Processes for Fleet {
         for node in nodes.clone() {
             self.signal(node, signal)?;
         }
-        let until = Instant::now() + STOP;
         for node in nodes {
             let child = self.child(node).as_mut().expect("all nodes run");
-            while child.try_wait().map_err(Failure::failed)?.is_none() {
-                if Instant::now() >= until {
-                    let text = format!("node {node} did not exit within {STOP:?}");
-                    return Err(Failure::Failed(text));
-                }
-                thread::sleep(POLL);
+            if child.wait(STOP).is_none() {
+                let text = format!("node {node} did not exit within {STOP:?}");
+                return Err(Failure::Failed(text));
             }
             *self.child(node) = None;
         }
@@ -442,16 +390,18 @@ impl Processes for Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for child in self.nodes.iter_mut().flatten() {
-            // An error means that it has ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.nodes.clear();
         for disk in &self.mounted {
             // What cannot be done now is done by the kernel when this process ends.
             let _ = succeed(Command::new("umount").arg("-l").arg(disk));
         }
     }
+}
+
+/// Where the other cluster of a star reaches this one.
+fn far_addresses(cluster: u16) -> Vec<String> {
+    let far = |node| Net::long_line(node).listen.to_string();
+    star::nodes_of(cluster).map(far).collect()
 }
 
 fn succeed(command: &mut Command) -> Result<(), Failure> {

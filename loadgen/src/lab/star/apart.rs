@@ -19,13 +19,13 @@ pub(super) fn move_secondary(nodes: &Cluster, parent: &Path) -> Result<TempDir, 
     for node in nodes_of(2) {
         let old = &nodes.data()[usize::from(node) - 1];
         let new = folder.path().join(node.to_string());
-        nodes.stop_node(node.into())?;
+        nodes.stop_node(node)?;
         // Deleting the files would keep the primary's disk busy.
         fs::rename(old, old.with_extension("aside"))
             .and_then(|()| fs::create_dir(&new))
             .and_then(|()| symlink(&new, old))
             .map_err(Failure::failed)?;
-        nodes.start_node(node.into())?;
+        nodes.start(node)?;
     }
     Ok(folder)
 }
@@ -46,8 +46,8 @@ pub(super) fn split_cpus(clusters: &[&Cluster]) -> Result<(), Failure> {
     let [far, near] = &halves;
     confine(std::process::id(), far)?;
     for nodes in clusters {
-        for node in 1..=nodes.addresses().len() as u64 {
-            let cpus = if node > SIZE.into() { far } else { near };
+        for node in nodes.ids() {
+            let cpus = if node > SIZE { far } else { near };
             confine(nodes.pid(node)?, cpus)?;
         }
     }

@@ -52,7 +52,7 @@ pub fn finish(
     setting.end();
     let (producers, _) = clients.finish();
     star.catch_up(PATIENCE)?;
-    nodes.stop()?;
+    nodes.down()?;
     Ok(History {
         producers,
         ..History::default()

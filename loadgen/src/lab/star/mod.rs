@@ -12,7 +12,6 @@ pub mod switches;
 pub mod tour;
 pub mod wan;
 
-use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,13 +20,13 @@ use std::time::{Duration, Instant};
 use millrace_node::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
-use super::cluster::{Cluster, Setup};
-use super::experiment::set_up;
-use super::{Paths, keep_logs, rest, say};
+use super::cluster::Cluster;
+use super::experiment::{Check, Common, Outcome};
+use super::{Paths, rest, say};
 use crate::Failure;
+use crate::local::Setup;
 use crate::net::exchange;
 use crate::net::proxy::Proxy;
-use crate::output::print;
 
 /// Nodes of each cluster, and shards.
 pub const SIZE: u16 = 3;
@@ -229,9 +228,6 @@ fn retry<T>(
     }
 }
 
-/// Whether a bound holds, and the figure with its bound in words.
-type Check = (bool, String);
-
 fn files_check(holds: bool) -> Check {
     (
         holds,
@@ -254,34 +250,16 @@ fn run(
         ..Setup::default()
     };
     say("== starting two clusters of three nodes");
-    let mut nodes = set_up(paths, &setup, bytes)?;
-    let line = nodes.proxy.take().expect("the setup has a proxy");
-    let result = Star::found(nodes.paths(), nodes.dir(), nodes.addresses().to_vec(), line)
-        .and_then(|star| experiment(&mut nodes, &star))
-        .and_then(|checks| show(&checks));
-    if !matches!(result, Ok(true)) {
-        keep_logs("star", nodes.dir(), 1..=setup.nodes);
-    }
-    result
-}
-
-fn show(checks: &[Check]) -> Result<bool, Failure> {
-    let mut out = String::new();
-    for (holds, text) in checks {
-        let _ = writeln!(
-            out,
-            "{:<11} {text}",
-            if *holds { "holds" } else { "FAILED" }
-        );
-    }
-    let failed = failed(checks).len();
-    let word = if failed == 0 { "ok" } else { "NOT OK" };
-    let _ = writeln!(out, "{word:<11} {failed} of {} checks failed", checks.len());
-    print(&out)?;
-    Ok(failed == 0)
-}
-
-/// The positions of the checks that do not hold.
-fn failed(checks: &[Check]) -> Vec<usize> {
-    (0..checks.len()).filter(|at| !checks[*at].0).collect()
+    let common = Common {
+        paths: paths.clone(),
+        json: None,
+    };
+    common.run(&setup, bytes, |nodes| {
+        let line = nodes.proxy.take().expect("the setup has a proxy");
+        let star = Star::found(nodes.paths(), nodes.dir(), nodes.addresses().to_vec(), line)?;
+        Ok(Outcome {
+            checks: experiment(nodes, &star)?,
+            ..Outcome::default()
+        })
+    })
 }

@@ -38,7 +38,7 @@ pub fn stall(args: &StarStallArgs) -> Result<bool, Failure> {
     let load = steady_load(args.rate, args.seconds + 2 * AROUND_S);
     let bytes = space::written(6, 100, Some(args.rate as f64), load.seconds);
     run(&args.paths, &[], bytes, |nodes, star| {
-        let pids = |cluster| nodes_of(cluster).map(|node| nodes.pid(node.into()));
+        let pids = |cluster| nodes_of(cluster).map(|node| nodes.pid(node));
         let primary = pids(1).collect::<Result<Vec<_>, _>>()?;
         let memory = || {
             primary

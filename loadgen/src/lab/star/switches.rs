@@ -159,8 +159,8 @@ fn one_writer(acks: &[(Epoch, u64)], count: usize) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use super::super::failed;
     use super::*;
+    use crate::lab::experiment::failed;
 
     #[test]
     fn overlapping_or_silent_primaries_fail() {

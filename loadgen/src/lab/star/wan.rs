@@ -13,10 +13,11 @@ use millrace_wire::types::whole;
 use super::{Check, PATIENCE, Star, apart, files_check, run};
 use crate::Failure;
 use crate::disk::space;
-use crate::lab::cluster::{Cluster, Setup};
+use crate::lab::cluster::Cluster;
 use crate::lab::load::Load;
 use crate::lab::{Paths, median, prove, rest, say};
 use crate::load::report::Report;
+use crate::local::Setup;
 use crate::net::exchange;
 
 const PRESET: &str = "link.preset=wan";
@@ -200,8 +201,8 @@ fn checks(seen: &Seen) -> Vec<Check> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::failed;
     use super::*;
+    use crate::lab::experiment::failed;
 
     #[test]
     fn each_bound_fails_alone_and_missing_figures_fail() {

@@ -1,0 +1,535 @@
+//! A cluster of nodes on loopback, with all its files in one directory.
+//!
+//! Each node has its configuration, data, log lines and pid there. The file `cluster` marks the
+//! directory as ours, and says what is in it; a later line overrides an earlier one. The nodes go
+//! on running when a [`Cluster`] is dropped. `setup.rs` says what their configurations contain.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use super::config::{Config, node_list};
+use super::process::{Daemon, STOP, last_lines, log_to};
+use super::setup::{Setup, address, admin_address};
+use crate::Failure;
+use crate::net::credentials;
+use crate::signals::rest;
+
+const MARKER: &str = "millrace cluster, made by scripts/cluster";
+
+/// How long the nodes may take to answer, to elect leaders, or to meet each other.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A node whose port is taken ends within this time.
+const SETTLE: Duration = Duration::from_millis(300);
+
+/// The nodes of one directory.
+#[derive(Debug)]
+pub struct Cluster {
+    dir: PathBuf,
+    program: PathBuf,
+    base_port: u16,
+    /// The highest node number, removed nodes included.
+    nodes: u16,
+    clusters: u16,
+    removed: Vec<u16>,
+    fault: Option<String>,
+    /// Whether commands get the credentials that this process's environment names.
+    has_credentials: bool,
+}
+
+// Creation.
+impl Cluster {
+    /// Writes the files of a cluster that runs `program`, and starts nothing. If `dir` exists, it
+    /// must hold the same cluster, which keeps its data.
+    pub fn create(
+        dir: &Path,
+        program: &Path,
+        base_port: u16,
+        setup: &Setup,
+    ) -> Result<Cluster, Failure> {
+        setup.check(base_port)?;
+        let program = program.canonicalize().map_err(|error| {
+            let fix = "cargo build --release --workspace makes it";
+            Failure::BadInput(format!("{}: {error}; {fix}", program.display()))
+        })?;
+        let is_new = !dir.exists();
+        if !is_new {
+            Cluster::open(dir)?.check_same(setup)?;
+        }
+        let mut addresses = (1..=setup.nodes).map(|node| address(base_port, node, 0));
+        if let Some(taken) = addresses.find(|it| TcpStream::connect(it).is_ok()) {
+            return Err(Failure::BadInput(format!(
+                "{taken} is taken by another process; name another --base-port"
+            )));
+        }
+        let made = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let cluster = Cluster {
+            dir: made.map_err(|error| Failure::at(dir, error))?,
+            program,
+            base_port,
+            nodes: setup.nodes,
+            clusters: setup.clusters(),
+            removed: Vec::new(),
+            fault: setup.fault.clone(),
+            has_credentials: true,
+        };
+        let written = cluster.write_files(setup);
+        if written.is_err() && is_new {
+            // The first error is the one to report.
+            let _ = fs::remove_dir_all(dir);
+        }
+        written.map(|()| cluster)
+    }
+
+    /// The cluster that [`Cluster::create`] made in `dir`.
+    pub fn open(dir: &Path) -> Result<Cluster, Failure> {
+        let refuse = |why: &str| Failure::BadInput(format!("{}: {why}", dir.display()));
+        let missing = |_| refuse("no such directory; scripts/cluster up makes one");
+        let dir = dir.canonicalize().map_err(missing)?;
+        let text = fs::read_to_string(dir.join("cluster")).unwrap_or_default();
+        let values = |key| {
+            let pairs = text.lines().filter_map(|line| line.split_once('='));
+            pairs.filter(move |it| it.0 == key).map(|it| it.1)
+        };
+        let numbers = |key| values(key).filter_map(|it| it.parse::<u16>().ok());
+        let read = || {
+            Some(Cluster {
+                program: values("bin").next_back()?.into(),
+                base_port: numbers("base_port").next_back()?,
+                nodes: numbers("nodes").next_back()?,
+                clusters: numbers("clusters").next_back().unwrap_or(1),
+                removed: numbers("removed").collect(),
+                fault: None,
+                has_credentials: true,
+                dir,
+            })
+        };
+        let found = text.starts_with(MARKER).then(read).flatten();
+        found.ok_or_else(|| refuse("not a directory of scripts/cluster; name another --dir"))
+    }
+
+    /// Keeps the user's credentials, which are for another cluster, from all commands.
+    pub fn without_credentials(mut self) -> Cluster {
+        self.has_credentials = false;
+        self
+    }
+
+    fn check_same(&self, setup: &Setup) -> Result<(), Failure> {
+        let fix = "name another --dir, or remove it";
+        let why = if self.clusters != setup.clusters() {
+            format!("--star must be as at the first up; {fix}")
+        } else if self.dir.join("cluster.toml").exists() {
+            "was resized; use start for each node, or remove the directory".to_owned()
+        } else if self.nodes != setup.nodes {
+            format!("made for {} nodes, not {}; {fix}", self.nodes, setup.nodes)
+        } else if let Some((node, _)) = self.pids().first() {
+            format!("node {node} runs; scripts/cluster down first")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::BadInput(format!("{}: {why}", self.dir.display())))
+    }
+
+    /// Replaces no configuration until the program has accepted all new ones.
+    fn write_files(&self, setup: &Setup) -> Result<(), Failure> {
+        let draft = self.dir.join("new.toml");
+        let accept = |node| {
+            let config = setup.config(node, &self.dir, self.base_port)?;
+            config.write(&draft)?;
+            let mut command = Command::new(&self.program);
+            let checked = succeed(command.args(["config", "--config"]).arg(&draft));
+            fs::remove_file(&draft).map_err(|error| Failure::at(&draft, error))?;
+            checked.map(|()| config).map_err(Failure::BadInput)
+        };
+        let configs = self.ids().map(accept).collect::<Result<Vec<_>, _>>()?;
+        self.note(&format!(
+            "{MARKER}\nnodes={}\nclusters={}\nbase_port={}\nbin={}",
+            self.nodes,
+            self.clusters,
+            self.base_port,
+            self.program.display(),
+        ))?;
+        for (node, config) in self.ids().zip(configs) {
+            config.write(&self.config_file(node))?;
+            let data = self.data_of(node);
+            fs::create_dir_all(&data).map_err(|error| Failure::at(&data, error))?;
+        }
+        if setup.is_star {
+            let file = setup.star_file(self.base_port);
+            file.write(&self.dir.join("star.toml"))?;
+        }
+        if setup.is_tls && !self.dir.join("node.pem").exists() {
+            self.make_secret()?;
+            self.make_certificate("ca", &[])?;
+            self.renew()?;
+        }
+        Ok(())
+    }
+
+    /// Adds lines to the file `cluster`.
+    fn note(&self, lines: &str) -> Result<(), Failure> {
+        let path = self.dir.join("cluster");
+        let file = File::options().create(true).append(true).open(&path);
+        let written = file.and_then(|mut file| writeln!(file, "{lines}"));
+        written.map_err(|error| Failure::at(&path, error))
+    }
+}
+
+// Addresses and files.
+impl Cluster {
+    /// The nodes that are not removed.
+    pub fn ids(&self) -> impl Iterator<Item = u16> {
+        (1..=self.nodes).filter(|node| !self.removed.contains(node))
+    }
+
+    /// Refuses a number that is none of [`Cluster::ids`].
+    pub fn check_id(&self, node: u16) -> Result<u16, Failure> {
+        let why = if self.removed.contains(&node) {
+            "that node was removed".to_owned()
+        } else if !(1..=self.nodes).contains(&node) {
+            format!("the nodes are 1 to {}", self.nodes)
+        } else {
+            return Ok(node);
+        };
+        Err(Failure::BadInput(format!("node {node}: {why}")))
+    }
+
+    /// The directory with all files.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// A node's base address.
+    pub fn address(&self, node: u16) -> String {
+        address(self.base_port, node, 0)
+    }
+
+    /// The base address of each node.
+    pub fn addresses(&self) -> Vec<String> {
+        self.ids().map(|node| self.address(node)).collect()
+    }
+
+    /// A node's data directory.
+    pub fn data_of(&self, node: u16) -> PathBuf {
+        self.dir.join(format!("node-{node}"))
+    }
+
+    /// The data directory of each node.
+    pub fn data(&self) -> Vec<PathBuf> {
+        self.ids().map(|node| self.data_of(node)).collect()
+    }
+
+    /// A node's configuration.
+    pub fn config_file(&self, node: u16) -> PathBuf {
+        self.data_of(node).with_extension("toml")
+    }
+
+    fn log_file(&self, node: u16) -> PathBuf {
+        self.data_of(node).with_extension("log")
+    }
+
+    /// The CA of a cluster with TLS.
+    pub fn ca_file(&self) -> PathBuf {
+        self.dir.join("ca.pem")
+    }
+
+    fn has_setting(&self, node: u16, key: &str, value: impl Into<toml::Value>) -> bool {
+        let config = Config::read(&self.config_file(node));
+        config.is_ok_and(|it| it.get(key) == Some(&value.into()))
+    }
+
+    /// A command of `millrace` that talks to this node.
+    pub fn command(&self, node: u16, words: &[&str]) -> Command {
+        let mut command = self.client(&self.program, node);
+        command.args(words).args(["--node", &self.address(node)]);
+        command
+    }
+
+    /// A program with the credentials that this node needs.
+    fn client(&self, program: &Path, node: u16) -> Command {
+        let mut command = Command::new(program);
+        if !self.has_credentials {
+            credentials::withhold(&mut command);
+        }
+        if self.ca_file().exists() && self.has_setting(node, "tls.mode", "require") {
+            command.env("MILLRACE_CA_FILE", self.ca_file());
+        }
+        command
+    }
+}
+
+// Processes.
+impl Cluster {
+    fn daemon(&self, node: u16) -> Daemon {
+        Daemon {
+            program: self.program.clone(),
+            config: self.config_file(node),
+        }
+    }
+
+    /// The pid of a node that runs.
+    pub fn pid(&self, node: u16) -> Result<u32, Failure> {
+        let pid = self.daemon(node).pid();
+        pid.ok_or_else(|| Failure::Failed(format!("node {node} does not run")))
+    }
+
+    /// Each running node with its pid.
+    pub fn pids(&self) -> Vec<(u16, u32)> {
+        let with_pid = |node| Some((node, self.daemon(node).pid()?));
+        self.ids().filter_map(with_pid).collect()
+    }
+
+    /// [`Cluster::pids`] as `loadgen run --pids` takes them.
+    pub fn pids_flag(&self) -> String {
+        let pairs = self.pids().into_iter();
+        Vec::from_iter(pairs.map(|(node, pid)| format!("{node}={pid}"))).join(",")
+    }
+
+    /// Starts all nodes, waits until every log has a leader, and finalizes if `setup` asks for it.
+    pub fn up(&self, setup: &Setup) -> Result<(), Failure> {
+        let launched = self.ids().map(|node| self.launch(node));
+        let launched = launched.collect::<Result<Vec<_>, _>>()?;
+        // A child process, because it needs the credentials of this cluster.
+        let mut wait = self.client(Path::new("/proc/self/exe"), 1);
+        let nodes = self.addresses().join(",");
+        wait.args(["wait", "--seconds", "1", "--nodes", &nodes]);
+        self.insist(&mut wait, &launched, "some logs have no leader")?;
+        if !setup.takes_orders() {
+            return Ok(());
+        }
+        for node in self.ids().step_by(setup.size().into()) {
+            // The node refuses until all nodes of its cluster have met.
+            let mut finalize = self.command(node, &["finalize", "--yes"]);
+            finalize.args(setup.is_compact.then_some("--compact-records"));
+            self.insist(&mut finalize, &[], "the cluster is not finalized")?;
+        }
+        Ok(())
+    }
+
+    /// Starts one node, and waits until it answers.
+    pub fn start(&self, node: u16) -> Result<(), Failure> {
+        if self.pid(node).is_ok() {
+            return Err(Failure::Failed(format!("node {node} runs already")));
+        }
+        let launched = self.launch(node)?;
+        let mut status = self.command(node, &["status", "--json"]);
+        self.insist(&mut status, &[launched], "the node does not answer")
+    }
+
+    fn launch(&self, node: u16) -> Result<Launched, Failure> {
+        let (mut command, log) = (Command::new(&self.program), self.log_file(node));
+        command.envs(self.fault.iter().map(|fault| ("MILLRACE_FAULT", fault)));
+        let logged_bytes = fs::metadata(&log).map_or(0, |it| it.len() as usize);
+        log_to(&mut command, &log)?;
+        self.daemon(node).start(&mut command)?;
+        Ok(Launched { node, logged_bytes })
+    }
+
+    /// Repeats a command until it succeeds. Another process could answer on a node's port, so the
+    /// launched nodes must still run afterwards.
+    fn insist(
+        &self,
+        command: &mut Command,
+        launched: &[Launched],
+        otherwise: &str,
+    ) -> Result<(), Failure> {
+        let began = Instant::now();
+        loop {
+            let result = succeed(command);
+            rest(if result.is_ok() { SETTLE } else { SETTLE / 3 })?;
+            if let Some(ended) = launched.iter().find(|it| self.pid(it.node).is_err()) {
+                let (node, lines) = (ended.node, self.lines_of(ended));
+                let text = format!("node {node} ended as soon as it was started{lines}");
+                return Err(Failure::Failed(text));
+            }
+            let Err(why) = result else { return Ok(()) };
+            if began.elapsed() >= PATIENCE {
+                let lines = String::from_iter(launched.iter().map(|it| self.lines_of(it)));
+                let text = format!("{otherwise} after {PATIENCE:?}: {why}{lines}");
+                return Err(Failure::Failed(text));
+            }
+        }
+    }
+
+    /// What a node has logged since it was launched: its errors, then its last lines.
+    fn lines_of(&self, launched: &Launched) -> String {
+        let path = self.log_file(launched.node);
+        let all = fs::read(&path).unwrap_or_default();
+        let text = String::from_utf8_lossy(all.get(launched.logged_bytes..).unwrap_or_default());
+        let errors = Vec::from_iter(text.lines().filter(|it| it.contains("ERROR"))).join("\n");
+        let lines = [last_lines(&errors, 5), last_lines(&text, 10)].join("\n");
+        format!("\n-- {}:\n{}", path.display(), lines.trim())
+    }
+
+    /// Sends a signal to these nodes at once, and waits until they have ended. A node that takes
+    /// too long is killed, which is an error.
+    pub fn end(&self, nodes: &[u16], signal: libc::c_int) -> Result<(), Failure> {
+        // A suspended node handles a signal only after it resumes.
+        for signal in [signal, libc::SIGCONT] {
+            nodes.iter().for_each(|it| self.daemon(*it).signal(signal));
+        }
+        let mut result = Ok(());
+        for node in nodes {
+            let daemon = self.daemon(*node);
+            if !daemon.wait() {
+                daemon.signal(libc::SIGKILL);
+                daemon.wait();
+                let text = format!("node {node} did not end within {STOP:?}, and was killed");
+                result = Err(Failure::Failed(text));
+            }
+        }
+        result
+    }
+
+    /// Kills a running node, as a crash would. Returns its pid.
+    pub fn kill(&self, node: u16) -> Result<u32, Failure> {
+        let pid = self.pid(node)?;
+        self.end(&[node], libc::SIGKILL).map(|()| pid)
+    }
+
+    /// Stops all nodes at once. A node that stopped early would miss the last blocks.
+    pub fn down(&self) -> Result<(), Failure> {
+        self.end(&Vec::from_iter(self.ids()), libc::SIGTERM)
+    }
+}
+
+/// A node that was just started.
+struct Launched {
+    node: u16,
+    /// The length of its log file before this start.
+    logged_bytes: usize,
+}
+
+// Resizing.
+impl Cluster {
+    /// Starts one more node, and resizes the cluster. Returns the new node.
+    pub fn add(&mut self) -> Result<u16, Failure> {
+        let (first, node) = (self.first_of_resizable()?, self.nodes + 1);
+        self.pid(first)?;
+        let mut config = Config::read(&self.config_file(first))?;
+        let is_alone = (config.get("cluster.nodes").and_then(|it| it.as_array()))
+            .is_some_and(|nodes| nodes.len() == 1);
+        let identity = Config::read(&self.data_of(first).join("node.toml"))?;
+        if let Some(shards) = identity.get("shards") {
+            config.set("cluster.shards", shards.clone());
+        }
+        self.nodes = node;
+        config.set("cluster.join", true);
+        config.set("cluster.nodes", self.node_list());
+
+        let mut new = config.clone();
+        new.set("node.id", u32::from(node));
+        new.set_path("node.data_dir", &self.data_of(node));
+        new.take_orders_at(&admin_address(self.base_port, node));
+        new.write(&self.config_file(node))?;
+        self.note(&format!("nodes={node}"))?;
+        self.start(node)?;
+        self.resize(first)?;
+        if is_alone {
+            // A node that lists only itself would found a new cluster after losing its disk.
+            config.write(&self.config_file(first))?;
+            self.kill(first)?;
+            self.start(first)?;
+        }
+        Ok(node)
+    }
+
+    /// Drains a node and removes it.
+    pub fn remove(&mut self, node: u16) -> Result<(), Failure> {
+        if self.ids().count() == 1 {
+            let text = format!("remove {node}: it is the last node");
+            return Err(Failure::BadInput(text));
+        }
+        self.removed.push(node);
+        self.resize(self.first_of_resizable()?)?;
+        self.note(&format!("removed={node}"))?;
+        self.end(&[node], libc::SIGKILL)
+    }
+
+    fn first_of_resizable(&self) -> Result<u16, Failure> {
+        match self.ids().next() {
+            Some(it) if self.clusters == 1 && self.has_setting(it, "node.admin_control", true) => {
+                Ok(it)
+            }
+            _ => Err(Failure::BadInput(format!(
+                "{}: add and remove need a cluster from 'up N --finalize', without --star",
+                self.dir.display()
+            ))),
+        }
+    }
+
+    fn node_list(&self) -> toml::Value {
+        node_list(self.ids().map(|node| (node.into(), self.address(node))))
+    }
+
+    /// Resizes the cluster to the nodes that are not removed, and shows the progress.
+    fn resize(&self, through: u16) -> Result<(), Failure> {
+        let (mut file, path) = (Config::default(), self.dir.join("cluster.toml"));
+        file.set("copies", self.ids().count().min(3) as u32);
+        file.set("nodes", self.node_list());
+        file.write(&path)?;
+        let mut command = self.command(through, &["resize", "--yes"]);
+        let status = command.arg(&path).status().map_err(Failure::failed)?;
+        let text = format!("millrace resize {}: {status}", path.display());
+        match status.code() {
+            Some(0) => Ok(()),
+            Some(2) => Err(Failure::BadInput(text)),
+            _ => Err(Failure::Failed(text)),
+        }
+    }
+}
+
+// TLS.
+impl Cluster {
+    /// Replaces the nodes' certificate.
+    pub fn renew(&self) -> Result<(), Failure> {
+        if !self.ca_file().exists() {
+            let text = format!("{}: made without --tls", self.dir.display());
+            return Err(Failure::BadInput(text));
+        }
+        let flags = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE \
+                     -addext subjectAltName=IP:127.0.0.1,DNS:localhost";
+        self.make_certificate("node", &Vec::from_iter(flags.split(' ')))
+    }
+
+    /// Writes `NAME.pem`, which is valid for a year, and its key `NAME.key`.
+    fn make_certificate(&self, name: &str, flags: &[&str]) -> Result<(), Failure> {
+        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365";
+        let mut command = Command::new("openssl");
+        command
+            .current_dir(&self.dir)
+            .args(request.split(' '))
+            .args(["-subj", &format!("/CN=millrace {name}")])
+            .args(["-keyout", &format!("{name}.key")])
+            .args(["-out", &format!("{name}.pem")])
+            .args(flags);
+        let needed = |why| Failure::Failed(format!("openssl 3.0 or later is needed: {why}"));
+        succeed(&mut command).map_err(needed)
+    }
+
+    fn make_secret(&self) -> Result<(), Failure> {
+        let (mut secret, path) = ([0; 32], self.dir.join("secret"));
+        let mut write = || {
+            File::open("/dev/urandom")?.read_exact(&mut secret)?;
+            let mut options = File::options();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            options.open(&path)?.write_all(&secret)
+        };
+        write().map_err(|error| Failure::at(&path, error))
+    }
+}
+
+/// Runs a command. The error is what it wrote to stderr.
+fn succeed(command: &mut Command) -> Result<(), String> {
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("{}: {error}", command.get_program().display()))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+}

@@ -1,0 +1,181 @@
+//! `loadgen cluster`, the program behind `scripts/cluster`. That script's `--help` is its manual.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use millrace_wire::types::whole;
+
+use super::Setup;
+use super::cluster::Cluster;
+use crate::Failure;
+use crate::output::print;
+
+/// Flags of `cluster`.
+#[derive(Args, Debug)]
+pub struct ClusterArgs {
+    #[command(subcommand)]
+    action: Action,
+    /// The directory for the nodes' configuration, data, logs and pids
+    #[arg(long, global = true, default_value = "./demo-data")]
+    dir: PathBuf,
+    #[command(flatten)]
+    shape: Shape,
+}
+
+#[derive(Subcommand, Debug)]
+enum Action {
+    /// Start this many nodes
+    Up {
+        #[arg(value_parser = whole(1_u16, 99))]
+        nodes: u16,
+    },
+    /// Start one more node, and resize the cluster
+    Add,
+    /// Drain a node and remove it
+    Remove { id: u16 },
+    /// Show each process, and the status that its node reports
+    Status,
+    /// Stop all nodes cleanly
+    Down,
+    /// Kill one node, as a crash would
+    Kill { id: u16 },
+    /// Start one node again
+    Start { id: u16 },
+    /// Replace the certificate
+    Renew,
+    /// Print id=pid of each running node
+    Pids,
+    /// Print the address of each node
+    Addresses,
+    /// Print the data directory of each node
+    Data,
+}
+
+/// Only `up` uses these, but every action takes them, so a script can repeat one list of flags.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "For up")]
+struct Shape {
+    /// The nodes' program
+    #[arg(long, global = true, env = "MILLRACE_BIN")]
+    #[arg(default_value = "target/release/millrace")]
+    program: PathBuf,
+    /// Node i listens 100 * i above this port
+    #[arg(long, global = true, default_value_t = 7100, value_parser = whole(0, u16::MAX))]
+    base_port: u16,
+    /// The kind of the cluster
+    #[arg(long, global = true, default_value = "set", value_parser = ["set", "mesh"])]
+    kind: String,
+    /// Shards [default: one for each node]
+    #[arg(long, global = true, value_parser = whole(1, u16::MAX))]
+    shards: Option<u16>,
+    /// Cores of each node
+    #[arg(long, global = true, default_value_t = 1, value_parser = whole(1, u16::MAX))]
+    cores: u16,
+    /// The nodes reach each other this far above their own ports, for a proxy
+    #[arg(long, global = true, default_value_t = 0, value_parser = whole(0_u16, 99))]
+    peer_ports: u16,
+    /// Start two clusters, ready for `millrace star apply`
+    #[arg(long, global = true)]
+    star: bool,
+    /// Run `millrace finalize`
+    #[arg(long, global = true)]
+    finalize: bool,
+    /// Also switch on compact records
+    #[arg(long, global = true)]
+    compact: bool,
+    /// Make a secret, a CA and a certificate, and require TLS
+    #[arg(long, global = true)]
+    tls: bool,
+    /// A setting of every node, section.key=value
+    #[arg(long, global = true)]
+    set: Vec<String>,
+}
+
+/// Runs the action.
+pub fn cluster(args: &ClusterArgs) -> Result<bool, Failure> {
+    let text = match args.action {
+        Action::Up { nodes } => up(&args.dir, nodes, &args.shape)?,
+        _ => act(&mut Cluster::open(&args.dir)?, &args.action)?,
+    };
+    print(&text)?;
+    Ok(true)
+}
+
+fn up(dir: &Path, nodes: u16, shape: &Shape) -> Result<String, Failure> {
+    let setup = Setup {
+        nodes: if shape.star { 2 * nodes } else { nodes },
+        shards: shape.shards,
+        cores: shape.cores,
+        settings: shape.set.clone(),
+        peer_ports: shape.peer_ports,
+        is_mesh: shape.kind == "mesh",
+        is_star: shape.star,
+        is_finalized: shape.finalize,
+        is_compact: shape.compact,
+        is_tls: shape.tls,
+        ..Setup::default()
+    };
+    let is_new = !dir.exists();
+    let cluster = Cluster::create(dir, &shape.program, shape.base_port, &setup)?;
+    cluster.up(&setup)?;
+    let (count, dir) = (setup.nodes, cluster.dir().display());
+    let addresses = cluster.addresses().join(",");
+    let mut text = format!("{count} nodes at {addresses}, every log led, in {dir}\n");
+    if shape.tls {
+        text += &format!("for TLS: export MILLRACE_CA_FILE={dir}/ca.pem\n");
+    }
+    if shape.star {
+        let (first, second) = (cluster.address(1), cluster.address(nodes + 1));
+        text += &format!("cluster 1 answers at {first}, cluster 2 at {second}\n");
+    }
+    if shape.star && is_new {
+        text += &format!("next: millrace star apply {dir}/star.toml --yes\n");
+    }
+    Ok(text)
+}
+
+/// Acts on a cluster that exists. Returns the text to print.
+fn act(cluster: &mut Cluster, action: &Action) -> Result<String, Failure> {
+    let started = |cluster: &Cluster, node| {
+        let address = cluster.address(node);
+        format!("node {node} started, and answers at {address}\n")
+    };
+    let silent = |()| String::new();
+    match *action {
+        Action::Up { .. } => unreachable!("`up` makes the cluster"),
+        Action::Add => cluster.add().map(|node| started(cluster, node)),
+        Action::Remove { id } => cluster.remove(cluster.check_id(id)?).map(silent),
+        Action::Status => status(cluster).map(silent),
+        Action::Down => cluster.down().map(silent),
+        Action::Kill { id } => {
+            let pid = cluster.kill(cluster.check_id(id)?)?;
+            Ok(format!("node {id} killed, pid {pid}\n"))
+        }
+        Action::Start { id } => {
+            cluster.start(cluster.check_id(id)?)?;
+            Ok(started(cluster, id))
+        }
+        Action::Renew => cluster.renew().map(silent),
+        Action::Pids => Ok(cluster.pids_flag() + "\n"),
+        Action::Addresses => Ok(cluster.addresses().join(",") + "\n"),
+        Action::Data => {
+            let data = |node| cluster.data_of(node).display().to_string();
+            Ok(Vec::from_iter(cluster.ids().map(data)).join(",") + "\n")
+        }
+    }
+}
+
+fn status(cluster: &Cluster) -> Result<(), Failure> {
+    for node in cluster.ids() {
+        let address = cluster.address(node);
+        let Ok(pid) = cluster.pid(node) else {
+            print(&format!("node {node} at {address}: not running\n"))?;
+            continue;
+        };
+        print(&format!("node {node} at {address}: pid {pid}\n"))?;
+        // A node's problems are output here, and no failure.
+        let shown = cluster.command(node, &["status", "--detail"]).status();
+        shown.map_err(Failure::failed)?;
+    }
+    Ok(())
+}
