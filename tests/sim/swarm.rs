@@ -85,6 +85,14 @@ fn swarm_of_resized_stars() {
     }
 }
 
+/// In this seed a voter's acks are delayed past its restart with a lost history. Its roster report
+/// then reaches a leader that still counts it. `scripts/mutants` says if the seed loses that race.
+#[test]
+fn a_damaged_voter_settles_no_roster() {
+    let script = |_, trace| seed::run(Wanted::ANY, 3144, trace);
+    runs_exactly(script, "a_damaged_voter_settles_no_roster", 1);
+}
+
 /// The swarm on all cores: two seeds, or as many as `scripts/simulate` asks for.
 #[test]
 fn long_swarm() {

@@ -107,6 +107,8 @@ pub enum Fault {
     SettleWithoutBlocks,
     /// Count a saved roster of a voter that has promised a later epoch.
     CountLaterPromise,
+    /// Count a saved roster of a voter that reports a lost history.
+    CountDamagedVoter,
     /// Continue an inherited move without writing its roster under the leader's own epoch.
     ChangeWithoutStamp,
     /// In the joint step, commit with the former voters alone.
@@ -233,6 +235,7 @@ impl Fault {
         (Fault::SettleWithoutSave, "settle_without_save"),
         (Fault::SettleWithoutBlocks, "settle_without_blocks"),
         (Fault::CountLaterPromise, "count_later_promise"),
+        (Fault::CountDamagedVoter, "count_damaged_voter"),
         (Fault::ChangeWithoutStamp, "change_without_stamp"),
         (Fault::CommitInOneHalf, "commit_in_one_half"),
         (Fault::DeleteEarly, "delete_early"),

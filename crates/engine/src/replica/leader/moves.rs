@@ -181,7 +181,8 @@ impl Moves {
             report.is_some_and(|it| {
                 let is_loyal = it.promised == self.epoch || active(Fault::CountLaterPromise);
                 // The report may be the first news that this voter's disk is damaged.
-                let is_whole = it.history == ReplicaHistory::Whole;
+                let is_whole =
+                    it.history == ReplicaHistory::Whole || active(Fault::CountDamagedVoter);
                 it.stamp == Some(scene.roster.stamp) && is_loyal && is_whole
             }) || active(Fault::SettleWithoutSave)
         };
