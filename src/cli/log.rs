@@ -103,3 +103,20 @@ fn tell_of_dropped(counter: &ErrorCounter) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing::Level;
+
+    #[test]
+    fn a_released_module_name_finds_its_crate() {
+        let text = in_every_crate("warn,millrace::runtime=debug,millrace::bucket=debug");
+        let lines = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(text));
+        tracing::subscriber::with_default(lines.finish(), || {
+            assert!(tracing::enabled!(target: "millrace_node::runtime::peer", Level::DEBUG));
+            assert!(tracing::enabled!(target: "millrace_forward::bucket", Level::DEBUG));
+            assert!(!tracing::enabled!(target: "millrace_node::admin", Level::DEBUG));
+        });
+    }
+}
