@@ -523,10 +523,8 @@ fn numbers_beyond_any_are_refused_with_flag_value_and_range() {
 #[test]
 fn release_binary_knows_no_faults() {
     let binary = std::fs::read(env!("CARGO_BIN_EXE_millrace")).expect("the binary");
-    let holds = |word: &str| {
-        let word = word.as_bytes();
-        binary.windows(word.len()).any(|window| window == word)
-    };
+    let text = String::from_utf8_lossy(&binary);
+    let holds = |word: &str| text.contains(word);
     // A name that every binary knows: the search finds what is there.
     assert!(holds("MILLRACE_LOG"), "the search finds nothing at all");
     let knows = ["MILLRACE_FAULT", "ack_early", "MILLRACE_CLOCK_OFFSET_MS"].map(holds);

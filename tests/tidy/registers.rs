@@ -17,6 +17,8 @@ const PROCEDURES: [&str; 9] = [
     "tls_renewal",
     "retention",
 ];
+/// Leaves a test out of `cargo test`. The phase `seeds` runs it.
+const GATE_ONLY: &str = r#"#[ignore = "scripts/check runs it"]"#;
 const PLACES: [&str; 4] = ["primary", "secondary", "bucket", "two_nodes"];
 
 /// The subcommands of `millrace`, from the variants of `Command`.
@@ -29,12 +31,13 @@ fn commands() -> Vec<String> {
     variants.map(name).collect()
 }
 
-/// Each test of a file as `path::name`, and whether it is ignored.
+/// Each test of a file as `path::name`, and whether even the gate leaves it out.
 fn tests_of(path: &str, text: &str) -> Vec<(String, bool)> {
+    let has_gate_tests = path.starts_with("tests/sim/") || path.contains("/src/");
     let (mut tests, mut is_test, mut is_ignored) = (Vec::new(), false, false);
     for line in text.lines().map(str::trim) {
         is_test |= line == "#[test]";
-        is_ignored |= line.starts_with("#[ignore");
+        is_ignored |= line.starts_with("#[ignore") && !(line == GATE_ONLY && has_gate_tests);
         if let Some((name, _)) = line.strip_prefix("fn ").and_then(|it| it.split_once('(')) {
             tests.extend(is_test.then(|| (format!("{path}::{name}"), is_ignored)));
             (is_test, is_ignored) = (false, false);
@@ -78,7 +81,7 @@ fn the_tests_of_the_requirements_exist() {
     assert_tests_run(register.values().flat_map(proofs));
 }
 
-/// `cargo test` skips nothing.
+/// Outside `tests/slow`, the gate skips nothing.
 #[test]
 fn only_slow_tests_are_ignored() {
     let mut ignored = all_tests();

@@ -92,12 +92,14 @@ fn hits(shares: &[f64]) -> f64 {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn with_little_noise_the_choice_is_within_5_percent_of_the_best() {
     let [search, _] = shares(0.03, 1000.0, |_| false);
     assert!(hits(&search) >= 0.9 && mean(&search) >= 0.98, "{search:?}");
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn with_much_noise_the_choice_beats_the_fastest_run_of_a_full_grid() {
     let [search, grid] = shares(0.1, 50.0, |_| false);
     assert!(hits(&search) >= 0.8 && mean(&search) >= 0.96, "{search:?}");
@@ -106,6 +108,7 @@ fn with_much_noise_the_choice_beats_the_fastest_run_of_a_full_grid() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn refused_points_do_not_mislead() {
     // Too many cores, or the largest batch with the smallest block.
     let is_refused = |point| point >= 54 || (36..42).contains(&point);

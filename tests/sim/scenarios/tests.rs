@@ -135,6 +135,7 @@ fn a_thousand_lost_connections_leave_equal_books() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_stopped_follower_costs_its_bound_and_catches_up() {
     runs(super::stopped_follower, "stopped_follower", 2);
 }
@@ -162,6 +163,7 @@ fn an_idle_follower_that_restarts_is_taken_up_again() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_slow_follower_holds_up_nobody() {
     runs(super::slow_follower, "slow_follower", 2);
 }
@@ -193,6 +195,7 @@ fn local_reads_see_the_open_block_and_learn_that_it_is_gone() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_pool_below_what_may_be_kept_stops_nobody() {
     runs(super::small_pool, "small_pool", 2);
 }
@@ -213,6 +216,7 @@ fn the_preset_latency_shows_a_lower_lag() {
 /// The receiver sets the rate of a catch-up, also while it runs.
 #[cfg(feature = "node")]
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_follower_is_brought_up_at_its_own_pace() {
     let name = "paced_catch_up";
     runs(super::links::paced_catch_up, name, 2);

@@ -547,6 +547,7 @@ fn every_record_arrives_or_is_counted() {
 
 /// The last delivered records are pending again, so the sender queries the target.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn every_record_arrives_though_the_node_restarts() {
     for seed in 0..200 {
         run(seed, false, true).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
