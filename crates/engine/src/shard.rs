@@ -724,7 +724,7 @@ fn report_recovery(cx: &mut Context, recovered: &Recovered) {
     if !recovered.is_clean {
         let text = format!(
             "not stopped cleanly: records acknowledged at `local` may be lost; offsets from {} \
-                 on will be reused",
+                 on will be reused, unless another node holds their records",
             recovered.end_offset
         );
         cx.notice(Message::UncleanStart, text);

@@ -160,7 +160,7 @@ fn damaged_tail(seed: u64, trace: Traced) -> Ran {
     })?;
     let fix = world.observe(victim)?.doubt.map(|doubt| doubt.fix());
     let wanted = format!("start node {}", node_id(LEADER + FIRST - victim));
-    let names_it = fix.as_ref().is_some_and(|fix| fix.starts_with(&wanted));
+    let names_it = fix.as_ref().is_some_and(|fix| fix.contains(&wanted));
     ensure(names_it, Name::Stuck, || format!("the fix is {fix:?}"))?;
     world.rests()
 }

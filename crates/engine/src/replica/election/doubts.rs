@@ -165,22 +165,27 @@ fn lack_of(doubt: &Doubt) -> String {
             "may have acknowledged blocks below {} that it lost in a crash",
             doubt.end
         ),
-        end => format!("has lost committed blocks below {end}"),
+        end => format!("has lost the end of its log, which was committed below block {end}"),
     }
 }
 
 fn fix_for(doubt: &Doubt, absent: &[NodeId]) -> String {
     let ids: Vec<String> = absent.iter().map(ToString::to_string).collect();
     let recover = "follow \"Recover after a majority lost data\" in the manual";
-    match (&ids[..], doubt.committed_end) {
-        ([], BlockNo(0)) => "the log must be open on every node that holds it".to_owned(),
-        ([], _) => format!("if no node holds them, {recover}"),
-        ([id], BlockNo(0)) => format!("start node {id}, or replace its disk"),
-        (_, BlockNo(0)) => format!("start nodes {}, or replace their disks", ids.join(", ")),
-        ([id], _) => format!("start node {id}; if its disk is lost, {recover}"),
+    let start = match &ids[..] {
+        [] if doubt.committed_end == BlockNo(0) => {
+            return "the log must be open on every node that holds it".to_owned();
+        }
+        [] => return format!("if no node holds those blocks, {recover}"),
+        [id] => format!("start node {id}, which may hold the only copy"),
         _ => format!(
-            "start nodes {}; if their disks are lost, {recover}",
+            "start each of nodes {}, which may hold the only copy",
             ids.join(", ")
         ),
-    }
+    };
+    let otherwise = match doubt.committed_end {
+        BlockNo(0) => "replace it",
+        _ => recover,
+    };
+    format!("unless a leader is elected soon, {start}; only if its disk is lost, {otherwise}")
 }
