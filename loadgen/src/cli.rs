@@ -238,7 +238,12 @@ struct SummaryArgs {
 
 /// Runs the command that the process was called with.
 pub fn main() -> ExitCode {
-    let result = match Cli::parse().command {
+    let command = Cli::parse().command;
+    let program = match command {
+        Command::Cluster(_) => "scripts/cluster",
+        _ => "loadgen",
+    };
+    let result = match command {
         Command::Run { args, credentials } => load(credentials).and_then(|()| run::run(&args)),
         Command::Read { args, credentials } => load(credentials).and_then(|()| read::read(&args)),
         Command::Verify(args) => verify(&args),
@@ -271,7 +276,7 @@ pub fn main() -> ExitCode {
                 Failure::Failed(text) => (1, text),
                 Failure::BadInput(text) => (2, text),
             };
-            let _ = writeln!(io::stderr(), "loadgen: {text}");
+            let _ = writeln!(io::stderr(), "{program}: {text}");
             ExitCode::from(code)
         }
     }

@@ -166,7 +166,29 @@ fn a_refused_up_leaves_the_configuration_as_it_was() {
     cluster.script(&["down"]).is(0, &[]);
     let said = cluster.up(&["1", "--set", "cores.spin_us=abc"]);
     said.is(2, &["cores.spin_us"]);
+    for flags in [["1", "--shards", "7"], ["1", "--kind", "mesh"]] {
+        cluster.up(&flags).is(1, &["settings are back"]);
+    }
     cluster.script(&["start", "1"]).is(0, &[]);
+}
+
+#[test]
+fn a_failed_add_leaves_no_node_behind() {
+    let mesh = Script::new(2);
+    mesh.up(&["1", "--kind", "mesh", "--finalize"]).is(0, &[]);
+    mesh.script(&["add"]).is(2, &["no mesh"]);
+    let set = Script::new(2);
+    set.up(&["1", "--finalize"]).is(0, &[]);
+    let other = take(&set.address(2));
+    set.script(&["add"]).is(1, &["in use"]);
+    for cluster in [&mesh, &set] {
+        assert_eq!(
+            cluster.script(&["addresses"]).text,
+            cluster.address(1) + "\n"
+        );
+    }
+    drop(other);
+    set.script(&["add"]).is(0, &["node 2 started"]);
 }
 
 /// Every node of a mesh takes load on its own logs, at the default ack level of a mesh. Every

@@ -171,6 +171,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// The files that [`Cluster::create`] changes in an existing directory, with their contents.
+    pub fn settings(&self) -> Vec<(PathBuf, Vec<u8>)> {
+        let configs = self.ids().map(|node| self.config_file(node));
+        let paths = configs.chain(["cluster", "star.toml"].map(|name| self.dir.join(name)));
+        let with_bytes = |path| fs::read(&path).ok().map(|bytes| (path, bytes));
+        paths.filter_map(with_bytes).collect()
+    }
+
     /// Adds lines to the file `cluster`.
     fn note(&self, lines: &str) -> Result<(), Failure> {
         let path = self.dir.join("cluster");
@@ -428,7 +436,14 @@ impl Cluster {
         new.take_orders_at(&admin_address(self.base_port, node));
         new.write(&self.config_file(node))?;
         self.note(&format!("nodes={node}"))?;
-        self.start(node)?;
+        if let Err(failure) = self.start(node) {
+            // The cluster has not heard of the node, so it can be forgotten.
+            self.end(&[node], libc::SIGKILL)?;
+            self.nodes -= 1;
+            return self
+                .note(&format!("nodes={}", self.nodes))
+                .and(Err(failure));
+        }
         self.resize(first)?;
         if is_alone {
             // A node that lists only itself would found a new cluster after losing its disk.
@@ -452,12 +467,14 @@ impl Cluster {
     }
 
     fn first_of_resizable(&self) -> Result<u16, Failure> {
+        let is_resizable = |node| {
+            self.has_setting(node, "node.admin_control", true)
+                && self.has_setting(node, "cluster.kind", "set")
+        };
         match self.ids().next() {
-            Some(it) if self.clusters == 1 && self.has_setting(it, "node.admin_control", true) => {
-                Ok(it)
-            }
+            Some(node) if self.clusters == 1 && is_resizable(node) => Ok(node),
             _ => Err(Failure::BadInput(format!(
-                "{}: add and remove need a cluster from 'up N --finalize', without --star",
+                "{}: add and remove need a set from 'up N --finalize', and no mesh or star",
                 self.dir.display()
             ))),
         }

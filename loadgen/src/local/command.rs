@@ -1,8 +1,10 @@
 //! `loadgen cluster`, the program behind `scripts/cluster`. That script's `--help` is its manual.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use millrace_wire::limits::{MAX_NODES, MAX_SHARDS};
 use millrace_wire::types::whole;
 
 use super::Setup;
@@ -26,7 +28,7 @@ pub struct ClusterArgs {
 enum Action {
     /// Start this many nodes
     Up {
-        #[arg(value_parser = whole(1_u16, 99))]
+        #[arg(value_parser = whole(1, MAX_NODES as u16))]
         nodes: u16,
     },
     /// Start one more node, and resize the cluster
@@ -66,7 +68,7 @@ struct Shape {
     #[arg(long, global = true, default_value = "set", value_parser = ["set", "mesh"])]
     kind: String,
     /// Shards [default: one for each node]
-    #[arg(long, global = true, value_parser = whole(1, u16::MAX))]
+    #[arg(long, global = true, value_parser = whole(1, MAX_SHARDS as u16))]
     shards: Option<u16>,
     /// Cores of each node
     #[arg(long, global = true, default_value_t = 1, value_parser = whole(1, u16::MAX))]
@@ -115,23 +117,43 @@ fn up(dir: &Path, nodes: u16, shape: &Shape) -> Result<String, Failure> {
         is_tls: shape.tls,
         ..Setup::default()
     };
-    let is_new = !dir.exists();
+    let former = Cluster::open(dir).ok().map(|it| it.settings());
+    let is_new = former.is_none();
     let cluster = Cluster::create(dir, &shape.program, shape.base_port, &setup)?;
-    cluster.up(&setup)?;
+    let started = cluster.up(&setup);
+    if let (Err(Failure::Failed(why)), Some(files)) = (&started, former) {
+        cluster.down()?;
+        for (path, bytes) in files {
+            fs::write(&path, bytes).map_err(|error| Failure::at(&path, error))?;
+        }
+        let fix = "repeat the flags of the last up, or name another --dir";
+        let text = format!("{why}\nthe nodes are stopped, and their settings are back; {fix}");
+        return Err(Failure::Failed(text));
+    }
+    started?;
     let (count, dir) = (setup.nodes, cluster.dir().display());
     let addresses = cluster.addresses().join(",");
     let mut text = format!("{count} nodes at {addresses}, every log led, in {dir}\n");
+    let word = |name| shell_word(&format!("{dir}/{name}"));
     if shape.tls {
-        text += &format!("for TLS: export MILLRACE_CA_FILE={dir}/ca.pem\n");
+        text += &format!("for TLS: export MILLRACE_CA_FILE={}\n", word("ca.pem"));
     }
     if shape.star {
         let (first, second) = (cluster.address(1), cluster.address(nodes + 1));
         text += &format!("cluster 1 answers at {first}, cluster 2 at {second}\n");
     }
     if shape.star && is_new {
-        text += &format!("next: millrace star apply {dir}/star.toml --yes\n");
+        text += &format!("next: millrace star apply {} --yes\n", word("star.toml"));
     }
     Ok(text)
+}
+
+/// The text as one word of a shell, with quotes only if it needs them.
+fn shell_word(text: &str) -> String {
+    if (text.chars()).all(|it| it.is_alphanumeric() || "/._-".contains(it)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Acts on a cluster that exists. Returns the text to print.
@@ -178,4 +200,19 @@ fn status(cluster: &Cluster) -> Result<(), Failure> {
         shown.map_err(Failure::failed)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn a_shell_reads_a_printed_path_as_it_is() {
+        for path in ["/a/ca.pem", "/my dir/it's $HOME `id` \"*\"\n"] {
+            let line = format!("printf %s {}", shell_word(path));
+            let output = Command::new("sh").args(["-c", &line]).output().unwrap();
+            assert_eq!(output.stdout, path.as_bytes());
+        }
+    }
 }
