@@ -181,7 +181,10 @@ fn first_since(store: &Store, shard: u16, since_us: u64, end: u64) -> Result<u64
 
 /// Whether records that the node held at the first check are not yet known to be committed.
 fn is_behind(ends: Option<Ends>, held: &mut Option<Offset>) -> bool {
-    ends.is_some_and(|ends| ends.readable < *held.get_or_insert(ends.held))
+    let Some(ends) = ends else { return false };
+    // A new leader may have truncated some of them, and those will never be committed.
+    let remaining = held.map_or(ends.held, |first| first.min(ends.held));
+    ends.readable < *held.insert(remaining)
 }
 
 /// Passes batches on. Returns the offset at which the log was truncated, if that happens.

@@ -1,4 +1,4 @@
-//! Only an answer of the node tells whether a log was truncated.
+//! How the indexer's reader judges the answers of its node.
 
 use super::*;
 
@@ -21,4 +21,17 @@ fn a_failed_read_does_not_clear_a_log() {
     // The node lags, or cannot read the log now.
     assert!(matches!(judge(outside(25)), Err(Trouble::Node(_))));
     assert!(matches!(judge(refused), Err(Trouble::Node(_))));
+}
+
+#[test]
+fn the_index_waits_neither_for_new_records_nor_for_truncated_ones() {
+    let answers = |all: [(u64, u64); 3]| {
+        let mut first = None;
+        all.map(|(readable, held)| {
+            let (readable, held) = (Offset(readable), Offset(held));
+            is_behind(Some(Ends { readable, held }), &mut first)
+        })
+    };
+    assert_eq!(answers([(5, 20), (19, 30), (20, 40)]), [true, true, false]);
+    assert_eq!(answers([(5, 20), (5, 15), (15, 15)]), [true, true, false]);
 }
