@@ -125,6 +125,10 @@ pub enum Fault {
     FoundAmongVoters,
     /// Answer reads on a node that does not hold the log.
     IdleReadsEmpty,
+    /// Tell a reader that is ahead of a follower that its offset is not in the log.
+    AheadIsOutOfRange,
+    /// Report the former log start while a copy is deleted.
+    StartPastEnd,
     /// Confirm a read without asking a majority.
     ConfirmAlone,
     /// Confirm a read by the answer to a heartbeat that was sent before the read came.
@@ -244,6 +248,8 @@ impl Fault {
         (Fault::LearnerCounts, "learner_counts"),
         (Fault::FoundAmongVoters, "found_among_voters"),
         (Fault::IdleReadsEmpty, "idle_reads_empty"),
+        (Fault::AheadIsOutOfRange, "ahead_is_out_of_range"),
+        (Fault::StartPastEnd, "start_past_end"),
         (Fault::ConfirmAlone, "confirm_alone"),
         (Fault::ConfirmByEarlierHeartbeat, "confirm_by_earlier_ping"),
         (Fault::ConfirmBeforeFirstCommit, "confirm_before_commit"),

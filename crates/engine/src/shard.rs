@@ -50,6 +50,7 @@ pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
 use held::Held;
 use loading::Purpose;
 use millrace_wire::body::{Body, FindOk, ReplicaHistory};
+use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
 use millrace_wire::limits;
 use millrace_wire::message::Message;
@@ -247,14 +248,19 @@ impl ReplicatedLog {
             // The log may have closed during a write or truncation: trust only committed blocks.
             durable_end = durable_end.min(high_watermark);
         }
+        let mut start = log.log_start();
+        if start.block > view.log_end() && !faults::active(Fault::StartPastEnd) {
+            // The copy is being deleted, and the view shows it as empty already.
+            start = LogStart::default();
+        }
         LogStatus {
             log: self.cx.config.wal.log,
             role: self.role(),
             leader: replica.leader(),
             epoch: replica.epoch(),
             open_epoch: self.epoch_known_open(now),
-            log_start: log.log_start().block,
-            log_start_offset: log.log_start().offset,
+            log_start: start.block,
+            log_start_offset: start.offset,
             high_watermark,
             durable_end,
             log_end: view.log_end(),

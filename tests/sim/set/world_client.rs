@@ -396,6 +396,7 @@ impl World {
                 last_epoch,
             } => {
                 self.read_answered(node, offset, level, &body, payload)?;
+                self.check_reader_ahead(node, offset, last_epoch, &body)?;
                 let batches = batches_of(payload).unwrap_or_default();
                 self.followed((node, client), (offset, last_epoch), &body, &batches)?;
             }
@@ -570,6 +571,22 @@ impl World {
                 format!("node {node} answers a read with {body:?}")
             }),
         }
+    }
+
+    /// A reader that resumes after a committed record may meet a node that is behind. That node must
+    /// not say `OutOfRange`, which tells the reader to seek back.
+    fn check_reader_ahead(&mut self, node: usize, offset: u64, epoch: u32, body: &Body) -> Checked {
+        let Body::Error(error) = body else {
+            return Ok(());
+        };
+        let is_past_end = error.code == Code::OutOfRange.number() && offset > error.detail_two;
+        let role = self.observe(node)?.role;
+        let is_behind = matches!(role, Role::Opening | Role::Follower);
+        ensure(
+            !(is_past_end && epoch > 0 && is_behind),
+            Name::ReadWrong,
+            || format!("node {node} is behind a reader at {offset}, and answers {error:?}"),
+        )
     }
 
     /// A client hears an answer.

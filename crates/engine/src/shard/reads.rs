@@ -533,11 +533,14 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refused> {
     if read.offset < start {
         return out_of_range;
     }
+    let may_catch_up = matches!(cx.role(), Role::Opening | Role::Follower)
+        && !faults::active(Fault::AheadIsOutOfRange);
     match cx.log.common(read.last_epoch, read.offset) {
         Common::Parted(offset, epoch) => Some((Code::Truncated, [offset.0, u64::from(epoch.0)])),
-        _ if read.offset > end => out_of_range,
-        // This replica has not caught up, so its records at the offset may be stale.
+        Common::Behind if read.offset > end && !may_catch_up => out_of_range,
+        // This replica has not caught up. It lacks the reader's last batch, or has stale records.
         Common::Behind => Some((Code::NotReady, [0; 2])),
+        Common::Same if read.offset > end => out_of_range,
         Common::Same => None,
     }
 }
