@@ -206,6 +206,7 @@ fn a_node_alone_tells_what_it_did() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn the_four_statuses_can_be_told_apart_and_links_paused() {
     let mut set = led_by_node_1(3);
     set.start_node(1);
@@ -430,6 +431,7 @@ fn lines_are_json_with_an_entry_of_the_catalogue_and_a_normal_start_is_calm() {
 /// An operator can change or remove the rate limit of a running catch-up. The follower starts after
 /// the last append, because newly sealed blocks would raise its catch-up rate.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn the_pace_of_a_catch_up_is_set_while_it_runs() {
     const BEFORE: u64 = 2 << 20;
     const PACE: u64 = 256 << 10;

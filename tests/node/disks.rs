@@ -54,6 +54,7 @@ fn logs(directory: &Path) -> Vec<u32> {
 /// a directory of the other cluster. Both sides refuse with a named error, and the other nodes
 /// continue without it.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_disk_of_another_cluster_takes_no_part() {
     let mut cluster = Cluster::start(3);
     let theirs = wait_until_agreed(&cluster, &[1, 2, 3]);
@@ -133,6 +134,7 @@ fn an_emptied_directory_is_brought_up_and_the_former_one_refused() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn two_emptied_nodes_of_five_may_start_before_the_others() {
     let mut cluster = Cluster::start(5);
     wait_until_agreed(&cluster, &[1, 2, 3, 4, 5]);
@@ -156,6 +158,7 @@ fn two_emptied_nodes_of_five_may_start_before_the_others() {
 /// one command. The others need no other configuration and no restart. No append fails, all
 /// replicas are identical at the end, and the old directory is refused by all.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_lost_node_is_replaced_under_load() {
     let mut cluster = Cluster::start(3);
     let before = wait_until_agreed(&cluster, &[1, 2, 3]);

@@ -72,6 +72,7 @@ fn holds(node: &Node, shard: usize, end: usize) -> bool {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_backup_under_load_brings_an_erased_set_back() {
     let mut set = Cluster::new(3).shards(2).started();
     wait_until("all logs are open", || {

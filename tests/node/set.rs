@@ -39,6 +39,7 @@ fn expected(range: std::ops::Range<usize>) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn every_record_is_on_every_node_through_a_kill_and_a_restart() {
     let mut set = set().started();
     for shard in 0..3 {

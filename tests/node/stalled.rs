@@ -89,6 +89,7 @@ fn is_level(status: &Value) -> bool {
 
 /// Nor does it hold up the other log.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_stopped_process_costs_its_leader_no_memory_and_nobody_time() {
     let small = format!("log.max_block_bytes = 65536\nlink.initial_credit_bytes = {CREDIT}\n");
     let (mut set, producer) = set(&small);

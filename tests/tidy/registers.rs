@@ -33,7 +33,9 @@ fn commands() -> Vec<String> {
 
 /// Each test of a file as `path::name`, and whether even the gate leaves it out.
 fn tests_of(path: &str, text: &str) -> Vec<(String, bool)> {
-    let has_gate_tests = path.starts_with("tests/sim/") || path.contains("/src/");
+    let has_gate_tests = ["tests/sim/", "tests/node/", "/src/"]
+        .iter()
+        .any(|it| path.contains(it));
     let (mut tests, mut is_test, mut is_ignored) = (Vec::new(), false, false);
     for line in text.lines().map(str::trim) {
         is_test |= line == "#[test]";

@@ -118,6 +118,7 @@ fn torn_tail_of_every_length_and_every_subset_of_sectors() {
 /// Truncates a suffix longer than the write window. After a crash midway, recovery must see an
 /// unfinished truncation, not corruption.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_cut_longer_than_the_write_window_survives_a_crash_anywhere() {
     let config = Config {
         segment_bytes: 4 << 20,

@@ -265,6 +265,7 @@ fn a_hand_over_fails_no_append() {
 }
 
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_flapping_member_deposes_nobody() {
     runs(election::flapping, "flapping", 3);
 }

@@ -573,8 +573,8 @@ impl World {
         }
     }
 
-    /// A reader that resumes after a committed record may meet a node that is behind. That node must
-    /// not say `OutOfRange`, which tells the reader to seek back.
+    /// A reader that resumes after a committed record may meet a node that is behind. That node
+    /// must not say `OutOfRange`, which tells the reader to seek back.
     fn check_reader_ahead(&mut self, node: usize, offset: u64, epoch: u32, body: &Body) -> Checked {
         let Body::Error(error) = body else {
             return Ok(());

@@ -308,6 +308,7 @@ fn a_promoted_drill_copy_does_not_stop_the_primary() {
 
 /// B misses the removal of C, and hears from C first when it returns.
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_promoted_removed_cluster_does_not_stop_the_primary() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 1, 3], seed, trace))?;
@@ -334,6 +335,7 @@ fn a_promoted_removed_cluster_does_not_stop_the_primary() {
 /// A restarted primary goes on alone after 5 s, and takes no append if it hears of a promotion
 /// before that (repmgr 311). The promoted cluster is writable within 5 s (milvus 50871).
 #[test]
+#[ignore = "scripts/check runs it"]
 fn a_restarted_primary_asks_before_its_first_append() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 3], seed, trace))?;
