@@ -529,16 +529,11 @@ impl ReplicatedLog {
         }
     }
 
-    /// Deletes this node's copy. A former leader's last records may be on no other node.
+    /// Deletes this node's copy.
     fn delete(&mut self) {
         let cx = &mut self.cx;
-        let mut text = Message::CopyDeleted.meaning().to_owned();
-        let (from, end) = (cx.committed_offset, cx.log.end_offset());
-        if from < end {
-            // The checker in `chaos/history.rs` parses the range of records.
-            text += &format!(", records {from} to {end}: this node has not seen them committed");
-        }
-        cx.notice(Message::CopyDeleted, text);
+        let text = Message::CopyDeleted.meaning().to_owned();
+        cx.notice_emptying(Message::CopyDeleted, text);
         cx.log.delete();
         cx.committed_offset = Offset(0);
         self.appends.committed(BlockNo(0));

@@ -424,6 +424,33 @@ pub fn small_pool(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     Ok(world.finish())
 }
 
+/// A leader that is cut off writes records of its own, and returns behind the new leader's log
+/// start. Its log line must name the records that it drops.
+pub fn former_leader_behind_log_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = election::electing(seed, 3);
+    options.retention.trim_bytes = Some(2 * options.disk.segment_bytes);
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    world.run_for(300_000)?;
+    world.cut_off(LEADER, true);
+    let next = world.wait_for_other(LEADER, 20_000_000)?;
+    world.wait_for("the log to move on", |world| {
+        Ok(world.observe(next)?.log_start.0 > world.nodes[LEADER].image.end() + 10)
+    })?;
+    let status = world.observe(LEADER)?;
+    let (from, end) = (status.committed_offset, status.durable_offset);
+    world.cut_off(LEADER, false);
+    world.wait_for("a reset", |world| {
+        Ok(world.observe(LEADER)?.counters.resets > 0)
+    })?;
+    let line = world.process(LEADER).cut_line.clone();
+    let names_them = from < end && line.contains(&format!("records {from} to {end}"));
+    ensure(names_them, Name::AckedLost, || {
+        format!("records {from} to {end} are dropped with the line `{line}`")
+    })?;
+    world.give_back_and_rest()
+}
+
 /// A follower returns after the log has advanced by several times its retention. So does a follower
 /// with a blank disk.
 pub fn behind_log_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {

@@ -201,6 +201,12 @@ fn a_pool_below_what_may_be_kept_stops_nobody() {
 }
 
 #[test]
+fn a_former_leader_behind_the_log_start_names_what_it_drops() {
+    let name = "former_leader_behind_log_start";
+    runs(super::former_leader_behind_log_start, name, 3);
+}
+
+#[test]
 fn a_follower_behind_the_log_start_begins_anew() {
     let name = "behind_log_start";
     let sum = runs(super::behind_log_start, name, 6);

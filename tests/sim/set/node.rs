@@ -107,6 +107,8 @@ pub struct Process {
     pub timer_spins: (u64, u32),
     /// Committed blocks already reported to the checkers.
     pub told_committed: u64,
+    /// The last log line about blocks that it removed.
+    pub cut_line: String,
     /// A branch that has those blocks.
     pub branch_held: Option<u32>,
     /// When the shard wants its next timer event.
@@ -362,6 +364,7 @@ impl Node {
             stopped: false,
             timer_spins: (0, 0),
             told_committed: 0,
+            cut_line: String::new(),
             branch_held: None,
             timeout: None,
             has_failed_save: false,

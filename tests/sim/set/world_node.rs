@@ -22,6 +22,7 @@ use millrace::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult};
 use millrace::wire::body::{self, Body, ReplicateOk};
 use millrace::wire::code::Code;
 use millrace::wire::disks::starts_history;
+use millrace::wire::message::Message;
 
 /// Maximum actions per event. More means that the shard is looping.
 const ACTIONS_MAX: usize = 100_000;
@@ -132,6 +133,9 @@ impl World {
             }
             Action::Log(notice) => {
                 self.note(format_args!("n{node} logs: {}", notice.text));
+                if notice.message == Message::BlocksCut {
+                    self.process(node).cut_line = notice.text;
+                }
                 Ok(())
             }
             Action::Stopped => {

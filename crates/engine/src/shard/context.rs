@@ -144,6 +144,17 @@ impl Context {
         let notice = Notice { message, log, text };
         self.actions.push_back(Action::Log(notice));
     }
+
+    /// Says that the whole log is about to go. A former leader's last records may be on no other
+    /// node, so the line names them.
+    pub fn notice_emptying(&mut self, message: Message, mut text: String) {
+        let (from, end) = (self.committed_offset, self.log.end_offset());
+        if from < end {
+            // The checker in `chaos/history.rs` parses the range of records.
+            text += &format!(", records {from} to {end}: this node has not seen them committed");
+        }
+        self.notice(message, text);
+    }
 }
 
 /// The `Error` frame that tells a client why its request failed.

@@ -101,7 +101,7 @@ fn reset(cx: &mut Context, start: LogStart) {
     cx.counters.blocks_cut += cx.log.log_end().0 - cx.log.committed_end().0;
     let LogStart { block, offset, .. } = start;
     let text = format!("resetting to the leader's log start: block {block}, record {offset}");
-    cx.notice(Message::BlocksCut, text);
+    cx.notice_emptying(Message::BlocksCut, text);
     cx.log.reset(start);
 }
 
