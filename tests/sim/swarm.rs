@@ -85,8 +85,8 @@ fn swarm_of_resized_stars() {
     }
 }
 
-/// In this seed a voter's acks are delayed past its restart with a lost history. Its roster report
-/// then reaches a leader that still counts it. `scripts/mutants` says if the seed loses that race.
+/// In this seed a leader still counts a voter whose roster report says that its history is not
+/// whole. If a change makes the seed miss that moment, `scripts/mutants` fails.
 #[test]
 fn a_damaged_voter_settles_no_roster() {
     let script = |_, trace| seed::run(Wanted::ANY, 3144, trace);
