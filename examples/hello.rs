@@ -1,15 +1,15 @@
-//! The first program of `docs/start/guide.md`: appends a record, then prints its shard.
+//! The first program of `docs/start/guide.md`: appends two records, then prints their shard.
 
 use millrace::blocking::{Producer, Reader};
-use millrace::{NewRecord, ProducerConfig, ReaderConfig};
+use millrace::{ProducerConfig, ReaderConfig, RecordRef};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = std::env::var("MILLRACE_NODES").unwrap_or("127.0.0.1:7100".to_owned());
 
     let producer = Producer::connect(&nodes, &ProducerConfig::new())?;
-    let pending = producer.send(NewRecord::new("hello from Rust").shard(0))?;
-    let ack = pending.wait()?;
-    println!("stored at offset {}", ack.offset);
+    let records = ["hello", "from Rust"].map(|text| RecordRef::new(text).shard(0));
+    let acks = producer.send_many(records)?.wait()?;
+    println!("stored at offset {}", acks[0].offset);
     producer.finish()?;
 
     let mut reader = Reader::connect(&nodes, &ReaderConfig::new(0))?;

@@ -12,7 +12,7 @@
 //!
 //! ```no_run
 //! use futures_lite::StreamExt; // or the one of futures or tokio-stream
-//! use millrace::{NewRecord, Producer, ProducerConfig, Reader, ReaderConfig};
+//! use millrace::{Producer, ProducerConfig, Reader, ReaderConfig, RecordRef};
 //!
 //! async fn example() -> millrace::Result<()> {
 //!     let nodes = "10.0.0.1:7200,10.0.0.2:7200";
@@ -22,11 +22,10 @@
 //!     let ack = producer.send("hello".into()).await?.await?;
 //!     println!("stored at {ack}");
 //!
-//!     // Records that are sent without waiting share batches, which is much faster.
-//!     for number in 0..1000 {
-//!         let record = NewRecord::new(format!("reading {number}")).key("sensor-1");
-//!         producer.send(record).await?;
-//!     }
+//!     // Many records in one call are much faster.
+//!     let readings = Vec::from_iter((0..1000).map(|number| format!("reading {number}")));
+//!     let records = readings.iter().map(|text| RecordRef::new(text).key("sensor-1"));
+//!     producer.send_many(records).await?;
 //!     producer.finish().await?; // fails if any record failed
 //!
 //!     let reader = Reader::connect(nodes, &ReaderConfig::at(&ack).follow()).await?;
@@ -57,6 +56,7 @@
 //! | to | use |
 //! |---|---|
 //! | choose durability, compression and timeouts | [`ProducerConfig`] |
+//! | send at the highest rate | [`Producer::send_many`], [`Bulk`] |
 //! | append several records, all or none | [`Producer::transaction`] |
 //! | start at an offset or a time, or after a record | [`ReaderConfig`] |
 //! | see every acknowledged record (a linearizable read) | [`ReaderConfig::confirmed`] |
@@ -72,13 +72,15 @@
 #[cfg(feature = "client")]
 #[doc(inline)]
 pub use {
-    millrace_client::driver::tokio::{Pending, Producer, Reader, Transaction},
+    millrace_client::driver::tokio::{Pending, PendingBulk, Producer, Reader, Transaction},
     millrace_client::driver::{
         Ack, Addresses, ClientError as Error, Cursor, CursorSetting, Cursors, CursorsConfig,
         ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream,
     },
     millrace_client::transport::{Credentials, CredentialsError},
-    millrace_client::{Codec, Ends, Failure, NewRecord, RecordBatch, Start, merge, shard_of_key},
+    millrace_client::{
+        Bulk, Codec, Ends, Failure, NewRecord, RecordBatch, RecordRef, Start, merge, shard_of_key,
+    },
     millrace_wire::body::{MetadataOk, NodeAddress},
     millrace_wire::code::{Code, Retry},
     millrace_wire::record::Record,

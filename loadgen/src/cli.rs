@@ -97,7 +97,7 @@ enum Command {
     Catchup(CatchupArgs),
     /// Flood a node with wrong tokens and measure the cost to its other clients
     Tokens(TokensArgs),
-    /// Measure the gateway against the Rust client, and the cost of cursors
+    /// Measure the gateway against the Rust client, a shared producer, and the cost of cursors
     Reach(ReachArgs),
     /// Inject faults into nodes in network namespaces and check every answer that clients got
     Chaos(ChaosArgs),

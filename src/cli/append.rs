@@ -15,7 +15,7 @@ use clap::{Args, ValueEnum};
 use millrace::client::driver::blocking::{Pending, Producer};
 use millrace::client::driver::{Ack, ClientError, Expect, ProducerConfig};
 use millrace::client::json;
-use millrace::client::{Codec, Failure as Refused, NewRecord, text};
+use millrace::client::{Codec, Failure as Refused, NewRecord, RecordRef, text};
 use millrace::limits::EPOCH_MAX;
 use millrace::types::{Epoch, Level, ShardId, whole};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -93,18 +93,39 @@ impl Arguments {
         self.format == Format::Raw && !self.text
     }
 
-    /// The record of an input line. A blank line of JSON has none.
-    fn record(&self, mut line: Vec<u8>) -> Result<Option<NewRecord>, String> {
+    /// A line without what `--text` drops.
+    fn cleaned<'a>(&self, line: &'a [u8]) -> Result<&'a [u8], &'static str> {
         if self.text {
-            text::finish_line(&mut line)?;
+            return text::clean_line(line);
         }
+        Ok(line)
+    }
+
+    /// The record of an input line. A blank line of JSON has none.
+    fn record(&self, line: &[u8]) -> Result<Option<NewRecord>, String> {
+        let line = self.cleaned(line)?;
         let record = match self.format {
             Format::Raw => Some(NewRecord::new(line)),
-            Format::Json => json::parse(&line).map_err(|error| error.to_string())?,
+            Format::Json => json::parse(line).map_err(|error| error.to_string())?,
         };
-        let Some(mut record) = record else {
-            return Ok(None);
-        };
+        Ok(record.map(|record| self.completed(record)))
+    }
+
+    /// Passes the record of a line to `send`. A raw line becomes the value of `template` uncopied.
+    fn with_record<V>(
+        &self,
+        line: &[u8],
+        template: &NewRecord,
+        send: impl FnOnce(RecordRef<'_>) -> V,
+    ) -> Result<Option<V>, String> {
+        Ok(match self.format {
+            Format::Raw => Some(send(RecordRef::from(template).value(self.cleaned(line)?))),
+            Format::Json => self.record(line)?.map(|record| send((&record).into())),
+        })
+    }
+
+    /// Adds the key, the labels and the shard that the flags give.
+    fn completed(&self, mut record: NewRecord) -> NewRecord {
         if let Some(key) = &self.key
             && record.key.is_empty()
         {
@@ -115,7 +136,7 @@ impl Arguments {
         }
         let unkeyed = (record.key.is_empty() && self.key.is_none()).then_some(ShardId(0));
         record.shard = self.shard.map(ShardId).or(record.shard).or(unkeyed);
-        Ok(Some(record))
+        record
     }
 }
 
@@ -246,14 +267,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Format::Raw => batch_bytes,
         Format::Json => json::max_line_bytes(batch_bytes),
     };
-    let lines = || Lines::of_standard_input(most, arguments.text);
+    let lines = || Lines::new(io::stdin(), most, arguments.text);
     if let Some(offset) = arguments.if_offset {
-        return append_if(arguments, &producer, &lines(), offset);
+        return append_if(arguments, &producer, &mut lines(), offset);
     }
     catch_signals();
-    let lines = lines();
+    let mut lines = lines();
     let mut counts = Counts::default();
-    let waiting = send_lines(arguments, &producer, &lines, &mut counts);
+    let waiting = send_lines(arguments, &producer, &mut lines, &mut counts);
     // Closing the producer resolves all pending appends.
     let closing = thread::spawn(move || producer.close());
     wait_for_rest(waiting, &mut counts);
@@ -265,7 +286,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let mut rest = "";
     // Even if all batches succeeded, a line may have been skipped or an offset not printed.
-    if counts.any_bad() && !count_rest(arguments.format, &lines, &mut counts) {
+    if counts.any_bad() && !count_rest(arguments.format, &mut lines, &mut counts) {
         rest = " (plus any further input)";
     }
     if counts.any_bad() {
@@ -331,7 +352,7 @@ fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
 fn append_if(
     arguments: &Arguments,
     producer: &Producer,
-    lines: &Lines,
+    lines: &mut Lines,
     offset: u64,
 ) -> Result<ExitCode, Failure> {
     let refuse = |why: String| Failure::Failed(format!("nothing was appended: {why}"));
@@ -360,7 +381,7 @@ fn append_if(
         number += 1;
         if number == 1
             && arguments.is_raw()
-            && let Some(cause) = text::oddity(&line, true)
+            && let Some(cause) = text::oddity(line, true)
         {
             warn_of_windows(number, cause);
         }
@@ -386,12 +407,13 @@ fn warn_of_windows(number: u64, cause: &str) {
 fn send_lines(
     arguments: &Arguments,
     producer: &Producer,
-    lines: &Lines,
+    lines: &mut Lines,
     counts: &mut Counts,
 ) -> VecDeque<Pending> {
     let mut waiting: VecDeque<Pending> = VecDeque::new();
     let mut number = 0_u64;
     let mut may_warn = arguments.is_raw();
+    let template = arguments.completed(NewRecord::default());
     loop {
         // Outcomes are reported in the order of the lines.
         while let Some(outcome) = waiting.front().and_then(Pending::poll) {
@@ -423,20 +445,20 @@ fn send_lines(
             Next::End => return waiting,
         };
         number += 1;
-        if may_warn && let Some(cause) = text::oddity(&line, number == 1) {
+        if may_warn && let Some(cause) = text::oddity(line, number == 1) {
             may_warn = false;
             warn_of_windows(number, cause);
         }
         let len = line.len();
-        let record = match arguments.record(line) {
-            Ok(Some(record)) => record,
+        let sent = match arguments.with_record(line, &template, |it| producer.send_ref(it)) {
+            Ok(Some(sent)) => sent,
             Ok(None) => continue,
             Err(error) => {
                 counts.refuse(format!("line {number}: {error}"));
                 return waiting;
             }
         };
-        match producer.send(record) {
+        match sent {
             Ok(pending) => waiting.push_back(pending),
             Err(error @ ClientError::Failed(Refused::TooLarge { .. })) => {
                 counts.refuse(format!("line {number} has {len} bytes: {error}"));
@@ -450,11 +472,11 @@ fn send_lines(
 }
 
 /// Counts the lines that were not sent. Returns false if the input does not end within `REST`.
-fn count_rest(format: Format, lines: &Lines, counts: &mut Counts) -> bool {
+fn count_rest(format: Format, lines: &mut Lines, counts: &mut Counts) -> bool {
     let until = Instant::now() + REST;
     while Instant::now() < until && !is_interrupted() {
         match lines.next(IDLE) {
-            Next::Line(Line::Whole(line)) if format == Format::Json && json::is_blank(&line) => {}
+            Next::Line(Line::Whole(line)) if format == Format::Json && json::is_blank(line) => {}
             Next::Line(line) => counts.failed += u64::from(!matches!(line, Line::Failed(_))),
             Next::End => return true,
             Next::Waiting => {}

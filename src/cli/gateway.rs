@@ -8,6 +8,7 @@ use super::{Failure, MS_MOST};
 use clap::Args;
 use millrace::gateway::{self, Settings};
 use millrace::transport::pem;
+use millrace::types::whole;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -39,6 +40,9 @@ pub(super) struct Arguments {
     /// How long one batch or one read may take, milliseconds.
     #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
     timeout_ms: u64,
+    /// Threads that serve requests. Raise it if the gateway keeps one CPU busy.
+    #[arg(long, default_value_t = 1, value_parser = whole(1_u16, 64))]
+    threads: u16,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
@@ -60,6 +64,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         timeout: Duration::from_millis(arguments.timeout_ms),
         token: token.transpose()?,
         hosts: arguments.hosts.clone(),
+        threads: arguments.threads.into(),
     };
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let port = bind(&arguments.listen, settings.token.is_some())?;

@@ -1,25 +1,25 @@
-//! Reads input lines ahead on a separate thread, in bounded memory.
+//! Reads the input ahead on a separate thread, and splits it into lines in bounded memory.
 //!
-//! A line above the record limit is reported at once and skipped to its end. So input without
-//! newlines takes no more memory than one line.
+//! A line is copied only if it lies in several pieces of the input. A line above the record limit
+//! is reported at once and skipped to its end. So input without newlines takes no more memory than
+//! one line.
 
 use millrace::client::text::Decoder;
-use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, Read};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::io::{self, Read};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Limit on queued lines.
-const LINES: usize = 4096;
-/// Limit on queued bytes. One line of any size always fits.
-const LINES_BYTES: usize = 8 << 20;
+/// Bytes of one read: what a pipe holds by default.
+const PIECE_BYTES: usize = 64 << 10;
+/// Limit on the pieces that are read ahead.
+const PIECES: usize = 16;
 
 /// One line, without its newline.
 #[derive(Debug)]
-pub(super) enum Line {
+pub(super) enum Line<'a> {
     /// A line within the length limit.
-    Whole(Vec<u8>),
+    Whole(&'a [u8]),
     /// A line above the length limit.
     TooLong {
         /// The bound, bytes.
@@ -31,203 +31,107 @@ pub(super) enum Line {
 
 /// The result of waiting for a line.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum Next<'a> {
     /// A line.
-    Line(Line),
-    /// No line arrived before the timeout.
+    Line(Line<'a>),
+    /// No line is complete yet.
     Waiting,
     /// The input has ended.
     End,
 }
 
-#[derive(Debug, Default)]
-struct Queue {
-    lines: VecDeque<Line>,
-    bytes: usize,
-    /// The input has ended.
-    ended: bool,
-    /// Nobody takes lines any more.
-    abandoned: bool,
-}
-
-#[derive(Debug, Default)]
-struct Shared {
-    queue: Mutex<Queue>,
-    /// Signals that the queue changed, the input ended, or the consumer is gone.
-    changed: Condvar,
-}
-
 /// Lines that are read ahead.
 #[derive(Debug)]
-pub(super) struct Lines(Arc<Shared>);
+pub(super) struct Lines {
+    pieces: Receiver<io::Result<Vec<u8>>>,
+    most: usize,
+    /// The current piece, and how much of it is split.
+    piece: Vec<u8>,
+    used: usize,
+    /// The start of the next line, from earlier pieces.
+    begun: Vec<u8>,
+    /// The last line that was joined from several pieces.
+    joined: Vec<u8>,
+    /// Whether the current line was reported as too long.
+    is_skipping: bool,
+}
 
 impl Lines {
-    /// Reads standard input; lines of `most` bytes at most. With `is_text` it is decoded first.
-    pub(super) fn of_standard_input(most: usize, is_text: bool) -> Lines {
-        let shared = Arc::new(Shared::default());
-        let reader = Arc::clone(&shared);
-        thread::spawn(move || {
-            let mut input = io::stdin().lock();
-            if is_text {
-                reader.read_all(&mut BufReader::new(Decoded::new(input)), most);
-            } else {
-                reader.read_all(&mut input, most);
-            }
-        });
-        Lines(shared)
+    /// Reads lines of `most` bytes at most. With `is_text` the input is decoded first.
+    pub(super) fn new(input: impl Read + Send + 'static, most: usize, is_text: bool) -> Lines {
+        let (sender, pieces) = sync_channel(PIECES);
+        thread::spawn(move || read_all(input, is_text.then(Decoder::default), &sender));
+        Lines {
+            pieces,
+            most,
+            piece: Vec::new(),
+            used: 0,
+            begun: Vec::new(),
+            joined: Vec::new(),
+            is_skipping: false,
+        }
     }
 
     /// The next line. Blocks for at most `wait`.
-    pub(super) fn next(&self, wait: Duration) -> Next {
-        let until = Instant::now() + wait;
-        let mut queue = self.0.lock();
-        loop {
-            if let Some(line) = queue.lines.pop_front() {
-                queue.bytes -= line.len();
-                self.0.changed.notify_one();
-                return Next::Line(line);
-            }
-            if queue.ended {
-                return Next::End;
-            }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Next::Waiting;
-            }
-            let waited = self.0.changed.wait_timeout(queue, left);
-            queue = waited.expect("nobody panics under the lock").0;
-        }
-    }
-}
-
-impl Drop for Lines {
-    fn drop(&mut self) {
-        self.0.lock().abandoned = true;
-        self.0.changed.notify_one();
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("nobody panics under the lock")
-    }
-
-    /// Reads until the input ends or the consumer is gone. Blocks while the queue is full.
-    fn read_all(&self, input: &mut impl BufRead, most: usize) {
-        loop {
-            let line = match read_line(input, most) {
-                Ok(None) => break,
-                Ok(Some(line)) => line,
-                Err(error) => Line::Failed(error),
+    pub(super) fn next(&mut self, wait: Duration) -> Next<'_> {
+        if self.used == self.piece.len() {
+            self.piece = match self.pieces.recv_timeout(wait) {
+                Ok(Ok(piece)) => piece,
+                Ok(Err(error)) => {
+                    self.begun.clear();
+                    return Next::Line(Line::Failed(error));
+                }
+                Err(RecvTimeoutError::Timeout) => return Next::Waiting,
+                Err(RecvTimeoutError::Disconnected) if self.begun.is_empty() => return Next::End,
+                // The last line needs no newline.
+                Err(RecvTimeoutError::Disconnected) => vec![b'\n'],
             };
-            let (is_long, is_last) = match line {
-                Line::Whole(_) => (false, false),
-                Line::TooLong { .. } => (true, false),
-                Line::Failed(_) => (false, true),
-            };
-            if !self.give(line) || is_last {
-                break;
-            }
-            if is_long && let Err(error) = skip_line(input) {
-                self.give(Line::Failed(error));
-                break;
-            }
+            self.used = 0;
         }
-        self.lock().ended = true;
-        self.changed.notify_one();
-    }
-
-    /// Waits for room; false if nobody takes lines any more.
-    fn give(&self, line: Line) -> bool {
-        let mut queue = self.lock();
-        let full = |queue: &Queue| {
-            let bytes = queue.bytes + line.len() > LINES_BYTES && !queue.lines.is_empty();
-            queue.lines.len() >= LINES || bytes
-        };
-        while full(&queue) && !queue.abandoned {
-            let waited = self.changed.wait(queue);
-            queue = waited.expect("nobody panics under the lock");
+        let rest = &self.piece[self.used..];
+        let end = memchr::memchr(b'\n', rest);
+        let (part, is_complete) = (&rest[..end.unwrap_or(rest.len())], end.is_some());
+        self.used += part.len() + usize::from(is_complete);
+        if self.is_skipping {
+            self.is_skipping = !is_complete;
+            return Next::Waiting;
         }
-        queue.bytes += line.len();
-        queue.lines.push_back(line);
-        self.changed.notify_one();
-        !queue.abandoned
-    }
-}
-
-impl Line {
-    /// The bytes that this line holds in memory.
-    fn len(&self) -> usize {
-        match self {
-            Line::Whole(line) => line.len(),
-            Line::TooLong { .. } | Line::Failed(_) => 0,
+        if self.begun.len() + part.len() > self.most {
+            self.begun.clear();
+            self.is_skipping = !is_complete;
+            return Next::Line(Line::TooLong { most: self.most });
         }
-    }
-}
-
-/// An input as UTF-8 with plain newlines.
-struct Decoded<R> {
-    input: R,
-    decoder: Decoder,
-    ready: VecDeque<u8>,
-    has_ended: bool,
-}
-
-impl<R> Decoded<R> {
-    fn new(input: R) -> Decoded<R> {
-        Decoded {
-            input,
-            decoder: Decoder::default(),
-            ready: VecDeque::new(),
-            has_ended: false,
+        if is_complete && self.begun.is_empty() {
+            return Next::Line(Line::Whole(part));
         }
-    }
-}
-
-impl<R: BufRead> Read for Decoded<R> {
-    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        while self.ready.is_empty() && !self.has_ended {
-            let bytes = self.input.fill_buf()?;
-            let len = bytes.len();
-            self.has_ended = len == 0;
-            self.ready = self.decoder.decode(bytes, self.has_ended).into();
-            self.input.consume(len);
+        self.begun.extend_from_slice(part);
+        if !is_complete {
+            return Next::Waiting;
         }
-        self.ready.read(to)
+        self.joined = std::mem::take(&mut self.begun);
+        Next::Line(Line::Whole(&self.joined))
     }
 }
 
-/// The next line, or `None` at the end of the input. Leaves the rest of an overlong line unread.
-fn read_line(input: &mut impl BufRead, most: usize) -> io::Result<Option<Line>> {
-    let mut line = Vec::new();
-    // One extra byte for the newline.
-    let bound = most as u64 + 1;
-    if input.by_ref().take(bound).read_until(b'\n', &mut line)? == 0 {
-        return Ok(None);
-    }
-    line.pop_if(|last| *last == b'\n');
-    if line.len() > most {
-        return Ok(Some(Line::TooLong { most }));
-    }
-    Ok(Some(Line::Whole(line)))
-}
-
-/// Reads up to the end of a line and keeps nothing of it.
-fn skip_line(input: &mut impl BufRead) -> io::Result<()> {
+/// Reads until the input ends or the consumer is gone. Blocks while the queue is full.
+fn read_all(
+    mut input: impl Read,
+    mut decoder: Option<Decoder>,
+    pieces: &SyncSender<io::Result<Vec<u8>>>,
+) {
+    let mut buffer = vec![0; PIECE_BYTES];
     loop {
-        let bytes = match input.fill_buf() {
-            Ok(bytes) => bytes,
+        let count = match input.read(&mut buffer) {
+            Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
+            Err(error) => return drop(pieces.send(Err(error))),
         };
-        let end = bytes.iter().position(|byte| *byte == b'\n');
-        let (used, over) = match end {
-            Some(at) => (at + 1, true),
-            None => (bytes.len(), bytes.is_empty()),
+        let piece = match &mut decoder {
+            Some(decoder) => decoder.decode(&buffer[..count], count == 0),
+            None => buffer[..count].to_vec(),
         };
-        input.consume(used);
-        if over {
-            return Ok(());
+        if pieces.send(Ok(piece)).is_err() || count == 0 {
+            return;
         }
     }
 }
@@ -235,59 +139,60 @@ fn skip_line(input: &mut impl BufRead) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
-    fn all(text: &[u8], most: usize) -> Vec<String> {
-        let shared = Arc::new(Shared::default());
-        let lines = Lines(Arc::clone(&shared));
-        let mut input = io::BufReader::with_capacity(3, text);
-        shared.read_all(&mut input, most);
+    const LONG: &str = "TooLong { most: 4 }";
+
+    /// Gives at most so many bytes at a time.
+    struct Trickle(io::Cursor<String>, u64);
+
+    impl Read for Trickle {
+        fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+            self.0.by_ref().take(self.1).read(to)
+        }
+    }
+
+    fn all(text: &str, piece: u64) -> Vec<String> {
+        let mut lines = Lines::new(Trickle(io::Cursor::new(text.into()), piece), 4, false);
         let mut said = Vec::new();
         loop {
-            match lines.next(Duration::ZERO) {
-                Next::Line(Line::Whole(line)) => {
-                    said.push(String::from_utf8(line).expect("text"));
-                }
+            match lines.next(Duration::from_secs(1)) {
+                Next::Line(Line::Whole(line)) => said.push(String::from_utf8_lossy(line).into()),
                 Next::Line(line) => said.push(format!("{line:?}")),
-                Next::Waiting => panic!("the input has ended"),
+                Next::Waiting => assert!(lines.begun.len() <= 4),
                 Next::End => return said,
             }
         }
     }
 
-    #[test]
-    fn lines_are_whole_up_to_the_bound_and_skipped_above_it() {
-        let long = "TooLong { most: 4 }";
-        assert_eq!(all(b"", 4), [""; 0]);
-        assert_eq!(all(b"\n", 4), [""]);
-        assert_eq!(all(b"1234\n1234", 4), ["1234", "1234"]);
-        assert_eq!(
-            all(b"12345\nab\n123456789\n\nc", 4),
-            [long, "ab", long, "", "c"]
-        );
-        assert_eq!(all(b"12345", 4), [long]);
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+        #[test]
+        fn lines_are_whole_up_to_the_bound_and_skipped_above_it(
+            text in "[abc\n]{0,30}",
+            piece in 1..12_u64,
+        ) {
+            let expected = text.lines().map(|line| if line.len() > 4 { LONG } else { line });
+            assert_eq!(all(&text, piece), Vec::from_iter(expected));
+        }
     }
 
-    /// The reader thread waits for the consumer.
     #[test]
     fn no_more_than_the_bound_waits() {
-        let shared = Arc::new(Shared::default());
-        let lines = Lines(Arc::clone(&shared));
-        let one = [vec![b'x'; 1 << 20], vec![b'\n']].concat();
-        let reader = thread::spawn(move || {
-            let input = one.repeat(32);
-            shared.read_all(&mut &input[..], 1 << 20);
-        });
-        let until = Instant::now() + Duration::from_secs(30);
-        while lines.0.lock().bytes < LINES_BYTES {
-            assert!(Instant::now() < until, "nothing is read");
-            thread::sleep(Duration::from_millis(1));
+        struct Endless(std::sync::mpsc::Sender<usize>);
+        impl Read for Endless {
+            fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+                self.0.send(to.len()).unwrap();
+                Ok(to.len())
+            }
         }
+        let (sender, reads) = std::sync::mpsc::channel();
+        let lines = Lines::new(Endless(sender), 4, false);
+        assert_eq!(reads.iter().take(PIECES + 1).count(), PIECES + 1);
         thread::sleep(Duration::from_millis(50));
-        assert_eq!(lines.0.lock().bytes, LINES_BYTES);
-        for _ in 0..32 {
-            assert!(matches!(lines.next(Duration::from_secs(30)), Next::Line(_)));
-        }
-        assert!(matches!(lines.next(Duration::from_secs(30)), Next::End));
-        reader.join().expect("it ends");
+        drop(lines);
+        assert_eq!(reads.iter().count(), 0);
     }
 }

@@ -635,3 +635,28 @@ fn a_follow_ends_when_its_leader_has_lost_its_majority() {
     }
     read_until(&mut stream, "event: failure");
 }
+
+#[test]
+fn several_threads_store_each_body_once_and_in_order() {
+    let node = Cluster::of_star(1, 1, 2).founded();
+    let gateway = Gateway::with(&node, "--threads 3");
+    let http = &gateway.http;
+    // From one line to several batches.
+    let body = |count: usize| numbered(count).replace('\n', &format!(" of {count}\n"));
+    let counts = [1, 2, 300, 2000];
+    std::thread::scope(|scope| {
+        for count in counts {
+            scope.spawn(move || {
+                for _ in 0..5 {
+                    assert_eq!(http.post(SHARD, body(count)).json(200)["records"], count);
+                }
+            });
+        }
+    });
+    let all = all_lines(http);
+    for count in counts {
+        let end = format!(" of {count}\n");
+        let own = all.split_inclusive('\n').filter(|it| it.ends_with(&end));
+        assert!(String::from_iter(own) == body(count).repeat(5), "{count}");
+    }
+}

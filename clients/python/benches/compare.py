@@ -1,7 +1,7 @@
 """Compares both Python interfaces with the Rust client, in interleaved rounds.
 
-Each client sends records of 100 bytes to shard 0, one call each, and reads them back one by one.
-The times include connecting. Nothing else may append to that shard.
+Each client sends records of 100 bytes to shard 0 and reads them back: one in each call, or in lists
+of 1,000. The times include connecting. Nothing else may append to that shard.
 """
 
 import argparse
@@ -9,17 +9,34 @@ import asyncio
 import statistics
 import subprocess
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 
 import millrace
 
 VALUE = b"x" * 100
+LIST = 1000
 PARTS = {"send": slice(0, 1), "read": slice(1, 2), "both": slice(0, 2)}
 
 
-def rust(program: str, nodes: str, records: int) -> tuple[float, float]:
-    send, read = subprocess.check_output([program, nodes, str(records)]).split()
-    return float(send), float(read)
+def rust(program: str, nodes: str, records: int, *calls: str) -> list[float]:
+    return [float(subprocess.check_output([program, nodes, str(records), it])) for it in calls]
+
+
+def lists(nodes: str, records: int) -> tuple[float, float]:
+    start = time.perf_counter()
+    with millrace.Producer(nodes) as producer:
+        first = producer.send(VALUE, shard=0)
+        for done in range(1, records, LIST):
+            producer.send_many([VALUE] * min(LIST, records - done), shard=0)
+    sent = time.perf_counter()
+    size = 0
+    with millrace.Reader(nodes, shard=0, offset=first.result().offset) as reader:
+        while some := reader.read_many(LIST):
+            for record in some:
+                size += len(record.value)
+    assert size == records * len(VALUE)
+    return sent - start, time.perf_counter() - sent
 
 
 def blocking(nodes: str, records: int) -> tuple[float, float]:
@@ -60,11 +77,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9)
     flags = parser.parse_args()
 
-    times: dict[str, list[Sequence[float]]] = {"Rust": [], "blocking": [], "asyncio": []}
+    load = (flags.nodes, flags.records)
+    times = defaultdict[str, list[Sequence[float]]](list)
     for _ in range(flags.rounds):
-        times["Rust"].append(rust(flags.program, flags.nodes, flags.records))
-        times["blocking"].append(blocking(flags.nodes, flags.records))
-        times["asyncio"].append(asyncio.run(aio(flags.nodes, flags.records)))
+        times["Rust"].append(rust(flags.program, *load, "send", "next_record"))
+        times["Rust bulk"].append(rust(flags.program, *load, "send_many", "next_batch"))
+        times["lists"].append(lists(*load))
+        times["blocking"].append(blocking(*load))
+        times["asyncio"].append(asyncio.run(aio(*load)))
 
     print("median seconds, and the ratio to Rust in the same round: median (least to most)")
     for name, rounds in times.items():

@@ -7,8 +7,10 @@ use millrace::{NewRecord, ShardId};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{
-    IntoPyDict, PyBool, PyByteArray, PyBytes, PyDict, PyInt, PyMapping, PyMemoryView, PyString,
+    IntoPyDict, PyBool, PyByteArray, PyBytes, PyDict, PyInt, PyIterator, PyMapping, PyMemoryView,
+    PyString,
 };
+use std::borrow::Cow;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -62,29 +64,57 @@ pub fn text(name: &str, value: &Any<'_>) -> PyResult<String> {
         .map_err(|_| wrong_type(name, value, "a str"))
 }
 
-pub fn bytes(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
+/// The bytes of a str or of any buffer. Only those that cannot change are borrowed.
+#[inline]
+pub fn data<'a>(name: &str, value: &'a Any<'_>) -> PyResult<Cow<'a, [u8]>> {
     if let Ok(bytes) = value.cast::<PyBytes>() {
-        Ok(bytes.as_bytes().to_vec())
+        Ok(bytes.as_bytes().into())
     } else if let Ok(text) = value.cast::<PyString>() {
-        Ok(text.to_str()?.into())
+        Ok(text.to_str()?.as_bytes().into())
     } else if let Ok(array) = value.cast::<PyByteArray>() {
-        Ok(array.to_vec())
-    } else if value.is_instance_of::<PyMemoryView>() {
-        bytes(name, &value.call_method0("tobytes")?)
+        Ok(array.to_vec().into())
     } else {
-        let wanted = "bytes, bytearray, memoryview or str";
-        Err(wrong_type(name, value, wanted))
+        buffer(name, value).map(Cow::Owned)
     }
 }
 
-pub fn new_record(
-    value: &Any<'_>,
+/// The stable interface of Python 3.10 reaches a buffer only through a memoryview.
+fn buffer(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
+    if value.is_instance_of::<PyMemoryView>() {
+        return bytes(name, &value.call_method0("tobytes")?);
+    }
+    let wrong = || wrong_type(name, value, "bytes, a str, or a buffer such as an array");
+    let view = PyMemoryView::from(value).map_err(|_| wrong())?;
+    // NumPy's numbers are buffers too, and its arrays of objects are buffers of addresses.
+    let is_number = view.getattr("ndim")?.eq(0)? && value.hasattr("__float__")?;
+    if is_number || view.getattr("format")?.to_string().ends_with('O') {
+        return Err(wrong());
+    }
+    buffer(name, &view)
+}
+
+pub fn bytes(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
+    data(name, value).map(Cow::into_owned)
+}
+
+/// The items of a list or of another iterable. A str or a dict is taken for a mistake.
+pub fn items<'py>(name: &str, all: &Any<'py>) -> PyResult<Bound<'py, PyIterator>> {
+    let wrong = || wrong_type(name, all, "a list with one item for each record");
+    let is_one = all.is_instance_of::<PyString>() || all.is_instance_of::<PyBytes>();
+    if is_one || all.is_instance_of::<PyDict>() {
+        return Err(wrong());
+    }
+    all.try_iter().map_err(|_| wrong())
+}
+
+/// A record with everything but its value.
+pub fn template(
     key: Option<&Any<'_>>,
     labels: Option<&Any<'_>>,
     timestamp_us: Option<&Any<'_>>,
     shard: Option<&Any<'_>>,
 ) -> PyResult<NewRecord> {
-    let mut record = NewRecord::new(bytes("value", value)?);
+    let mut record = NewRecord::new([]);
     record.shard = optional("shard", shard)?.map(ShardId);
     record.timestamp_us = timestamp_us.map(times::of_record).transpose()?;
     if let Some(key) = key {

@@ -6,7 +6,7 @@
 
 use crate::call::{Step, poll_now, start};
 use crate::problem::Problem;
-use crate::process::{Local, lock};
+use crate::process::{CLOSED, Local, NOT_CONNECTED, lock};
 use crate::values::Ack;
 use crate::watch::Board;
 use millrace::{Error, ErrorKind, Failure};
@@ -20,16 +20,21 @@ use tokio::task::JoinHandle;
 /// The list of entries is not swept below this length.
 const SWEEP_MIN: usize = 256;
 
+/// The ack of each record; a transaction has one.
+type Acks = Result<Arc<[Ack]>, Problem>;
+
 pub enum Progress {
     Queued(millrace::Pending),
-    Committing(JoinHandle<Result<Ack, Problem>>),
-    Done(Result<Ack, Problem>),
+    /// With its number of records.
+    QueuedBulk(millrace::PendingBulk, usize),
+    Committing(JoinHandle<Acks>),
+    Done(Acks),
 }
 
 /// Only the holder of the lock polls, so no waiter loses its wake-up to another one.
 type Entry = tokio::sync::Mutex<Progress>;
 
-/// The future outcome of a record or a transaction.
+/// The future outcome of a record, a list of records or a transaction.
 #[pyclass(frozen, module = "millrace._native")]
 pub struct Outcome(Local<(Arc<Ledger>, Arc<Entry>)>);
 
@@ -42,7 +47,13 @@ impl Outcome {
 
     fn get(&self, py: Python<'_>) -> Step {
         let (ledger, entry) = self.0.get()?.clone();
-        start(py, async move { ledger.outcome(&entry).await })
+        start(py, async move { Ok(ledger.outcome(&entry).await?[0]) })
+    }
+
+    fn get_all(&self, py: Python<'_>) -> Step {
+        let (ledger, entry) = self.0.get()?.clone();
+        let acks = async move { Ok(ledger.outcome(&entry).await?.to_vec()) };
+        start(py, acks)
     }
 }
 
@@ -89,6 +100,12 @@ impl Ledger {
         self.producer.get()?.upgrade()
     }
 
+    /// An empty bulk of the Rust client.
+    pub fn bulk(&self) -> Result<millrace::Bulk, Problem> {
+        let producer = self.producer.get().ok_or(NOT_CONNECTED)?;
+        Ok(producer.upgrade().ok_or(CLOSED)?.bulk())
+    }
+
     pub fn add(self: &Arc<Self>, progress: Progress) -> Outcome {
         let entry = Arc::new(Entry::new(progress));
         let mut entries = lock(&self.entries);
@@ -101,12 +118,9 @@ impl Ledger {
     }
 
     /// Converts an outcome. A failure comes back to `dropped` unless Python raises it.
-    pub fn watched(
-        self: &Arc<Self>,
-        outcome: millrace::Result<millrace::Ack>,
-    ) -> Result<Ack, Problem> {
-        let watched = |error| Problem::watched(error, Arc::clone(self));
-        outcome.map(Ack::from).map_err(watched)
+    pub fn watched(self: &Arc<Self>, outcome: millrace::Result<millrace::Ack>) -> Acks {
+        let ack = outcome.map_err(|error| Problem::watched(error, Arc::clone(self), 1))?;
+        Ok(Arc::new([ack.into()]))
     }
 
     /// Takes the failure of `count` records that nobody can see any more.
@@ -118,11 +132,15 @@ impl Ledger {
         self.board.post(self.id, error, count);
     }
 
-    async fn outcome(self: &Arc<Self>, entry: &Entry) -> Result<Ack, Problem> {
+    async fn outcome(self: &Arc<Self>, entry: &Entry) -> Acks {
         let mut progress = entry.lock().await;
         loop {
             *progress = Progress::Done(match &mut *progress {
                 Progress::Queued(pending) => self.watched(pending.await),
+                Progress::QueuedBulk(pending, records) => match pending.await {
+                    Ok(acks) => Ok(acks.into_iter().map(Ack::from).collect()),
+                    Err(error) => Err(Problem::watched(error, Arc::clone(self), *records)),
+                },
                 Progress::Committing(task) => {
                     let panicked = |_| self.watched(Err(Failure::Unknown.into()));
                     task.await.unwrap_or_else(panicked)
@@ -132,7 +150,7 @@ impl Ledger {
         }
     }
 
-    fn peek(self: &Arc<Self>, entry: &Entry) -> Poll<Result<Ack, Problem>> {
+    fn peek(self: &Arc<Self>, entry: &Entry) -> Poll<Acks> {
         poll_now(&mut pin!(self.outcome(entry)))
     }
 
@@ -145,9 +163,9 @@ impl Ledger {
     pub fn post_held(self: &Arc<Self>) {
         for entry in self.held() {
             if let Poll::Ready(Err(problem)) = self.peek(&entry)
-                && let Some(error) = problem.unseen()
+                && let Some((error, records)) = problem.unseen()
             {
-                self.board.post(self.id, error, 1);
+                self.board.post(self.id, error, records);
             }
         }
     }

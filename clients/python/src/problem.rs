@@ -19,6 +19,7 @@ pub struct Reported {
     was_raised: AtomicBool,
     /// Gets the error if Python never does.
     ledger: Option<Arc<Ledger>>,
+    records: usize,
 }
 
 impl Drop for Reported {
@@ -26,30 +27,31 @@ impl Drop for Reported {
         if let Some(ledger) = &self.ledger
             && !*self.was_raised.get_mut()
         {
-            ledger.dropped(Arc::clone(&self.error), 1);
+            ledger.dropped(Arc::clone(&self.error), self.records);
         }
     }
 }
 
 impl Problem {
-    fn client(error: Arc<Error>, ledger: Option<Arc<Ledger>>) -> Problem {
+    fn client(error: Arc<Error>, ledger: Option<Arc<Ledger>>, records: usize) -> Problem {
         Problem::Client(Arc::new(Reported {
             error,
             was_raised: AtomicBool::new(false),
             ledger,
+            records,
         }))
     }
 
-    /// The failure of a record in `ledger`.
-    pub fn watched(error: Error, ledger: Arc<Ledger>) -> Problem {
-        Problem::client(Arc::new(error), Some(ledger))
+    /// The failure of records in `ledger`.
+    pub fn watched(error: Error, ledger: Arc<Ledger>, records: usize) -> Problem {
+        Problem::client(Arc::new(error), Some(ledger), records)
     }
 
-    /// The client's error, unless Python has got it, or a clone of it, as an exception.
-    pub fn unseen(&self) -> Option<Arc<Error>> {
+    /// The client's error and its number of records, unless Python has raised it or a clone of it.
+    pub fn unseen(&self) -> Option<(Arc<Error>, usize)> {
         match self {
             Problem::Client(it) if !it.was_raised.load(Ordering::Relaxed) => {
-                Some(Arc::clone(&it.error))
+                Some((Arc::clone(&it.error), it.records))
             }
             _ => None,
         }
@@ -116,7 +118,7 @@ impl From<Error> for Problem {
 
 impl From<Arc<Error>> for Problem {
     fn from(error: Arc<Error>) -> Problem {
-        Problem::client(error, None)
+        Problem::client(error, None, 0)
     }
 }
 

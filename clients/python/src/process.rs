@@ -79,6 +79,10 @@ pub fn runtime(_: Python<'_>) -> PyResult<Handle> {
     Ok(handle)
 }
 
+pub const NOT_CONNECTED: Problem =
+    Problem::Closed("this client is not connected; fix: use `async with`, or await its connect()");
+pub const CLOSED: Problem = Problem::Closed("this client is closed; fix: create a new one");
+
 /// The stages of a client's life.
 pub enum Stage<T> {
     New,
@@ -101,12 +105,8 @@ impl<T> Stage<T> {
     pub fn client(&mut self) -> Result<&mut T, Problem> {
         match self {
             Stage::Open(client) => Ok(client),
-            Stage::New => Err(Problem::Closed(
-                "this client is not connected; fix: use `async with`, or await its connect()",
-            )),
-            Stage::Closed => Err(Problem::Closed(
-                "this client is closed; fix: create a new one",
-            )),
+            Stage::New => Err(NOT_CONNECTED),
+            Stage::Closed => Err(CLOSED),
         }
     }
 }

@@ -1,12 +1,14 @@
 //! The producer and its transactions. `ledger.rs` has the outcomes of their records.
 
-use crate::arguments::{Any, Settings, With, addresses, new_record, number, optional, seconds};
+use crate::arguments::{
+    Any, Settings, With, addresses, bytes, data, items, number, optional, seconds, template,
+};
 use crate::call::{Step, poll_now, spawn, start};
 use crate::ledger::{Ledger, Progress};
 use crate::problem::{Problem, invalid};
 use crate::process::{Local, Stage, runtime};
 use crate::watch::Watch;
-use millrace::{Codec, Epoch, Expect, Level, NewRecord, ProducerConfig};
+use millrace::{Bulk, Codec, Epoch, Error, Expect, Level, NewRecord, ProducerConfig, RecordRef};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -39,7 +41,8 @@ impl Draft {
         labels: Option<&Any<'_>>,
         timestamp_us: Option<&Any<'_>>,
     ) -> PyResult<()> {
-        let record = new_record(value, key, labels, timestamp_us, None)?;
+        let mut record = template(key, labels, timestamp_us, None)?;
+        record.value = bytes("value", value)?;
         self.records.push(record);
         Ok(())
     }
@@ -159,22 +162,45 @@ impl Producer {
         timestamp_us: Option<&Any<'_>>,
         shard: Option<&Any<'_>>,
     ) -> Step {
-        let record = || new_record(value, key, labels, timestamp_us, shard);
-        let first_try = record()?;
+        let data = data("value", value)?;
+        let mut record = template(key, labels, timestamp_us, shard)?;
         // Most sends need not wait. They skip the cost of a future that can move to another thread.
         let shared = self.shared.get()?;
         if let Ok(mut stage) = shared.stage.try_lock() {
-            let sent = poll_now(&mut pin!(stage.client()?.producer.send(first_try)));
+            let borrowed = RecordRef::from(&record).value(&data);
+            let sent = poll_now(&mut pin!(stage.client()?.producer.send_ref(borrowed)));
             if let Poll::Ready(pending) = sent {
                 let progress = Progress::Queued(pending.map_err(Problem::from)?);
                 return shared.ledger.add(progress).into_py_any(value.py());
             }
         }
-        let (record, shared) = (record()?, self.shared()?);
+        record.value = data.into_owned();
+        let shared = self.shared()?;
         start(value.py(), async move {
             let mut stage = shared.stage.lock().await;
             let pending = stage.client()?.producer.send(record).await?;
             Ok(shared.ledger.add(Progress::Queued(pending)))
+        })
+    }
+
+    fn send_many(
+        &self,
+        values: &Any<'_>,
+        key: Option<&Any<'_>>,
+        keys: Option<&Any<'_>>,
+        labels: Option<&Any<'_>>,
+        shard: Option<&Any<'_>>,
+    ) -> Step {
+        if key.is_some() && keys.is_some() {
+            return Err(invalid("keys", "key is set too", "pass only one").into());
+        }
+        let (shared, template) = (self.shared()?, template(key, labels, None, shard)?);
+        // An iterator may use this producer, so no lock is held while it runs.
+        let mut bulk = filled(shared.ledger.bulk()?, &template, values, keys)?;
+        start(values.py(), async move {
+            let (mut stage, records) = (shared.stage.lock().await, bulk.len());
+            let pending = stage.client()?.producer.send_bulk(&mut bulk).await?;
+            Ok(shared.ledger.add(Progress::QueuedBulk(pending, records)))
         })
     }
 
@@ -251,6 +277,36 @@ impl Producer {
 impl Producer {
     fn shared(&self) -> Result<Arc<Shared>, Problem> {
         self.shared.get().cloned()
+    }
+}
+
+/// Adds a record like `template` for each value.
+fn filled(
+    mut bulk: Bulk,
+    template: &NewRecord,
+    values: &Any<'_>,
+    keys: Option<&Any<'_>>,
+) -> PyResult<Bulk> {
+    let uneven = |rule| invalid("keys", rule, "pass one key for each value");
+    let mut keys = keys.map(|keys| items("keys", keys)).transpose()?;
+    for value in items("values", values)? {
+        let value = value?;
+        let value = data("an item of values", &value)?;
+        let record = RecordRef::from(template).value(&value);
+        if bulk.is_empty() {
+            let count = values.len().unwrap_or(0);
+            bulk = bulk.with_capacity(count.saturating_mul(record.encoded_len()));
+        }
+        let pushed = match keys.as_mut().map(Iterator::next) {
+            None => bulk.push(record),
+            Some(Some(key)) => bulk.push(record.key(&data("an item of keys", &key?)?)),
+            Some(None) => return Err(uneven("there are fewer keys than values").into()),
+        };
+        pushed.map_err(|failure| Problem::from(Error::from(failure)))?;
+    }
+    match keys.and_then(|mut keys| keys.next()).transpose()? {
+        Some(_) => Err(uneven("there are more keys than values").into()),
+        None => Ok(bulk),
     }
 }
 

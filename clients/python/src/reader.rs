@@ -9,10 +9,9 @@ use crate::problem::{Problem, invalid};
 use crate::process::{Local, Stage, lock};
 use crate::times;
 use crate::values::Record;
-use millrace::{Epoch, Failure, Message, Offset, ReadLevel, ReaderConfig, RecordBatch, Start};
+use millrace::{Epoch, Failure, Offset, ReadLevel, ReaderConfig, RecordBatch, Start};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,26 +20,21 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 
 #[derive(Default)]
 struct Inbox {
-    /// The rest of one batch.
-    messages: VecDeque<Message>,
-    is_update: bool,
+    /// The rest of one batch; never empty.
+    batch: Option<RecordBatch>,
     /// The offset after the last record that Python got, and that record's epoch.
     position: Option<(Offset, Epoch)>,
 }
 
 impl Inbox {
-    fn fill(&mut self, batch: &RecordBatch) {
-        self.is_update = batch.is_update();
-        let messages = batch.records().map(|(offset, record)| Message {
-            shard: batch.shard,
-            offset,
-            epoch: batch.epoch,
-            timestamp_us: record.timestamp,
-            key: record.key.to_vec(),
-            labels: Vec::from_iter(record.labels().map(|(name, it)| (name.into(), it.into()))),
-            value: record.value.to_vec(),
-        });
-        self.messages.extend(messages);
+    fn pop(&mut self, py: Python<'_>) -> Option<Record> {
+        let batch = self.batch.as_mut()?;
+        let record = batch.pop(|batch, offset, record| Record::of(py, batch, offset, record));
+        self.position = Some((batch.first(), batch.epoch));
+        if batch.first() == batch.end() {
+            self.batch = None;
+        }
+        record
     }
 }
 
@@ -70,7 +64,7 @@ impl Shared {
 
     async fn fetch(&self) -> Result<bool, Problem> {
         let _fetching = self.fetching.lock().await;
-        while lock(&self.inbox).messages.is_empty() {
+        while lock(&self.inbox).batch.is_none() {
             let mut stage = self.stage.lock().await;
             let mut next = pin!(stage.client()?.next_batch());
             let mut interrupt = pin!(self.interrupt.notified());
@@ -79,7 +73,7 @@ impl Shared {
                 Poll::Pending => interrupt.as_mut().poll(context).map(|()| None),
             });
             match next.await.transpose()? {
-                Some(Some(batch)) => lock(&self.inbox).fill(&batch),
+                Some(Some(batch)) => lock(&self.inbox).batch = Some(batch),
                 Some(None) => return Ok(false),
                 None => {}
             }
@@ -153,12 +147,19 @@ impl Reader {
 
     /// The next record of the inbox.
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Record>> {
+        Ok(lock(&self.shared.get()?.inbox).pop(py))
+    }
+
+    /// The next records of the inbox.
+    fn take(&self, py: Python<'_>, max_records: &Any<'_>) -> PyResult<Vec<Record>> {
+        let most: u64 = number("max_records", max_records)?;
+        if most == 0 {
+            return Err(invalid("max_records", "must not be 0", "pass at least 1").into());
+        }
         let mut inbox = lock(&self.shared.get()?.inbox);
-        let Some(message) = inbox.messages.pop_front() else {
-            return Ok(None);
-        };
-        inbox.position = Some((Offset(message.offset.0 + 1), message.epoch));
-        Ok(Some(Record::of(py, message, inbox.is_update)))
+        let left = inbox.batch.as_ref().map(|it| it.end().0 - it.first().0);
+        let all = 0..most.min(left.unwrap_or(0)) as usize;
+        Ok(all.map(|_| inbox.pop(py).expect("it is there")).collect())
     }
 
     fn position(&self) -> PyResult<Option<u64>> {
@@ -209,7 +210,7 @@ impl Reader {
         };
         start(py, async move {
             *shared.borrow().await = Stage::Closed;
-            lock(&shared.inbox).messages.clear();
+            lock(&shared.inbox).batch = None;
             Ok(())
         })
     }

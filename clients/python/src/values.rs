@@ -4,7 +4,7 @@
 //! process pools need.
 
 use crate::arguments::{Any, bytes, label_pairs, number, optional, text};
-use millrace::Message;
+use millrace::{Offset, RecordBatch};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyTuple, PyType};
@@ -155,16 +155,16 @@ impl Record {
 }
 
 impl Record {
-    pub fn of(py: Python<'_>, message: Message, is_update: bool) -> Record {
+    pub fn of(py: Python<'_>, batch: &RecordBatch, at: Offset, read: millrace::Record) -> Record {
         Record {
-            shard: message.shard.0,
-            offset: message.offset.0,
-            epoch: message.epoch.0,
-            timestamp_us: message.timestamp_us,
-            is_update,
-            value: PyBytes::new(py, &message.value).unbind(),
-            key: message.key,
-            labels: message.labels,
+            shard: batch.shard.0,
+            offset: at.0,
+            epoch: batch.epoch.0,
+            timestamp_us: read.timestamp,
+            is_update: batch.is_update(),
+            value: PyBytes::new(py, read.value).unbind(),
+            key: read.key.to_vec(),
+            labels: Vec::from_iter(read.labels().map(|(name, it)| (name.into(), it.into()))),
         }
     }
 

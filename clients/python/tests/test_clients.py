@@ -320,7 +320,7 @@ def test_examples_of_the_manual_run(nodes: str) -> None:
     examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     assert len(examples) >= 4
     printed = python("\n".join(examples).replace("127.0.0.1:7200", nodes))
-    assert printed.startswith("b'hello'\n")
+    assert printed.startswith("[b'hello', b'world']\n")
 
 
 def test_version_is_that_of_the_program() -> None:

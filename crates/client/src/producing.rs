@@ -7,7 +7,10 @@
 //! connections.
 
 pub(super) mod batching;
+pub(super) mod bulk;
 pub(super) mod lane;
+mod load;
+pub(super) mod records;
 mod stamps;
 
 #[cfg(test)]
@@ -19,16 +22,19 @@ use super::codec::{Codec, Packer};
 use super::event::{Action, Event, Failure, Session};
 use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
-use batching::{Most, NewRecord, Open, What, shard_of_key};
-use lane::{Done, Lane};
+use batching::{Limits, Most, Open, What};
+use bulk::{Bulk, Chunk};
+use lane::{Condition, Done, Lane};
+use load::Load;
 use millrace_wire::body::{Append, AppendIf, Body, MetadataOk};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
-    CONNECTION_APPEND_BYTES, HELD_BATCH_BYTES, HELD_RECORD_BYTES, MAX_BATCH_BYTES,
+    BATCH_HEADER, CONNECTION_APPEND_BYTES, HELD_BATCH_BYTES, HELD_TOKEN_BYTES, MAX_BATCH_BYTES,
     MAX_BLOCK_RECORDS,
 };
 use millrace_wire::types::schedule::{Timers, Turns};
 use millrace_wire::types::{ConnectionId, Epoch, Level, Offset, ShardId, Time};
+use records::{NewRecord, RecordRef};
 use stamps::Stamps;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -81,6 +87,21 @@ impl ProducerOptions {
             stop_at_failure: false,
         }
     }
+
+    fn limits(&self, hub: &Hub, shards: usize) -> Limits {
+        let known = hub.routes.cluster();
+        let bytes = known.map_or(MAX_BATCH_BYTES, |known| known.max_batch_bytes as usize);
+        let records = known.map_or(MAX_BLOCK_RECORDS, |known| known.max_batch_records);
+        Limits {
+            most: Most {
+                bytes: self.max_batch_bytes.min(bytes),
+                is_own: self.max_batch_bytes < bytes,
+            },
+            most_records: self.max_batch_records.min(records).max(1),
+            shards,
+            is_compact: hub.is_compact(),
+        }
+    }
 }
 
 /// A producer's session. `T` is a token that the driver passes in with each record and gets back
@@ -89,6 +110,7 @@ impl ProducerOptions {
 pub struct Producing<T> {
     hub: Hub,
     options: ProducerOptions,
+    limits: Limits,
     packer: Packer,
     lanes: Vec<Lane<T>>,
     /// The shard of each append in flight, by correlation id.
@@ -107,6 +129,9 @@ pub struct Producing<T> {
     under_way: (usize, usize),
     /// Whether a batch lingers only while an earlier one of its shard has no outcome.
     is_eager: bool,
+    load: Load,
+    /// Whether records have made a batch ready since the last `pump`.
+    has_new_batch: bool,
     /// Whether a push may have caused an action, an outcome or a timer.
     is_stirred: bool,
     generation: u64,
@@ -128,8 +153,10 @@ impl<T> Producing<T> {
     pub fn new(seeds: Vec<String>, options: ProducerOptions) -> Producing<T> {
         assert!(!seeds.is_empty(), "no node to ask");
         assert!(options.producer_id != 0, "0 names no producer");
+        let hub = Hub::new(seeds, Moves::ToPrimary);
         Producing {
-            hub: Hub::new(seeds, Moves::ToPrimary),
+            limits: options.limits(&hub, 0),
+            hub,
             packer: Packer::new(options.codec),
             options,
             lanes: Vec::new(),
@@ -141,6 +168,8 @@ impl<T> Producing<T> {
             timers: Timers::default(),
             under_way: (0, 0),
             is_eager: false,
+            load: Load::default(),
+            has_new_batch: false,
             is_stirred: false,
             generation: 0,
             stopped: None,
@@ -153,8 +182,9 @@ impl<T> Producing<T> {
         }
     }
 
-    /// Lets a batch linger only while an earlier batch of its shard has no outcome. Any other is
-    /// sent at the next event, with the records that were pushed until then.
+    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while records
+    /// stream to many shards. Any other is sent at the next event, with the records that were
+    /// pushed until then.
     pub fn eager(mut self) -> Producing<T> {
         self.is_eager = true;
         self
@@ -170,13 +200,8 @@ impl<T> Producing<T> {
 
     /// Whether a record of `bytes` would find room now.
     pub fn has_room(&self, bytes: usize) -> bool {
-        let beside = self.held_tokens * HELD_RECORD_BYTES + self.held_batches * HELD_BATCH_BYTES;
+        let beside = self.held_tokens * HELD_TOKEN_BYTES + self.held_batches * HELD_BATCH_BYTES;
         self.held == 0 || self.held + beside + bytes <= self.options.max_held_bytes
-    }
-
-    /// How many records have no outcome yet. A transaction counts as one.
-    pub fn held_records(&self) -> usize {
-        self.held_tokens
     }
 
     /// Records and batches that have no outcome yet, in bytes.
@@ -184,89 +209,163 @@ impl<T> Producing<T> {
         self.held
     }
 
-    /// The batch size limit, and whether the producer or the cluster sets it.
-    fn most_bytes(&self) -> Most {
-        let known = self.hub.routes.cluster();
-        let cluster = known.map_or(MAX_BATCH_BYTES, |known| known.max_batch_bytes as usize);
-        let own = self.options.max_batch_bytes;
-        Most {
-            bytes: own.min(cluster),
-            is_own: own < cluster,
-        }
+    /// An empty [`Bulk`] for this producer. Call it only when the cluster is known.
+    pub fn bulk(&self) -> Bulk {
+        Bulk::new(self.limits, 0)
     }
 
-    fn most_records(&self) -> u32 {
-        let known = self.hub.routes.cluster();
-        let cluster = known.map_or(MAX_BLOCK_RECORDS, |known| known.max_batch_records);
-        self.options.max_batch_records.min(cluster).max(1)
+    #[cfg(feature = "driver")]
+    pub(crate) fn limits(&self) -> Limits {
+        self.limits
     }
 
     /// Queues a record; its outcome is returned with `token`. Fails if the record fits no batch,
     /// its shard does not exist, or the producer has stopped. Call it only when the cluster is
     /// known and there is room.
     pub fn push(&mut self, now: Time, record: &NewRecord, token: T) -> Result<(), Failure> {
-        self.take(now, record, What::Records, token)
+        self.take(now, &record.into(), What::Records, |all| all.push(token))
     }
 
     /// Like `push`, but changes the labels of the earlier record with the key and time of `update`.
     pub fn push_update(&mut self, now: Time, update: &NewRecord, token: T) -> Result<(), Failure> {
-        self.take(now, update, What::Updates, token)
+        self.take(now, &update.into(), What::Updates, |all| all.push(token))
     }
 
-    fn take(&mut self, now: Time, record: &NewRecord, what: What, token: T) -> Result<(), Failure> {
-        if let Some(failure) = &self.stopped {
-            return Err(failure.clone());
-        }
-        let most = self.most_bytes();
-        record.check(most)?;
-        let most = most.bytes;
-        let shards = self.lanes.len();
-        let place = match record.shard {
-            Some(ShardId(shard)) if usize::from(shard) >= shards => {
-                return Err(Failure::NoSuchShard { shard, shards });
-            }
-            Some(shard) => usize::from(shard.0),
-            None if shards == 0 => return Err(Failure::NoSuchShard { shard: 0, shards }),
-            None if record.key.is_empty() => self.turn,
-            None => usize::from(shard_of_key(&record.key, shards).0),
-        };
-        let records = self.most_records();
-        let fits = |open: &Open<T>| open.fits(record, what, records, most);
-        let mut sealed = self.lanes[place]
-            .open
-            .as_ref()
-            .is_some_and(|open| !fits(open));
-        if sealed {
-            self.seal(place);
-        }
-        let timestamp = self.stamps.timestamp(now, record);
-        let is_compact = self.hub.is_compact();
-        let lane = &mut self.lanes[place];
-        let before = lane.open.as_ref().map_or(0, |open| open.builder.len());
-        self.held_tokens += 1;
-        self.held_batches += usize::from(lane.open.is_none());
-        let open = lane
-            .open
-            .get_or_insert_with(|| Open::new(now, self.generation, what, is_compact));
-        open.push(timestamp, record);
-        open.tokens.push(token);
-        let full = open.builder.record_count() >= records;
-        self.held += open.builder.len() - before;
-        if full {
-            self.seal(place);
-            sealed = true;
-        }
-        if sealed || self.options.linger_us == 0 {
-            self.ready.push(place);
+    /// Like `push`, but `join` gets the tokens of the record's batch, and may add to them.
+    #[inline]
+    pub(crate) fn take<R>(
+        &mut self,
+        now: Time,
+        record: &RecordRef<'_>,
+        what: What,
+        join: impl FnOnce(&mut Vec<T>) -> R,
+    ) -> Result<R, Failure> {
+        self.check_running()?;
+        let bytes = record.check(self.limits.most)?;
+        let shard = self.limits.shard_of(record)?;
+        let timestamp = record.timestamp_us;
+        let timestamp = timestamp.unwrap_or_else(|| self.stamps.next(now, record.key));
+        let place = self.make_room(now, shard, what, 1, bytes);
+        let joined = self.fill(place, |open| {
+            record.encode(timestamp, &mut open.builder);
+            join(&mut open.tokens)
+        });
+        if self.has_new_batch {
             self.pump(now);
-        } else if before == 0
-            && let Some(due) = self.lingers_until(place)
-        {
-            // The first record of a batch starts its linger time.
+        }
+        Ok(joined)
+    }
+
+    /// Queues all records of a bulk and empties it, or fails and queues none. Whenever its next
+    /// records enter a batch, `join` gets that batch's tokens, to which it may add, and the number
+    /// of those records. Panics if the bulk was made for another number of shards.
+    pub fn push_bulk(
+        &mut self,
+        now: Time,
+        bulk: &mut Bulk,
+        mut join: impl FnMut(&mut Vec<T>, u32),
+    ) -> Result<(), Failure> {
+        assert!(self.can_route(bulk), "the bulk is for another cluster");
+        self.check_running()?;
+        self.limits.most.check(bulk.largest_bytes)?;
+        bulk.drain(self.limits, |chunk| self.take_chunk(now, chunk, &mut join));
+        if self.has_new_batch {
+            self.pump(now);
+        }
+        Ok(())
+    }
+
+    /// Whether the shards that a bulk has chosen for its keys are right for this cluster.
+    pub(crate) fn can_route(&self, bulk: &Bulk) -> bool {
+        bulk.limits.shards == self.limits.shards
+    }
+
+    fn take_chunk(&mut self, now: Time, chunk: &mut Chunk, mut join: impl FnMut(&mut Vec<T>, u32)) {
+        if let Some(mark) = chunk.common_mark(&self.limits) {
+            let (records, bytes) = (chunk.batch.record_count(), chunk.batch.len());
+            let default_us = self.stamps.next(now, &[]);
+            let place = self.make_room(now, mark.shard, What::Records, records, bytes);
+            return self.fill(place, |open| {
+                chunk.move_to(&mut open.builder, default_us);
+                join(&mut open.tokens, records);
+            });
+        }
+        chunk.for_each(|mark, mut record| {
+            mark.stamp(&mut record, &mut self.stamps, now);
+            let place = self.make_room(now, mark.shard, What::Records, 1, record.encoded_len());
+            self.fill(place, |open| {
+                open.builder.try_copy(&record).expect("there is room");
+                join(&mut open.tokens, 1);
+            });
+        });
+    }
+
+    fn check_running(&self) -> Result<(), Failure> {
+        match &self.stopped {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// The lane for so many records with so many bytes. Its open batch has room for them.
+    #[inline]
+    fn make_room(
+        &mut self,
+        now: Time,
+        shard: Option<ShardId>,
+        what: What,
+        records: u32,
+        bytes: usize,
+    ) -> usize {
+        self.load.count(records);
+        loop {
+            // Sealing a batch passes the turn on.
+            let place = shard.map_or(self.turn, |shard| shard.0.into());
+            let Some(open) = &self.lanes[place].open else {
+                // Growing a batch copies it. But all lanes together must not reserve too much.
+                let share = self.options.max_held_bytes / self.lanes.len();
+                let expected = share.min(self.lanes[place].last_bytes / 4 * 5);
+                self.open(now, place, what, expected.max(BATCH_HEADER + bytes));
+                return place;
+            };
+            if open.what == what
+                && open.builder.is_compact() == self.limits.is_compact
+                && self.limits.fits(&open.builder, records, bytes)
+            {
+                return place;
+            }
+            self.seal(place);
+        }
+    }
+
+    /// Opens a batch that is expected to grow to `bytes`, and starts its linger time.
+    #[inline(never)]
+    fn open(&mut self, now: Time, place: usize, what: What, bytes: usize) {
+        let builder = self.limits.builder(bytes);
+        self.held += builder.len();
+        self.held_batches += 1;
+        self.lanes[place].open = Some(Open::new(now, self.generation, what, builder));
+        if self.options.linger_us == 0 {
+            self.ready.push(place);
+            self.has_new_batch = true;
+        } else if let Some(due) = self.lingers_until(place) {
             self.is_stirred = true;
             self.timers.set(place, due);
         }
-        Ok(())
+    }
+
+    /// Lets `add` add records and tokens to an open batch, and seals the batch if it is full.
+    #[inline]
+    fn fill<R>(&mut self, place: usize, add: impl FnOnce(&mut Open<T>) -> R) -> R {
+        let open = self.lanes[place].open.as_mut().expect("it was opened");
+        let (bytes, tokens) = (open.builder.len(), open.tokens.len());
+        let added = add(open);
+        self.held += open.builder.len() - bytes;
+        self.held_tokens += open.tokens.len() - tokens;
+        if open.builder.record_count() >= self.limits.most_records {
+            self.seal(place);
+        }
+        added
     }
 
     /// Whether the driver has anything to do after the pushes since the last call. Most only add a
@@ -286,30 +385,38 @@ impl<T> Producing<T> {
         shard: ShardId,
         records: &[NewRecord],
     ) -> Result<usize, Failure> {
+        let bytes = records.iter().map(NewRecord::encoded_len).sum();
+        self.check_batch(shard, records.len(), bytes)?;
+        for record in records {
+            RecordRef::from(record).check(self.limits.most)?;
+        }
+        Ok(bytes)
+    }
+
+    /// Checks that so many records with so many bytes can be one batch of `shard`.
+    pub(crate) fn check_batch(
+        &self,
+        shard: ShardId,
+        records: usize,
+        bytes: usize,
+    ) -> Result<(), Failure> {
         let refused = |code, details| {
             Err(Failure::Refused {
                 code: Some(code),
                 details,
             })
         };
-        let (shard, shards) = (shard.0, self.lanes.len());
-        if usize::from(shard) >= shards {
-            return Err(Failure::NoSuchShard { shard, shards });
-        }
-        if records.is_empty() {
+        self.limits.check_shard(shard)?;
+        if records == 0 {
             return refused(Code::EmptyBatch, [0; 2]);
         }
         let known = self.hub.routes.cluster();
         let most_records = known.map_or(0, |known| u64::from(known.max_batch_records));
-        let count = records.len() as u64;
+        let count = records as u64;
         if count > most_records {
             return refused(Code::TooLarge, [count, most_records]);
         }
-        let most = self.most_bytes();
-        let bytes = records.iter().map(NewRecord::encoded_len).sum();
-        most.check(bytes)?;
-        records.iter().try_for_each(|record| record.check(most))?;
-        Ok(bytes)
+        self.limits.most.check(bytes)
     }
 
     /// Queues the records as exactly one batch of `shard`, whichever shards they name. The batch
@@ -334,26 +441,47 @@ impl<T> Producing<T> {
         condition: Option<(Offset, Epoch)>,
         token: T,
     ) -> Result<(), Failure> {
-        if let Some(failure) = &self.stopped {
-            return Err(failure.clone());
-        }
+        self.check_running()?;
         self.check_transaction(shard, records)?;
+        let records = records.iter().map(|it| RecordRef::from(it).shard(shard.0));
+        let mut bulk = Bulk::of(self.limits, records)?;
+        self.push_batch(now, shard, &mut bulk, condition, |all| all.push(token))
+    }
+
+    /// Like `push_transaction_if`, for the records of a bulk. `join` gets the batch's tokens.
+    pub(crate) fn push_batch<R>(
+        &mut self,
+        now: Time,
+        shard: ShardId,
+        bulk: &mut Bulk,
+        condition: Option<Condition>,
+        join: impl FnOnce(&mut Vec<T>) -> R,
+    ) -> Result<R, Failure> {
+        self.check_running()?;
+        self.check_batch(shard, bulk.len(), bulk.encoded_len())?;
         let place = usize::from(shard.0);
         // Earlier records go first, in a batch of their own.
         self.seal(place);
-        let mut open = Open::new(now, self.generation, What::Records, self.hub.is_compact());
-        for record in records {
-            open.push(self.stamps.timestamp(now, record), record);
-        }
-        open.tokens.push(token);
+        let builder = self.limits.builder(0);
+        let mut open = Open::new(now, self.generation, What::Records, builder);
+        bulk.drain(self.limits, |chunk| {
+            if chunk.common_mark(&self.limits).is_some() {
+                return chunk.move_to(&mut open.builder, self.stamps.next(now, &[]));
+            }
+            chunk.for_each(|mark, mut record| {
+                mark.stamp(&mut record, &mut self.stamps, now);
+                open.builder.try_copy(&record).expect("it was checked");
+            });
+        });
+        let joined = join(&mut open.tokens);
         self.held += open.builder.len();
-        self.held_tokens += 1;
+        self.held_tokens += open.tokens.len();
         self.held_batches += 1;
         self.lanes[place].open = Some(open);
         self.seal(place);
         self.lanes[place].set_condition(condition);
         self.pump(now);
-        Ok(())
+        Ok(joined)
     }
 
     /// Whether the first failure stops the producer.
@@ -369,6 +497,7 @@ impl<T> Producing<T> {
             self.timers.set(place, deadline);
         }
         self.ready.push(place);
+        self.has_new_batch = true;
         if place == self.turn {
             self.turn = (place + 1) % self.lanes.len();
         }
@@ -468,7 +597,7 @@ impl<T> Producing<T> {
         }
         let (batches, bytes) = self.under_way;
         let is_full = batches >= self.options.max_in_flight_batches
-            || bytes + self.most_bytes().bytes >= self.options.max_in_flight_bytes;
+            || bytes + self.limits.most.bytes >= self.options.max_in_flight_bytes;
         for lane in &mut self.lanes {
             if lane.moves_on(connection) || is_full && lane.under_way().0 == 0 {
                 lane.postpone(now.plus_us(self.options.timeout_us));
@@ -492,8 +621,21 @@ impl<T> Producing<T> {
             self.set_timer(now, place);
         }
         self.stop_if_failed();
+        self.measure_load(now);
         self.send_all(now);
+        self.has_new_batch = false;
         self.wake_at = self.hub.retry_at(now);
+    }
+
+    /// Releases the open batches when a stream of records ends, the oldest first.
+    fn measure_load(&mut self, now: Time) {
+        let lanes = self.lanes.iter().enumerate();
+        let open = lanes.filter_map(|(place, lane)| Some((lane.open.as_ref()?.since, place)));
+        if self.is_eager && self.load.measure(now, self.held, || open.clone().count()) {
+            let mut open = Vec::from_iter(open);
+            open.sort_unstable();
+            open.iter().for_each(|(_, place)| self.ready.push(*place));
+        }
     }
 
     /// With `stop_at_failure`, the first failure fails all unsent batches. Batches in flight are no
@@ -533,7 +675,9 @@ impl<T> Producing<T> {
     fn lingers_until(&self, place: usize) -> Option<Time> {
         let lane = &self.lanes[place];
         let lingers = !(self.is_eager && lane.is_idle());
-        let linger_us = self.options.linger_us * u64::from(lingers);
+        // The timeout runs from a batch's first record, so lingering must leave most of it.
+        let by_load_us = self.load.linger_us().min(self.options.timeout_us / 16);
+        let linger_us = by_load_us.max(self.options.linger_us * u64::from(lingers));
         Some(lane.open.as_ref()?.since.plus_us(linger_us))
     }
 
@@ -676,6 +820,7 @@ impl<T> Session for Producing<T> {
         for shard in self.lanes.len()..self.hub.routes.shards() {
             self.lanes.push(Lane::new(ShardId(shard as u16), id));
         }
+        self.limits = self.options.limits(&self.hub, self.lanes.len());
         self.pump(now);
     }
 
@@ -685,7 +830,7 @@ impl<T> Session for Producing<T> {
 
     fn poll_timeout(&self) -> Option<Time> {
         let times = [self.wake_at, self.timers.earliest(), self.hub.deadline()];
-        times.into_iter().flatten().min()
+        times.into_iter().flatten().chain(self.load.due_at()).min()
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {

@@ -1,8 +1,8 @@
 //! The gateway: append, read and follow over HTTP.
 //!
-//! It is an ordinary client with one identity and no state, and runs on one thread. It has a
-//! process of its own, so nodes never encode a record and HTTP cannot slow their cores. It connects
-//! when the first request needs it, so it starts and answers 503 while the cluster is down.
+//! It is an ordinary client with one identity and no state. It has a process of its own, so nodes
+//! never encode a record and HTTP cannot slow their cores. It connects when the first request needs
+//! it, so it starts and answers 503 while the cluster is down.
 //!
 //! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs` and `listing.rs`
 //! carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and `error.rs`
@@ -70,6 +70,8 @@ pub struct Settings {
     pub token: Option<String>,
     /// Without a token: the host names that requests may carry, beside local ones.
     pub hosts: Vec<String>,
+    /// Threads that serve requests. They share one producer and all budgets of memory.
+    pub threads: usize,
 }
 
 /// What all requests share.
@@ -106,7 +108,7 @@ pub fn serve(
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     port.set_nonblocking(true)?;
-    let patience = settings.timeout;
+    let (patience, threads) = (settings.timeout, settings.threads);
     let gateway = Arc::new(Gateway {
         readers: Arc::new(Readers::new(settings.nodes.clone())),
         settings,
@@ -134,6 +136,10 @@ pub fn serve(
         Ok(())
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
+    if threads > 1 {
+        runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.worker_threads(threads).thread_name("gateway");
+    }
     let runtime = runtime.enable_all().build()?;
     runtime.spawn(gateway.readers.clone().retire());
     runtime.block_on(futures_lite::future::or(serving, overdue))

@@ -13,7 +13,7 @@ pub(crate) mod cpu_time;
 pub(crate) mod event_loop;
 pub(crate) mod lane;
 pub(crate) mod local;
-mod memory;
+pub(crate) mod memory;
 pub mod names;
 pub(crate) mod ring;
 pub(crate) mod socket;

@@ -144,12 +144,14 @@ pub const PRODUCERS: usize = 1024;
 /// Bytes of unanswered appends on one connection. At this limit the node stops reading from it.
 pub const CONNECTION_APPEND_BYTES: usize = 16 << 20;
 
-/// Memory that a producer needs beside the encoded bytes: for the channel of each record's outcome,
+/// Memory that a producer needs beside the encoded bytes: for each token that waits for an outcome,
 /// and for each batch's place in its queue. Both count against `max_held_bytes`, or tiny and
-/// compressed records would take many times that limit.
-pub const HELD_RECORD_BYTES: usize = 128;
-/// See [`HELD_RECORD_BYTES`].
+/// compressed batches would take many times that limit. The driver has one token for a batch.
+pub const HELD_TOKEN_BYTES: usize = 256;
+/// See [`HELD_TOKEN_BYTES`].
 pub const HELD_BATCH_BYTES: usize = 384;
+/// The same for each record: the `Pending` that the application may keep.
+pub const HELD_RECORD_BYTES: usize = 32;
 
 /// Shortest time between two lines of a producer about failed records. A dead cluster fails every
 /// batch, which would flood standard error.
@@ -535,6 +537,10 @@ pub const DISK_REPEAT_PAUSE_MS: u64 = 500;
 
 /// A busy producer reads the wall clock this often, so that a record costs no second clock read.
 pub const WALL_CLOCK_EVERY_US: u64 = 1_000;
+
+/// How far the default times of keyed records may run ahead of the clock to stay unique across
+/// keys. Above a million records a second they would otherwise run away from it.
+pub const STAMP_LEAD_US: u64 = 1_000_000;
 
 /// Segments that retention keeps beyond its settings while a mirror still copies them. A new mirror
 /// starts at the oldest segment, so the next trim would otherwise leave it with a gap.

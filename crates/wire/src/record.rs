@@ -82,6 +82,12 @@ impl<'a> Record<'a> {
         Record { key, ..self }
     }
 
+    /// Its size in the fixed encoding, bytes. In a compact batch it takes at most as many.
+    #[inline]
+    pub fn encoded_len(&self) -> usize {
+        HEADER + self.key.len() + self.labels.bytes.len() + self.value.len()
+    }
+
     /// The name and value of each label, in the order in which they were written.
     pub fn labels(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let mut rest = self.labels.bytes;
@@ -118,6 +124,7 @@ fn take_labels(bytes: &[u8], count: u16) -> Option<(Labels<'_>, &[u8])> {
 }
 
 /// Reads the record at the start of `bytes`, in the fixed encoding; returns it and what follows.
+#[inline]
 pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
     if bytes.len() < HEADER {
         return Err(RecordError);
@@ -214,6 +221,18 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+/// Whether the labels, and their number, are within [`FIELD_MAX`].
+pub fn labels_fit<L: AsRef<[u8]>>(labels: &[(L, L)]) -> bool {
+    let is_short = |field: &L| field.as_ref().len() <= FIELD_MAX;
+    labels.len() <= FIELD_MAX && labels.iter().all(|it| is_short(&it.0) && is_short(&it.1))
+}
+
+/// The encoded size of labels, bytes.
+pub fn labels_len<L: AsRef<[u8]>>(labels: &[(L, L)]) -> usize {
+    let len = |(name, value): &(L, L)| 4 + name.as_ref().len() + value.as_ref().len();
+    labels.iter().map(len).sum()
+}
+
 /// Makes one batch out of records: the only place where records are ever encoded.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
@@ -232,20 +251,18 @@ impl Default for BatchBuilder {
 impl BatchBuilder {
     /// An empty batch.
     pub fn new() -> BatchBuilder {
-        BatchBuilder {
-            bytes: vec![0; BATCH_HEADER],
-            half: ClientHalf::default(),
-            previous_us: 0,
-        }
+        BatchBuilder::with_capacity(BATCH_HEADER)
     }
 
     /// An empty batch that holds `bytes` bytes, header included, without reallocating.
     pub fn with_capacity(bytes: usize) -> BatchBuilder {
-        let mut builder = BatchBuilder::new();
-        builder
-            .bytes
-            .reserve_exact(bytes.saturating_sub(BATCH_HEADER));
-        builder
+        let mut bytes = Vec::with_capacity(bytes.max(BATCH_HEADER));
+        bytes.resize(BATCH_HEADER, 0);
+        BatchBuilder {
+            bytes,
+            half: ClientHalf::default(),
+            previous_us: 0,
+        }
     }
 
     /// Sets the producer's id and epoch, and the sequence number of the batch's first record.
@@ -291,79 +308,155 @@ impl BatchBuilder {
         record: &Record<'_>,
         labels: &[(&[u8], &[u8])],
     ) -> Result<(), RecordError> {
-        let short = |bytes: &[u8]| bytes.len() <= FIELD_MAX;
-        let labels_fit = labels
-            .iter()
-            .all(|(name, value)| short(name) && short(value));
-        if !short(record.key) || labels.len() > FIELD_MAX || !labels_fit {
+        self.try_push_with(record, labels)
+    }
+
+    /// Like [`BatchBuilder::try_push`], for labels of any type.
+    #[inline]
+    pub fn try_push_with<L: AsRef<[u8]>>(
+        &mut self,
+        record: &Record<'_>,
+        labels: &[(L, L)],
+    ) -> Result<(), RecordError> {
+        if !labels_fit(labels) {
             return Err(RecordError);
         }
-        let labels_len: usize = labels.iter().map(|(n, v)| 4 + n.len() + v.len()).sum();
-        let len = HEADER - 4 + record.key.len() + labels_len + record.value.len();
-        if self.bytes.len() + 4 + len > BATCH_MAX {
-            return Err(RecordError);
-        }
-        if self.half.flags & batch::FLAG_COMPACT == 0 {
-            self.put_header(record, labels.len(), len);
-        } else {
-            self.put_compact_head(record, labels.len());
-        }
-        self.put_contents(record, labels);
-        self.count(record, !labels.is_empty());
-        Ok(())
-    }
-
-    /// The casts here and below are safe: `try_push` has tested every length.
-    fn put_header(&mut self, record: &Record<'_>, label_count: usize, len: usize) {
-        let start = self.bytes.len();
-        self.bytes.resize(start + HEADER, 0);
-        let header = &mut self.bytes[start..];
-        put(header, 0, &(len as u32).to_le_bytes());
-        put(header, 4, &record.timestamp.to_le_bytes());
-        put(header, 12, &(record.key.len() as u16).to_le_bytes());
-        put(header, 14, &(label_count as u16).to_le_bytes());
-        put(header, 16, &(record.value.len() as u32).to_le_bytes());
-    }
-
-    fn put_compact_head(&mut self, record: &Record<'_>, label_count: usize) {
-        if self.is_empty() {
-            self.previous_us = record.timestamp;
-        }
-        let head = Head {
-            value_len: record.value.len() as u32,
-            step_us: record.timestamp.wrapping_sub(self.previous_us),
-            key_len: record.key.len() as u16,
-            label_count: label_count as u16,
-        };
-        head.put(&mut self.bytes);
-        self.previous_us = record.timestamp;
-    }
-
-    fn put_contents(&mut self, record: &Record<'_>, labels: &[(&[u8], &[u8])]) {
-        self.bytes.extend_from_slice(record.key);
+        self.put_head_and_key(record, labels.len() as u16, labels_len(labels))?;
         for (name, value) in labels {
-            self.bytes
-                .extend_from_slice(&(name.len() as u16).to_le_bytes());
-            self.bytes
-                .extend_from_slice(&(value.len() as u16).to_le_bytes());
+            let (name, value) = (name.as_ref(), value.as_ref());
+            self.bytes.extend((name.len() as u16).to_le_bytes());
+            self.bytes.extend((value.len() as u16).to_le_bytes());
             self.bytes.extend_from_slice(name);
             self.bytes.extend_from_slice(value);
         }
         self.bytes.extend_from_slice(record.value);
+        Ok(())
     }
 
-    fn count(&mut self, record: &Record<'_>, labelled: bool) {
-        if self.half.record_count == 0 {
-            self.half.base_timestamp = record.timestamp;
+    /// Adds a record with its own labels. Fails like [`BatchBuilder::try_push`].
+    #[inline(always)]
+    pub fn try_copy(&mut self, record: &Record<'_>) -> Result<(), RecordError> {
+        let Labels { count, bytes } = record.labels;
+        self.put_head_and_key(record, count, bytes.len())?;
+        if count > 0 {
+            self.bytes.extend_from_slice(bytes);
         }
+        self.bytes.extend_from_slice(record.value);
+        Ok(())
+    }
+
+    /// Begins a record and counts it, unless it is too large.
+    #[inline(always)]
+    fn put_head_and_key(
+        &mut self,
+        record: &Record<'_>,
+        label_count: u16,
+        labels_len: usize,
+    ) -> Result<(), RecordError> {
+        let key_len = u16::try_from(record.key.len()).map_err(|_| RecordError)?;
+        let len = HEADER + record.key.len() + labels_len + record.value.len();
+        if self.bytes.len() + len > BATCH_MAX {
+            return Err(RecordError);
+        }
+        let value_len = record.value.len() as u32;
+        self.begin_at(record.timestamp);
+        if self.is_compact() {
+            let head = Head {
+                value_len,
+                step_us: record.timestamp.wrapping_sub(self.previous_us),
+                key_len,
+                label_count,
+            };
+            head.put(&mut self.bytes);
+        } else {
+            let mut header = [0; HEADER];
+            put(&mut header, 0, &(len as u32 - 4).to_le_bytes());
+            put(&mut header, 4, &record.timestamp.to_le_bytes());
+            put(&mut header, 12, &key_len.to_le_bytes());
+            put(&mut header, 14, &label_count.to_le_bytes());
+            put(&mut header, 16, &value_len.to_le_bytes());
+            self.bytes.extend_from_slice(&header);
+        }
+        self.previous_us = record.timestamp;
         self.half.max_timestamp = self.half.max_timestamp.max(record.timestamp);
         self.half.record_count += 1;
-        if !record.key.is_empty() {
+        if key_len > 0 {
+            self.bytes.extend_from_slice(record.key);
             self.half.flags |= batch::FLAG_KEYED;
         }
-        if labelled {
+        if label_count > 0 {
             self.half.flags |= batch::FLAG_LABELS;
         }
+        Ok(())
+    }
+
+    /// A batch's base time is that of its first record.
+    #[inline]
+    fn begin_at(&mut self, timestamp: u64) {
+        if self.is_empty() {
+            (self.half.base_timestamp, self.previous_us) = (timestamp, timestamp);
+        }
+    }
+
+    /// Adds all records of `other` with one copy. They take less than `other.len()` bytes. Panics
+    /// if `other` is empty or has the other encoding, or if the batch exceeds [`BATCH_MAX`].
+    pub fn append(&mut self, other: &BatchBuilder) {
+        assert!(!other.is_empty() && self.is_compact() == other.is_compact());
+        self.begin_at(other.half.base_timestamp);
+        let mut body = &other.bytes[BATCH_HEADER..];
+        if self.is_compact() {
+            let mut head = Head::take(&mut body).expect("a builder wrote it");
+            head.step_us = other.half.base_timestamp.wrapping_sub(self.previous_us);
+            head.put(&mut self.bytes);
+        }
+        self.bytes.extend_from_slice(body);
+        assert!(self.bytes.len() <= BATCH_MAX);
+        self.previous_us = other.previous_us;
+        self.half.max_timestamp = self.half.max_timestamp.max(other.half.max_timestamp);
+        self.half.record_count += other.half.record_count;
+        self.half.flags |= other.half.flags;
+    }
+
+    /// Gives all records this time. Panics unless all were added with the time 0.
+    pub fn stamp(&mut self, timestamp: u64) {
+        assert_eq!(self.half.max_timestamp, 0, "a record has a time already");
+        self.previous_us = timestamp;
+        (self.half.base_timestamp, self.half.max_timestamp) = (timestamp, timestamp);
+        // Compact records hold only steps from the base time.
+        if self.is_compact() {
+            return;
+        }
+        let mut rest = &mut self.bytes[BATCH_HEADER..];
+        while let Some(header) = rest.first_chunk_mut::<HEADER>() {
+            put(header, 4, &timestamp.to_le_bytes());
+            let len = 4 + u32_at(header, 0) as usize;
+            rest = &mut rest[len..];
+        }
+    }
+
+    /// Removes all records. The encoding and the memory stay.
+    pub fn clear(&mut self) {
+        self.bytes.truncate(BATCH_HEADER);
+        self.half = ClientHalf {
+            flags: self.half.flags & batch::FLAG_COMPACT,
+            ..ClientHalf::default()
+        };
+    }
+
+    /// Reads the records that were added.
+    pub fn records(&self) -> Records<'_> {
+        read_body(&self.half, &self.bytes[BATCH_HEADER..])
+    }
+
+    /// Whether the batch has the compact encoding.
+    #[inline]
+    pub fn is_compact(&self) -> bool {
+        self.half.flags & batch::FLAG_COMPACT != 0
+    }
+
+    /// Bytes that the batch can hold without reallocating, header included.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity()
     }
 
     /// Records so far.

@@ -1,10 +1,13 @@
-//! `loadgen reach`: measures the gateway against the Rust client, and what cursors cost a load.
+//! `loadgen reach`: measures the gateway, a shared producer, and what cursors cost a load.
 //!
-//! In both, two sides take short turns on one cluster, so a slow moment of the machine hits both.
+//! In each, two sides take short turns on one cluster, so a slow moment of the machine hits both.
 //! Read `bench/paired.rs` for the statistics.
+
+mod sharing;
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -50,9 +53,12 @@ const WARMUP: Duration = Duration::from_secs(6);
 pub struct ReachArgs {
     #[command(flatten)]
     common: Common,
-    /// Pairs of turns in each of the two measurements, of 1 s each
+    /// Pairs of turns in each measurement, of 1 s each
     #[arg(long, default_value_t = 60, value_parser = whole(6_u32, 1_000))]
     pairs: u32,
+    /// The folder of another build, whose gateway is the control instead of the Rust client
+    #[arg(long)]
+    from: Option<PathBuf>,
 }
 
 /// Runs the experiment. Returns whether the goals are met.
@@ -68,19 +74,26 @@ pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
     };
     let written_bytes = u64::from(setup.nodes * SHARDS) * KEPT_BYTES;
     args.common.run(&setup, written_bytes, |cluster| {
-        let (gateway, cpu_s) = gateway(cluster, &cluster.spare_address(), args.pairs)?;
+        let (gateway, cpu_s) = gateway(cluster, args.from.as_deref(), args.pairs)?;
+        let (shared, text) = sharing::measure(cluster, args.pairs)?;
+        let control = args
+            .from
+            .as_ref()
+            .map_or("Rust transactions", |_| "other gateway");
         let cursors = cursors(cluster, args.pairs)?;
         let cpu = format!(
             "gateway's CPU seconds a million records: {cpu_s:.2}, goal at most {CPU_MOST_S}"
         );
         Ok(Outcome {
-            text: String::new(),
+            text,
             checks: vec![
-                reaches(["Rust transactions", "gateway"], &gateway, GATEWAY_LEAST),
+                reaches([control, "gateway"], &gateway, GATEWAY_LEAST),
                 (cpu_s <= CPU_MOST_S, cpu),
                 reaches(["load alone", "beside cursors"], &cursors, CURSORS_LEAST),
             ],
-            figures: serde_json::json!({ "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors }),
+            figures: serde_json::json!({
+                "gateway": gateway, "cpu_s": cpu_s, "cursors": cursors, "shared": shared
+            }),
         })
     })
 }
@@ -104,17 +117,23 @@ fn in_turns(
 }
 
 /// Whether the second side reaches this share of the first.
-fn reaches([first, second]: [&str; 2], rates: &Rates, least: f64) -> Check {
+fn reaches(sides: [&str; 2], rates: &Rates, least: f64) -> Check {
+    let (ratio, text) = compared(sides, rates);
+    (ratio >= least, format!("{text}, goal at least {least}"))
+}
+
+/// The second side's rate as a share of the first's, and all figures as text.
+fn compared([first, second]: [&str; 2], rates: &Rates) -> (f64, String) {
     let rate = |side: usize| median(&Vec::from_iter(rates.iter().map(|it| it[side])));
     let ratio = Ratio::of(&Vec::from_iter(rates.iter().map(|it| it[1] / it[0])));
     let text = format!(
-        "records/s: {first} {:.0}, {second} {:.0}; ratio {:.3} ({}), goal at least {least}",
+        "records/s: {first} {:.0}, {second} {:.0}; ratio {:.3} ({})",
         rate(0),
         rate(1),
         ratio.estimate,
         ratio.range()
     );
-    (ratio.estimate >= least, text)
+    (ratio.estimate, text)
 }
 
 /// Runs `work` on so many threads, and adds up what they return.
@@ -132,9 +151,9 @@ fn on_threads(
     })
 }
 
-/// The rates, and the gateway's CPU seconds for a million records.
-fn gateway(cluster: &Cluster, address: &str, pairs: u32) -> Result<(Rates, f64), Failure> {
-    let mut command = Command::new(cluster.paths().bin.join("millrace"));
+/// Starts the gateway of a build.
+fn start(cluster: &Cluster, bin: &Path, address: &str, name: &str) -> Result<Child, Failure> {
+    let mut command = Command::new(bin.join("millrace"));
     command.args([
         "gateway",
         "--listen",
@@ -143,13 +162,23 @@ fn gateway(cluster: &Cluster, address: &str, pairs: u32) -> Result<(Rates, f64),
         &cluster.seeds().join(","),
     ]);
     credentials::withhold(&mut command);
-    let process = Child::start(&mut command, cluster.dir(), "gateway", Duration::ZERO)?;
+    Child::start(&mut command, cluster.dir(), name, Duration::ZERO)
+}
+
+/// The rates, and the gateway's CPU seconds for a million records.
+fn gateway(cluster: &Cluster, other: Option<&Path>, pairs: u32) -> Result<(Rates, f64), Failure> {
+    let own = cluster.spare_address();
+    let second = own.replace("127.0.0.1", "127.0.0.2");
+    let process = start(cluster, &cluster.paths().bin, &own, "gateway")?;
+    let control = other.map(|bin| start(cluster, bin, &second, "other-gateway"));
+    let _control = control.transpose()?;
+    let addresses = [other.map(|_| &second), Some(&own)];
     let producer = Producer::connect(cluster.seeds(), &ProducerConfig::new());
     let producer = producer.map_err(Failure::failed)?;
     let body = [&VALUE[..], b"\n"].concat().repeat(RECORDS);
-    let send = |side: usize, sender: u16, until: Instant| {
+    let send = |address: Option<&String>, sender: u16, until: Instant| {
         let (shard, mut records) = (sender % SHARDS, 0);
-        let stream = (side == 1).then(|| TcpStream::connect(address)).transpose();
+        let stream = address.map(TcpStream::connect).transpose();
         let mut stream = stream.map_err(Failure::failed)?.map(BufReader::new);
         while Instant::now() < until {
             if let Some(stream) = &mut stream {
@@ -164,11 +193,13 @@ fn gateway(cluster: &Cluster, address: &str, pairs: u32) -> Result<(Rates, f64),
         Ok(records)
     };
     let until = Instant::now() + WARMUP;
-    on_threads(SENDERS, |sender| send(0, sender, until))?;
+    on_threads(SENDERS, |sender| send(None, sender, until))?;
     let mut posted = 0;
     let rates = in_turns(pairs, |side| {
         let began = Instant::now();
-        let records = on_threads(SENDERS, |sender| send(side, sender, began + TURN))?;
+        let records = on_threads(SENDERS, |sender| {
+            send(addresses[side], sender, began + TURN)
+        })?;
         posted += side * records;
         Ok(records as f64 / began.elapsed().as_secs_f64())
     })?;

@@ -104,6 +104,9 @@ pub struct RunArgs {
     /// the library chooses the shards
     #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
     pub library: bool,
+    /// With --library: send --batch-records records in one call, instead of one call for each
+    #[arg(long, requires = "library")]
+    pub bulk: bool,
     /// Library readers for each log that is written, on a thread of their own
     #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]
     pub readers: Option<u32>,
@@ -281,6 +284,7 @@ fn load(
     let meter = args.window.then(start);
     let outcome = if args.library {
         let library = Library {
+            is_bulk: args.bulk,
             names_shards: !args.shards.is_empty(),
             timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),
             metadata: metadata.clone(),

@@ -113,10 +113,10 @@ impl Entry {
         }
     }
 
-    /// Takes in the single record `next` if it continues this run; returns whether it does.
+    /// Takes in the records of `next` if they continue this run; returns whether they do.
     pub fn extend(&mut self, next: &Entry) -> bool {
-        let continues = self.record(self.count) == *next;
-        self.count += u32::from(continues);
+        let continues = self.record(self.count) == next.record(0);
+        self.count += next.count * u32::from(continues);
         continues
     }
 }

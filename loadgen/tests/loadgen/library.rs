@@ -54,6 +54,8 @@ fn the_ledger_names_every_record_whoever_chooses_the_shard() {
         "",
         "--key-count 100",
         "--shards 0,2",
+        "--bulk",
+        "--bulk --key-count 100",
         "--codec zstd --key-count 50 --shards 1",
     ] {
         let node = FakeNode::for_library(3, Manner::Good);
@@ -145,6 +147,7 @@ fn a_gap_in_what_a_reader_gets_fails_the_run() {
 fn flags_that_cannot_work_together_are_refused_by_name() {
     let node = FakeNode::for_library(1, Manner::Good);
     for (flags, name) in [
+        ("--bulk", "--library"),
         ("--library --max-bytes 5", "--max-bytes"),
         ("--library --acks acks", "--acks"),
         ("--library --connections 20001", "--connections"),

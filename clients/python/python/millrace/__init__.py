@@ -5,7 +5,7 @@ Their calls block. `millrace.aio` has the same classes for asyncio.
 """
 
 from . import aio
-from ._blocking import Cursors, Pending, Producer, Reader, Transaction
+from ._blocking import Cursors, Pending, PendingBulk, Producer, Reader, Transaction
 from ._errors import (
     Closed,
     CursorTaken,
@@ -47,6 +47,7 @@ __all__ = [
     "NotFound",
     "OutOfRange",
     "Pending",
+    "PendingBulk",
     "PermissionDenied",
     "Producer",
     "Reader",

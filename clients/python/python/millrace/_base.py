@@ -1,9 +1,10 @@
 """What the blocking classes and those for asyncio share: settings, and calls that never wait."""
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
-from typing import Literal
+from functools import partial
+from typing import Literal, Protocol
 
 from . import _failures
 from . import _native as native
@@ -11,7 +12,14 @@ from ._errors import Error
 from ._native import Credentials
 from ._waiting import Seconds
 
-Data = bytes | bytearray | memoryview | str
+
+class Buffer(Protocol):
+    """`collections.abc.Buffer`, which Python has only from 3.12 on."""
+
+    def __buffer__(self, flags: int, /) -> memoryview: ...
+
+
+Data = bytes | bytearray | memoryview | str | Buffer
 Labels = Mapping[str, Data] | Mapping[bytes, Data]
 Nodes = str | list[str] | tuple[str, ...]
 # An int counts microseconds since 1970. A str is a time as the command line takes it.
@@ -156,6 +164,10 @@ class Reader(Client):
             credentials=credentials,
         )
         self._created()
+
+    def _lists(self, max_records: int) -> Iterator[list[native.Record]]:
+        """The records that have arrived. No Python code runs in it, and so no signal handler."""
+        return iter(partial(self._native.take, max_records), [])
 
     @property
     def position(self) -> int | None:

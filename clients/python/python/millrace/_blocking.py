@@ -1,6 +1,7 @@
 """The blocking classes. Several threads, or greenlets of gevent, may share a client."""
 
 import contextlib
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal
 
 from . import _base, _failures
@@ -42,6 +43,17 @@ class Pending(_base.Pending):
         """Waits for the ack, or raises the failure. After `TimeoutError`, the append goes on."""
         timeout = seconds(timeout)
         return _wait(self._outcome.get(), timeout)
+
+
+class PendingBulk(_base.Pending):
+    """The future outcome of `send_many`. Dropping it does not cancel the appends."""
+
+    __slots__ = ()
+
+    def result(self, timeout: Seconds | None = None) -> list[Ack]:
+        """Waits for the ack of each record. If only some fail, it raises `UnknownOutcome`."""
+        timeout = seconds(timeout)
+        return _wait(self._outcome.get_all(), timeout)
 
 
 class Transaction(_base.Transaction):
@@ -89,6 +101,23 @@ class Producer(_base.Producer, _Client):
         pending._outcome = step if type(step) is Outcome else _wait(step)
         return pending
 
+    def send_many(
+        self,
+        values: Iterable[Data],
+        *,
+        key: Data | None = None,
+        keys: Iterable[Data] | None = None,
+        labels: Labels | None = None,
+        shard: int | None = None,
+    ) -> PendingBulk:
+        """Like `send` for each value, but many times faster. A bad value sends none of them.
+
+        `keys` has a key for each value. The other arguments apply to all records.
+        """
+        pending = PendingBulk()
+        pending._outcome = _wait(self._native.send_many(values, key, keys, labels, shard))
+        return pending
+
     def transaction(self, shard: int) -> Transaction:
         """Starts a transaction. Nothing is sent before its `commit` or `send`."""
         return Transaction(self._native, shard)
@@ -134,6 +163,15 @@ class Reader(_base.Reader, _Client):
                 return record
             if not _wait(self._native.fetch(), timeout):
                 return None
+
+    def read_many(self, max_records: int = 1000, *, timeout: Seconds | None = None) -> list[Record]:
+        """Like `read`, for the next records of one batch. The list is empty only at the end."""
+        timeout = seconds(timeout)
+        while True:
+            for records in self._lists(max_records):
+                return records
+            if not _wait(self._native.fetch(), timeout):
+                return []
 
     def commit(self, record: Record | None = None) -> None:
         """Moves the cursor past the records returned so far, or only past `record`."""

@@ -9,7 +9,7 @@ import contextlib
 import itertools
 import time
 import weakref
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from . import _base, _failures
@@ -21,7 +21,7 @@ from ._waiting import Seconds, seconds, timed_out
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-__all__ = ["Cursors", "Pending", "Producer", "Reader", "Transaction"]
+__all__ = ["Cursors", "Pending", "PendingBulk", "Producer", "Reader", "Transaction"]
 
 T = TypeVar("T")
 
@@ -124,6 +124,20 @@ class Pending(_base.Pending):
         return await _wait(self._outcome.get(), timeout)
 
 
+class PendingBulk(_base.Pending):
+    """The future outcome of `send_many`. Dropping it does not cancel the appends."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[Any, None, list[Ack]]:
+        return self.result().__await__()
+
+    async def result(self, timeout: Seconds | None = None) -> list[Ack]:
+        """Waits for the ack of each record. If only some fail, it raises `UnknownOutcome`."""
+        timeout = seconds(timeout)
+        return await _wait(self._outcome.get_all(), timeout)
+
+
 class Transaction(_base.Transaction):
     """Records that are appended to one shard: all or none, once, at consecutive offsets."""
 
@@ -175,6 +189,24 @@ class Producer(_base.Producer, _Client):
             await self._share_loop()
         return pending
 
+    async def send_many(
+        self,
+        values: Iterable[Data],
+        *,
+        key: Data | None = None,
+        keys: Iterable[Data] | None = None,
+        labels: Labels | None = None,
+        shard: int | None = None,
+    ) -> PendingBulk:
+        """Like `send` for each value, but many times faster. A bad value sends none of them.
+
+        `keys` has a key for each value. The other arguments apply to all records.
+        """
+        pending = PendingBulk()
+        pending._outcome = await _wait(self._native.send_many(values, key, keys, labels, shard))
+        await self._share_loop()
+        return pending
+
     def transaction(self, shard: int) -> Transaction:
         """Starts a transaction. Nothing is sent before its `commit` or `send`."""
         return Transaction(self._native, shard)
@@ -222,6 +254,16 @@ class Reader(_base.Reader, _Client):
             await self._share_loop()
             if not await _wait(self._native.fetch(), timeout):
                 return None
+
+    async def read_many(self, max_records: int = 1000, *, timeout: Seconds | None = None) -> list[Record]:
+        """Like `read`, for the next records of one batch. The list is empty only at the end."""
+        timeout = seconds(timeout)
+        while True:
+            for records in self._lists(max_records):
+                return records
+            await self._share_loop()
+            if not await _wait(self._native.fetch(), timeout):
+                return []
 
     async def commit(self, record: Record | None = None) -> None:
         """Moves the cursor past the records returned so far, or only past `record`."""

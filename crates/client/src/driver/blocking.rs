@@ -19,7 +19,7 @@ use super::tokio as driver;
 use super::{
     Ack, Cursor, CursorSetting, CursorsConfig, Expect, Message, ProducerConfig, ReaderConfig,
 };
-use crate::{Ends, Failure, NewRecord, RecordBatch, Start};
+use crate::{Bulk, Ends, Failure, NewRecord, RecordBatch, RecordRef, Start};
 use background::{Background, wait, wait_until};
 use millrace_wire::body::MetadataOk;
 use millrace_wire::types::{Epoch, Offset};
@@ -41,15 +41,33 @@ impl Pending {
     /// returned the outcome, this call reports it as unknown.
     pub fn wait(self) -> Result<Ack, Error> {
         let pending = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-        wait(pending.ok_or(Failure::Unknown)?)
+        let mut pending = pending.ok_or(Failure::Unknown)?;
+        pending.take().unwrap_or_else(|| wait(pending))
     }
 
     /// Returns the outcome if it has arrived, and only once.
     pub fn poll(&self) -> Option<Result<Ack, Error>> {
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let outcome = wait_until(pending.as_mut()?, Some(Instant::now()))?;
+        let outcome = pending.as_mut()?.take()?;
         *pending = None;
         Some(outcome)
+    }
+}
+
+/// The future outcome of many records. [`super::tokio::PendingBulk`] says what its errors mean.
+#[derive(Debug)]
+pub struct PendingBulk(driver::PendingBulk);
+
+impl PendingBulk {
+    /// Waits for all outcomes. Returns the ack of each record, in the order of sending.
+    pub fn wait(self) -> Result<Vec<Ack>, Error> {
+        wait(self.0)
+    }
+
+    /// See [`super::tokio::PendingBulk::into_parts`].
+    pub fn into_parts(self) -> impl ExactSizeIterator<Item = (usize, Pending)> {
+        let parts = self.0.into_parts();
+        parts.map(|(records, first)| (records, Pending::new(first)))
     }
 }
 
@@ -96,7 +114,36 @@ impl Producer {
     /// Adds a record to its batch. Waits while the producer's buffer (`max_held_bytes`) is full. An
     /// error means that the record was not sent.
     pub fn send(&self, record: NewRecord) -> Result<Pending, Error> {
-        wait(self.inner.send(record)).map(Pending::new)
+        self.send_ref(&record)
+    }
+
+    /// Like [`send`](Producer::send), for a record that borrows its bytes.
+    pub fn send_ref<'a>(&self, record: impl Into<RecordRef<'a>>) -> Result<Pending, Error> {
+        let record = record.into();
+        let sent = self.inner.try_send(&record);
+        let sent = sent.unwrap_or_else(|| wait(self.inner.send_ref(record)));
+        sent.map(Pending::new)
+    }
+
+    /// Sends many records in one call, which is the fastest way. It takes references to text, bytes
+    /// or [`NewRecord`]s, or [`RecordRef`]s. They get the same shards and order as with `send`, and
+    /// they are no transaction. An error means that none of them was sent.
+    pub fn send_many<'a>(
+        &self,
+        records: impl IntoIterator<Item: Into<RecordRef<'a>>>,
+    ) -> Result<PendingBulk, Error> {
+        wait(self.inner.send_many(records)).map(PendingBulk)
+    }
+
+    /// An empty [`Bulk`], for records that are made one after another.
+    pub fn bulk(&self) -> Bulk {
+        self.inner.bulk()
+    }
+
+    /// Like [`send_many`](Producer::send_many), for the records of a bulk. It empties the bulk,
+    /// unless it fails. It waits while the producer's buffer is full, and then takes all records.
+    pub fn send_bulk(&self, bulk: &mut Bulk) -> Result<PendingBulk, Error> {
+        wait(self.inner.send_bulk(bulk)).map(PendingBulk)
     }
 
     /// Changes the labels of the earlier record that has the same key and time as `labels`. An
@@ -242,7 +289,10 @@ impl Reader {
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
     #[doc(alias("next", "recv"))]
     pub fn next_record(&mut self) -> Result<Option<Message>, Error> {
-        wait(self.inner.next_record())
+        match self.inner.next_unread() {
+            Some(message) => Ok(Some(message)),
+            None => wait(self.inner.next_record()),
+        }
     }
 
     /// Moves the reader's [cursor](ReaderConfig::cursor) past the records returned so far. It is

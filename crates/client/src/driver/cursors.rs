@@ -1,13 +1,13 @@
 //! Cursors for applications: list, set and delete them, and hold one for a reader.
 //!
-//! `requests.rs` finds the leader and retries. The reader's side is in `tokio.rs`.
+//! `requests.rs` finds the leader and retries. The reader's side is in `reader.rs`.
 
 use super::addresses::{Addresses, seeds};
 use super::confirming::{ends_in, ends_request, is_unconfirmable};
+use super::engine::{Engine, Machine};
 use super::error::Error;
-use super::failures::Failures;
+use super::pending::Outcomes;
 use super::setup::{ReaderConfig, random_id};
-use super::tokio::{Engine, Machine};
 use super::{Credentials, Message};
 use crate::{Failure, Replied, Requests, Start, codec};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ type Reply = (Result<Body, Failure>, bool, Bytes);
 type Session = Requests<oneshot::Sender<Reply>>;
 
 impl Machine for Session {
-    fn settle(&mut self, _: &mut Failures) {
+    fn settle(&mut self, _: &mut Outcomes) {
         while let Some(replied) = self.poll_replied() {
             let Replied { token, .. } = replied;
             // The send fails only if the application dropped its call.

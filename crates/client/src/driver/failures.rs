@@ -9,7 +9,6 @@ use millrace_wire::limits::FAILURE_LINE_EVERY_US;
 use std::fmt;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -87,45 +86,4 @@ impl Drop for Lines {
     fn drop(&mut self) {
         self.write();
     }
-}
-
-/// The failure of a batch, shared by the `Pending`s of its records.
-pub(super) struct FailedBatch {
-    failure: Failure,
-    /// Records whose failure has not been reported.
-    unseen: AtomicUsize,
-    handler: Handler,
-}
-
-impl FailedBatch {
-    pub(super) fn new(failure: Failure, records: usize, handler: &Handler) -> Arc<FailedBatch> {
-        Arc::new(FailedBatch {
-            failure,
-            unseen: AtomicUsize::new(records),
-            handler: handler.clone(),
-        })
-    }
-
-    /// The error of one record, for its `Pending` to return.
-    pub(super) fn take_error(&self) -> Error {
-        self.unseen.fetch_sub(1, Ordering::Relaxed);
-        self.failure.clone().into()
-    }
-}
-
-impl Drop for FailedBatch {
-    fn drop(&mut self) {
-        let unseen = *self.unseen.get_mut();
-        if unseen > 0 {
-            self.handler.report(&self.failure, unseen);
-        }
-    }
-}
-
-/// What a producer keeps about its failures.
-#[derive(Default)]
-pub(super) struct Failures {
-    /// The first outcome of a record that was not an ack.
-    pub(super) first: Option<Failure>,
-    pub(super) handler: Handler,
 }

@@ -76,9 +76,10 @@ impl Expect {
     }
 }
 
-/// The records of a batch, each on its own.
-pub(super) fn messages(batch: &RecordBatch) -> impl Iterator<Item = Message> {
-    batch.records().map(|(offset, record)| Message {
+/// Takes the first record out of a batch.
+#[inline]
+pub(super) fn pop_message(batch: &mut RecordBatch) -> Option<Message> {
+    batch.pop(|batch, offset, record| Message {
         shard: batch.shard,
         offset,
         epoch: batch.epoch,
@@ -149,7 +150,8 @@ impl ProducerConfig {
     }
 
     /// How long a batch that is not full waits for more records. By default it waits only while an
-    /// earlier batch of its shard is in flight, and at most 1 ms.
+    /// earlier batch of its shard is in flight, and at most 1 ms. While a fast stream of records
+    /// goes to more than 8 shards, the default is 0.5 ms for each further shard, up to 200 ms.
     pub fn linger(mut self, linger: Duration) -> ProducerConfig {
         (self.options.linger_us, self.is_eager) = (us(linger), false);
         self
@@ -188,7 +190,7 @@ impl ProducerConfig {
     }
 
     /// Maximum memory for records without an outcome. A record counts with its bytes in the batch
-    /// and 128 more, and a batch with 384 more. `send` waits at this limit. Default: 32 MiB.
+    /// and 32 more, and a batch with 640 more. `send` waits at this limit. Default: 32 MiB.
     pub fn max_held_bytes(mut self, bytes: usize) -> ProducerConfig {
         self.options.max_held_bytes = bytes;
         self

@@ -5,11 +5,10 @@
 
 use super::Message;
 use super::error::{Error, ErrorKind};
-use super::setup::messages;
+use super::setup::pop_message;
 use super::tokio::Reader;
 use crate::RecordBatch;
 use futures_core::{FusedStream, Stream};
-use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -24,13 +23,14 @@ type Fetch = Pin<Box<dyn Future<Output = Fetched> + Send + Sync>>;
 /// repeat, so it is the last item. The stream is `Unpin`, and cancelling `next()` loses no record.
 #[must_use = "a stream reads nothing until it is polled"]
 pub struct ReaderStream {
-    ready: VecDeque<Message>,
+    /// The rest of the last batch.
+    ready: Option<RecordBatch>,
     /// None after the last batch.
     fetch: Option<Fetch>,
 }
 
 impl ReaderStream {
-    pub(super) fn new(ready: VecDeque<Message>, reader: Reader) -> ReaderStream {
+    pub(super) fn new(ready: Option<RecordBatch>, reader: Reader) -> ReaderStream {
         let fetch = Some(fetch(reader));
         ReaderStream { ready, fetch }
     }
@@ -47,26 +47,28 @@ impl Stream for ReaderStream {
     type Item = Result<Message, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while self.ready.is_empty()
-            && let Some(fetching) = &mut self.fetch
-        {
+        loop {
+            if let Some(message) = self.ready.as_mut().and_then(pop_message) {
+                return Poll::Ready(Some(Ok(message)));
+            }
+            self.ready = None;
+            let Some(fetching) = &mut self.fetch else {
+                return Poll::Ready(None);
+            };
             let (reader, batch) = ready!(fetching.as_mut().poll(context));
             let continues = match &batch {
                 Ok(batch) => batch.is_some(),
                 Err(error) => error.kind() == ErrorKind::Unavailable,
             };
             self.fetch = continues.then(|| fetch(reader));
-            if let Some(batch) = batch? {
-                self.ready.extend(messages(&batch));
-            }
+            self.ready = batch?;
         }
-        Poll::Ready(self.ready.pop_front().map(Ok))
     }
 }
 
 impl FusedStream for ReaderStream {
     fn is_terminated(&self) -> bool {
-        self.ready.is_empty() && self.fetch.is_none()
+        self.ready.is_none() && self.fetch.is_none()
     }
 }
 

@@ -1,116 +1,14 @@
-//! Chooses the shard of a record and encodes the record into a batch.
+//! Chooses the shard of a record, and says what fits into a batch.
 //!
 //! A record may name its shard. Otherwise the shard is `crc32(key) % shards`; without a key,
 //! batches go to the shards in turn. `lane.rs` gives a sealed batch its producer, epoch and
 //! sequence.
 
+use super::records::RecordRef;
 use crate::event::Failure;
 use millrace_wire::limits::BATCH_HEADER;
-use millrace_wire::record::{BatchBuilder, FIELD_MAX, HEADER, Record};
+use millrace_wire::record::BatchBuilder;
 use millrace_wire::types::{ShardId, Time};
-
-/// A record to be appended. Text and bytes convert into a record that has only a value.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NewRecord {
-    /// The target shard. If none, the key decides; records without a key go round-robin.
-    pub shard: Option<ShardId>,
-    /// Record time, microseconds since the Unix epoch. Defaults to the time when the producer gets
-    /// the record. Key and time together identify a record, so the default for a keyed record is
-    /// always at least 1 microsecond after the previous such default.
-    pub timestamp_us: Option<u64>,
-    /// The record's key; at most 65,535 bytes. Records of one key stay in order.
-    pub key: Vec<u8>,
-    /// Names and values; at most 65,535 bytes each.
-    pub labels: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The application's bytes. Nodes store them without decoding them.
-    pub value: Vec<u8>,
-}
-
-impl NewRecord {
-    /// A record with a value and nothing else.
-    pub fn new(value: impl Into<Vec<u8>>) -> NewRecord {
-        NewRecord {
-            value: value.into(),
-            ..NewRecord::default()
-        }
-    }
-
-    /// The same record under a key.
-    pub fn key(self, key: impl Into<Vec<u8>>) -> NewRecord {
-        NewRecord {
-            key: key.into(),
-            ..self
-        }
-    }
-
-    /// The same record for this shard, whatever its key.
-    pub fn shard(self, shard: u16) -> NewRecord {
-        NewRecord {
-            shard: Some(ShardId(shard)),
-            ..self
-        }
-    }
-
-    /// The same record at this time, microseconds since the Unix epoch.
-    pub fn timestamp_us(self, timestamp_us: u64) -> NewRecord {
-        NewRecord {
-            timestamp_us: Some(timestamp_us),
-            ..self
-        }
-    }
-
-    /// The same record with one more label.
-    pub fn label(mut self, name: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> NewRecord {
-        self.labels.push((name.into(), value.into()));
-        self
-    }
-
-    /// The record's encoded size in a batch, bytes. In a compact batch it takes at most as many.
-    pub fn encoded_len(&self) -> usize {
-        let labels = self.labels.iter();
-        let labels: usize = labels
-            .map(|(name, value)| 4 + name.len() + value.len())
-            .sum();
-        HEADER + self.key.len() + labels + self.value.len()
-    }
-
-    /// Checks the lengths of key and labels, and that the record fits a batch within `most`.
-    pub(crate) fn check(&self, most: Most) -> Result<(), Failure> {
-        let short = |bytes: &Vec<u8>| bytes.len() <= FIELD_MAX;
-        let labels = self.labels.iter();
-        let mut labels = labels.map(|(name, value)| short(name) && short(value));
-        if !short(&self.key) || self.labels.len() > FIELD_MAX || !labels.all(|fits| fits) {
-            return Err(Failure::FieldTooLong);
-        }
-        most.check(self.encoded_len())
-    }
-
-    /// Checks that the record fits a batch of a cluster with this limit.
-    #[doc(hidden)]
-    pub fn check_for(&self, max_batch_bytes: usize) -> Result<(), Failure> {
-        self.check(Most {
-            bytes: max_batch_bytes,
-            is_own: false,
-        })
-    }
-}
-
-macro_rules! from_value {
-    ($($value:ty),*) => {$(
-        impl From<$value> for NewRecord {
-            fn from(value: $value) -> NewRecord {
-                NewRecord::new(value)
-            }
-        }
-    )*};
-}
-from_value!(&str, String, &[u8], Vec<u8>);
-
-impl<const N: usize> From<&[u8; N]> for NewRecord {
-    fn from(value: &[u8; N]) -> NewRecord {
-        NewRecord::new(value)
-    }
-}
 
 /// The size limit of a batch.
 #[derive(Clone, Copy, Debug)]
@@ -123,6 +21,7 @@ pub(crate) struct Most {
 
 impl Most {
     /// Checks that records with a total size of `bytes` fit one batch.
+    #[inline]
     pub(crate) fn check(self, bytes: usize) -> Result<(), Failure> {
         let (most, is_own) = (self.bytes.saturating_sub(BATCH_HEADER), self.is_own);
         if bytes > most {
@@ -136,14 +35,60 @@ impl Most {
     }
 }
 
+/// What the producer's settings and the cluster allow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) most: Most,
+    pub(crate) most_records: u32,
+    pub(crate) shards: usize,
+    pub(crate) is_compact: bool,
+}
+
+impl Limits {
+    /// The shard of a record; none if any shard will do.
+    #[inline]
+    pub(crate) fn shard_of(&self, record: &RecordRef<'_>) -> Result<Option<ShardId>, Failure> {
+        self.check_shard(record.shard.unwrap_or(ShardId(0)))?;
+        if record.shard.is_some() || record.key.is_empty() {
+            return Ok(record.shard);
+        }
+        Ok(Some(shard_of_key(record.key, self.shards)))
+    }
+
+    #[inline]
+    pub(crate) fn check_shard(&self, ShardId(shard): ShardId) -> Result<(), Failure> {
+        let shards = self.shards;
+        if usize::from(shard) >= shards {
+            return Err(Failure::NoSuchShard { shard, shards });
+        }
+        Ok(())
+    }
+
+    /// Whether a batch has room for so many more records with so many bytes.
+    #[inline]
+    pub(crate) fn fits(&self, batch: &BatchBuilder, records: u32, bytes: usize) -> bool {
+        batch.record_count() + records <= self.most_records
+            && batch.len() + bytes <= self.most.bytes
+    }
+
+    /// An empty batch that is expected to grow to `bytes`.
+    pub(crate) fn builder(&self, bytes: usize) -> BatchBuilder {
+        let mut builder = BatchBuilder::with_capacity(bytes.min(self.most.bytes));
+        if self.is_compact {
+            builder.compact();
+        }
+        builder
+    }
+}
+
 /// The shard of a key in a cluster of `shards` shards: `crc32(key) % shards`.
 pub fn shard_of_key(key: &[u8], shards: usize) -> ShardId {
     // A cluster has at most 1,024 shards.
     ShardId((crc32fast::hash(key) as usize % shards) as u16)
 }
 
-/// A batch that still takes records. `T` is a token that the driver passes in with each record and
-/// gets back with the record's outcome.
+/// A batch that still takes records. `T` is a token that the driver passes in with records and gets
+/// back with their outcome.
 #[derive(Debug)]
 pub(crate) struct Open<T> {
     pub(crate) builder: BatchBuilder,
@@ -151,7 +96,7 @@ pub(crate) struct Open<T> {
     pub(crate) since: Time,
     /// How many flushes had been requested when the batch was opened.
     pub(crate) generation: u64,
-    what: What,
+    pub(crate) what: What,
 }
 
 /// What a batch holds.
@@ -163,11 +108,12 @@ pub(crate) enum What {
 }
 
 impl<T> Open<T> {
-    pub(crate) fn new(now: Time, generation: u64, what: What, is_compact: bool) -> Open<T> {
-        let mut builder = BatchBuilder::new();
-        if is_compact {
-            builder.compact();
-        }
+    pub(crate) fn new(
+        now: Time,
+        generation: u64,
+        what: What,
+        mut builder: BatchBuilder,
+    ) -> Open<T> {
         if what == What::Updates {
             builder.update();
         }
@@ -178,26 +124,5 @@ impl<T> Open<T> {
             generation,
             what,
         }
-    }
-
-    /// Whether one more record fits.
-    pub(crate) fn fits(
-        &self,
-        record: &NewRecord,
-        what: What,
-        most_records: u32,
-        most_bytes: usize,
-    ) -> bool {
-        self.what == what
-            && self.builder.record_count() < most_records
-            && self.builder.len() + record.encoded_len() <= most_bytes
-    }
-
-    /// Adds a record that fits, with this time.
-    pub(crate) fn push(&mut self, timestamp: u64, record: &NewRecord) {
-        let labels = record.labels.iter();
-        let labels: Vec<(&[u8], &[u8])> = labels.map(|(n, v)| (&n[..], &v[..])).collect();
-        let encoded = Record::new(timestamp, &record.value).with_key(&record.key);
-        self.builder.push_labelled(&encoded, &labels);
     }
 }

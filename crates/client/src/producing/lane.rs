@@ -31,7 +31,7 @@ const NEXT_ID: u64 = 0x9E37_79B9_7F4A_7C15;
 pub struct Done<T> {
     /// The shard that they were for.
     pub shard: ShardId,
-    /// The token that the driver passed in with each record, in order. A transaction has one token.
+    /// The tokens that the driver passed in with the records, in order. A transaction has one.
     pub tokens: Vec<T>,
     /// The offset of the first record, or the failure. The other records follow consecutively.
     pub outcome: Result<Offset, Failure>,
@@ -74,6 +74,8 @@ pub(crate) type Condition = (Offset, Epoch);
 pub(crate) struct Lane<T> {
     shard: ShardId,
     pub(crate) open: Option<Open<T>>,
+    /// The size of the last batch before compression. The next one is likely to be similar.
+    pub(crate) last_bytes: usize,
     /// The oldest first. Only the first `UNANSWERED` can be in flight.
     batches: VecDeque<Batch<T>>,
     /// The sum of their `held`.
@@ -97,6 +99,7 @@ impl<T> Lane<T> {
         Lane {
             shard,
             open: None,
+            last_bytes: 0,
             batches: VecDeque::new(),
             sealed_bytes: 0,
             producer_id,
@@ -126,7 +129,13 @@ impl<T> Lane<T> {
         open.builder
             .producer(self.producer_id, self.epoch, self.next_sequence);
         self.next_sequence += records;
-        let bytes = Bytes::from(packer.pack(open.builder.finish(), self.shard));
+        self.last_bytes = raw;
+        let mut bytes = packer.pack(open.builder.finish(), self.shard);
+        // Only the length counts against the producer's memory.
+        if bytes.capacity() > 2 * bytes.len() {
+            bytes.shrink_to_fit();
+        }
+        let bytes = Bytes::from(bytes);
         let held = bytes.len();
         self.sealed_bytes += held;
         let serial = self.next_serial;

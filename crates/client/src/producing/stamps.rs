@@ -2,10 +2,14 @@
 //!
 //! They follow the wall clock, also when it is set while the producer runs, but they never fall.
 //! Key and time together identify a record, so no two keyed records get the same default.
+//! If that takes the times a second ahead of the clock, they only stay unique and rising for each
+//! key.
 
-use crate::NewRecord;
-use millrace_wire::limits::WALL_CLOCK_EVERY_US;
+use millrace_wire::limits::{STAMP_LEAD_US, WALL_CLOCK_EVERY_US};
 use millrace_wire::types::Time;
+
+/// Keys share so many counters. Each gives a million times a second.
+const KEY_GROUPS: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Stamps {
@@ -15,6 +19,8 @@ pub(crate) struct Stamps {
     latest_us: u64,
     /// The last default of a keyed record.
     last_keyed_us: u64,
+    /// The same for each group of keys. Empty until the times have run ahead.
+    last_by_key_us: Vec<u64>,
 }
 
 impl Stamps {
@@ -26,17 +32,44 @@ impl Stamps {
         }
     }
 
-    /// The record's own time, or its default.
-    pub(crate) fn timestamp(&mut self, now: Time, record: &NewRecord) -> u64 {
-        if let Some(timestamp) = record.timestamp_us {
-            return timestamp;
-        }
+    /// The default time of the next record with this key.
+    #[inline]
+    pub(crate) fn next(&mut self, now: Time, key: &[u8]) -> u64 {
         let (wall_us, at) = self.reading.unwrap_or((now.0, now));
         self.latest_us = self.latest_us.max(wall_us + now.since_us(at));
-        if record.key.is_empty() {
+        if key.is_empty() {
             return self.latest_us;
         }
-        self.last_keyed_us = self.latest_us.max(self.last_keyed_us + 1);
-        self.last_keyed_us
+        self.next_keyed(key)
+    }
+
+    fn next_keyed(&mut self, key: &[u8]) -> u64 {
+        if self.last_keyed_us < self.latest_us + STAMP_LEAD_US {
+            self.last_keyed_us = self.latest_us.max(self.last_keyed_us + 1);
+        } else if self.last_by_key_us.is_empty() {
+            self.last_by_key_us = vec![self.last_keyed_us; KEY_GROUPS];
+        }
+        if self.last_by_key_us.is_empty() {
+            return self.last_keyed_us;
+        }
+        let last_us = &mut self.last_by_key_us[crc32fast::hash(key) as usize % KEY_GROUPS];
+        *last_us = self.last_keyed_us.max(*last_us + 1);
+        *last_us
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn five_million_keyed_records_a_second_stay_near_the_clock_and_rise_for_each_key() {
+        let (mut stamps, mut last_us) = (Stamps::default(), [0; 100]);
+        for number in 0..3_000_000_u64 {
+            let (now, key) = (Time(7 + number / 5), (number % 100) as u8);
+            let time_us = stamps.next(now, &[key]);
+            assert!(time_us > std::mem::replace(&mut last_us[usize::from(key)], time_us));
+            assert!((now.0..now.0 + 1_001_000).contains(&time_us));
+        }
     }
 }

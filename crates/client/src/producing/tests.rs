@@ -1,6 +1,9 @@
 //! Producers against a small cluster: nothing lost, doubled or out of order.
 
+mod bulks;
+
 use super::*;
+use crate::shard_of_key;
 use crate::test_kit::{FORCED, Faults, World, star};
 use millrace_wire::batch;
 use millrace_wire::capability::Capabilities;
@@ -53,6 +56,19 @@ impl Run {
         if let Err(failure) = pushed {
             self.outcomes.insert(id, Err(failure));
         }
+        self.settle();
+    }
+
+    fn push_bulk(&mut self, shards: impl IntoIterator<Item = u16>) {
+        let (mut bulk, mut ids) = (self.session.bulk(), self.pushed.len() as u64..);
+        for shard in shards {
+            let value = self.pushed.len().to_string();
+            bulk.push(RecordRef::new(&value).shard(shard)).unwrap();
+            self.pushed.push(ShardId(shard));
+        }
+        let join = |all: &mut Vec<u64>, count| all.extend(ids.by_ref().take(count as usize));
+        let pushed = self.session.push_bulk(self.world.now, &mut bulk, join);
+        pushed.unwrap();
         self.settle();
     }
 
@@ -162,7 +178,11 @@ fn chaos_with(seed: u64, faults: Faults, options: ProducerOptions) -> Run {
             break;
         }
         let shard = run.world.dice.below(2) as u16;
-        run.push(shard);
+        match run.world.dice.below(12) as u16 {
+            0 => run.push_bulk([shard; 5]),
+            1 => run.push_bulk([shard, 0, 1, shard]),
+            _ => run.push(shard),
+        }
         for _ in 0..run.world.dice.below(6) {
             run.step();
         }
@@ -946,7 +966,7 @@ fn tiny_and_compressed_records_count_with_their_bookkeeping() {
             records += 1;
         }
         let batches = records / max_batch_records as usize;
-        let beside = records * HELD_RECORD_BYTES + batches * HELD_BATCH_BYTES;
+        let beside = records * HELD_TOKEN_BYTES + batches * HELD_BATCH_BYTES;
         assert!(beside <= max_held_bytes, "{records} records");
         assert!(beside > max_held_bytes / 2, "only {records} records");
     }

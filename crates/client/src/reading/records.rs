@@ -2,7 +2,7 @@
 //!
 //! `reading.rs` builds them from a node's responses.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use millrace_wire::batch::{self, ClientHalf};
 use millrace_wire::record::{self, Record};
 use millrace_wire::types::{Epoch, Offset, ShardId, Tick};
@@ -47,6 +47,28 @@ impl RecordBatch {
     #[doc(hidden)]
     pub fn skip_to(&mut self, offset: Offset) {
         self.first = offset.clamp(self.first, self.end);
+    }
+
+    /// Removes the first record, and returns what `convert` makes of it.
+    #[doc(hidden)]
+    #[inline]
+    pub fn pop<V>(&mut self, convert: impl FnOnce(&Self, Offset, Record<'_>) -> V) -> Option<V> {
+        if self.first == self.end {
+            return None;
+        }
+        let mut records = record::read_body(&self.half, &self.body);
+        for _ in self.base_offset.0..self.first.0 {
+            records.next();
+        }
+        let record = records.next()?.expect("read when it came");
+        let value = convert(self, self.first, record);
+        let used = self.body.len() - records.rest().len();
+        // The time of a compact record is a step from the time before it.
+        self.half.base_timestamp = record.timestamp;
+        self.body.advance(used);
+        self.first.0 += 1;
+        self.base_offset = self.first;
+        Some(value)
     }
 
     /// Whether the batch holds label updates instead of records. Each update has the key and time

@@ -2,10 +2,11 @@
 //!
 //! Each writer keeps eight direct, durable writes of 1 MiB in flight to its own prewritten file.
 //! Three replicas on this disk write each record three times, so their append rate can reach a
-//! third of the measured total. The bytes are random, because a virtual disk may skip zeros. The
-//! files are removed afterwards.
+//! third of the measured total. The bytes are random, because a virtual disk may skip zeros. They
+//! lie in a huge page if the kernel has one, as a node's blocks do. The files are then removed.
 
-use super::files::{AlignedBytes, allocate, open_direct};
+use super::files::{allocate, open_direct};
+use crate::reactor::memory::Memory;
 use io_uring::{IoUring, opcode, types};
 use std::fs::File;
 use std::io;
@@ -94,9 +95,10 @@ impl Drop for Temporary {
     }
 }
 
-fn random_bytes() -> io::Result<AlignedBytes> {
-    let mut bytes = AlignedBytes::zeroed(WRITE_BYTES);
-    getrandom::fill(bytes.bytes_mut()).map_err(|error| io::Error::other(error.to_string()))?;
+fn random_bytes() -> io::Result<Memory> {
+    // Unmapping one half of a huge page would split it.
+    let (mut bytes, _) = Memory::new(2 * WRITE_BYTES);
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes)
 }
 
@@ -105,7 +107,7 @@ fn written_file(path: &Path) -> io::Result<File> {
     allocate(&file, FILE_BYTES)?;
     let bytes = random_bytes()?;
     for position in (0..FILE_BYTES).step_by(WRITE_BYTES) {
-        file.write_all_at(bytes.bytes(), position)?;
+        file.write_all_at(&bytes[..WRITE_BYTES], position)?;
     }
     file.sync_all()?;
     drop(file);
@@ -125,7 +127,7 @@ fn write(file: &File, start: &Barrier, length: Duration) -> io::Result<f64> {
         while in_flight < DEPTH && !over {
             let write = opcode::Write::new(
                 types::Fd(file.as_raw_fd()),
-                bytes.bytes().as_ptr(),
+                bytes.as_ptr(),
                 WRITE_BYTES as u32,
             );
             let entry = write.offset(next % FILE_BYTES).build();

@@ -15,6 +15,6 @@ fn memory_is_no_disk() {
 #[test]
 fn the_bytes_written_do_not_compress() {
     let bytes = random_bytes().unwrap();
-    let packed = zstd::bulk::compress(bytes.bytes(), 1).unwrap();
+    let packed = zstd::bulk::compress(&bytes[..], 1).unwrap();
     assert!(packed.len() >= WRITE_BYTES, "{}", packed.len());
 }

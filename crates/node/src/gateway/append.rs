@@ -12,11 +12,11 @@ use super::upload::Upload;
 use super::{Clients, Gateway, HttpError, media};
 use axum::response::Response;
 use futures_lite::future::or;
-use millrace_client::driver::Expect;
 use millrace_client::driver::tokio::Pending;
-use millrace_client::{NewRecord, shard_of_key};
+use millrace_client::driver::{ClientError, Expect};
+use millrace_client::{Bulk, NewRecord, RecordRef, shard_of_key};
 use millrace_wire::limits::{BATCH_HEADER, EPOCH_MAX};
-use millrace_wire::types::Epoch;
+use millrace_wire::types::{Epoch, ShardId};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tokio::task::{JoinHandle, yield_now};
@@ -83,7 +83,9 @@ pub(super) async fn run(
         &order.template,
         clients.max_batch_bytes,
     )?;
-    let mut append = Append::check(gateway, clients, of_path, records.clone()).await?;
+    let needs_exact_size = order.condition.is_some();
+    let check = Append::check(gateway, clients, of_path, records.clone(), needs_exact_size);
+    let mut append = check.await?;
     if let (Some(shard), Some((offset, epoch))) = (of_path, order.condition) {
         if !clients.fits_batch(append.unsent, append.bytes) {
             return Err(HttpError::too_large(format!(
@@ -126,7 +128,7 @@ struct Append<'a> {
     /// The shard of the records that choose none.
     of_others: u16,
     expect: Option<Expect>,
-    /// The size of all records.
+    /// The size of all records, or a little more.
     bytes: usize,
     unsent: usize,
     parts: BTreeMap<u16, Part>,
@@ -134,9 +136,9 @@ struct Append<'a> {
 }
 
 /// The shard that a record names, or else that of its key, unless the path has one.
-fn own_shard(clients: &Clients, of_path: Option<u16>, record: &NewRecord) -> Option<u16> {
+fn own_shard(clients: &Clients, of_path: Option<u16>, record: &RecordRef<'_>) -> Option<u16> {
     let has_key = of_path.is_none() && !record.key.is_empty();
-    let of_key = has_key.then(|| shard_of_key(&record.key, clients.shards.count()));
+    let of_key = has_key.then(|| shard_of_key(record.key, clients.shards.count()));
     record.shard.or(of_key).map(|shard| shard.0)
 }
 
@@ -146,12 +148,17 @@ impl<'a> Append<'a> {
         clients: &'a Clients,
         of_path: Option<u16>,
         mut records: Records<'_>,
+        needs_exact_size: bool,
     ) -> Result<Append<'a>, HttpError> {
         let (mut parts, mut of_others) = (BTreeMap::<u16, Part>::new(), of_path);
         let (mut count, mut others, mut bytes) = (0, 0, 0);
-        while let Some(record) = records.next().transpose()? {
+        while let Some(item) = records.next().transpose()? {
+            let record = item.record();
+            // Lines that are skipped go where this one goes.
+            let skipped = (!needs_exact_size).then(|| records.skip_short_lines());
+            let (more, more_bytes) = skipped.flatten().unwrap_or_default();
             match (own_shard(clients, of_path, &record), of_path) {
-                (None, _) => others += 1,
+                (None, _) => others += 1 + more,
                 (Some(own), Some(all)) if own != all => {
                     return Err(HttpError::bad(format!(
                         "line {} belongs to shard {own}, but the request goes to shard {all}; \
@@ -161,12 +168,12 @@ impl<'a> Append<'a> {
                 }
                 (Some(own), _) => {
                     of_others.get_or_insert(clients.known_shard(Some(own.into()))?);
-                    parts.entry(own).or_default().records += 1;
+                    parts.entry(own).or_default().records += 1 + more;
                 }
             }
             let turn = bytes / TURN_BYTES;
-            (count, bytes) = (count + 1, bytes + record.encoded_len());
-            drop(record);
+            (count, bytes) = (count + 1 + more, bytes + record.encoded_len() + more_bytes);
+            drop(item);
             if bytes / TURN_BYTES > turn {
                 yield_now().await;
             }
@@ -234,25 +241,38 @@ impl<'a> Append<'a> {
         self.parts.get_mut(&shard).expect("the check has seen it")
     }
 
-    /// Never waits, so only one request at a time holds records that are not encoded.
-    async fn send_round(&mut self, records: &mut Records<'_>) {
-        let mut round = BTreeMap::<u16, Vec<NewRecord>>::new();
+    /// Encodes as many records as fit one batch, each into the bulk of its shard.
+    fn next_round(&mut self, records: &mut Records<'_>) -> BTreeMap<u16, Bulk> {
+        let (clients, mut round) = (self.clients, BTreeMap::new());
         let (mut count, mut bytes) = (0, 0);
         let mut ahead = records.clone();
-        while let Some(record) = ahead.next() {
-            let record = record.expect("the check has passed it");
+        while let Some(item) = ahead.next() {
+            let item = item.expect("the check has passed it");
+            let record = item.record();
             (count, bytes) = (count + 1, bytes + record.encoded_len());
-            if count > 1 && !self.clients.fits_batch(count, bytes) {
+            if count > 1 && !clients.fits_batch(count, bytes) {
                 break;
             }
             (*records, self.unsent) = (ahead.clone(), self.unsent - 1);
-            let shard = own_shard(self.clients, self.of_path, &record).unwrap_or(self.of_others);
-            round.entry(shard).or_default().push(record);
+            let shard = own_shard(clients, self.of_path, &record).unwrap_or(self.of_others);
+            let bulk: &mut Bulk = round.entry(shard).or_insert_with(|| {
+                let expected = self.bytes.min(clients.max_batch_bytes) / self.parts.len();
+                clients.producer.bulk().with_capacity(expected)
+            });
+            // The cluster may have lowered its limit since the gateway connected.
+            if let Err(failure) = bulk.push(record.shard(shard)) {
+                let refusal = ClientError::from(failure).into();
+                self.part(shard).failure.get_or_insert(refusal);
+            }
         }
         round.retain(|shard, _| self.parts[shard].failure.is_none());
-        for (shard, batch) in round {
-            let records = batch.len();
-            let bytes = BATCH_HEADER + batch.iter().map(NewRecord::encoded_len).sum::<usize>();
+        round
+    }
+
+    /// Never waits, so each thread has at most one round that no budget counts.
+    async fn send_round(&mut self, records: &mut Records<'_>) {
+        for (shard, batch) in self.next_round(records) {
+            let (records, bytes) = (batch.len(), BATCH_HEADER + batch.encoded_len());
             match self.queue(shard, batch).await {
                 Ok(pending) => self.sent.push(Sent {
                     shard,
@@ -265,14 +285,14 @@ impl<'a> Append<'a> {
     }
 
     /// Queues records as one batch. A single one without a condition may share its batch.
-    async fn queue(&self, shard: u16, mut records: Vec<NewRecord>) -> Result<Pending, HttpError> {
+    async fn queue(&self, shard: u16, mut records: Bulk) -> Result<Pending, HttpError> {
         let producer = &self.clients.producer;
         if records.len() == 1 && self.expect.is_none() {
-            return Ok(producer.send(records.remove(0).shard(shard)).await?);
+            let mut parts = producer.send_bulk(&mut records).await?.into_parts();
+            return Ok(parts.next().expect("it has a record").1);
         }
-        let mut transaction = producer.transaction(shard);
-        records.into_iter().for_each(|it| transaction.push(it));
-        Ok(transaction.queue(self.expect).await?)
+        let sent = producer.send_batch(ShardId(shard), records, self.expect);
+        Ok(sent.await?)
     }
 
     fn settle_last(&mut self, outcome: Result<u64, HttpError>) {

@@ -8,7 +8,8 @@ use super::HttpError;
 use super::query::whole;
 use crate::lines::{json, text};
 use flate2::write::MultiGzDecoder;
-use millrace_client::NewRecord;
+use memchr::{memchr, memchr_iter};
+use millrace_client::{NewRecord, RecordRef};
 use millrace_wire::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
 use millrace_wire::types::Epoch;
 use serde_json::Value;
@@ -115,6 +116,26 @@ impl Collector {
     }
 }
 
+/// One record of a body.
+#[derive(Debug)]
+pub enum Item<'a> {
+    /// Its value is a part of the body.
+    Borrowed(RecordRef<'a>),
+    /// From a line of JSON.
+    Parsed(NewRecord),
+}
+
+impl Item<'_> {
+    /// The record in either case.
+    #[inline]
+    pub fn record(&self) -> RecordRef<'_> {
+        match self {
+            Item::Borrowed(record) => *record,
+            Item::Parsed(record) => record.into(),
+        }
+    }
+}
+
 /// The records of a body, each checked to fit a batch.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
@@ -155,7 +176,7 @@ impl<'a> Records<'a> {
             rest: (!is_without_records).then_some(body),
             format,
             // Only in a body without any line feed does a carriage return end a line.
-            line_end: if body.contains(&b'\n') { b'\n' } else { b'\r' },
+            line_end: memchr(b'\n', body).map_or(b'\r', |_| b'\n'),
             line: 0,
             template,
             max_batch_bytes,
@@ -167,56 +188,84 @@ impl<'a> Records<'a> {
         self.line
     }
 
+    /// Skips the remaining lines without splitting them, if they differ only in their values and
+    /// even their sum fits a batch. Returns their number, and at least their encoded size.
+    pub fn skip_short_lines(&mut self) -> Option<(usize, usize)> {
+        let rest = self.rest?;
+        let all = RecordRef::from(self.template).value(rest);
+        if self.format != Format::Lines || all.check_for(self.max_batch_bytes).is_err() {
+            return None;
+        }
+        let ends = memchr_iter(self.line_end, rest).count();
+        let lines = ends + usize::from(rest.last() != Some(&self.line_end));
+        self.rest = None;
+        Some((
+            lines,
+            rest.len() - ends + lines * self.template.encoded_len(),
+        ))
+    }
+
+    #[inline]
     fn next_line(&mut self) -> Option<&'a [u8]> {
         let rest = self.rest.take()?;
         self.line += 1;
         if self.format == Format::Value {
             return Some(rest);
         }
-        let end = rest.iter().position(|byte| *byte == self.line_end);
+        let end = memchr(self.line_end, rest);
         self.rest = end.map(|end| &rest[end + 1..]).filter(|it| !it.is_empty());
         let line = without_mark(&rest[..end.unwrap_or(rest.len())]);
         Some(line.strip_suffix(b"\r").unwrap_or(line))
     }
 
-    /// A blank line of JSON has no record.
-    fn record(&self, line: &[u8]) -> Result<Option<NewRecord>, HttpError> {
-        let place = || match self.format {
+    /// Names the last record in an error.
+    fn place(&self) -> String {
+        match self.format {
             Format::Value => "the value".to_owned(),
             _ => format!("line {}", self.line),
-        };
-        let mut record = match self.format {
-            Format::Lines | Format::Value => NewRecord::new(line),
-            // Parsed labels take many times their text.
-            Format::Json if line.len() > json::max_line_bytes(self.max_batch_bytes) => {
-                let text = format!("{} is too long for a batch; fix: make it smaller", place());
-                return Err(HttpError::too_large(text));
-            }
-            Format::Json => match json::parse(line) {
-                Ok(Some(record)) => record,
-                Ok(None) => return Ok(None),
-                Err(error) => return Err(HttpError::bad(format!("{}: {error}", place()))),
-            },
+        }
+    }
+
+    /// A blank line of JSON has no record.
+    fn parse(&self, line: &[u8]) -> Result<Option<NewRecord>, HttpError> {
+        // Parsed labels take many times their text.
+        if line.len() > json::max_line_bytes(self.max_batch_bytes) {
+            let place = self.place();
+            let text = format!("{place} is too long for a batch; fix: make it smaller");
+            return Err(HttpError::too_large(text));
+        }
+        let bad = |error| HttpError::bad(format!("{}: {error}", self.place()));
+        let Some(mut record) = json::parse(line).map_err(bad)? else {
+            return Ok(None);
         };
         if record.key.is_empty() {
             record.key.clone_from(&self.template.key);
         }
         record.labels.extend_from_slice(&self.template.labels);
-        match record.check_for(self.max_batch_bytes) {
-            Ok(()) => Ok(Some(record)),
-            Err(failure) => Err(HttpError::too_large(format!("{}: {failure}", place()))),
-        }
+        self.check((&record).into())?;
+        Ok(Some(record))
+    }
+
+    #[inline]
+    fn check(&self, record: RecordRef<'_>) -> Result<(), HttpError> {
+        let checked = record.check_for(self.max_batch_bytes);
+        checked.map_err(|failure| HttpError::too_large(format!("{}: {failure}", self.place())))
     }
 }
 
-impl Iterator for Records<'_> {
-    type Item = Result<NewRecord, HttpError>;
+impl<'a> Iterator for Records<'a> {
+    type Item = Result<Item<'a>, HttpError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let line = self.next_line()?;
-            if let Some(record) = self.record(line).transpose() {
-                return Some(record);
+            if self.format != Format::Json {
+                let record = RecordRef::from(self.template).value(line);
+                return Some(self.check(record).map(|()| Item::Borrowed(record)));
+            }
+            if let Some(record) = self.parse(line).transpose() {
+                return Some(record.map(Item::Parsed));
             }
         }
     }

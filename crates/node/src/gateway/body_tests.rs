@@ -9,7 +9,14 @@ use proptest::test_runner::RngSeed;
 fn values(body: &[u8], format: Format) -> Result<Vec<Vec<u8>>, HttpError> {
     let template = NewRecord::default();
     let records = Records::new(body, format, &template, 4096)?;
-    records.map(|record| Ok(record?.value)).collect()
+    let skipped = records.clone().skip_short_lines();
+    let items: Result<Vec<_>, _> = records.collect();
+    if let Some((count, bytes)) = skipped {
+        let items = items.as_ref().expect("only valid lines are skipped");
+        assert_eq!(count, items.len());
+        assert!(bytes >= items.iter().map(|it| it.record().encoded_len()).sum());
+    }
+    Ok(items?.iter().map(|it| it.record().value.into()).collect())
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {

@@ -144,13 +144,15 @@ impl Shards {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until `there` returns a value. The gateway has one thread, so no change is missed.
+    /// Waits until `there` returns a value.
     async fn until<V>(&self, mut there: impl FnMut(&mut Table) -> Option<V>) -> V {
         loop {
+            // Made before the check, so that it sees a change by another thread right after it.
+            let changed = self.changed.notified();
             if let Some(value) = there(&mut self.lock()) {
                 return value;
             }
-            let _ = timeout(POLL_INTERVAL, self.changed.notified()).await;
+            let _ = timeout(POLL_INTERVAL, changed).await;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Text as Windows and editors save it: byte order marks, UTF-16, and carriage returns.
 //!
 //! `millrace append` stores bytes unchanged, and uses [`oddity`] to warn of such input. With
-//! `--text` it passes the input through a [`Decoder`], and each line through [`finish_line`].
+//! `--text` it passes the input through a [`Decoder`], and each line through [`clean_line`].
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Stands for broken UTF-16. No UTF-8 has this byte, so [`finish_line`] refuses its line.
@@ -44,16 +44,21 @@ pub fn oddity(line: &[u8], is_first: bool) -> Option<&'static str> {
 
 /// Drops a byte order mark, which joined files also have on later lines. Refuses what is no text.
 pub fn finish_line(line: &mut Vec<u8>) -> Result<(), &'static str> {
-    if line.starts_with(BYTE_ORDER_MARK) {
-        line.drain(..BYTE_ORDER_MARK.len());
-    }
+    let mark = line.len() - clean_line(line)?.len();
+    line.drain(..mark);
+    Ok(())
+}
+
+/// Like [`finish_line`], for a borrowed line.
+pub fn clean_line(line: &[u8]) -> Result<&[u8], &'static str> {
+    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     if line.contains(&0) || str::from_utf8(line).is_err() {
         return Err(
             "it is not text in UTF-8 or UTF-16; fix: convert the input, for example with \
                     `iconv -f WINDOWS-1252 -t UTF-8`, or leave out --text to keep its bytes",
         );
     }
-    Ok(())
+    Ok(line)
 }
 
 /// Converts a stream in UTF-8 or UTF-16 to UTF-8, and CRLF and CR to LF.

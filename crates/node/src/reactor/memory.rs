@@ -14,7 +14,7 @@ const HUGE_PAGE: usize = 2 << 20;
 
 /// The bytes of a buffer.
 #[derive(Debug)]
-pub(super) struct Memory(Kind);
+pub(crate) struct Memory(Kind);
 
 #[derive(Debug)]
 enum Kind {
@@ -25,7 +25,7 @@ enum Kind {
 
 impl Memory {
     /// `size` bytes, a power of two. If they fill half of a huge page, also returns the other half.
-    pub(super) fn new(size: usize) -> (Memory, Option<Memory>) {
+    pub(crate) fn new(size: usize) -> (Memory, Option<Memory>) {
         assert!(size.is_power_of_two(), "both halves must fit the mapping");
         let mapped = (2 * size >= HUGE_PAGE).then(|| map(size.max(HUGE_PAGE)));
         let (mut first, second) = match mapped.flatten() {

@@ -44,6 +44,8 @@ pub struct Variant {
     pub name: &'static str,
     /// Whether the nodes are those of the first of two builds.
     pub is_old: bool,
+    /// Whether that build's load generator and client library make the load.
+    pub has_old_client: bool,
     /// Whether the load and the links between the nodes use TLS.
     pub is_tls: bool,
     pub shards: u16,
@@ -58,6 +60,7 @@ fn variant(name: &'static str, steps: &[Step]) -> Variant {
     Variant {
         name,
         is_old: false,
+        has_old_client: false,
         is_tls: false,
         shards: 3,
         cores: 1,
@@ -70,6 +73,11 @@ impl Variant {
     fn old(mut self) -> Variant {
         self.is_old = true;
         self
+    }
+
+    fn old_with_client(mut self) -> Variant {
+        self.has_old_client = true;
+        self.old()
     }
 
     fn tls(mut self) -> Variant {
@@ -230,7 +238,10 @@ pub fn all() -> Vec<Case> {
     let of = |group, cases: Vec<Case>| cases.into_iter().map(move |case| Case { group, ..case });
     of(Group::Basic, basic())
         .chain(of(Group::Speed, speed()))
-        .chain(of(Group::Used, [clients(), storage(), scale()].concat()))
+        .chain(of(
+            Group::Used,
+            [clients(), library(), storage(), scale()].concat(),
+        ))
         .collect()
 }
 
@@ -343,13 +354,56 @@ fn clients() -> Vec<Case> {
             .with(variant("10000", &[Load("--library --shards 0,1,2 --connections 10000 \
                                            --in-flight 1 --batch-records 1")]))
             .ratio("1000", "old-1000", CpuUsPerRecord),
+    ]
+}
+
+#[rustfmt::skip]
+fn library() -> Vec<Case> {
+    let case = |name, about| case(name, about).set(FIFO).warm_up_until_trimmed();
+    let single = [Load("--library --readers 1")];
+    let large = [Load("--library --readers 1 --bulk --record-bytes 1024 --batch-records 1000 \
+                       --connections 3")];
+    let paced = [Load("--library --readers 1 --rate 450000")];
+    let keyed = [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560")];
+    let keyed_bulk =
+        [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560 --bulk")];
+    let spread = |name, about, shards| {
+        case(name, about)
+            .set("log.segment_bytes=4194304 log.retention=fifo log.retention_bytes=268435456")
+            .with(variant("old", &keyed).shards(shards).old_with_client())
+            .with(variant("send", &keyed).shards(shards))
+            .with(variant("bulk", &keyed_bulk).shards(shards))
+            .ratio("send", "old", RecordsPerS)
+            .ratio("bulk", "old", RecordsPerS)
+    };
+    vec![
         case("headline", "16 library producers, retention, and one following reader a shard")
-            .set(FIFO)
-            .warm_up_until_trimmed()
-            .with(variant("100b", &[Load("--library --readers 1")]))
+            .with(variant("old-100b", &single).old_with_client())
+            .with(variant("100b", &single))
+            .with(variant("100b-bulk", &[Load("--library --readers 1 --bulk")]))
             .with(variant("1k", &[Load("--library --readers 1 --record-bytes 1024")]))
             .with(variant("16k", &[Load("--library --readers 1 --record-bytes 16384 \
-                                         --batch-records 8")])),
+                                         --batch-records 8")]))
+            .ratio("100b", "old-100b", RecordsPerS)
+            .ratio("100b-bulk", "old-100b", RecordsPerS),
+        case("bulk", "`headline` with 3 producers that send about a full batch in each call")
+            .with(variant("old-100b", &single).old_with_client())
+            .with(variant("100b", &[Load("--library --readers 1 --bulk --batch-records 8000 \
+                                          --connections 3")]))
+            .with(variant("1k", &large))
+            .with(variant("1k-tls", &large).tls())
+            .with(variant("16k", &[Load("--library --readers 1 --bulk --record-bytes 16384 \
+                                         --batch-records 63 --connections 3")]))
+            .ratio("100b", "old-100b", RecordsPerS)
+            .ratio("1k-tls", "1k", RecordsPerS),
+        case("latency", "`headline` at 450,000 records/s of 100 B")
+            .with(variant("old", &paced).old_with_client())
+            .with(variant("send", &paced))
+            .with(variant("bulk", &[Load("--library --readers 1 --rate 450000 --bulk")]))
+            .ratio("send", "old", P50Ms)
+            .ratio("bulk", "old", P50Ms),
+        spread("keys-64", "one producer with keys on 64 shards, retention and readers", 64),
+        spread("keys-1024", "the same on 1,024 shards", 1024),
     ]
 }
 

@@ -156,6 +156,7 @@ impl<'a> Runner<'a> {
         let steps = Steps {
             side,
             own: &self.paths,
+            settings: &self.args.set.join(" "),
             warmup_s: self.args.warmup,
             seconds: self.args.seconds,
             earlier,
@@ -198,7 +199,8 @@ impl<'a> Runner<'a> {
 
     fn turns(&mut self, sides: &[Side], all: &mut [Series], verifies: bool) -> Result<(), Failure> {
         let before = self.disk_before()?;
-        let up = |side: &Side| Nodes::up(*side, TURN_SETTINGS);
+        let settings = format!("{TURN_SETTINGS} {}", self.args.set.join(" "));
+        let up = |side: &Side| Nodes::up(*side, &settings);
         let clusters: Vec<Nodes> = sides.iter().map(up).collect::<Result<_, _>>()?;
         let mut runs = vec![Vec::new(); sides.len()];
         // The first round is the warm-up.

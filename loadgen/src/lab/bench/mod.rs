@@ -81,6 +81,9 @@ pub struct BenchArgs {
     /// The commit that the results name
     #[arg(long, default_value = "unknown")]
     commit: String,
+    /// A setting of all nodes, which overrules those of the cases; repeat the flag for each
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {

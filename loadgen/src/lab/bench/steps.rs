@@ -1,8 +1,8 @@
 //! Starts the cluster of one side, and runs the steps of its variant.
 //!
-//! Loads always come from this tree's `loadgen`, so another build shows only its nodes and its
-//! `millrace read`. Every step enters its figures as soon as it has them. `cases.rs` describes the
-//! steps.
+//! Loads come from this tree's `loadgen`, so another build shows only its nodes and its
+//! `millrace read`, unless the variant asks for its client. Every step enters its figures as soon
+//! as it has them. `cases.rs` describes the steps.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -115,6 +115,8 @@ pub struct Steps<'a> {
     pub side: Side<'a>,
     /// Holds the load generator.
     pub own: &'a Paths,
+    /// Settings beside those of the case.
+    pub settings: &'a str,
     pub warmup_s: f64,
     pub seconds: f64,
     /// The results of all sides so far.
@@ -132,7 +134,7 @@ impl Steps<'_> {
         }
         flush(&self.own.work);
         let began = Instant::now();
-        let nodes = Nodes::up(self.side, "")?;
+        let nodes = Nodes::up(self.side, self.settings)?;
         round.figures.insert(LedS, began.elapsed().as_secs_f64());
         round.keys = nodes.keys()?;
         for step in &variant.steps {
@@ -186,8 +188,14 @@ impl Steps<'_> {
         if self.side.case.group == Group::Used && !self.verifies {
             load = load.flag("--settle=2");
         }
-        let running = load.flag("--window").start_from(&self.own.bin, cluster);
-        running?.finish()
+        if self.side.variant.is_tls {
+            load = load.flag(format!("--ca-file={}", cluster.ca_file().display()));
+        }
+        let load = load.flag("--window");
+        if self.side.variant.has_old_client {
+            return load.run(cluster);
+        }
+        load.start_from(&self.own.bin, cluster)?.finish()
     }
 
     fn measure(&self, nodes: &Nodes, load: Load) -> Result<Run, Failure> {
@@ -291,6 +299,9 @@ impl Steps<'_> {
         let mut command = Command::new("fio");
         command
             .current_dir(&self.own.work)
+            // From glibc 2.35 on, this puts fio's buffers into huge pages, as a node's are.
+            .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
+            .arg("--iomem_align=2097152")
             .args(["--name=used", "--overwrite=1", "--unlink=1", "--rw=write"])
             .args([
                 "--direct=1",

@@ -17,14 +17,14 @@ use std::thread;
 use std::time::Duration;
 
 use futures_lite::future::zip;
-use millrace_client::NewRecord;
 use millrace_client::driver::tokio::{Pending, Producer};
 use millrace_client::driver::{Ack, ClientError as Error, ProducerConfig};
+use millrace_client::{Bulk, NewRecord, RecordRef};
 use millrace_wire::body::MetadataOk;
 use millrace_wire::types::LogId;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::{LocalSet, spawn_local, unconstrained, yield_now};
+use tokio::task::{LocalSet, spawn_local, yield_now};
 
 use super::pacer::Pacer;
 use super::{Outcome, Plan, Run, watch};
@@ -46,6 +46,8 @@ const TURN_RECORDS: u32 = 1024;
 /// What the library's producers need beyond the plan.
 #[derive(Clone, Debug)]
 pub struct Library {
+    /// Whether a group is sent in one call.
+    pub is_bulk: bool,
     /// Whether records without a key name their shard; otherwise the library chooses it.
     pub names_shards: bool,
     /// Replaces the library's timeout.
@@ -93,6 +95,7 @@ async fn supervise(plan: Plan, library: Library, progress: Arc<Progress>) -> io:
             index,
             room: Semaphore::new(run.plan.in_flight),
             route,
+            is_bulk: library.is_bulk,
         };
         let pacer = pacer.clone();
         tasks.push(spawn_local(async move {
@@ -196,11 +199,21 @@ impl Route {
     }
 }
 
-/// Records that were sent together, each with its stream.
+/// Consecutive records of one stream that share an outcome.
+#[derive(Clone, Copy)]
+struct Part {
+    stream: u32,
+    records: u32,
+}
+
+/// A part with the outcome of its first record.
+type Sent = (Part, Result<Pending, State>);
+
+/// Records that were sent together.
 struct Group {
     due_ns: u64,
     sent_ns: u64,
-    records: Vec<(u32, Result<Pending, Box<Error>>)>,
+    parts: Vec<Sent>,
 }
 
 /// The records of one stream that have an outcome.
@@ -217,6 +230,7 @@ struct Writer {
     client: Producer,
     index: u32,
     route: Route,
+    is_bulk: bool,
     /// A permit for each group that may be sent.
     room: Semaphore,
 }
@@ -251,40 +265,48 @@ impl Writer {
         let mut random = Random::new(!seed);
         let mut next = vec![0_u32; route.streams()];
         let (mut stream, mut in_turn) = (0, 0);
+        let (mut bulk, mut bulk_streams) = (self.client.bulk(), Vec::new());
         while let Some((due_ns, sent_ns)) = self.next_turn(pacer, &schedule).await {
             schedule.advance();
             run.stats.borrow_mut().sent(count, due_ns);
             let timestamp_us = run.record_time_us(due_ns, &mut random);
-            let mut records = Vec::with_capacity(count as usize);
+            let mut parts = Vec::with_capacity(if self.is_bulk { 1 } else { count as usize });
             stream = (stream + 1) % next.len();
+            maker.producer(self.number(stream as u32));
             for _ in 0..count {
-                let mut record = NewRecord {
-                    timestamp_us,
-                    ..NewRecord::default()
-                };
+                let (mut record, key) = (RecordRef::new(b""), &mut [0; keys::KEY_BYTES]);
+                record.timestamp_us = timestamp_us;
                 match route.choice {
                     Choice::Library => {}
                     Choice::Named => record.shard = Some(self.log(stream).shard),
                     Choice::Key => {
                         stream = random.below(next.len() as u64) as usize;
-                        let key = plan.keys[route.logs.start + stream].draw(&mut random);
-                        record.key = keys::name(key).to_vec();
+                        maker.producer(self.number(stream as u32));
+                        *key = keys::name(plan.keys[route.logs.start + stream].draw(&mut random));
+                        record.key = key;
                     }
                 }
-                maker.producer(self.number(stream as u32));
-                record.value = maker.make(next[stream], &record.key).to_vec();
+                record.value = maker.make(next[stream], record.key);
                 next[stream] += 1;
                 // A stream cannot number a further group.
                 if next[stream] >= u32::MAX - count {
                     run.ends_early.set(true);
                 }
-                let pending = self.client.send(record).await;
-                records.push((stream as u32, pending.map_err(Box::new)));
+                if self.is_bulk {
+                    bulk.push(record).expect("the flags were checked");
+                    bulk_streams.push(stream as u32);
+                } else {
+                    parts.push(self.send_owned(stream as u32, record).await);
+                }
+            }
+            if self.is_bulk {
+                self.send_bulk(&mut bulk, &bulk_streams, &mut parts).await;
+                bulk_streams.clear();
             }
             let group = Group {
                 due_ns,
                 sent_ns,
-                records,
+                parts,
             };
             assert!(groups.send(group).is_ok(), "`collect` ends after `send`");
             in_turn += count;
@@ -297,6 +319,35 @@ impl Writer {
         run.stats.borrow_mut().unsent += unsent * u64::from(count);
     }
 
+    /// Sends a record as a program does that allocates each one.
+    async fn send_owned(&self, stream: u32, record: RecordRef<'_>) -> Sent {
+        let sent = self.client.send(NewRecord {
+            shard: record.shard,
+            timestamp_us: record.timestamp_us,
+            key: record.key.to_vec(),
+            labels: Vec::new(),
+            value: record.value.to_vec(),
+        });
+        let sent = sent.await.map_err(|error| self.state_of(&error));
+        (Part { stream, records: 1 }, sent)
+    }
+
+    /// `streams` has the stream of each record. Records of one batch are of one stream.
+    async fn send_bulk(&self, bulk: &mut Bulk, mut streams: &[u32], parts: &mut Vec<Sent>) {
+        match self.client.send_bulk(bulk).await {
+            Ok(pending) => parts.extend(pending.into_parts().map(|(count, first)| {
+                let (stream, records) = (streams[0], count as u32);
+                streams = &streams[count..];
+                (Part { stream, records }, Ok(first))
+            })),
+            Err(error) => {
+                let failed = |&stream| (Part { stream, records: 1 }, Err(self.state_of(&error)));
+                parts.extend(streams.iter().map(failed));
+                *bulk = self.client.bulk();
+            }
+        }
+    }
+
     fn log(&self, stream: usize) -> LogId {
         self.run.plan.logs[self.route.logs.start + stream]
     }
@@ -305,13 +356,12 @@ impl Writer {
         let mut streams = vec![Stream::default(); self.route.streams()];
         let mut outcomes = Vec::new();
         while let Some(mut group) = groups.recv().await {
-            for (stream, sent) in group.records.drain(..) {
-                // tokio would otherwise poll its sockets after every 128 finished records.
+            for (part, sent) in group.parts.drain(..) {
                 let outcome = match sent {
-                    Ok(pending) => unconstrained(pending).await,
-                    Err(error) => Err(*error),
+                    Ok(pending) => pending.await.map_err(|error| self.state_of(&error)),
+                    Err(state) => Err(state),
                 };
-                outcomes.push((stream, outcome.map_err(|error| self.state_of(&error))));
+                outcomes.push((part, outcome));
             }
             self.enter(&group, &outcomes, &mut streams);
             outcomes.clear();
@@ -333,11 +383,17 @@ impl Writer {
     }
 
     /// Enters the outcomes of a group into the counts and the ledger.
-    fn enter(&self, group: &Group, outcomes: &[(u32, Result<Ack, State>)], streams: &mut [Stream]) {
+    fn enter(
+        &self,
+        group: &Group,
+        outcomes: &[(Part, Result<Ack, State>)],
+        streams: &mut [Stream],
+    ) {
         let (run, due_ns, now_ns) = (&self.run, group.due_ns, self.run.now_ns());
         let (mut stats, mut entries) = (run.stats.borrow_mut(), run.entries.borrow_mut());
         let mut acked = 0;
-        for &(number, outcome) in outcomes {
+        for &(part, outcome) in outcomes {
+            let (number, count) = (part.stream, part.records);
             let stream = &mut streams[number as usize];
             let (mut log, mut place) = (self.log(number as usize), number as usize);
             // For a key, the ledger keeps the expected shard, so `verify` checks the library's.
@@ -348,11 +404,11 @@ impl Writer {
             let record = Entry {
                 producer: self.number(number),
                 first: stream.ended,
-                count: 1,
+                count,
                 log,
                 state: outcome.map_or_else(|state| state, |ack| State::Acked(ack.offset)),
             };
-            stream.ended += 1;
+            stream.ended += count;
             if !stream
                 .entry
                 .is_some_and(|last| entries[last].extend(&record))
@@ -363,11 +419,11 @@ impl Writer {
             stats.count(
                 record.state,
                 self.route.logs.start + place,
-                1,
+                count,
                 due_ns,
                 now_ns,
             );
-            acked += u32::from(outcome.is_ok());
+            acked += count * u32::from(outcome.is_ok());
         }
         stats.note_lateness(due_ns, group.sent_ns);
         if acked > 0 {

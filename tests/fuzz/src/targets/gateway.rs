@@ -47,8 +47,14 @@ fn records(body: &[u8]) {
     let template = NewRecord::default().key("key");
     for format in [Format::Lines, Format::Json, Format::Value] {
         let all = Records::new(body, format, &template, BATCH_BYTES);
+        if let Ok(all) = &all
+            && let Some((lines, _)) = all.clone().skip_short_lines()
+        {
+            assert_eq!(all.clone().flatten().count(), lines);
+        }
         for record in all.map_err(names_a_fix).into_iter().flatten() {
-            record.map_or_else(names_a_fix, |record| {
+            record.map_or_else(names_a_fix, |item| {
+                let record = item.record();
                 assert!(record.encoded_len() < BATCH_BYTES && !record.key.is_empty());
                 assert!(format != Format::Lines || !record.value.contains(&b'\n'));
                 assert!(format != Format::Value || record.value == body);

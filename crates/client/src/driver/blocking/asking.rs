@@ -5,7 +5,7 @@
 use crate::Failure;
 use crate::driver::confirming::{ends_in, ends_request, is_unconfirmable};
 use crate::driver::error::Error;
-use crate::driver::frames::{Frames, READ_BYTES};
+use crate::driver::frames::Frames;
 use crate::driver::setup::CONNECT_TIMEOUT;
 use crate::driver::{Credentials, in_time};
 use crate::transport::{Stream, TOKEN_CORRELATION};
@@ -121,7 +121,7 @@ impl Line {
         self.asked += 1;
         let head = question.into().encode(self.asked, log, 0);
         self.stream.write_all(&head).map_err(fail)?;
-        let (mut bytes, mut reported_at) = (vec![0; READ_BYTES], None);
+        let mut reported_at = None;
         loop {
             let bad = |what| Error::Protocol(self.address.clone(), what);
             match self.frames.next().map_err(bad)? {
@@ -143,9 +143,9 @@ impl Line {
                 self.stream.write_all(&report).map_err(fail)?;
                 reported_at = None;
             }
-            match self.stream.read(&mut bytes).map_err(fail)? {
+            match self.stream.read(self.frames.room()).map_err(fail)? {
                 0 => return Err(fail(io::ErrorKind::UnexpectedEof.into())),
-                count => self.frames.feed(&bytes[..count]),
+                count => self.frames.received(count),
             }
             reported_at.get_or_insert_with(Instant::now);
         }

@@ -1,0 +1,78 @@
+"""Many records in one call, in both directions."""
+
+import array
+import ctypes
+import zlib
+from typing import Any
+
+import millrace
+import pytest
+from conftest import Node, values
+
+
+def test_lists_keep_their_order_and_a_cursor_follows_them(api: Any, nodes: str, shard: int) -> None:
+    sent = [b"%999d" % number for number in range(3000)]
+    with api.Producer(nodes, max_held_bytes=1000) as producer:
+        producer.send(sent[0], shard=shard)
+        pending = producer.send_many(iter(sent[1:]), key="k", labels={"a": "b"}, shard=shard)
+        assert pending.result() == [millrace.Ack(shard, it) for it in range(1, 3000)]
+        assert pending.done() and producer.send_many([]).result() == []
+    with api.Reader(nodes, shard, cursor="lists") as reader:
+        got = [reader.read(), *reader.read_many(7)]
+        assert len(got) == reader.position == 8
+        reader.commit()
+    with api.Reader(nodes, shard, cursor="lists") as reader:
+        with pytest.raises(millrace.InvalidInput, match="max_records"):
+            reader.read_many(0)
+        while some := reader.read_many():
+            got += some
+    assert [(it.offset, it.value) for it in got] == list(enumerate(sent))
+    assert (got[-1].key, got[-1].labels) == (b"k", {b"a": b"b"})
+    assert len({it.timestamp_us for it in got[1:]}) == 2999
+
+
+def test_each_key_chooses_its_shard(nodes: str) -> None:
+    with millrace.Producer(nodes) as producer:
+        shards = {str(it): zlib.crc32(b"%d" % it) % producer.shards for it in range(500)}
+        keys = [key for key, shard in shards.items() if shard < 2]
+        acks = producer.send_many(keys, keys=keys).result()
+    assert {ack.shard for ack in acks} == {0, 1}
+    for key, ack in zip(keys, acks, strict=True):
+        with millrace.Reader(nodes, shards[key], offset=ack.offset) as reader:
+            record = next(reader)
+        assert record.key == record.value == key.encode()
+
+
+def test_any_buffer_is_a_value_and_a_bad_list_sends_nothing(nodes: str, shard: int) -> None:
+    mistakes: list[tuple[Any, dict[str, Any], type[Exception]]] = [
+        ("text", {}, TypeError),
+        ({"key": "value"}, {}, TypeError),
+        (["a", 7], {}, TypeError),
+        (["a", (ctypes.py_object * 1)("address")], {}, TypeError),
+        (["a", bytes(2**21)], {}, millrace.TooLarge),
+        (["a", "b"], {"keys": "kk"}, TypeError),
+        (["a", "b"], {"keys": ["k"]}, millrace.InvalidInput),
+        (["a"], {"keys": ["k", "k"]}, millrace.InvalidInput),
+        (["a"], {"keys": ["k"], "key": "k"}, millrace.InvalidInput),
+    ]
+    with millrace.Producer(nodes) as producer:
+        for bad, more, error in mistakes:
+            with pytest.raises(error, match="fix: "):
+                producer.send_many(bad, shard=shard, **more)
+        producer.send(array.array("H", [0x6161]), shard=shard)
+        producer.send_many([array.array("B", b"b"), bytearray(b"c"), "d"], shard=shard)
+    with pytest.raises(millrace.Closed):
+        producer.send_many(["late"], shard=shard)
+    assert values(nodes, shard) == [b"aa", b"b", b"c", b"d"]
+
+
+def test_failed_lists_are_reported_with_their_records(node: Node) -> None:
+    counts: list[int] = []
+    it = millrace.Producer(node.address, timeout=0.2, on_failure=lambda _, n: counts.append(n))
+    with pytest.raises(millrace.Error), it, node.paused():
+        it.send_many([b""] * 100, shard=1)
+        peeked = it.send_many([b""] * 20, shard=1)
+        it.flush()
+        assert peeked.done()
+        del peeked
+    assert sum(counts) == 120

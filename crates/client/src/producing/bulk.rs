@@ -1,0 +1,208 @@
+//! Many records that are checked and encoded before the producer gets them.
+//!
+//! That work needs no lock, so threads that share a producer do it side by side. The records lie
+//! in *chunks* of at most one batch, in the order of `push`. If a chunk's records have one shard
+//! and need no time of their own each, the chunk becomes a batch or joins one whole. Otherwise
+//! `producing.rs` copies them to their batches one by one.
+
+use super::batching::Limits;
+use super::records::RecordRef;
+use super::stamps::Stamps;
+use crate::event::Failure;
+use millrace_wire::limits::BATCH_HEADER;
+use millrace_wire::record::{BatchBuilder, Record};
+use millrace_wire::types::{ShardId, Time};
+use std::fmt;
+
+/// Records that a producer takes in one call. Get one from the producer's `bulk`, and pass it to
+/// `send_bulk`. That empties it, so it can be filled again.
+#[must_use = "a bulk sends nothing until `send_bulk`"]
+pub struct Bulk {
+    pub(super) limits: Limits,
+    full: Vec<Chunk>,
+    last: Chunk,
+    records: usize,
+    /// The encoded size of all records, and of the largest.
+    bytes: usize,
+    pub(super) largest_bytes: usize,
+}
+
+pub(super) struct Chunk {
+    /// A record without a time has the time 0 here.
+    pub(super) batch: BatchBuilder,
+    /// The mark of each record, as runs.
+    marks: Vec<(Mark, u32)>,
+}
+
+/// What the encoded bytes do not say about a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) shard: Option<ShardId>,
+    time: TimeSource,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimeSource {
+    Record,
+    Clock,
+    /// The clock, but unique for the record's key.
+    UniqueClock,
+}
+
+impl Bulk {
+    /// An empty bulk for about `bytes` of records.
+    pub(crate) fn new(limits: Limits, bytes: usize) -> Bulk {
+        Bulk {
+            limits,
+            full: Vec::new(),
+            last: Chunk::new(&limits, bytes),
+            records: 0,
+            bytes: 0,
+            largest_bytes: 0,
+        }
+    }
+
+    /// A bulk of these records.
+    pub(crate) fn of<'a>(
+        limits: Limits,
+        records: impl Iterator<Item = RecordRef<'a>>,
+    ) -> Result<Bulk, Failure> {
+        let mut records = records.peekable();
+        let each_bytes = records.peek().map_or(0, RecordRef::encoded_len);
+        let mut bulk = Bulk::new(limits, each_bytes.saturating_mul(records.size_hint().0));
+        records.try_for_each(|record| bulk.push(record))?;
+        Ok(bulk)
+    }
+
+    /// Reserves memory for `bytes` of encoded records, up to one batch, if the bulk is empty.
+    pub fn with_capacity(self, bytes: usize) -> Bulk {
+        if self.is_empty() {
+            return Bulk::new(self.limits, bytes);
+        }
+        self
+    }
+
+    /// Copies a record into the bulk. Fails, and adds nothing, if the record fits no batch or its
+    /// shard does not exist.
+    #[inline]
+    pub fn push<'a>(&mut self, record: impl Into<RecordRef<'a>>) -> Result<(), Failure> {
+        self.add(&record.into())
+    }
+
+    fn add(&mut self, record: &RecordRef<'_>) -> Result<(), Failure> {
+        let bytes = record.check(self.limits.most)?;
+        let mark = Mark {
+            shard: self.limits.shard_of(record)?,
+            time: match (record.timestamp_us, record.key) {
+                (Some(_), _) => TimeSource::Record,
+                (None, []) => TimeSource::Clock,
+                (None, _) => TimeSource::UniqueClock,
+            },
+        };
+        if !self.limits.fits(&self.last.batch, 1, bytes) {
+            self.begin_chunk();
+        }
+        record.encode(record.timestamp_us.unwrap_or(0), &mut self.last.batch);
+        match self.last.marks.last_mut() {
+            Some((last, count)) if *last == mark => *count += 1,
+            _ => self.last.marks.push((mark, 1)),
+        }
+        self.records += 1;
+        self.bytes += bytes;
+        self.largest_bytes = self.largest_bytes.max(bytes);
+        Ok(())
+    }
+
+    #[cold]
+    fn begin_chunk(&mut self) {
+        let next = Chunk::new(&self.limits, self.last.batch.len());
+        self.full.push(std::mem::replace(&mut self.last, next));
+    }
+
+    /// The number of records.
+    pub fn len(&self) -> usize {
+        self.records
+    }
+
+    /// Whether it has no record.
+    pub fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+
+    /// The sum of the records' [`encoded_len`](RecordRef::encoded_len).
+    pub fn encoded_len(&self) -> usize {
+        self.bytes
+    }
+
+    /// Hands over each chunk, and empties the bulk. Its next records get these limits.
+    pub(super) fn drain(&mut self, limits: Limits, mut take: impl FnMut(&mut Chunk)) {
+        self.full.drain(..).for_each(|mut chunk| take(&mut chunk));
+        take(&mut self.last);
+        self.last.batch.clear();
+        self.last.marks.clear();
+        if self.last.batch.is_compact() != limits.is_compact {
+            self.last = Chunk::new(&limits, 0);
+        }
+        (self.limits, self.records, self.bytes, self.largest_bytes) = (limits, 0, 0, 0);
+    }
+}
+
+impl fmt::Debug for Bulk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bulk")
+            .field("records", &self.records)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Chunk {
+    fn new(limits: &Limits, bytes: usize) -> Chunk {
+        Chunk {
+            batch: limits.builder(bytes.saturating_add(BATCH_HEADER)),
+            marks: Vec::new(),
+        }
+    }
+
+    /// The mark of all records, if they can enter a batch together. The cluster's limits and
+    /// encoding may have changed since they were encoded.
+    pub(super) fn common_mark(&self, limits: &Limits) -> Option<Mark> {
+        let [(mark, _)] = self.marks[..] else {
+            return None;
+        };
+        let fits = limits.fits(&self.batch, 0, 0) && self.batch.is_compact() == limits.is_compact;
+        (fits && mark.time != TimeSource::UniqueClock).then_some(mark)
+    }
+
+    /// Moves records with a common mark into a batch of their encoding.
+    pub(super) fn move_to(&mut self, batch: &mut BatchBuilder, default_us: u64) {
+        if self.marks[0].0.time == TimeSource::Clock {
+            self.batch.stamp(default_us);
+        }
+        // Trading buffers saves the copy, unless the batch then has to grow to its usual size.
+        if batch.is_empty() && 2 * self.batch.len() >= batch.capacity() {
+            std::mem::swap(batch, &mut self.batch);
+        } else {
+            batch.append(&self.batch);
+        }
+    }
+
+    /// Visits the records in order.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(Mark, Record<'_>)) {
+        let mut records = self.batch.records();
+        for &(mark, count) in &self.marks {
+            for record in records.by_ref().take(count as usize) {
+                visit(mark, record.expect("a builder wrote it"));
+            }
+        }
+    }
+}
+
+impl Mark {
+    /// Gives a record its default time, if it has no time of its own.
+    #[inline]
+    pub(super) fn stamp(self, record: &mut Record<'_>, stamps: &mut Stamps, now: Time) {
+        if self.time != TimeSource::Record {
+            record.timestamp = stamps.next(now, record.key);
+        }
+    }
+}
