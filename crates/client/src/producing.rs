@@ -40,6 +40,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// While other lanes get acks, lanes without a connection look for one this often.
 const STALLED_US: u64 = 1_000;
+/// A bulk of this size does not linger for more records, which would also cost a copy of it.
+const OWN_BATCH_BYTES: usize = 96 << 10;
 
 /// Settings of a producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -267,7 +269,7 @@ impl<T> Producing<T> {
     ) -> Result<(), Failure> {
         assert!(self.can_route(bulk), "the bulk is for another cluster");
         self.check_running()?;
-        self.limits.most.check(bulk.largest_bytes)?;
+        bulk.check(self.limits.most)?;
         bulk.drain(self.limits, |chunk| self.take_chunk(now, chunk, &mut join));
         if self.has_new_batch {
             self.pump(now);
@@ -284,11 +286,24 @@ impl<T> Producing<T> {
         if let Some(mark) = chunk.common_mark(&self.limits) {
             let (records, bytes) = (chunk.batch.record_count(), chunk.batch.len());
             let default_us = self.stamps.next(now, &[]);
-            let place = self.make_room(now, mark.shard, What::Records, records, bytes);
-            return self.fill(place, |open| {
+            let mut place = self.place_of(mark.shard);
+            // Behind batches that wait, only larger batches raise the rate.
+            let lane = &self.lanes[place];
+            let is_free = lane.open.is_none() && !lane.has_queued();
+            let goes_alone = self.is_eager && is_free && bytes >= OWN_BATCH_BYTES;
+            if goes_alone {
+                self.open(now, place, What::Records, bytes);
+            } else {
+                place = self.make_room(now, mark.shard, What::Records, records, bytes);
+            }
+            self.fill(place, |open| {
                 chunk.move_to(&mut open.builder, default_us);
                 join(&mut open.tokens, records);
             });
+            if goes_alone {
+                self.seal(place);
+            }
+            return;
         }
         chunk.for_each(|mark, mut record| {
             mark.stamp(&mut record, &mut self.stamps, now);
@@ -307,6 +322,10 @@ impl<T> Producing<T> {
         }
     }
 
+    fn place_of(&self, shard: Option<ShardId>) -> usize {
+        shard.map_or(self.turn, |shard| shard.0.into())
+    }
+
     /// The lane for so many records with so many bytes. Its open batch has room for them.
     #[inline]
     fn make_room(
@@ -320,7 +339,7 @@ impl<T> Producing<T> {
         self.load.count(records);
         loop {
             // Sealing a batch passes the turn on.
-            let place = shard.map_or(self.turn, |shard| shard.0.into());
+            let place = self.place_of(shard);
             let Some(open) = &self.lanes[place].open else {
                 // Growing a batch copies it. But all lanes together must not reserve too much.
                 let share = self.options.max_held_bytes / self.lanes.len();

@@ -37,7 +37,7 @@ impl Head {
     }
 
     /// Takes a head off the front of `from`. Accepts only bytes that [`Head::put`] writes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take(from: &mut &[u8]) -> Option<Head> {
         let (first, zigzag) = (take_number(from)?, take_number(from)?);
         let mut head = Head {
@@ -64,8 +64,20 @@ fn put_number(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-#[inline]
+#[inline(always)]
 fn take_number(from: &mut &[u8]) -> Option<u64> {
+    // Most lengths and steps take one byte or two.
+    match **from {
+        [only @ ..0x80, ref rest @ ..] => {
+            *from = rest;
+            return Some(only.into());
+        }
+        [low, high @ 1..0x80, ref rest @ ..] => {
+            *from = rest;
+            return Some(u64::from(low & 0x7f) | u64::from(high) << 7);
+        }
+        _ => {}
+    }
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *from.split_off_first()?;

@@ -113,7 +113,7 @@ fn take_label(bytes: &[u8]) -> Option<(Label<'_>, &[u8])> {
 }
 
 /// Splits `count` labels off the front of `bytes`.
-#[inline]
+#[inline(always)]
 fn take_labels(bytes: &[u8], count: u16) -> Option<(Labels<'_>, &[u8])> {
     let mut rest = bytes;
     for _ in 0..count {
@@ -124,7 +124,7 @@ fn take_labels(bytes: &[u8], count: u16) -> Option<(Labels<'_>, &[u8])> {
 }
 
 /// Reads the record at the start of `bytes`, in the fixed encoding; returns it and what follows.
-#[inline]
+#[inline(always)]
 pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
     if bytes.len() < HEADER {
         return Err(RecordError);
@@ -156,7 +156,7 @@ pub fn read(bytes: &[u8]) -> Result<(Record<'_>, &[u8]), RecordError> {
 }
 
 /// Like [`read`], for a compact record that follows a record of time `previous_us`.
-#[inline]
+#[inline(always)]
 fn read_compact(mut bytes: &[u8], previous_us: u64) -> Option<(Record<'_>, &[u8])> {
     let head = Head::take(&mut bytes)?;
     let (key, rest) = bytes.split_at_checked(head.key_len.into())?;
@@ -203,7 +203,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, RecordError>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let bytes = core::mem::take(&mut self.rest);
         if bytes.is_empty() {

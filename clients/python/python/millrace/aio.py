@@ -255,7 +255,9 @@ class Reader(_base.Reader, _Client):
             if not await _wait(self._native.fetch(), timeout):
                 return None
 
-    async def read_many(self, max_records: int = 1000, *, timeout: Seconds | None = None) -> list[Record]:
+    async def read_many(
+        self, max_records: int = 1000, *, timeout: Seconds | None = None
+    ) -> list[Record]:
         """Like `read`, for the next records of one batch. The list is empty only at the end."""
         timeout = seconds(timeout)
         while True:

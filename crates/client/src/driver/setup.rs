@@ -6,6 +6,7 @@ use super::Credentials;
 use super::error::Error;
 use super::failures::Handler;
 use crate::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Start};
+use millrace_wire::record::Record;
 use millrace_wire::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -85,12 +86,19 @@ pub(super) fn pop_message(batch: &mut RecordBatch) -> Option<Message> {
         epoch: batch.epoch,
         timestamp_us: record.timestamp,
         key: record.key.to_vec(),
-        labels: record
-            .labels()
-            .map(|(name, value)| (name.to_vec(), value.to_vec()))
-            .collect(),
+        labels: owned_labels(&record),
         value: record.value.to_vec(),
     })
+}
+
+#[inline(always)]
+fn owned_labels(record: &Record<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    // Unlike `collect`, this costs nothing for a record without labels.
+    let mut labels = Vec::new();
+    for (name, value) in record.labels() {
+        labels.push((name.to_vec(), value.to_vec()));
+    }
+    labels
 }
 
 /// Checks a label update: it needs the key and time of the record to change, and has no value.

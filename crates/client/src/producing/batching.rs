@@ -46,7 +46,7 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// The shard of a record; none if any shard will do.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn shard_of(&self, record: &RecordRef<'_>) -> Result<Option<ShardId>, Failure> {
         self.check_shard(record.shard.unwrap_or(ShardId(0)))?;
         if record.shard.is_some() || record.key.is_empty() {

@@ -5,7 +5,7 @@
 //! and need no time of their own each, the chunk becomes a batch or joins one whole. Otherwise
 //! `producing.rs` copies them to their batches one by one.
 
-use super::batching::Limits;
+use super::batching::{Limits, Most};
 use super::records::RecordRef;
 use super::stamps::Stamps;
 use crate::event::Failure;
@@ -22,9 +22,8 @@ pub struct Bulk {
     full: Vec<Chunk>,
     last: Chunk,
     records: usize,
-    /// The encoded size of all records, and of the largest.
+    /// The encoded size of all records.
     bytes: usize,
-    pub(super) largest_bytes: usize,
 }
 
 pub(super) struct Chunk {
@@ -58,19 +57,23 @@ impl Bulk {
             last: Chunk::new(&limits, bytes),
             records: 0,
             bytes: 0,
-            largest_bytes: 0,
         }
     }
 
     /// A bulk of these records.
     pub(crate) fn of<'a>(
         limits: Limits,
-        records: impl Iterator<Item = RecordRef<'a>>,
+        mut records: impl Iterator<Item = RecordRef<'a>>,
     ) -> Result<Bulk, Failure> {
-        let mut records = records.peekable();
-        let each_bytes = records.peek().map_or(0, RecordRef::encoded_len);
-        let mut bulk = Bulk::new(limits, each_bytes.saturating_mul(records.size_hint().0));
-        records.try_for_each(|record| bulk.push(record))?;
+        let count = records.size_hint().0;
+        let Some(first) = records.next() else {
+            return Ok(Bulk::new(limits, 0));
+        };
+        let mut bulk = Bulk::new(limits, count.saturating_mul(first.encoded_len()));
+        bulk.push(first)?;
+        for record in records {
+            bulk.push(record)?;
+        }
         Ok(bulk)
     }
 
@@ -84,12 +87,10 @@ impl Bulk {
 
     /// Copies a record into the bulk. Fails, and adds nothing, if the record fits no batch or its
     /// shard does not exist.
-    #[inline]
+    // Where it is inlined, the compiler drops the code for the fields that a program never sets.
+    #[inline(always)]
     pub fn push<'a>(&mut self, record: impl Into<RecordRef<'a>>) -> Result<(), Failure> {
-        self.add(&record.into())
-    }
-
-    fn add(&mut self, record: &RecordRef<'_>) -> Result<(), Failure> {
+        let record = &record.into();
         let bytes = record.check(self.limits.most)?;
         let mark = Mark {
             shard: self.limits.shard_of(record)?,
@@ -109,7 +110,6 @@ impl Bulk {
         }
         self.records += 1;
         self.bytes += bytes;
-        self.largest_bytes = self.largest_bytes.max(bytes);
         Ok(())
     }
 
@@ -134,6 +134,16 @@ impl Bulk {
         self.bytes
     }
 
+    /// Checks the records again, if `most` is lower than the limit that they have passed.
+    pub(super) fn check(&self, most: Most) -> Result<(), Failure> {
+        if most.bytes >= self.limits.most.bytes {
+            return Ok(());
+        }
+        let chunks = self.full.iter().chain([&self.last]);
+        let mut records = chunks.flat_map(|chunk| chunk.batch.records()).flatten();
+        records.try_for_each(|record| most.check(record.encoded_len()))
+    }
+
     /// Hands over each chunk, and empties the bulk. Its next records get these limits.
     pub(super) fn drain(&mut self, limits: Limits, mut take: impl FnMut(&mut Chunk)) {
         self.full.drain(..).for_each(|mut chunk| take(&mut chunk));
@@ -143,7 +153,7 @@ impl Bulk {
         if self.last.batch.is_compact() != limits.is_compact {
             self.last = Chunk::new(&limits, 0);
         }
-        (self.limits, self.records, self.bytes, self.largest_bytes) = (limits, 0, 0, 0);
+        (self.limits, self.records, self.bytes) = (limits, 0, 0);
     }
 }
 

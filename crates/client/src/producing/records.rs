@@ -152,7 +152,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// The record's encoded size in a batch, bytes. In a compact batch it takes at most as many.
-    #[inline]
+    #[inline(always)]
     pub fn encoded_len(&self) -> usize {
         let labels = match self.labels {
             Labels::None => 0,

@@ -87,6 +87,21 @@ proptest! {
 }
 
 #[test]
+fn large_bulks_go_at_once_and_share_a_batch_only_behind_a_full_window() {
+    let mut run = Run::new(1, 1, options());
+    run.session.is_eager = true;
+    run.push(0);
+    run.finish();
+    (0..9).for_each(|_| run.push_bulk([0; 5000]));
+    run.finish();
+    let batches = run.world.logs[0].batches[1..].iter();
+    let bulks = batches.map(|it| batch::client_half(it).record_count / 5000);
+    assert_eq!(Vec::from_iter(bulks), [1, 1, 1, 1, 1, 1, 3]);
+    let is_in_place = |(id, outcome): (&u64, &_)| *outcome == Ok((ShardId(0), *id));
+    assert!(run.outcomes.iter().all(is_in_place));
+}
+
+#[test]
 fn records_without_a_shard_fill_every_batch() {
     let options = ProducerOptions {
         max_batch_bytes: BATCH_HEADER + 10 * 120,
