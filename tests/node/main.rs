@@ -38,4 +38,5 @@ mod single;
 mod stalled;
 mod star;
 mod starts;
+mod tls_records;
 mod verbatim;

@@ -35,6 +35,20 @@ fn play_all(target: &str, play: fn(&[u8])) {
     }
 }
 
+/// Plays an input many times, each with a few bytes changed by a seeded generator.
+fn play_damaged(bytes: &[u8], play: fn(&[u8])) {
+    use proptest::prelude::Rng;
+    use proptest::test_runner::{RngAlgorithm, TestRng};
+    let mut random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    for round in 0..crate::runs::scaled(20, 500) {
+        let mut damaged = bytes.to_vec();
+        for _ in 0..=round % 3 {
+            damaged[random.next_u32() as usize % bytes.len()] = random.next_u32() as u8;
+        }
+        play(&damaged);
+    }
+}
+
 #[test]
 fn frames() {
     play_all("frame", fuzz::frame::play);
@@ -70,21 +84,15 @@ fn certificates_rules_and_tokens() {
     play_all("security", fuzz::security::play);
 }
 
-/// The same inputs, each with a few bytes changed by a seeded generator.
 #[test]
 fn damaged_certificates_rules_and_tokens() {
-    use proptest::prelude::Rng;
-    use proptest::test_runner::{RngAlgorithm, TestRng};
-    play_all("security", |bytes| {
-        let mut random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-        for round in 0..crate::runs::scaled(20, 500) {
-            let mut damaged = bytes.to_vec();
-            for _ in 0..=round % 3 {
-                damaged[random.next_u32() as usize % bytes.len()] = random.next_u32() as u8;
-            }
-            fuzz::security::play(&damaged);
-        }
-    });
+    play_all("security", |it| play_damaged(it, fuzz::security::play));
+}
+
+#[test]
+fn tls_records() {
+    play_all("tls", fuzz::tls::play);
+    play_all("tls", |it| play_damaged(it, fuzz::tls::play));
 }
 
 #[test]

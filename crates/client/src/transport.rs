@@ -4,21 +4,27 @@
 //! [`Credentials`]. An event loop takes the stream apart, and moves its bytes through
 //! [`Encrypted`]. `security.rs` decides whom a node trusts.
 
+mod buffers;
 mod credentials;
 mod encrypted;
 #[cfg(feature = "flags")]
 mod flags;
+mod handshake;
 pub mod pem;
 mod stream;
+mod traffic_key;
 
 pub use credentials::{Credentials, CredentialsError, Opener, TOKEN_CORRELATION, TOKEN_PREFIX};
 pub use encrypted::Encrypted;
 #[cfg(feature = "flags")]
 pub use flags::Flags;
+pub use handshake::Handshake;
 pub use stream::{Stream, connect};
+pub use traffic_key::TrafficKey;
 
 use pem::Unusable;
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
 use rustls::pki_types::ServerName;
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, InvalidMessage, SupportedProtocolVersion,
@@ -31,8 +37,17 @@ use std::sync::{Arc, LazyLock};
 pub const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 /// The algorithms. They are named here, so that an application's own default does not matter.
-pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    Arc::new(CryptoProvider {
+        // The dialing side's order decides. AES-128 has 10 rounds, and AES-256 has 14.
+        cipher_suites: vec![
+            cipher_suite::TLS13_AES_128_GCM_SHA256,
+            cipher_suite::TLS13_AES_256_GCM_SHA384,
+            cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        ],
+        ..default_provider()
+    })
+});
 
 /// The start of every configuration of a dialing side.
 pub fn dialing() -> ConfigBuilder<ClientConfig, WantsVerifier> {

@@ -387,12 +387,19 @@ pub const NAME_BYTES: usize = 64;
 /// Longest token. It must fit an HTTP header.
 pub const TOKEN_BYTES: usize = 1024;
 
-/// Most bytes that a TLS connection takes from its socket at once: four records.
-pub const TLS_RECEIVE_BYTES: usize = 64 << 10;
+/// Most bytes that a TLS connection takes from its socket at once: about eight records.
+pub const TLS_RECEIVE_BYTES: usize = 128 << 10;
 
-/// Most bytes that a TLS connection encrypts ahead of its socket. A client that stops reading holds
-/// this much memory.
+/// Most bytes that a TLS connection encrypts ahead of its socket. A connection that has sent so much
+/// at once keeps this much memory.
 pub const TLS_SEND_BYTES: usize = 128 << 10;
+
+/// TLS records in a row that hold no data, such as key updates. They cost time and reach no other
+/// limit, so one more ends the connection.
+pub const TLS_EMPTY_RECORDS: usize = 64;
+
+/// Bytes of a TLS session ticket, which is collected and dropped. rustls has the same limit.
+pub const TLS_TICKET_BYTES: usize = 0xffff;
 
 /// Timeout for a new connection's first frame, or between nodes for the whole handshake.
 pub const HANDSHAKE_MS: u64 = 5_000;

@@ -61,7 +61,11 @@ impl Socket {
                 received
             };
             let read = match &mut *self.tls() {
-                Some(tls) => tls.poll_read(to, receive),
+                Some(tls) => tls.poll_read(to, receive).map_err(|error| {
+                    // The alert is a courtesy, so nothing waits for room in the socket.
+                    let _ = tls.poll_flush(|pieces| Poll::Ready(self.send(pieces)));
+                    error
+                }),
                 None => receive(to),
             };
             match read {
@@ -72,12 +76,16 @@ impl Socket {
         .await
     }
 
+    fn send(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        SockRef::from(&self.tcp).send_vectored_with_flags(pieces, FLAGS)
+    }
+
     /// Writes all pieces, with one system call if the socket has room.
     pub(super) async fn write_all(&self, mut pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
         while !pieces.is_empty() {
             let written = poll_fn(|context| {
                 let mut send = |pieces: &[IoSlice<'_>]| {
-                    let send = || SockRef::from(&self.tcp).send_vectored_with_flags(pieces, FLAGS);
+                    let send = || self.send(pieces);
                     let room = || self.tcp.poll_write_ready(context);
                     attempt(room, || self.tcp.try_io(Interest::WRITABLE, send))
                 };

@@ -151,7 +151,7 @@ impl Credentials {
     #[doc(hidden)]
     pub fn secure(&self, tcp: TcpStream, address: &str) -> io::Result<Stream> {
         match &self.tls {
-            Some(tls) => Stream::encrypt(tcp, tls.renewed(), address),
+            Some(tls) => Stream::encrypt(tcp, &tls.renewed(), address, |_| ()),
             None => Ok(Stream::plain(tcp)),
         }
     }

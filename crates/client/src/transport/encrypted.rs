@@ -1,99 +1,133 @@
-//! A TLS session on a non-blocking socket.
+//! A TLS 1.3 session after its handshake: records, key updates and alerts (RFC 8446, 4.6, 5, 6).
 //!
-//! rustls is a state machine without I/O. Each call here takes the socket's own receive or send as
-//! a closure, so any event loop can drive it. One task may read while another writes. Memory is
-//! bounded: one receive buffer, one record, and the bytes of one send.
+//! The cipher reads the sender's own bytes, and writes into the receiver's own buffer. rustls would
+//! allocate and copy each record on both sides, so it only does the handshake (`handshake.rs`).
+//!
+//! Each call takes the socket's receive or send as a closure, so any event loop can drive it. One
+//! task may read while another writes. Memory is bounded: one receive, one send, one record of
+//! small pieces and one session ticket.
 
-use super::failure;
-use millrace_wire::limits::{TLS_RECEIVE_BYTES, TLS_SEND_BYTES};
-use rustls::Connection;
-use std::io::{self, IoSlice, Read, Write};
+use super::buffers::{Count, Queued, Received};
+use super::traffic_key::{CONTENT, DATA, HEADER, OVERHEAD, TAG, TrafficKey};
+use millrace_wire::limits::{TLS_EMPTY_RECORDS, TLS_SEND_BYTES, TLS_TICKET_BYTES};
+use rustls::AlertDescription as Alert;
+use std::fmt;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::task::{Poll, ready};
 
-type Count = Poll<io::Result<usize>>;
+// Types of a record's content, of handshake messages, and levels of alerts.
+const ALERT: u8 = 21;
+const HANDSHAKE: u8 = 22;
+const TICKET: u8 = 4;
+const KEY_UPDATE: u8 = 24;
+const WARNING: u8 = 1;
+const FATAL: u8 = 2;
+
+/// Shorter pieces are copied together, which costs less than a record for each.
+const OWN_RECORD_BYTES: usize = 4 << 10;
 
 /// See the module.
-#[derive(Debug)]
 pub struct Encrypted {
-    tls: Box<Connection>,
-    /// rustls would ask the socket for only 4 KiB at a time.
-    received: Vec<u8>,
-    unread: Range<usize>,
+    input: Input,
+    output: Output,
     /// Plain bytes that are encrypted, but not yet reported as sent.
     sending: usize,
+    /// Pieces that will share a record.
+    small: Vec<u8>,
+    failure: Option<Failure>,
+}
+
+struct Input {
+    key: TrafficKey,
+    received: Received,
+    /// Data in `received` that was decrypted in place, because the reader had too little room.
+    plain: Range<usize>,
+    /// Records since the last one with data.
+    empty_records: usize,
+    /// The start of a handshake message that continues in the next record.
+    message: Vec<u8>,
+    is_client: bool,
+    /// The other side has asked for a new key before this side's next data.
+    wants_update: bool,
+    is_closed: bool,
+}
+
+struct Output {
+    key: TrafficKey,
+    queued: Queued,
+    is_closed: bool,
+}
+
+/// The alert that ended a session.
+#[derive(Clone, Copy)]
+enum Failure {
+    Sent(Alert),
+    Received(Alert),
 }
 
 impl Encrypted {
     /// `received` are bytes of the session that were already taken from the socket.
-    pub fn new(tls: impl Into<Connection>, received: &[u8]) -> Encrypted {
-        let mut tls = Box::new(tls.into());
-        tls.set_buffer_limit(Some(TLS_SEND_BYTES));
+    pub fn new(
+        sealing: TrafficKey,
+        opening: TrafficKey,
+        is_client: bool,
+        received: &[u8],
+    ) -> Encrypted {
         Encrypted {
-            tls,
-            received: received.to_vec(),
-            unread: 0..received.len(),
+            input: Input {
+                key: opening,
+                received: Received::new(received),
+                plain: 0..0,
+                empty_records: 0,
+                message: Vec::new(),
+                is_client,
+                wants_update: false,
+                is_closed: false,
+            },
+            output: Output {
+                key: sealing,
+                queued: Queued::default(),
+                is_closed: false,
+            },
             sending: 0,
+            small: Vec::new(),
+            failure: None,
         }
     }
 
-    /// The state of the session.
-    pub fn tls(&self) -> &Connection {
-        &self.tls
-    }
-
-    /// Waits until there are received bytes to process. 0 means that the stream has ended.
-    pub fn poll_receive(&mut self, receive: impl FnOnce(&mut [u8]) -> Count) -> Count {
-        if self.unread.is_empty() {
-            // The buffer grows only while receives fill it, so a quiet connection stays small.
-            if self.unread.end == self.received.len() {
-                let len = (2 * self.received.len()).clamp(2 << 10, TLS_RECEIVE_BYTES);
-                self.received.resize(len, 0);
-            }
-            self.unread = 0..0;
-            self.unread.end = ready!(receive(&mut self.received))?;
-        }
-        Poll::Ready(Ok(self.unread.len()))
-    }
-
-    /// Processes the received part of the handshake. This is the costly step.
-    pub fn shake(&mut self) -> io::Result<()> {
-        while self.tls.is_handshaking() && !self.unread.is_empty() {
-            self.process()?;
-        }
-        Ok(())
-    }
-
-    fn process(&mut self) -> io::Result<()> {
-        let mut unread = &self.received[self.unread.clone()];
-        match self.tls.read_tls(&mut unread)? {
-            // The other side has said that it closes.
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            taken => self.unread.start += taken,
-        }
-        self.tls.process_new_packets().map(drop).map_err(failure)
-    }
-
-    /// Decrypts some bytes. 0 means that the stream has ended.
+    /// Decrypts some bytes, and may overwrite the rest of `to`. After an error, a flush sends the
+    /// alert. 0 means that the stream has ended, with or without notice: frames and HTTP answers
+    /// state their lengths, so a cut is noticed without TLS's help.
     pub fn poll_read(
         &mut self,
         to: &mut [u8],
         mut receive: impl FnMut(&mut [u8]) -> Count,
     ) -> Count {
         let mut filled = 0;
-        while filled < to.len() {
-            match self.tls.reader().read(&mut to[filled..]) {
-                Ok(0) => break,
-                Ok(count) => filled += count,
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error)?,
-                Err(_) if filled > 0 && self.unread.is_empty() => break,
-                Err(_) => match ready!(self.poll_receive(&mut receive))? {
-                    0 => break,
-                    _ => self.process()?,
-                },
+        while filled < to.len() && self.failure.is_none() && !self.input.is_closed {
+            match self.input.read(&mut to[filled..]) {
+                Ok(Some(count)) => filled += count,
+                Ok(None) => {
+                    if filled > 0 || ready!(self.input.received.poll_more(&mut receive))? == 0 {
+                        break;
+                    }
+                }
+                Err(failure) => self.fail(failure),
             }
         }
-        Poll::Ready(Ok(filled))
+        Poll::Ready(match self.failure {
+            Some(failure) if filled == 0 => Err(failure.into()),
+            _ => Ok(filled),
+        })
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.failure = Some(failure);
+        match failure {
+            Failure::Sent(alert) => self.output.close(FATAL, alert),
+            Failure::Received(_) => self.output.is_closed = true,
+        }
     }
 
     /// Encrypts and sends a part of `pieces`, and returns its length once the socket has all of it.
@@ -101,19 +135,50 @@ impl Encrypted {
     pub fn poll_write(
         &mut self,
         pieces: &[IoSlice<'_>],
-        mut send: impl FnMut(&[IoSlice<'_>]) -> Count,
+        send: impl FnMut(&[IoSlice<'_>]) -> Count,
     ) -> Count {
         if self.sending == 0 {
-            ready!(self.poll_flush(&mut send))?;
-            self.sending = self.tls.writer().write_vectored(pieces)?;
+            self.sending = self.queue(pieces)?;
         }
         ready!(self.poll_flush(send))?;
         Poll::Ready(Ok(std::mem::take(&mut self.sending)))
     }
 
+    /// Encrypts a part of `pieces`, and returns its length. Flush before the next call.
+    pub(super) fn queue(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        if self.output.is_closed {
+            let closed = io::ErrorKind::BrokenPipe.into();
+            return Err(self.failure.map_or(closed, io::Error::from));
+        }
+        if std::mem::take(&mut self.input.wants_update) {
+            self.output.update_key();
+        }
+        let mut taken = 0;
+        for piece in pieces {
+            let piece = &piece[..piece.len().min(TLS_SEND_BYTES - taken)];
+            taken += piece.len();
+            let is_large = piece.len() >= OWN_RECORD_BYTES;
+            if is_large || self.small.len() + piece.len() > CONTENT {
+                self.seal_small();
+            }
+            if is_large {
+                self.output.seal_data(piece);
+            } else {
+                self.small.extend_from_slice(piece);
+            }
+        }
+        self.seal_small();
+        Ok(taken)
+    }
+
+    fn seal_small(&mut self) {
+        self.output.seal_data(&self.small);
+        self.small.clear();
+    }
+
     /// Queues the notice that nothing more will be sent.
     pub fn close(&mut self) {
-        self.tls.send_close_notify();
+        self.output.close(WARNING, Alert::CloseNotify);
     }
 
     /// Sends all that is queued.
@@ -121,34 +186,131 @@ impl Encrypted {
         &mut self,
         send: impl FnMut(&[IoSlice<'_>]) -> Count,
     ) -> Poll<io::Result<()>> {
-        let mut socket = Sending(send);
-        while self.tls.wants_write() {
-            match self.tls.write_tls(&mut socket) {
-                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
-                written => drop(written?),
-            }
-        }
-        Poll::Ready(Ok(()))
+        self.output.queued.poll_flush(send)
     }
 }
 
-/// A socket's send, as rustls wants it.
-struct Sending<F>(F);
-
-impl<F: FnMut(&[IoSlice<'_>]) -> Count> Write for Sending<F> {
-    fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        match (self.0)(pieces) {
-            Poll::Ready(sent) => sent,
-            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+impl Output {
+    fn seal_data(&mut self, data: &[u8]) {
+        for content in data.chunks(CONTENT) {
+            if self.key.is_used_up() {
+                self.update_key();
+            }
+            self.seal(DATA, content);
         }
     }
 
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_vectored(&[IoSlice::new(bytes)])
+    fn update_key(&mut self) {
+        self.seal(HANDSHAKE, &[KEY_UPDATE, 0, 0, 1, 0]);
+        self.key.update();
     }
 
-    fn flush(&mut self) -> io::Result<()> {
+    fn close(&mut self, level: u8, alert: Alert) {
+        if !std::mem::replace(&mut self.is_closed, true) {
+            self.seal(ALERT, &[level, alert.into()]);
+        }
+    }
+
+    fn seal(&mut self, kind: u8, content: &[u8]) {
+        let record = self.queued.add(content.len() + OVERHEAD);
+        self.key.seal(kind, content, record);
+    }
+}
+
+impl Input {
+    /// Takes one step, and returns how much data it put into `to`; none if it needs more bytes.
+    fn read(&mut self, to: &mut [u8]) -> Result<Option<usize>, Failure> {
+        if !self.plain.is_empty() {
+            let count = self.plain.len().min(to.len());
+            to[..count].copy_from_slice(&self.received.bytes[self.plain.start..][..count]);
+            self.plain.start += count;
+            return Ok(Some(count));
+        }
+        match self.received.header() {
+            Some((kind, _)) if kind != DATA => Err(Failure::Sent(Alert::UnexpectedMessage)),
+            Some((_, len)) if len > CONTENT + OVERHEAD => Err(Failure::Sent(Alert::RecordOverflow)),
+            Some((_, len)) if len < OVERHEAD => Err(Failure::Sent(Alert::BadRecordMac)),
+            Some((_, len)) if len <= self.received.unread.len() => self.open(len, to).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Decrypts the next record, of `len` bytes. Returns how much data it put into `to`.
+    fn open(&mut self, len: usize, to: &mut [u8]) -> Result<usize, Failure> {
+        let start = self.received.unread.start;
+        self.received.unread.start += len;
+        let to = to.get_mut(..len - HEADER - TAG);
+        let fits = to.is_some();
+        let inner = self.key.open(&mut self.received.bytes[start..][..len], to);
+        let inner = inner.ok_or(Failure::Sent(Alert::BadRecordMac))?;
+        // The type follows the content, and zeros may follow the type.
+        let unexpected = Failure::Sent(Alert::UnexpectedMessage);
+        let end = inner.iter().rposition(|it| *it != 0).ok_or(unexpected)?;
+        let (kind, content) = (inner[end], &inner[..end]);
+        let has_data = kind == DATA && end > 0;
+        self.empty_records = if has_data { 0 } else { self.empty_records + 1 };
+        let interrupts = kind != HANDSHAKE && !self.message.is_empty();
+        if interrupts || self.empty_records > TLS_EMPTY_RECORDS {
+            return Err(unexpected);
+        }
+        match (kind, content) {
+            (DATA, _) if fits => return Ok(end),
+            (DATA, _) => self.plain = start + HEADER..start + HEADER + end,
+            (HANDSHAKE, [_, ..]) => {
+                self.message.extend_from_slice(content);
+                self.take_messages().map_err(Failure::Sent)?;
+            }
+            (ALERT, &[_level, alert]) => match Alert::from(alert) {
+                Alert::CloseNotify => self.is_closed = true,
+                Alert::UserCanceled => {}
+                alert => return Err(Failure::Received(alert)),
+            },
+            (ALERT, [_, ..]) => return Err(Failure::Sent(Alert::DecodeError)),
+            _ => return Err(unexpected),
+        }
+        Ok(0)
+    }
+
+    /// Acts on the handshake messages that are complete.
+    fn take_messages(&mut self) -> Result<(), Alert> {
+        let mut rest = &self.message[..];
+        while let [kind, high, middle, low, ref after @ ..] = *rest {
+            let len = u32::from_be_bytes([0, high, middle, low]) as usize;
+            match (kind, after) {
+                // No session is ever resumed, so a ticket is skipped.
+                (TICKET, _) if self.is_client && len <= TLS_TICKET_BYTES => {}
+                (KEY_UPDATE, _) if len != 1 => return Err(Alert::DecodeError),
+                (KEY_UPDATE, []) => {}
+                (KEY_UPDATE, &[asks @ (0 | 1)]) => {
+                    self.wants_update |= asks == 1;
+                    self.key.update();
+                }
+                (KEY_UPDATE, [_]) => return Err(Alert::IllegalParameter),
+                // This includes a key update that does not end its record.
+                _ => return Err(Alert::UnexpectedMessage),
+            }
+            let Some(next) = after.get(len..) else { break };
+            rest = next;
+        }
+        self.message = rest.to_vec();
         Ok(())
+    }
+}
+
+impl From<Failure> for io::Error {
+    fn from(failure: Failure) -> io::Error {
+        match failure {
+            Failure::Received(alert) => super::failure(rustls::Error::AlertReceived(alert)),
+            Failure::Sent(alert) => {
+                let text = format!("TLS failed: received an invalid record: {alert:?}");
+                io::Error::new(io::ErrorKind::InvalidData, text)
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Encrypted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Encrypted").finish_non_exhaustive()
     }
 }

@@ -3,12 +3,12 @@
 //! Every outgoing connection of a client starts as a [`Stream`], so the handshake is written once.
 //! Read `credentials.rs` next.
 
-use super::{Encrypted, failure, host_of};
-use rustls::{ClientConfig, ClientConnection};
-use std::io::{self, Read, Write};
+use super::{Encrypted, Handshake, host_of};
+use rustls::{ClientConfig, Connection};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 /// Tries the addresses of a host name until one connects. All attempts share `timeout`. It is also
@@ -41,7 +41,7 @@ pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
 #[derive(Debug)]
 pub struct Stream {
     tcp: TcpStream,
-    tls: Option<Box<ClientConnection>>,
+    tls: Option<Box<Encrypted>>,
 }
 
 // A session that a panic has interrupted can only fail, as a broken connection does.
@@ -55,88 +55,90 @@ impl Stream {
     }
 
     /// Completes a TLS handshake with the host of `address`, in about the socket's read timeout.
+    /// `inspect` gets the complete handshake.
     pub fn encrypt(
         mut tcp: TcpStream,
-        config: Arc<ClientConfig>,
+        config: &ClientConfig,
         address: &str,
+        inspect: impl FnOnce(&Connection),
     ) -> io::Result<Stream> {
-        let mut tls = ClientConnection::new(config, host_of(address)?).map_err(failure)?;
+        let mut handshake = Handshake::dial(config, host_of(address)?)?;
         let (began, longest) = (Instant::now(), tcp.read_timeout()?);
         loop {
-            while tls.wants_write() {
-                tls.write_tls(&mut Quiet(&tcp))?;
-            }
-            if !tls.is_handshaking() {
-                let tls = Some(Box::new(tls));
+            done(handshake.poll_flush(|pieces| send(&tcp, pieces)))?;
+            if !handshake.tls().is_handshaking() {
+                inspect(handshake.tls());
+                let tls = Some(Box::new(handshake.finish()?));
                 return Ok(Stream { tcp, tls });
             }
             if longest.is_some_and(|longest| began.elapsed() > longest) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            if tls.read_tls(&mut tcp)? == 0 {
+            if done(handshake.poll_receive(|to| block(|| tcp.read(to))))? == 0 {
                 let text = "the other side closed the connection during the TLS handshake";
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
             }
-            tls.process_new_packets().map_err(failure)?;
+            handshake.shake()?;
         }
-    }
-
-    /// The TLS session, if there is one.
-    pub fn tls(&self) -> Option<&ClientConnection> {
-        self.tls.as_deref()
     }
 
     /// The socket, which still blocks, and the TLS session.
     pub fn into_parts(self) -> (TcpStream, Option<Encrypted>) {
-        (self.tcp, self.tls.map(|tls| Encrypted::new(*tls, &[])))
+        (self.tcp, self.tls.map(|tls| *tls))
     }
 }
 
 impl Read for Stream {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        let Some(tls) = self.tls.as_deref_mut() else {
+        self.flush()?;
+        let Some(tls) = &mut self.tls else {
             return self.tcp.read(to);
         };
-        match rustls::Stream::new(tls, &mut Quiet(&self.tcp)).read(to) {
-            // Frames and HTTP answers state their lengths, so a cut is noticed without TLS's help.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
-            other => other,
-        }
+        let read = done(tls.poll_read(to, |to| block(|| self.tcp.read(to))));
+        // This sends the alert, if there is one.
+        read.inspect_err(|_| drop(self.flush()))
     }
 }
 
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.tls.as_deref_mut() {
-            Some(tls) => rustls::Stream::new(tls, &mut Quiet(&self.tcp)).write(bytes),
-            None => self.tcp.write(bytes),
-        }
+        self.flush()?;
+        let Some(tls) = &mut self.tls else {
+            return self.tcp.write(bytes);
+        };
+        let taken = tls.queue(&[IoSlice::new(bytes)])?;
+        // An error would claim that no byte was taken. The next call meets the error again.
+        let _ = self.flush();
+        Ok(taken)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match self.tls.as_deref_mut() {
-            Some(tls) => rustls::Stream::new(tls, &mut Quiet(&self.tcp)).flush(),
+        match &mut self.tls {
+            Some(tls) => done(tls.poll_flush(|pieces| send(&self.tcp, pieces))),
             None => Ok(()),
         }
     }
 }
 
-/// A socket that writes one piece at a time. The standard library's write of several pieces raises
-/// SIGPIPE on a closed connection, which would end a program that does not ignore it.
-struct Quiet<'a>(&'a TcpStream);
+/// Writes only the first piece. The standard library's write of several pieces raises SIGPIPE on a
+/// closed connection, which would end a program that does not ignore it.
+fn send(mut tcp: &TcpStream, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    block(|| tcp.write(&pieces[0]))
+}
 
-impl Read for Quiet<'_> {
-    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        self.0.read(to)
+/// Makes a blocking call, and repeats it after a signal.
+fn block(mut call: impl FnMut() -> io::Result<usize>) -> Poll<io::Result<usize>> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return Poll::Ready(result),
+        }
     }
 }
 
-impl Write for Quiet<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+fn done<T>(poll: Poll<T>) -> T {
+    match poll {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("the socket blocks"),
     }
 }

@@ -99,12 +99,17 @@ impl Socket {
         context: &Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let send = || self.try_write(pieces);
+        self.writable.attempt(self.as_fd(), context, send)
+    }
+
+    /// Like [`Socket::poll_write`], but a full socket is an error.
+    pub(crate) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let control = &mut SendAncillaryBuffer::default();
-        let send = || match sendmsg(self, pieces, control, SendFlags::NOSIGNAL) {
+        match sendmsg(self, pieces, control, SendFlags::NOSIGNAL) {
             Err(Errno::AGAIN) if self.is_half_closed() => Err(Errno::PIPE.into()),
             sent => Ok(sent?),
-        };
-        self.writable.attempt(self.as_fd(), context, send)
+        }
     }
 
     /// Waits for room after a send through the ring found none. Fails like [`Socket::poll_write`].

@@ -1,7 +1,7 @@
 //! The send queue of one TCP connection, and the task that writes it to the socket.
 //!
 //! A connection has a reading task and a writing task. The writer passes headers and payloads
-//! straight from their buffers to one `sendmsg`, without a copy; only TLS copies them.
+//! straight from their buffers to one `sendmsg`, without a copy; TLS encrypts from them.
 //! `zero_copy.rs` also saves the kernel's copy. A buffer is held until its bytes are sent. Killing
 //! a connection shuts the socket down, which wakes and ends both tasks. Read `reader.rs` for the
 //! reading task.
@@ -31,7 +31,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// Pieces of memory given to one `sendmsg`.
@@ -353,13 +353,16 @@ impl Connection {
     /// because closing with unread bytes would reset the connection and lose the data just sent.
     fn end_sending(&self, now: Time) {
         if let Some((tls, _)) = self.tls.get() {
-            // The notice is a courtesy, so nothing waits for room in the socket.
-            let (mut tls, context) = (tls.borrow_mut(), Context::from_waker(Waker::noop()));
-            tls.close();
-            let _ = tls.poll_flush(|pieces| self.socket.poll_write(&context, pieces));
+            tls.borrow_mut().close();
+            self.send_alert(&mut tls.borrow_mut());
         }
         self.socket.shut_down(Shutdown::Write);
         self.deadline.set(Some(now.plus_us(LINGER_US)));
+    }
+
+    /// TLS's last record is a courtesy, so nothing waits for room in the socket.
+    fn send_alert(&self, tls: &mut Encrypted) {
+        let _ = tls.poll_flush(|pieces| Poll::Ready(self.socket.try_write(pieces)));
     }
 
     /// Ends the connection now: both its tasks wake up to find it dead.
@@ -419,7 +422,7 @@ impl Connection {
         let Some((tls, _)) = self.tls.get() else {
             return receive(to);
         };
-        tls.borrow_mut().poll_read(to, |to| {
+        let read = tls.borrow_mut().poll_read(to, |to| {
             // A stranger can send any number of records that hold no frame, such as key updates.
             if self.has_received.take() && is_turn_over() {
                 context.waker().wake_by_ref();
@@ -428,7 +431,11 @@ impl Connection {
             let received = receive(to);
             self.has_received.set(received.is_ready());
             received
-        })
+        });
+        if let Poll::Ready(Err(_)) = read {
+            self.send_alert(&mut tls.borrow_mut());
+        }
+        read
     }
 
     fn poll_write(&self, context: &Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {

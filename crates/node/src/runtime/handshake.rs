@@ -10,11 +10,10 @@ use super::connection::Connection;
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
 use crate::security::{Keys, Session};
-use millrace_client::transport::{Encrypted, host_of};
+use millrace_client::transport::{Handshake, host_of};
 use millrace_wire::code::Code;
 use millrace_wire::limits::FRAME_HEADER;
 use millrace_wire::types::LogId;
-use rustls::{ClientConnection, ServerConnection};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -35,8 +34,7 @@ pub(super) async fn accept(
         connection.close_after_queue(core.close_deadline());
         return Ok(false);
     };
-    let tls = ServerConnection::new(keys.accepting.clone()).map_err(io::Error::other)?;
-    let tls = Encrypted::new(tls, reader.take_buffered());
+    let tls = Handshake::accept(&keys.accepting, reader.take_buffered())?;
     let done = complete(core, connection, keys, tls).await;
     done.inspect_err(|_| security.count_failed_handshake())?;
     Ok(true)
@@ -51,8 +49,7 @@ pub(super) async fn dial(
 ) -> io::Result<()> {
     // The handshake checks no name, so a host that no certificate can name must not prevent it.
     let host = host_of(address).or_else(|_| host_of("millrace"))?;
-    let tls = ClientConnection::new(keys.dialing.clone(), host);
-    let tls = Encrypted::new(tls.map_err(io::Error::other)?, &[]);
+    let tls = Handshake::dial(&keys.dialing, host)?;
     complete(core, connection, keys, tls).await
 }
 
@@ -66,7 +63,7 @@ async fn complete(
     core: &Core,
     connection: &Connection,
     keys: Arc<Keys>,
-    mut tls: Encrypted,
+    mut tls: Handshake,
 ) -> io::Result<()> {
     let socket = connection.socket();
     let mut outcome = Ok(None);
@@ -74,7 +71,7 @@ async fn complete(
         // After an error this sends the alert.
         poll_fn(|context| tls.poll_flush(|pieces| socket.poll_write(context, pieces))).await?;
         if let Some(session) = outcome? {
-            connection.start_tls(tls, session);
+            connection.start_tls(tls.finish()?, session);
             return Ok(());
         }
         let received = poll_fn(|context| tls.poll_receive(|to| socket.poll_read(context, to)));
@@ -88,11 +85,7 @@ async fn complete(
 }
 
 /// Processes what was received. Returns the session once the handshake is complete.
-fn step(tls: &mut Encrypted, keys: &Keys) -> io::Result<Option<Session>> {
+fn step(tls: &mut Handshake, keys: &Keys) -> io::Result<Option<Session>> {
     tls.shake()?;
-    Ok(match tls.tls() {
-        going_on if going_on.is_handshaking() => None,
-        rustls::Connection::Client(tls) => Some(keys.judge(tls)),
-        rustls::Connection::Server(tls) => Some(keys.judge(tls)),
-    })
+    Ok((!tls.tls().is_handshaking()).then(|| keys.judge_either(tls.tls())))
 }

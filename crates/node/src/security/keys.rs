@@ -188,6 +188,14 @@ impl Keys {
         }
     }
 
+    /// [`Keys::judge`] for a session that either side has dialed.
+    pub fn judge_either(&self, tls: &rustls::Connection) -> Session {
+        match tls {
+            rustls::Connection::Client(tls) => self.judge(tls),
+            rustls::Connection::Server(tls) => self.judge(tls),
+        }
+    }
+
     fn judge_chain(&self, chain: &[CertificateDer<'static>]) -> Session {
         let Some((own, rest)) = chain.split_first() else {
             return Session::default();

@@ -36,11 +36,10 @@ pub fn dial(
     timeout: Duration,
 ) -> io::Result<(Stream, Option<Session>)> {
     if let Some(keys) = security.keys() {
-        match Stream::encrypt(connect(address, timeout)?, keys.dialing.clone(), address) {
-            Ok(stream) => {
-                let session = stream.tls().map(|tls| keys.judge(tls));
-                return Ok((stream, session));
-            }
+        let mut session = None;
+        let judge = |tls: &_| session = Some(keys.judge_either(tls));
+        match Stream::encrypt(connect(address, timeout)?, &keys.dialing, address, judge) {
+            Ok(stream) => return Ok((stream, session)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData && !requires(security) => {}
             Err(error) => return Err(error),
         }

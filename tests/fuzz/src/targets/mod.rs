@@ -22,6 +22,8 @@ pub mod peer;
 pub mod plans;
 #[cfg(feature = "node")]
 pub mod security;
+#[cfg(feature = "node")]
+pub mod tls;
 
 mod checksums;
 mod input;
