@@ -270,7 +270,8 @@ pub fn write_leader_half(header: &mut [u8], half: &LeaderHalf) -> u32 {
     put(header, 44, &half.log.origin.0.to_le_bytes());
     put(header, 48, &half.log.shard.0.to_le_bytes());
     header[50..CLIENT_HALF].fill(0);
-    let crc = crc_with_zeroed(&header[..BATCH_HEADER], HEADER_CRC);
+    put(header, HEADER_CRC, &[0; 4]);
+    let crc = crc32fast::hash(&header[..BATCH_HEADER]);
     put(header, HEADER_CRC, &crc.to_le_bytes());
     let plausible = check_prefix(&prefix_of(header));
     assert_eq!(plausible, Ok(()), "a batch that no reader takes");

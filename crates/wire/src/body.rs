@@ -214,10 +214,23 @@ impl Body {
     /// Header and typed body of a frame whose payload of `payload_len` bytes follows. Panics on a
     /// body above `FRAME_BODY` or a payload above `FRAME_PAYLOAD`.
     pub fn encode(&self, correlation: u64, log: LogId, payload_len: usize) -> Vec<u8> {
-        let mut out = vec![0; FRAME_HEADER];
-        self.put_fields(&mut out);
-        frame::write_header(&mut out, self.kind(), correlation, log, payload_len);
+        let mut out = Vec::with_capacity(4 * FRAME_HEADER);
+        self.encode_to(&mut out, correlation, log, payload_len);
         out
+    }
+
+    /// Appends the bytes of [`Body::encode`] to `out`.
+    pub fn encode_to(&self, out: &mut Vec<u8>, correlation: u64, log: LogId, payload_len: usize) {
+        let start = out.len();
+        out.extend_from_slice(&[0; FRAME_HEADER]);
+        self.put_fields(out);
+        frame::write_header(
+            &mut out[start..],
+            self.kind(),
+            correlation,
+            log,
+            payload_len,
+        );
     }
 }
 

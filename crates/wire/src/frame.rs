@@ -115,10 +115,10 @@ pub fn check(
     bytes: &[u8; FRAME_HEADER],
     body: &[u8],
 ) -> Result<(), FrameError> {
+    let mut zeroed = *bytes;
+    put(&mut zeroed, HEADER_CRC, &[0; 4]);
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&bytes[..HEADER_CRC]);
-    hasher.update(&[0; 4]);
-    hasher.update(&bytes[HEADER_CRC + 4..]);
+    hasher.update(&zeroed);
     hasher.update(body);
     if hasher.finalize() == header.crc {
         Ok(())

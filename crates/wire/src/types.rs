@@ -6,12 +6,14 @@
 
 mod buckets;
 mod lent;
+mod ring_map;
 pub mod schedule;
 mod whole;
 
 pub use buckets::Buckets;
 use core::fmt;
 pub use lent::Lent;
+pub use ring_map::RingMap;
 pub use whole::whole;
 
 macro_rules! number {

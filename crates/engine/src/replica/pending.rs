@@ -6,16 +6,16 @@
 
 use millrace_wire::code::Code;
 use millrace_wire::limits::PENDING_APPENDS;
-use millrace_wire::types::{BlockNo, ConnectionId, Level, Time};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use millrace_wire::types::{BlockNo, ConnectionId, Level, RingMap, Time};
+use std::collections::{BTreeSet, VecDeque};
 
 /// Accepted appends that wait for their level; `T` says where the answer goes.
 #[derive(Debug)]
 pub struct Pending<T> {
-    waiting: BTreeMap<u64, Waiting<T>>,
-    durable: BTreeSet<(BlockNo, u64)>,
-    committed: BTreeSet<(BlockNo, u64)>,
-    deadlines: BTreeSet<(Time, u64)>,
+    waiting: RingMap<u64, Waiting<T>>,
+    durable: RingMap<(BlockNo, u64), ()>,
+    committed: RingMap<(BlockNo, u64), ()>,
+    deadlines: RingMap<(Time, u64), ()>,
     durable_end: BlockNo,
     committed_end: BlockNo,
     next_id: u64,
@@ -34,10 +34,10 @@ struct Waiting<T> {
 impl<T> Default for Pending<T> {
     fn default() -> Pending<T> {
         Pending {
-            waiting: BTreeMap::new(),
-            durable: BTreeSet::new(),
-            committed: BTreeSet::new(),
-            deadlines: BTreeSet::new(),
+            waiting: RingMap::default(),
+            durable: RingMap::default(),
+            committed: RingMap::default(),
+            deadlines: RingMap::default(),
             durable_end: BlockNo(0),
             committed_end: BlockNo(0),
             next_id: 0,
@@ -85,8 +85,8 @@ impl<T> Pending<T> {
         }
         let id = self.next_id;
         self.next_id += 1;
-        self.by_level(level).insert((block, id));
-        self.deadlines.insert((deadline, id));
+        self.by_level(level).insert((block, id), ());
+        self.deadlines.insert((deadline, id), ());
         let waiting = Waiting {
             token,
             connection,
@@ -100,7 +100,7 @@ impl<T> Pending<T> {
     /// Blocks below `end` are durable on this leader.
     pub fn durable(&mut self, end: BlockNo) {
         self.durable_end = end;
-        while let Some((_, id)) = self.durable.first().filter(|(b, _)| *b < end).copied() {
+        while let Some((_, id)) = self.durable.first().filter(|(b, _)| *b < end) {
             self.answer(id, Ok(()));
         }
     }
@@ -108,7 +108,7 @@ impl<T> Pending<T> {
     /// Blocks below `end` are committed.
     pub fn committed(&mut self, end: BlockNo) {
         self.committed_end = end;
-        while let Some((_, id)) = self.committed.first().filter(|(b, _)| *b < end).copied() {
+        while let Some((_, id)) = self.committed.first().filter(|(b, _)| *b < end) {
             self.answer(id, Ok(()));
         }
     }
@@ -116,11 +116,13 @@ impl<T> Pending<T> {
     /// No append that waits for a quorum times out before `until`. Returns their connections.
     pub fn postpone_quorum(&mut self, until: Time) -> BTreeSet<ConnectionId> {
         let mut connections = BTreeSet::new();
-        for (_, id) in &self.committed {
+        for ((_, id), ()) in self.committed.sorted() {
             let waiting = self.waiting.get_mut(id).expect("an id in a set waits");
-            self.deadlines.remove(&(waiting.deadline, *id));
-            waiting.deadline = waiting.deadline.max(until);
-            self.deadlines.insert((waiting.deadline, *id));
+            if waiting.deadline < until {
+                self.deadlines.remove((waiting.deadline, id));
+                self.deadlines.insert((until, id), ());
+                waiting.deadline = until;
+            }
             connections.insert(waiting.connection);
         }
         connections
@@ -128,7 +130,7 @@ impl<T> Pending<T> {
 
     /// Answers `Unknown` to every append whose deadline has passed.
     pub fn on_time(&mut self, now: Time) {
-        while let Some((_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now).copied() {
+        while let Some((_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.answer(id, Err(Code::Unknown));
         }
     }
@@ -140,21 +142,14 @@ impl<T> Pending<T> {
 
     /// Answers the appends that `is_meant` picks with `code`.
     pub fn end_some(&mut self, code: Code, is_meant: impl Fn(&T) -> bool) {
-        let meant = self.waiting.iter().filter(|(_, it)| is_meant(&it.token));
-        for id in meant.map(|(id, _)| *id).collect::<Vec<u64>>() {
+        for id in self.ids(|it| is_meant(&it.token)) {
             self.answer(id, Err(code));
         }
     }
 
     /// Forgets the appends of a closed connection.
     pub fn drop_connection(&mut self, connection: ConnectionId) {
-        let gone: Vec<u64> = self
-            .waiting
-            .iter()
-            .filter(|(_, waiting)| waiting.connection == connection)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in gone {
+        for id in self.ids(|it| it.connection == connection) {
             self.remove(id);
         }
     }
@@ -166,10 +161,16 @@ impl<T> Pending<T> {
 
     /// When the next deadline is.
     pub fn poll_timeout(&self) -> Option<Time> {
-        self.deadlines.first().map(|(at, _)| *at)
+        self.deadlines.first().map(|(at, _)| at)
     }
 
-    fn by_level(&mut self, level: Level) -> &mut BTreeSet<(BlockNo, u64)> {
+    fn ids(&self, is_meant: impl Fn(&Waiting<T>) -> bool) -> Vec<u64> {
+        let all = self.waiting.sorted().into_iter();
+        all.filter_map(|(id, it)| is_meant(it).then_some(id))
+            .collect()
+    }
+
+    fn by_level(&mut self, level: Level) -> &mut RingMap<(BlockNo, u64), ()> {
         match level {
             Level::Local | Level::Leader => &mut self.durable,
             Level::Quorum => &mut self.committed,
@@ -177,9 +178,9 @@ impl<T> Pending<T> {
     }
 
     fn remove(&mut self, id: u64) -> T {
-        let waiting = self.waiting.remove(&id).expect("an id in a set waits");
-        self.by_level(waiting.level).remove(&(waiting.block, id));
-        self.deadlines.remove(&(waiting.deadline, id));
+        let waiting = self.waiting.remove(id).expect("an id in a set waits");
+        self.by_level(waiting.level).remove((waiting.block, id));
+        self.deadlines.remove((waiting.deadline, id));
         waiting.token
     }
 

@@ -144,7 +144,11 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> Time {
-        Time(self.start_us).plus_us(self.start.elapsed().as_micros() as u64)
+        self.at(Instant::now())
+    }
+
+    pub(crate) fn at(&self, instant: Instant) -> Time {
+        Time(self.start_us).plus_us((instant - self.start).as_micros() as u64)
     }
 
     /// The time left until `time`; zero if it has passed.

@@ -7,7 +7,7 @@
 
 use super::access;
 use super::connection::{Connection, Kind};
-use super::driver::Core;
+use super::driver::{Core, Visit};
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
 use super::{connections, metadata, seats, server, snapshots, status};
@@ -24,7 +24,7 @@ use millrace_wire::code::Code;
 use millrace_wire::cursors::{Operation, Stamp};
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
-use millrace_wire::types::{Epoch, Level, LogId, Offset, ReadLevel};
+use millrace_wire::types::{BufferId, Epoch, Level, LogId, Offset, ReadLevel};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -39,7 +39,9 @@ pub(super) async fn serve(
     let mut incoming = first;
     loop {
         connection.heard_at.set(core.clock.now());
-        if !handle(core, connection, reader, incoming).await? {
+        if let Some(other) = append_buffered(core, connection, reader, incoming)?
+            && !handle(core, connection, reader, other).await?
+        {
             return Ok(());
         }
         if !reader.wait_while(Connection::is_at_limit).await {
@@ -48,6 +50,59 @@ pub(super) async fn serve(
         yield_if_needed().await;
         incoming = reader.frame().await?;
     }
+}
+
+/// Passes the small appends of one receive to their logs, from `incoming` on. Stops at a frame that
+/// may have to wait or needs anything else, and returns it.
+fn append_buffered(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    mut incoming: Incoming,
+) -> Result<Option<Incoming>, ReadError> {
+    let mut visit: Option<Visit<'_>> = None;
+    while connection.is_seated.get()
+        && let Some(frame) = append_frame(&incoming)
+        && let Ok((Home::Here(log), level)) = frame.check(core)
+        && !frame.is_large(core)
+        && let Some(buffer) = reader.buffered_append(frame.payload)
+    {
+        if !is_allowed(core, connection, &incoming)
+            || !track_request(
+                core,
+                connection,
+                frame.log,
+                frame.correlation,
+                frame.payload,
+            )
+        {
+            core.pool.borrow_mut().release(buffer);
+            return Ok(None);
+        }
+        visit.take_if(|visit| visit.log != log);
+        let visit = visit.get_or_insert_with(|| {
+            connection.attached_logs.borrow_mut().insert(log);
+            core.visit(log)
+        });
+        visit.deliver(frame.event(connection, level, buffer, 0));
+        if connection.is_at_limit() || connection.is_ending() {
+            return Ok(None);
+        }
+        match reader.buffered_frame()? {
+            Some(next) => incoming = next,
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(incoming))
+}
+
+/// Whether the client has the right that a frame needs. If not, refuses the request.
+fn is_allowed(core: &Core, connection: &Connection, incoming: &Incoming) -> bool {
+    let Some(Ok(body)) = &incoming.body else {
+        return true;
+    };
+    let need = access::need_of(body, incoming.header.log);
+    need.is_none_or(|need| access::allows(core, connection, need, &incoming.header))
 }
 
 /// Handles one frame; false if it ends the connection.
@@ -59,10 +114,7 @@ async fn handle(
 ) -> Result<bool, ReadError> {
     let header = incoming.header;
     let (correlation, log) = (header.correlation, header.log);
-    if let Some(Ok(body)) = &incoming.body
-        && let Some(need) = access::need_of(body, log)
-        && !access::allows(core, connection, need, &header)
-    {
+    if !is_allowed(core, connection, &incoming) {
         return reader.skip(header.payload_len).await.map(|()| true);
     }
     if needs_seat(&incoming) && !seats::take(core, connection) {
@@ -188,6 +240,45 @@ struct AppendFrame {
     condition: Option<(Offset, Epoch)>,
 }
 
+impl AppendFrame {
+    /// Where the append goes and the level that it asks for, or why it is refused.
+    fn check(&self, core: &Core) -> Result<(Home, Level), (Code, [u64; 2])> {
+        let most = core.node.config.log.max_batch_bytes;
+        let Some(level) = Level::from_number(self.body.level) else {
+            return Err((Code::UnknownLevel, [self.body.level.into(), 0]));
+        };
+        if self.payload > most {
+            return Err((Code::TooLarge, [self.payload as u64, most as u64]));
+        }
+        if self.payload == 0 {
+            return Err((Code::BadBatch, [0, 0]));
+        }
+        let home = home_of(core, self.log).ok_or((Code::UnknownLog, [0, 0]))?;
+        Ok((home, level))
+    }
+
+    /// Whether the batch fills most of a block.
+    fn is_large(&self, core: &Core) -> bool {
+        2 * self.payload > core.node.config.log.max_block_bytes
+    }
+
+    /// The event for the log, once the payload is in `buffer` at `start`.
+    fn event(&self, from: &Connection, level: Level, buffer: BufferId, start: usize) -> Event {
+        Event::Append {
+            request: Request {
+                connection: from.id,
+                correlation: self.correlation,
+            },
+            level,
+            timeout_ms: self.body.timeout_ms,
+            buffer,
+            start,
+            len: self.payload,
+            condition: self.condition,
+        }
+    }
+}
+
 fn append_frame(incoming: &Incoming) -> Option<AppendFrame> {
     let (level, timeout_ms, condition) = match incoming.body.as_ref()? {
         Ok(Body::Append(it)) => (it.level, it.timeout_ms, None),
@@ -212,16 +303,18 @@ enum Home {
     Core(usize),
 }
 
+fn home_of(core: &Core, log: LogId) -> Option<Home> {
+    let here = core.logs.index_of(log).map(Home::Here);
+    here.or_else(|| core.owner(log).map(Home::Core))
+}
+
 /// Finds the core that owns a log. Sends the client an error if this node has no such log.
 fn find_log(core: &Core, connection: &Connection, correlation: u64, log: LogId) -> Option<Home> {
-    if let Some(local) = core.logs.index_of(log) {
-        return Some(Home::Here(local));
-    }
-    let owner = core.owner(log);
-    if owner.is_none() {
+    let home = home_of(core, log);
+    if home.is_none() {
         connection.refuse(Code::UnknownLog, [0, 0], correlation, log);
     }
-    owner.map(Home::Core)
+    home
 }
 
 /// Records a request as unanswered. Ends the connection and returns false if the correlation id is
@@ -268,31 +361,15 @@ async fn append(
     frame: AppendFrame,
 ) -> Result<bool, ReadError> {
     let (correlation, log, payload) = (frame.correlation, frame.log, frame.payload);
-    let body = frame.body;
-    let refuse = |code, details| connection.refuse(code, details, correlation, log);
-    let most = core.node.config.log.max_batch_bytes;
-    let level = Level::from_number(body.level);
-    let home = match level {
-        None => {
-            refuse(Code::UnknownLevel, [u64::from(body.level), 0]);
-            None
+    let (home, level) = match frame.check(core) {
+        Ok(checked) => checked,
+        Err((code, details)) => {
+            connection.refuse(code, details, correlation, log);
+            return reader.skip(payload).await.map(|()| true);
         }
-        Some(_) if payload > most => {
-            refuse(Code::TooLarge, [payload as u64, most as u64]);
-            None
-        }
-        Some(_) if payload == 0 => {
-            refuse(Code::BadBatch, [0, 0]);
-            None
-        }
-        Some(_) => find_log(core, connection, correlation, log),
     };
-    let (Some(home), Some(level)) = (home, level) else {
-        reader.skip(payload).await?;
-        return Ok(true);
-    };
-    // A batch that fills most of a block is received where that block will have it.
-    let is_large = 2 * payload > core.node.config.log.max_block_bytes;
+    // A large batch is received where its block will have it.
+    let is_large = frame.is_large(core);
     let start = limits::BLOCK_HEADER * usize::from(is_large && matches!(home, Home::Here(_)));
     let Some(buffer) = reader.append_buffer(start + payload).await else {
         return Ok(false);
@@ -308,19 +385,7 @@ async fn append(
         core.pool.borrow_mut().release(buffer);
         return Ok(false);
     }
-    let request = Request {
-        connection: connection.id,
-        correlation,
-    };
-    let event = Event::Append {
-        request,
-        level,
-        timeout_ms: body.timeout_ms,
-        buffer,
-        start,
-        len: payload,
-        condition: frame.condition,
-    };
+    let event = frame.event(connection, level, buffer, start);
     Ok(submit(core, connection, home, log, event).await)
 }
 

@@ -22,11 +22,10 @@ use millrace_engine::shard::Part;
 use millrace_wire::body::{Body, Channel, Error};
 use millrace_wire::code::Code;
 use millrace_wire::limits;
-use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, Time};
+use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, RingMap, Time};
 use rustix::net::Shutdown;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -38,6 +37,9 @@ use std::time::{Duration, Instant};
 const PIECES: usize = 64;
 /// Bytes given to one `sendmsg`: more would not fit a socket's buffer anyway.
 const GATHER_BYTES: usize = 1 << 20;
+
+/// Frames without payload share one piece of memory, until it has this many bytes.
+const JOINED_BYTES: usize = 16 << 10;
 
 /// How long the remote end may take to close after this side has sent its reason for closing.
 const LINGER_US: u64 = 1_000_000;
@@ -97,7 +99,7 @@ pub(super) struct Connection {
     closing: Cell<bool>,
     dead: Cell<bool>,
     /// Append size in bytes of each unanswered request.
-    unanswered: RefCell<BTreeMap<u64, usize>>,
+    unanswered: RefCell<RingMap<u64, usize>>,
     unanswered_bytes: Cell<usize>,
     /// Logs that know of this connection.
     pub(super) attached_logs: RefCell<BTreeSet<usize>>,
@@ -114,7 +116,8 @@ pub(super) enum Recipient {
     Owner(usize, LogId),
 }
 
-/// A frame on its way out: header and body, then its payload, copied or in buffers.
+/// A frame on its way out: header and body, then its payload, copied or in buffers. Several frames
+/// without payload may count as one.
 #[derive(Debug)]
 struct Frame {
     head: Vec<u8>,
@@ -194,11 +197,9 @@ impl Connection {
     /// Records a request of `bytes` as unanswered. False if its correlation id is in use; the first
     /// request then keeps its entry, which its answer removes.
     pub(super) fn note_request(&self, correlation: u64, bytes: usize) -> bool {
-        let mut unanswered = self.unanswered.borrow_mut();
-        let Entry::Vacant(free) = unanswered.entry(correlation) else {
+        if !self.unanswered.borrow_mut().insert(correlation, bytes) {
             return false;
-        };
-        free.insert(bytes);
+        }
         self.unanswered_bytes.update(|all| all + bytes);
         true
     }
@@ -209,7 +210,7 @@ impl Connection {
         if let Body::Progress(_) = body {
             return self.wants_progress();
         }
-        let bytes = self.unanswered.borrow_mut().remove(&correlation);
+        let bytes = self.unanswered.borrow_mut().remove(correlation);
         self.unanswered_bytes.update(|all| all - bytes.unwrap_or(0));
         self.progress.notify();
         true
@@ -219,8 +220,11 @@ impl Connection {
     /// requests have bytes.
     pub(super) fn unanswered_reads(&self) -> Vec<u64> {
         let unanswered = self.unanswered.borrow();
-        let reads = unanswered.iter().filter(|(_, bytes)| **bytes == 0);
-        reads.map(|(correlation, _)| *correlation).collect()
+        let reads = unanswered
+            .sorted()
+            .into_iter()
+            .filter(|(_, bytes)| **bytes == 0);
+        reads.map(|(correlation, _)| correlation).collect()
     }
 
     /// Whether the client must read responses before it may send more requests.
@@ -271,7 +275,23 @@ impl Connection {
 
     /// Queues a body without payload.
     pub(super) fn send_body(&self, body: impl Into<Body>, correlation: u64, log: LogId) {
-        self.send(body.into().encode(correlation, log, 0));
+        if !self.accepts_frames() {
+            return;
+        }
+        let body = body.into();
+        if let Some(last) = self.queue.borrow_mut().back_mut()
+            && last.total == last.head.len()
+            && last.total < JOINED_BYTES
+        {
+            body.encode_to(&mut last.head, correlation, log, 0);
+            let added = last.head.len() - last.total;
+            last.total += added;
+            last.held += added;
+            self.held_bytes.update(|held| held + added);
+            self.core_queued_bytes.update(|all| all + added);
+            return;
+        }
+        self.send(body.encode(correlation, log, 0));
     }
 
     /// Queues a refusal.

@@ -4,6 +4,7 @@
 use super::*;
 use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::tests::small_ring;
+use millrace_wire::body::Progress;
 
 const BUFFER: usize = 1 << 20;
 
@@ -61,6 +62,27 @@ fn a_client_is_read_no_further_while_its_answers_keep_much() {
             send_little(connection, pool, 1 + sent % 3);
         }
         assert!(connection.is_send_queue_full());
+    });
+}
+
+#[test]
+fn small_answers_share_pieces_and_keep_their_order() {
+    standing(Kind::Client, |connection, pool| {
+        let (body, log) = (Body::from(Progress {}), LogId::default());
+        let mut expected = Vec::new();
+        for correlation in 0..1000 {
+            connection.send_body(body.clone(), correlation, log);
+            expected.extend(body.encode(correlation, log, 0));
+            if correlation == 10 {
+                connection.send_bytes(vec![1], vec![2], Recipient::Log(0));
+                expected.extend([1, 2]);
+            }
+        }
+        let queue = connection.queue.borrow();
+        let pieces = Vec::from_iter(pieces(&queue, pool).map(|it| it.1));
+        assert_eq!(connection.held_bytes.get(), expected.len());
+        assert_eq!(connection.core_queued_bytes.get(), expected.len());
+        assert_eq!((pieces.len(), pieces.concat()), (5, expected));
     });
 }
 

@@ -1,7 +1,7 @@
 //! Passes events to the logs of one core, and carries out their actions.
 //!
 //! [`Core`] joins the parts that the core's tasks share. Each part owns its state, in the file of
-//! its name. Every task sends events through [`Core::deliver`]. One task collects the logs' actions
+//! its name. Every task sends events through a [`Visit`]. One task collects the logs' actions
 //! once per turn of the event loop, so that disk operations and frames go out in batches. No
 //! `RefCell` is borrowed across an await. An append goes on to `shard.rs`.
 
@@ -121,16 +121,21 @@ impl Core {
 
     /// Passes an event to a log. The resulting actions are carried out later, by `collect`.
     pub(super) fn deliver(&self, log: usize, event: Event) {
+        self.visit(log).deliver(event);
+    }
+
+    /// Begins to pass any number of events to a log.
+    pub(super) fn visit(&self, log: usize) -> Visit<'_> {
         let began = Instant::now();
-        let now = self.clock.now();
-        if matches!(event, Event::Disk { .. }) {
-            self.memory.note_disk_use(log, now);
-        }
-        let buffers = &mut LogBuffers::new(self, log);
-        self.logs
-            .handle(log, now, event, &self.pulses.received(), buffers);
-        self.usage.note_shard(log, began);
+        let now = self.clock.at(began);
+        self.logs.begin_visit(log, now, &self.pulses.received());
         self.work.notify();
+        Visit {
+            core: self,
+            log,
+            began,
+            now,
+        }
     }
 
     /// Passes an event to every log of this core.
@@ -194,7 +199,7 @@ impl Core {
 
     fn collect_from(&self, log: usize) {
         let began = Instant::now();
-        let now = self.clock.now();
+        let now = self.clock.at(began);
         // The pool is borrowed only inside the closure, because an action may need it.
         let next = || {
             self.logs
@@ -264,9 +269,11 @@ impl Core {
         if let Some(connection) = self.connections.get(request.connection)
             && connection.note_answer(request.correlation, &body)
         {
-            let payload = part.map_or(0, |part| part.len);
-            let head = body.encode(request.correlation, self.logs.ids()[log], payload);
-            let parts = part.into_iter().collect();
+            let id = self.logs.ids()[log];
+            let Some(part) = part else {
+                return connection.send_body(body, request.correlation, id);
+            };
+            let (head, parts) = (body.encode(request.correlation, id, part.len), vec![part]);
             let recipient = Some(Recipient::Log(log));
             connection.send_parts(head, parts, recipient, &mut self.pool.borrow_mut());
         }
@@ -319,6 +326,32 @@ impl Core {
     /// When a connection that begins to close now must be closed.
     pub(super) fn close_deadline(&self) -> Time {
         self.clock.now().plus_us(limits::HANDSHAKE_MS * 1000)
+    }
+}
+
+/// Passes events to one log, all with the same time. Drop it before an await, and before another
+/// visit begins.
+pub(super) struct Visit<'a> {
+    core: &'a Core,
+    pub(super) log: usize,
+    began: Instant,
+    now: Time,
+}
+
+impl Visit<'_> {
+    pub(super) fn deliver(&self, event: Event) {
+        let Visit { core, log, now, .. } = *self;
+        if matches!(event, Event::Disk { .. }) {
+            core.memory.note_disk_use(log, now);
+        }
+        let buffers = &mut LogBuffers::new(core, log);
+        core.logs.handle(log, now, event, buffers);
+    }
+}
+
+impl Drop for Visit<'_> {
+    fn drop(&mut self) {
+        self.core.usage.note_shard(self.log, self.began);
     }
 }
 

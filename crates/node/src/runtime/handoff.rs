@@ -491,8 +491,12 @@ async fn take_answers(core: Rc<Core>, neighbour: Rc<Owner>) {
         if let Some(connection) = core.connections.get(request.connection)
             && connection.note_answer(request.correlation, &body)
         {
-            let head = body.encode(request.correlation, log, payload.len());
-            connection.send_bytes(head, payload, Recipient::Owner(from, log));
+            if payload.is_empty() {
+                connection.send_body(body, request.correlation, log);
+            } else {
+                let head = body.encode(request.correlation, log, payload.len());
+                connection.send_bytes(head, payload, Recipient::Owner(from, log));
+            }
         }
         yield_if_needed().await;
     }

@@ -78,19 +78,17 @@ impl Logs {
         entries.iter().map(|entry| entry.log.status(now)).collect()
     }
 
-    /// Passes an event to a log, which becomes ready. Only `Core::deliver` calls this.
-    pub(super) fn handle(
-        &self,
-        log: usize,
-        now: Time,
-        event: Event,
-        pulses: &Pulses,
-        buffers: &mut LogBuffers<'_>,
-    ) {
-        let entry = &mut self.entries.borrow_mut()[log];
-        entry.log.note_pulses(now, pulses);
-        entry.log.handle(now, event, buffers);
+    /// Prepares a log for events, and makes it ready.
+    pub(super) fn begin_visit(&self, log: usize, now: Time, pulses: &Pulses) {
+        self.entries.borrow_mut()[log].log.note_pulses(now, pulses);
         self.ready.borrow_mut().push(log);
+    }
+
+    /// Passes an event to a log. Only `Visit::deliver` calls this.
+    pub(super) fn handle(&self, log: usize, now: Time, event: Event, buffers: &mut LogBuffers<'_>) {
+        self.entries.borrow_mut()[log]
+            .log
+            .handle(now, event, buffers);
     }
 
     /// Takes the next ready log. The caller must poll all of its actions.

@@ -69,17 +69,39 @@ impl Reader {
         if self.filled.is_empty() {
             self.connection.traffic.note_between_frames();
         }
-        let head = *self.peek().await?;
-        let header = frame::read_header(&head).map_err(ReadError::Frame)?;
-        let whole = FRAME_HEADER + header.body_len;
-        if !self.fill(whole).await? {
-            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        loop {
+            if let Some(incoming) = self.buffered_frame()? {
+                return Ok(incoming);
+            }
+            if !self.fill(self.filled.len() + 1).await? {
+                return Err(ReadError::Ended);
+            }
         }
-        let body = &self.buffer[self.filled.start + FRAME_HEADER..self.filled.start + whole];
-        frame::check(&header, &head, body).map_err(ReadError::Frame)?;
+    }
+
+    /// Like [`Reader::frame`]; none if that would have to receive.
+    pub(super) fn buffered_frame(&mut self) -> Result<Option<Incoming>, ReadError> {
+        let Some((head, rest)) = self.buffer[self.filled.clone()].split_first_chunk() else {
+            return Ok(None);
+        };
+        let header = frame::read_header(head).map_err(ReadError::Frame)?;
+        let Some(body) = rest.get(..header.body_len) else {
+            return Ok(None);
+        };
+        frame::check(&header, head, body).map_err(ReadError::Frame)?;
         let body = Body::decode(header.kind, body);
-        self.filled.start += whole;
-        Ok(Incoming { header, body })
+        self.filled.start += FRAME_HEADER + header.body_len;
+        Ok(Some(Incoming { header, body }))
+    }
+
+    /// Reads an append's payload into a new buffer; none if that would have to wait.
+    pub(super) fn buffered_append(&mut self, len: usize) -> Option<BufferId> {
+        let payload = self.buffer[self.filled.clone()].get(..len)?;
+        let mut pool = self.core.pool.borrow_mut();
+        let buffer = pool.take_for_append(len)?;
+        pool.bytes_mut(buffer)[..len].copy_from_slice(payload);
+        self.filled.start += len;
+        Some(buffer)
     }
 
     /// The next bytes, as many as a frame's header has. They stay unread.
@@ -101,7 +123,7 @@ impl Reader {
         if self.filled.len() >= count {
             return Ok(true);
         }
-        if self.filled.start + count > self.buffer.len() || self.filled.is_empty() {
+        if self.filled.start > 0 {
             self.buffer.copy_within(self.filled.clone(), 0);
             self.filled = 0..self.filled.len();
         }

@@ -1,6 +1,7 @@
 //! Counts the CPU time and the bytes that each log and each link of a core uses.
 //!
-//! Each event and each frame costs two clock reads. `driver.rs` publishes the totals.
+//! Each visit of a log and each frame of a peer costs two clock reads. `driver.rs` publishes the
+//! totals.
 
 use super::connection::{Connection, Kind};
 use crate::status::{LinkUsage, ShardUsage};
