@@ -22,6 +22,7 @@ use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
 use crate::lab::chaos::{self, ChaosArgs};
 use crate::lab::disturbance;
+use crate::lab::pipeline::{self, PipelineArgs};
 use crate::lab::reach::{self, ReachArgs};
 use crate::lab::reconnect::ReconnectArgs;
 use crate::lab::rolling::{self, RollingArgs};
@@ -97,6 +98,8 @@ enum Command {
     Catchup(CatchupArgs),
     /// Flood a node with wrong tokens and measure the cost to its other clients
     Tokens(TokensArgs),
+    /// Measure pipelined batches of one record, on one core and on two
+    Pipeline(PipelineArgs),
     /// Measure the gateway against the Rust client, and the cost of cursors
     Reach(ReachArgs),
     /// Inject faults into nodes in network namespaces and check every answer that clients got
@@ -257,6 +260,7 @@ pub fn main() -> ExitCode {
         Command::Reconnect(args) => disturbance::run(&args, &args.common),
         Command::Rolling(args) => rolling::rolling(&args),
         Command::Catchup(args) => catchup::catchup(&args),
+        Command::Pipeline(args) => pipeline::pipeline(&args),
         Command::Reach(args) => reach::reach(&args),
         Command::Tokens(args) => tokens::tokens(&args),
         Command::Star(args) => star::tour::tour(&args),

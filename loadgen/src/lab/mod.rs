@@ -1,9 +1,9 @@
 //! Experiments on clusters of real processes on this machine.
 //!
-//! `bench` and `sweep` measure performance. `stall`, `reconnect`, `rolling`, `catchup` and `chaos`
-//! inject faults and check the outcome. `tokens` and `reach` measure the cost of one feature, and
-//! `star` has the experiments on two clusters. They share `cluster.rs`, `load.rs` and this file's
-//! helpers. Read `experiment.rs` next.
+//! `bench`, `sweep` and `pipeline` measure performance. `stall`, `reconnect`, `rolling`, `catchup`
+//! and `chaos` inject faults and check the outcome. `tokens` and `reach` measure the cost of one
+//! feature, and `star` has the experiments on two clusters. They share `cluster.rs`, `load.rs` and
+//! this file's helpers. Read `experiment.rs` next.
 
 pub mod accounts;
 pub mod bench;
@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod disturbance;
 pub mod experiment;
 pub mod load;
+pub mod pipeline;
 pub mod reach;
 pub mod reconnect;
 pub mod rolling;
