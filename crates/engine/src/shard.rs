@@ -151,6 +151,16 @@ impl ReplicatedLog {
         }
     }
 
+    /// Takes the next action only if it is a waiting [`Action::Release`]. Unlike `poll_action`
+    /// this seals no block, so the shell may call it between the events of one round.
+    pub fn poll_release(&mut self) -> Option<BufferId> {
+        let Action::Release(buffer) = *self.cx.actions.front()? else {
+            return None;
+        };
+        self.cx.actions.pop_front();
+        Some(buffer)
+    }
+
     /// When the shell must send the next [`Event::Timer`].
     pub fn poll_timeout(&self) -> Option<Time> {
         // While a mirror delays retention, the star's heartbeats provide the timer.

@@ -390,8 +390,8 @@ pub const TOKEN_BYTES: usize = 1024;
 /// Most bytes that a TLS connection takes from its socket at once: about eight records.
 pub const TLS_RECEIVE_BYTES: usize = 128 << 10;
 
-/// Most bytes that a TLS connection encrypts ahead of its socket. A connection that has sent so much
-/// at once keeps this much memory.
+/// Most bytes that a TLS connection encrypts ahead of its socket. A connection that has sent so
+/// much at once keeps this much memory.
 pub const TLS_SEND_BYTES: usize = 128 << 10;
 
 /// TLS records in a row that hold no data, such as key updates. They cost time and reach no other

@@ -44,6 +44,11 @@ impl World {
         let process = self.process(node);
         process.shard.note_pulses(time, &process.pulses);
         process.shard.handle(time, event, &mut process.buffers);
+        while let Some(buffer) = self.process(node).shard.poll_release() {
+            let action = Action::Release(buffer);
+            self.detail(node, format_args!("-> {action:?}"));
+            self.act(node, action)?;
+        }
         self.pump(node)
     }
 

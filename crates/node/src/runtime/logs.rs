@@ -86,9 +86,12 @@ impl Logs {
 
     /// Passes an event to a log. Only `Visit::deliver` calls this.
     pub(super) fn handle(&self, log: usize, now: Time, event: Event, buffers: &mut LogBuffers<'_>) {
-        self.entries.borrow_mut()[log]
-            .log
-            .handle(now, event, buffers);
+        let log = &mut self.entries.borrow_mut()[log].log;
+        log.handle(now, event, buffers);
+        // The next append then gets the same buffer, which is still in the CPU's cache.
+        while let Some(buffer) = log.poll_release() {
+            buffers.release(buffer);
+        }
     }
 
     /// Takes the next ready log. The caller must poll all of its actions.

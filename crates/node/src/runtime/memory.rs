@@ -222,6 +222,10 @@ impl LogBuffers<'_> {
         LogBuffers { core, pool, log }
     }
 
+    pub(super) fn release(&mut self, id: BufferId) {
+        self.pool.release(id);
+    }
+
     fn or_wait(&self, taken: Option<BufferId>) -> Option<BufferId> {
         if taken.is_none() {
             self.core.memory.for_buffers.refuse(self.log);
