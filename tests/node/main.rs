@@ -39,4 +39,5 @@ mod single;
 mod stalled;
 mod star;
 mod starts;
+mod tls_records;
 mod verbatim;

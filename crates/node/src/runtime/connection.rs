@@ -1,7 +1,7 @@
 //! The send queue of one TCP connection, and the task that writes it to the socket.
 //!
 //! A connection has a reading task and a writing task. The writer passes headers and payloads
-//! straight from their buffers to one `sendmsg`, without a copy; only TLS copies them.
+//! straight from their buffers to one `sendmsg`, without a copy; TLS encrypts from them.
 //! `zero_copy.rs` also saves the kernel's copy. A buffer is held until its bytes are sent. Killing
 //! a connection shuts the socket down, which wakes and ends both tasks. Read `reader.rs` for the
 //! reading task.
@@ -22,22 +22,24 @@ use millrace_engine::shard::Part;
 use millrace_wire::body::{Body, Channel, Error};
 use millrace_wire::code::Code;
 use millrace_wire::limits;
-use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, Time};
+use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, RingMap, Time};
 use rustix::net::Shutdown;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// Pieces of memory given to one `sendmsg`.
 const PIECES: usize = 64;
 /// Bytes given to one `sendmsg`: more would not fit a socket's buffer anyway.
 const GATHER_BYTES: usize = 1 << 20;
+
+/// Frames without payload share one piece of memory, until it has this many bytes.
+const JOINED_BYTES: usize = 16 << 10;
 
 /// How long the remote end may take to close after this side has sent its reason for closing.
 const LINGER_US: u64 = 1_000_000;
@@ -97,7 +99,7 @@ pub(super) struct Connection {
     closing: Cell<bool>,
     dead: Cell<bool>,
     /// Append size in bytes of each unanswered request.
-    unanswered: RefCell<BTreeMap<u64, usize>>,
+    unanswered: RefCell<RingMap<u64, usize>>,
     unanswered_bytes: Cell<usize>,
     /// Logs that know of this connection.
     pub(super) attached_logs: RefCell<BTreeSet<usize>>,
@@ -114,7 +116,8 @@ pub(super) enum Recipient {
     Owner(usize, LogId),
 }
 
-/// A frame on its way out: header and body, then its payload, copied or in buffers.
+/// A frame on its way out: header and body, then its payload, copied or in buffers. Several frames
+/// without payload may count as one.
 #[derive(Debug)]
 struct Frame {
     head: Vec<u8>,
@@ -194,11 +197,9 @@ impl Connection {
     /// Records a request of `bytes` as unanswered. False if its correlation id is in use; the first
     /// request then keeps its entry, which its answer removes.
     pub(super) fn note_request(&self, correlation: u64, bytes: usize) -> bool {
-        let mut unanswered = self.unanswered.borrow_mut();
-        let Entry::Vacant(free) = unanswered.entry(correlation) else {
+        if !self.unanswered.borrow_mut().insert(correlation, bytes) {
             return false;
-        };
-        free.insert(bytes);
+        }
         self.unanswered_bytes.update(|all| all + bytes);
         true
     }
@@ -209,7 +210,7 @@ impl Connection {
         if let Body::Progress(_) = body {
             return self.wants_progress();
         }
-        let bytes = self.unanswered.borrow_mut().remove(&correlation);
+        let bytes = self.unanswered.borrow_mut().remove(correlation);
         self.unanswered_bytes.update(|all| all - bytes.unwrap_or(0));
         self.progress.notify();
         true
@@ -219,8 +220,11 @@ impl Connection {
     /// requests have bytes.
     pub(super) fn unanswered_reads(&self) -> Vec<u64> {
         let unanswered = self.unanswered.borrow();
-        let reads = unanswered.iter().filter(|(_, bytes)| **bytes == 0);
-        reads.map(|(correlation, _)| *correlation).collect()
+        let reads = unanswered
+            .sorted()
+            .into_iter()
+            .filter(|(_, bytes)| **bytes == 0);
+        reads.map(|(correlation, _)| correlation).collect()
     }
 
     /// Whether the client must read responses before it may send more requests.
@@ -271,7 +275,23 @@ impl Connection {
 
     /// Queues a body without payload.
     pub(super) fn send_body(&self, body: impl Into<Body>, correlation: u64, log: LogId) {
-        self.send(body.into().encode(correlation, log, 0));
+        if !self.accepts_frames() {
+            return;
+        }
+        let body = body.into();
+        if let Some(last) = self.queue.borrow_mut().back_mut()
+            && last.total == last.head.len()
+            && last.total < JOINED_BYTES
+        {
+            body.encode_to(&mut last.head, correlation, log, 0);
+            let added = last.head.len() - last.total;
+            last.total += added;
+            last.held += added;
+            self.held_bytes.update(|held| held + added);
+            self.core_queued_bytes.update(|all| all + added);
+            return;
+        }
+        self.send(body.encode(correlation, log, 0));
     }
 
     /// Queues a refusal.
@@ -353,13 +373,16 @@ impl Connection {
     /// because closing with unread bytes would reset the connection and lose the data just sent.
     fn end_sending(&self, now: Time) {
         if let Some((tls, _)) = self.tls.get() {
-            // The notice is a courtesy, so nothing waits for room in the socket.
-            let (mut tls, context) = (tls.borrow_mut(), Context::from_waker(Waker::noop()));
-            tls.close();
-            let _ = tls.poll_flush(|pieces| self.socket.poll_write(&context, pieces));
+            tls.borrow_mut().close();
+            self.send_alert(&mut tls.borrow_mut());
         }
         self.socket.shut_down(Shutdown::Write);
         self.deadline.set(Some(now.plus_us(LINGER_US)));
+    }
+
+    /// TLS's last record is a courtesy, so nothing waits for room in the socket.
+    fn send_alert(&self, tls: &mut Encrypted) {
+        let _ = tls.poll_flush(|pieces| Poll::Ready(self.socket.try_write(pieces)));
     }
 
     /// Ends the connection now: both its tasks wake up to find it dead.
@@ -419,7 +442,7 @@ impl Connection {
         let Some((tls, _)) = self.tls.get() else {
             return receive(to);
         };
-        tls.borrow_mut().poll_read(to, |to| {
+        let read = tls.borrow_mut().poll_read(to, |to| {
             // A stranger can send any number of records that hold no frame, such as key updates.
             if self.has_received.take() && is_turn_over() {
                 context.waker().wake_by_ref();
@@ -428,7 +451,11 @@ impl Connection {
             let received = receive(to);
             self.has_received.set(received.is_ready());
             received
-        })
+        });
+        if let Poll::Ready(Err(_)) = read {
+            self.send_alert(&mut tls.borrow_mut());
+        }
+        read
     }
 
     fn poll_write(&self, context: &Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {

@@ -78,19 +78,20 @@ impl Logs {
         entries.iter().map(|entry| entry.log.status(now)).collect()
     }
 
-    /// Passes an event to a log, which becomes ready. Only `Core::deliver` calls this.
-    pub(super) fn handle(
-        &self,
-        log: usize,
-        now: Time,
-        event: Event,
-        pulses: &Pulses,
-        buffers: &mut LogBuffers<'_>,
-    ) {
-        let entry = &mut self.entries.borrow_mut()[log];
-        entry.log.note_pulses(now, pulses);
-        entry.log.handle(now, event, buffers);
+    /// Prepares a log for events, and makes it ready.
+    pub(super) fn begin_visit(&self, log: usize, now: Time, pulses: &Pulses) {
+        self.entries.borrow_mut()[log].log.note_pulses(now, pulses);
         self.ready.borrow_mut().push(log);
+    }
+
+    /// Passes an event to a log. Only `Visit::deliver` calls this.
+    pub(super) fn handle(&self, log: usize, now: Time, event: Event, buffers: &mut LogBuffers<'_>) {
+        let log = &mut self.entries.borrow_mut()[log].log;
+        log.handle(now, event, buffers);
+        // The next append then gets the same buffer, which is still in the CPU's cache.
+        while let Some(buffer) = log.poll_release() {
+            buffers.release(buffer);
+        }
     }
 
     /// Takes the next ready log. The caller must poll all of its actions.
