@@ -9,6 +9,7 @@ mod support;
 mod admin;
 mod backup;
 mod bucket_api;
+mod budgets;
 mod check;
 mod cli;
 mod client;

@@ -36,7 +36,7 @@ use crate::faults::{self, Fault};
 pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise};
 use crate::star::{self, change};
-pub use crate::wal::HintBudget;
+pub use crate::wal::{HintBudget, ScrubBudget};
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::least_remembered;
 pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};

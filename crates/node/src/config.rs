@@ -219,7 +219,7 @@ pub struct Link {
     pub initial_credit: u64,
     /// Flow-control credit per link in bytes, including the padding of blocks.
     pub initial_credit_bytes: u64,
-    /// This node's catch-up rate limit, bytes per second, shared evenly by its logs; 0 for no
+    /// This node's catch-up rate limit, bytes per second, shared by the logs that lag; 0 for no
     /// limit.
     pub catch_up_bytes_per_s: u64,
     /// Silence after which a link counts as disconnected, milliseconds.

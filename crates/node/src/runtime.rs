@@ -9,6 +9,7 @@
 //! and `disk.rs`.
 
 mod access;
+mod catch_up;
 mod client;
 mod connection;
 mod connections;
@@ -63,6 +64,7 @@ use crate::datadir::filesystem;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
+use crate::reactor::local::Clock;
 use crate::security::Security;
 use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use executor::Prepared;
@@ -283,6 +285,8 @@ fn prepare_node(
         bucket: BucketDesk::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
+        clock: Clock::new(),
+        scrub_budget: Default::default(),
         counters: Default::default(),
         handoffs: (0..cores).map(|_| AtomicU64::new(0)).collect(),
         new_lanes: (0..cores).map(|_| Mutex::default()).collect(),

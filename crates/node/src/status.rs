@@ -206,7 +206,7 @@ pub enum Wish {
     },
     /// Sets this node's catch-up rate limit.
     CatchUp {
-        /// Bytes a second, shared evenly by its logs; 0 for no bound.
+        /// Bytes a second, shared by the logs that lag; 0 for no bound.
         bytes_per_s: u64,
     },
 }

@@ -217,7 +217,7 @@ pub enum Event {
     ClusterNodes(ClusterNodes),
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
-    /// An operator limits this node's catch-up rate.
+    /// Sets this log's share of the node's catch-up rate.
     CatchUp {
         /// Bytes per second; 0 for no limit.
         bytes_per_s: u64,

@@ -1,6 +1,7 @@
 //! The settings of a WAL: which log it stores, and its limits.
 
 use super::retention::Retention;
+use super::scrub::budget::ScrubBudget;
 use super::write::hints::HintBudget;
 use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::Checkpoint;
@@ -58,6 +59,8 @@ pub struct Config {
     pub is_mesh: bool,
     /// Read rate of the scrub, bytes per second. 0: scrub only on request, and then at full speed.
     pub scrub_bytes_per_s: u64,
+    /// Shares that rate with the node's other logs. `None`: this log has the whole rate.
+    pub scrub_budget: Option<ScrubBudget>,
     /// Time between the beginnings of two passes of the scrub, µs.
     pub scrub_interval_us: u64,
 }
@@ -112,6 +115,7 @@ impl Config {
             repairs: false,
             is_mesh: false,
             scrub_bytes_per_s: limits::SCRUB_BYTES_PER_S,
+            scrub_budget: None,
             scrub_interval_us: limits::SCRUB_INTERVAL_S * 1_000_000,
         }
     }

@@ -9,6 +9,7 @@
 //! Only the first damaged block of a segment is known. The bytes after it prove nothing, because a
 //! record may contain what looks like a block.
 
+pub(super) mod budget;
 pub(super) mod damage;
 pub(super) mod repair;
 
@@ -116,7 +117,11 @@ impl Scrub {
         if let Some((report, _)) = &mut self.pass {
             report.bytes += bytes;
             let rest_us = (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s);
-            self.rest_until = rest_us.map(|rest_us| now.plus_us(rest_us));
+            self.rest_until = rest_us.map(|rest_us| match &config.scrub_budget {
+                // Reads for a repair run at full speed, and must not delay the other logs.
+                Some(budget) if self.may_wait() => budget.charge(now, rest_us),
+                _ => now.plus_us(rest_us),
+            });
         }
     }
 

@@ -66,7 +66,7 @@ keys! {
     "log.retention_bytes", "no bound", "bytes of a log's segments that are kept";
     "log.retention_age_s", "no bound", "age at which segments are trimmed, seconds";
     "log.scrub_bytes_per_s", limits::SCRUB_BYTES_PER_S,
-        "scrub rate of a replicated log, bytes a second; 0: only on request";
+        "scrub rate of this node over all logs, bytes a second; 0: only on request";
     "log.scrub_interval_s", limits::SCRUB_INTERVAL_S,
         "time between the starts of two scrubs, seconds";
     "link.preset", "none", "values for a way of use: shanghai, throughput, latency, wan or edge";

@@ -15,7 +15,7 @@ use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::datadir::summaries::read as read_summary;
 use crate::reactor::event_loop::{self, SharedRing};
-use crate::reactor::local::{Clock, Signal};
+use crate::reactor::local::Signal;
 use crate::reactor::ring::Ring;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
@@ -104,7 +104,7 @@ fn build(
     ring: &SharedRing,
     prepared: Vec<Prepared>,
 ) -> Result<Rc<Core>, ConfigError> {
-    let clock = Clock::new();
+    let clock = node.clock;
     let mut disk = Disk::new(ring.clone(), node.spares.clone());
     let (mut shards, logs) = (Vec::new(), prepared.len());
     let hint_budget = millrace_engine::shard::HintBudget::default();
@@ -162,6 +162,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
             age_us: config.log.retention.age_s.map(|age_s| age_s * 1_000_000),
         },
         scrub_bytes_per_s: config.log.scrub_bytes_per_s,
+        scrub_budget: Some(node.scrub_budget.clone()),
         scrub_interval_us: config.log.scrub_interval_s * 1_000_000,
         boot_id: node.boot_id,
         writes_survive: config.log.dsync,

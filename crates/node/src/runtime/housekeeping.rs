@@ -7,7 +7,7 @@
 use super::connection::{Connection, Kind};
 use super::connections::user_timeout;
 use super::driver::Core;
-use super::{access, meeting, memory, orders, pulses, resize, snapshots, star};
+use super::{access, catch_up, meeting, memory, orders, pulses, resize, snapshots, star};
 use crate::reactor::timer::sleep;
 use futures_lite::future::or;
 use millrace_engine::shard::Event;
@@ -51,7 +51,7 @@ pub(super) async fn run(core: Rc<Core>) {
         if now >= publish_at || core.logs.has_news() || is_in_star {
             snapshots::publish(&core);
             star::share_view(&core, &mut view);
-            resize::share_pace(&core);
+            catch_up::share_rate(&core);
             publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs.count() as u64);
         }
         star::take_orders(&core);

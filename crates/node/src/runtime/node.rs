@@ -10,11 +10,12 @@ use crate::config::Config;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::Blocking;
+use crate::reactor::local::Clock;
 use crate::security::Security;
 use crate::status::{
     Board, BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, Snapshot, StarOrder,
 };
-use millrace_engine::shard::LogStatus;
+use millrace_engine::shard::{LogStatus, ScrubBudget};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::node_list::Change;
 use millrace_wire::types::NodeId;
@@ -51,6 +52,9 @@ pub(super) struct Node {
     pub(super) bucket: BucketDesk,
     pub(super) star_orders: Mailbox<StarOrder>,
     pub(super) started: Instant,
+    /// The clock of all cores.
+    pub(super) clock: Clock,
+    pub(super) scrub_budget: ScrubBudget,
     pub(super) counters: ProcessCounters,
     /// For each core, the requests that it has passed on because another core owns their log.
     pub(super) handoffs: Vec<AtomicU64>,
@@ -77,7 +81,7 @@ impl Node {
         self.members.address(&self.config, node)
     }
 
-    /// One log's share of a node-wide rate limit. 0 means unlimited.
+    /// One log's share of a node-wide rate limit if all logs use it. 0 means unlimited.
     pub(super) fn rate_limit_per_log(&self, bytes_per_s: u64) -> u64 {
         let logs = self.config.cluster.logs().count() as u64;
         bytes_per_s.div_ceil(logs.max(1))

@@ -10,7 +10,6 @@ use super::node::Node;
 use crate::config::{Config, ConfigError, NodeEntry};
 use crate::datadir::identity;
 use crate::reactor::tasks::spawn;
-use crate::status::Slot;
 use crate::status_json as json;
 use millrace_engine::shard::{Event, LogStatus, Obstacle, Role};
 use millrace_engine::star::NodeView;
@@ -21,7 +20,6 @@ use millrace_wire::types::NodeId;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 
 /// What one core has done about the list.
 #[derive(Debug, Default)]
@@ -30,8 +28,6 @@ pub(super) struct Followed {
     changes: Cell<Option<u64>>,
     /// The nodes that have a task that dials them.
     dialed: RefCell<BTreeSet<NodeId>>,
-    /// The catch-up rate that the logs were last given.
-    share: Cell<u64>,
 }
 
 /// Tells the logs of a changed list, and dials its new nodes.
@@ -58,24 +54,6 @@ pub(super) fn follow_list(core: &Rc<Core>) {
         } else if core.index == 0 {
             spawn(dial::compare_lists(core.clone(), node));
         }
-    }
-}
-
-/// In a resized cluster, divides the node's catch-up rate among the logs that catch up now. A
-/// single move then gets all of it.
-pub(super) fn share_pace(core: &Core) {
-    if !core.node.members.standing().membership.is_resized() {
-        return;
-    }
-    let published = core.node.published.iter().map(Slot::read);
-    let active = published.map(|logs| logs.iter().filter(|it| it.catches_up).count());
-    let rate = core.node.catch_up_bytes_per_s.load(Ordering::Relaxed);
-    let bytes_per_s = match active.sum::<usize>() {
-        0 => core.node.rate_limit_per_log(rate),
-        active => rate.div_ceil(active as u64),
-    };
-    if core.followed.share.replace(bytes_per_s) != bytes_per_s {
-        core.deliver_to_all(|| Event::CatchUp { bytes_per_s });
     }
 }
 

@@ -1,0 +1,63 @@
+//! The rates of the scrub and of a catch-up are budgets of the node, shared across its cores.
+
+use crate::support::http::{ask, led_by_node_1};
+use crate::support::{Cluster, append, assert_appended, wait_until};
+use serde_json::Value;
+use std::time::Instant;
+
+const MIB: u64 = 1 << 20;
+
+fn set() -> Cluster {
+    let set = led_by_node_1(3).shards(8);
+    set.with("cores.count = 2")
+}
+
+fn fill(set: &Cluster, shard: usize, mib: usize) {
+    let input = format!("{}\n", "x".repeat(1023)).repeat(mib << 10);
+    assert_appended(&append(&set.address(1), shard, input, &[]));
+}
+
+#[test]
+fn all_logs_together_scrub_at_the_nodes_rate() {
+    const RATE: u64 = 8 * MIB;
+    let set = set().with(&format!("log.scrub_bytes_per_s = {RATE}"));
+    let set = set.started();
+    set.wait_until_equal();
+    (0..8).for_each(|shard| fill(&set, shard, 1));
+    set.wait_until_equal();
+    let began = Instant::now();
+    assert_eq!(ask(&set.admin(1), "POST", "/scrub/now").0, 200);
+    let total = |name: &str| -> u64 {
+        let of = |log: &Value| log["counters"][name].as_u64().unwrap();
+        set.logs(1).iter().map(of).sum()
+    };
+    wait_until("every log is scrubbed", || total("scrubs") == 8);
+    let (took, bytes) = (began.elapsed(), total("scrub_bytes"));
+    println!("scrubbed {bytes} bytes in {took:?}");
+    assert!(bytes >= 8 * MIB);
+    // The reads of the checkpoints are free.
+    assert!((bytes - MIB) as f64 <= RATE as f64 * took.as_secs_f64());
+}
+
+#[test]
+fn the_logs_that_lag_share_the_catch_up_rate() {
+    const RATE: u64 = 8 << 10;
+    let set = set().with(&format!("link.catch_up_bytes_per_s = {RATE}"));
+    let mut set = set.started();
+    set.wait_until_equal();
+    let mut expected = [RATE / 8; 8];
+    // Nodes 1 and 2 lead these shards, and node 3 has them on different cores.
+    for shard in [0, 1] {
+        set.stop(3);
+        fill(&set, shard, 6);
+        set.start_node(3);
+        expected[..=shard].fill(RATE / (shard as u64 + 1));
+        wait_until(&format!("the shares are {expected:?}"), || {
+            let has_share = |log: &&Value| {
+                let shard = log["shard"].as_u64().unwrap() as usize;
+                log["catch_up"]["bytes_per_s"] == expected[shard]
+            };
+            set.logs(3).iter().filter(has_share).count() == 8
+        });
+    }
+}
