@@ -8,6 +8,7 @@ pub mod admin;
 pub mod atomic_file;
 pub mod background;
 pub mod config;
+pub mod counter;
 pub mod datadir;
 pub mod gateway;
 pub mod lines;

@@ -288,7 +288,7 @@ fn prepare_node(
         clock: Clock::new(),
         scrub_budget: Default::default(),
         counters: Default::default(),
-        handoffs: (0..cores).map(|_| AtomicU64::new(0)).collect(),
+        handoffs: (0..cores).map(|_| Default::default()).collect(),
         new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
         core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
         cores_stopped: AtomicUsize::new(0),

@@ -19,6 +19,7 @@ pub use pass::{Denial, Pass};
 pub use rules::Need;
 
 use crate::config::{Config, ConfigError, Tls, TlsMode};
+use crate::counter::SplitCounter;
 use crate::status_json::{self, Certificate, Denials, PlainConnections};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
@@ -55,7 +56,7 @@ pub struct Security {
     failed_handshakes: AtomicU64,
     plain_requests: AtomicU64,
     /// Requests that the rule for `anonymous` allowed.
-    anonymous_requests: AtomicU64,
+    anonymous_requests: SplitCounter,
 }
 
 impl Security {
@@ -85,7 +86,7 @@ impl Security {
             denials: Mutex::default(),
             failed_handshakes: AtomicU64::new(0),
             plain_requests: AtomicU64::new(0),
-            anonymous_requests: AtomicU64::new(0),
+            anonymous_requests: SplitCounter::default(),
         })
     }
 
@@ -240,7 +241,7 @@ impl Security {
     }
 
     fn count_anonymous(&self) {
-        self.anonymous_requests.fetch_add(1, Ordering::Relaxed);
+        self.anonymous_requests.add(1);
     }
 
     /// Counts a TLS handshake that an accepted connection did not complete.

@@ -9,10 +9,11 @@ use super::files::{AlignedBytes, allocate};
 use super::unreadable::read_at;
 use crate::atomic_file;
 use millrace_wire::types::{BlockNo, Ticket};
+use rustix::fs::{AtFlags, StatxFlags, statx};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Instant;
 
@@ -21,7 +22,10 @@ const SLICE: usize = 1 << 20;
 
 /// Whether a file has another name besides the node's.
 pub fn is_linked(file: &File) -> bool {
-    file.metadata().is_ok_and(|found| found.nlink() > 1)
+    // Ask only for the link count. From Linux 6.13 on, reading a file's times makes the next write
+    // store a new time, so every write would dirty the inode.
+    let found = statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::NLINK);
+    found.is_ok_and(|found| found.stx_nlink > 1)
 }
 
 /// Durably replaces a file with a copy made at `scratch`.
@@ -95,4 +99,26 @@ pub(crate) struct ChangeQueue {
     pub(crate) is_busy: bool,
     /// The copy failed, so the open file may no longer be the file at the path.
     pub(crate) may_be_stale: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two files that are written within one tick of the kernel's clock get the same time. A file
+    /// whose times were read gets a later one at its next write.
+    #[test]
+    fn asking_for_links_does_not_make_a_write_change_the_files_times() {
+        let keeps_its_time = |_| {
+            let [file, witness] = [(); 2].map(|()| tempfile::tempfile().unwrap());
+            file.write_all_at(b"first", 0).unwrap();
+            witness.write_all_at(b"first", 0).unwrap();
+            assert!(!is_linked(&file));
+            file.write_all_at(b"again", 0).unwrap();
+            let time = |file: &File| file.metadata().unwrap().modified().unwrap();
+            time(&file) == time(&witness)
+        };
+        // A tick may fall into any attempt.
+        assert!((0..100).map(keeps_its_time).filter(|kept| *kept).count() > 20);
+    }
 }

@@ -14,12 +14,13 @@
 use super::files::{self, sync_directory};
 use super::filesystem::check_same_mount;
 use super::hard_links::is_linked;
+use crate::counter::SplitCounter;
 use millrace_wire::limits;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -46,11 +47,11 @@ pub(crate) struct Spares {
     state: Mutex<State>,
     wanted: Condvar,
     /// Writes that logs have begun.
-    begun_writes: AtomicU64,
+    begun_writes: SplitCounter,
     /// Bytes of the small writes among them.
-    small_bytes: AtomicU64,
-    /// Writes of logs that are under way.
-    log_writes: AtomicUsize,
+    small_bytes: SplitCounter,
+    /// Writes of logs that have ended.
+    ended_writes: SplitCounter,
     /// Segments provided from files that were zeroed ahead.
     pub(crate) provided_ready: AtomicU64,
     /// Segments provided from used files.
@@ -117,9 +118,9 @@ impl Spares {
             target: affordable.min(logs * limits::SPARES_PER_LOG),
             state: Mutex::new(state),
             wanted: Condvar::new(),
-            begun_writes: AtomicU64::new(0),
-            small_bytes: AtomicU64::new(0),
-            log_writes: AtomicUsize::new(0),
+            begun_writes: SplitCounter::default(),
+            small_bytes: SplitCounter::default(),
+            ended_writes: SplitCounter::default(),
             provided_ready: AtomicU64::new(0),
             provided_reused: AtomicU64::new(0),
             provided_cold: AtomicU64::new(0),
@@ -135,22 +136,23 @@ impl Spares {
 
     /// A log begins a write of `len` bytes. Call `write_ends` when it completes.
     pub(crate) fn write_begins(&self, len: usize) {
-        self.log_writes.fetch_add(1, Ordering::Relaxed);
-        self.begun_writes.fetch_add(1, Ordering::Relaxed);
+        self.begun_writes.add(1);
         if len < limits::ZERO_FOR_WRITES_BELOW {
-            self.small_bytes.fetch_add(len as u64, Ordering::Relaxed);
+            self.small_bytes.add(len as u64);
         }
     }
 
     pub(crate) fn write_ends(&self) {
-        self.log_writes.fetch_sub(1, Ordering::Relaxed);
+        self.ended_writes.add(1);
     }
 
     fn activity(&self) -> Activity {
+        let ended = self.ended_writes.load(Ordering::Relaxed);
+        let writes = self.begun_writes.load(Ordering::Relaxed);
         Activity {
-            writes: self.begun_writes.load(Ordering::Relaxed),
+            writes,
             small_bytes: self.small_bytes.load(Ordering::Relaxed),
-            is_writing: self.log_writes.load(Ordering::Relaxed) > 0,
+            is_writing: writes > ended,
         }
     }
 

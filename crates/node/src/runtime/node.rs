@@ -7,6 +7,7 @@ use super::handoff::NewLanes;
 use super::members::Members;
 use super::preflight::Connections;
 use crate::config::Config;
+use crate::counter::Padded;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::Blocking;
@@ -57,7 +58,7 @@ pub(super) struct Node {
     pub(super) scrub_budget: ScrubBudget,
     pub(super) counters: ProcessCounters,
     /// For each core, the requests that it has passed on because another core owns their log.
-    pub(super) handoffs: Vec<AtomicU64>,
+    pub(super) handoffs: Vec<Padded>,
     /// For each core, the lanes that others have opened to it and that it has not taken yet.
     pub(super) new_lanes: Vec<Mutex<Vec<NewLanes>>>,
     /// Each core's part of the node's memory.

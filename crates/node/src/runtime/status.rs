@@ -76,7 +76,7 @@ fn document(
         members: node.members.status(config),
         uptime_s: node.started.elapsed().as_secs_f64(),
         cores: config.cores.count as u64,
-        core_handoffs: node.handoffs.iter().map(count).collect(),
+        core_handoffs: node.handoffs.iter().map(|it| count(it)).collect(),
         stopping: cores.iter().any(|core| core.stopping),
         admin: config.node.admin.clone().map(|address| json::Admin {
             address,
@@ -120,7 +120,7 @@ fn counters(node: &Node, logs: &[LogStatus], cores: &[Arc<CoreReport>]) -> json:
     let mut counters = serde_json::json!({
         "records_encoded": record::records_encoded(),
         "crc_failures": logs.iter().map(|log| log.counters.crc_failures).sum::<u64>(),
-        "handoffs": node.handoffs.iter().map(count).sum::<u64>(),
+        "handoffs": node.handoffs.iter().map(|it| count(it)).sum::<u64>(),
         "connections_open": sum(cores, |core| core.connections_open),
         "buffer_bytes": sum(cores, |core| core.buffer_bytes),
         "segments_ready": node.spares.ready(),

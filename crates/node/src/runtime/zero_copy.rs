@@ -143,7 +143,7 @@ pub(super) async fn send(
         }
         libc::EINVAL | libc::EOPNOTSUPP => {
             if !core.zero_copy.is_unsupported.replace(true) {
-                tracing::info!("sends are copied: zero-copy sends need Linux 6.2 or newer");
+                tracing::info!("sends are copied: zero-copy sends need Linux 6.2, or a recent 6.1");
             }
         }
         errno => return Err(io::Error::from_raw_os_error(errno)),
@@ -178,7 +178,7 @@ pub(super) fn take_news(core: &Core) {
                 } else {
                     &counters.sends_uncopied
                 };
-                counter.fetch_add(1, Ordering::Relaxed);
+                counter.add(1);
                 send.connection.was_copied.update(|was| was || was_copied);
             }
             SendNews::Notified { .. } => {}

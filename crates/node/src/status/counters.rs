@@ -3,15 +3,16 @@
 //! A row of the table below makes the field that the cores increment, the key in `counters` of the
 //! status document, and the metric. The counters of a log are in the engine's `shard/status.rs`.
 
+use crate::counter::SplitCounter;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A row has the field, its name in the status and among the metrics, and its help.
+/// A row has the field, its type, its name in the status and among the metrics, and its help.
 macro_rules! process_counters {
-    ($($field:ident: $name:literal, $help:literal;)*) => {
+    ($($field:ident: $kind:ty, $name:literal, $help:literal;)*) => {
         /// Counts of the process since its start.
         #[derive(Debug, Default)]
         pub struct ProcessCounters {
-            $(#[doc = $help] pub $field: AtomicU64,)*
+            $(#[doc = $help] pub $field: $kind,)*
         }
 
         impl ProcessCounters {
@@ -27,14 +28,16 @@ macro_rules! process_counters {
 }
 
 process_counters! {
-    bad_frames: "bad_frames", "Frames refused for their CRC or lengths";
-    unknown_frames: "unknown_frames", "Frames of a type not known here";
-    refused_peers: "refused_peers", "Nodes refused at their first frame";
-    accepted: "connections_accepted", "Connections accepted";
-    refused: "connections_refused",
+    bad_frames: AtomicU64, "bad_frames", "Frames refused for their CRC or lengths";
+    unknown_frames: AtomicU64, "unknown_frames", "Frames of a type not known here";
+    refused_peers: AtomicU64, "refused_peers", "Nodes refused at their first frame";
+    accepted: AtomicU64, "connections_accepted", "Connections accepted";
+    refused: AtomicU64, "connections_refused",
         "Connections closed because a core reached its connection limit";
-    sends_uncopied: "zero_copy_sends_uncopied",
+    sends_uncopied: SplitCounter, "zero_copy_sends_uncopied",
         "Zero-copy sends that the kernel made without a copy";
-    sends_copied: "zero_copy_sends_copied", "Zero-copy sends that the kernel copied after all";
-    sends_refused: "zero_copy_sends_refused", "Zero-copy sends that the kernel refused";
+    sends_copied: SplitCounter, "zero_copy_sends_copied",
+        "Zero-copy sends that the kernel copied after all";
+    sends_refused: AtomicU64, "zero_copy_sends_refused",
+        "Zero-copy sends that the kernel refused";
 }
