@@ -12,6 +12,9 @@ use millrace::bucket;
 use millrace::config::{Config, ConfigError, list, open_port};
 use millrace::datadir::disk_check::{self, DiskSpeed};
 use millrace::datadir::identity;
+use millrace_node::machine::cpus::Cpus;
+use millrace_node::machine::drives::Drives;
+use millrace_node::machine::sockets::small_buffers;
 use millrace::offline::trial;
 use millrace::runtime::{preflight, secret};
 use millrace::security::Security;
@@ -97,7 +100,8 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
     let plain = |result: Result<(), ConfigError>| result.map(|()| String::new());
     // A starting node creates missing directories.
     let nearest = preflight::nearest_directory(directory);
-    let data = preflight::existing_directory(nearest).map(|()| {
+    let usable = preflight::existing_directory(nearest).and_then(|()| preflight::renames(nearest));
+    let data = usable.map(|()| {
         if nearest == directory {
             String::new()
         } else {
@@ -108,6 +112,7 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         ("io_uring", plain(preflight::io_uring())),
         ("locked memory", plain(preflight::memlock(cores))),
         ("data directory", data),
+        ("I/O scheduler", Ok(scheduler(nearest))),
     ];
     if let Some(config) = config {
         if !config.warnings.is_empty() {
@@ -116,7 +121,8 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         let files = preflight::descriptors(config)
             .map(|found| format!("{} client connections per core", found.clients));
         checks.push(("open files", files));
-        checks.push(("CPUs", plain(preflight::cpus(config).map(|_| ()))));
+        checks.push(("CPUs", cpus(config)));
+        checks.push(("socket buffers", Ok(socket_buffers(config))));
         checks.push((
             "identity",
             identity::check(config, false).map(|_| but(&identity::warnings(config))),
@@ -147,6 +153,32 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         }
     }
     checks
+}
+
+fn scheduler(directory: &Path) -> String {
+    let drives = Drives::of(directory);
+    match &drives.warnings()[..] {
+        [] => drives.describe(),
+        warnings => but(warnings),
+    }
+}
+
+fn cpus(config: &Config) -> Result<String, ConfigError> {
+    let (chosen, _) = preflight::cpus(config)?;
+    Ok(match &Cpus::read(&chosen).warnings()[..] {
+        [] => format!("executors on {chosen:?}"),
+        warnings => but(warnings),
+    })
+}
+
+fn socket_buffers(config: &Config) -> String {
+    match small_buffers(config.link.initial_credit_bytes) {
+        Some(buffers) if buffers.is_warning => but(&[buffers.text]),
+        Some(buffers) if config.cluster.nodes.len() > 1 || !config.star.join.is_empty() => {
+            format!("within one site. {}", buffers.text)
+        }
+        _ => String::new(),
+    }
 }
 
 fn ports(config: &Config) -> Vec<Check> {

@@ -111,3 +111,16 @@ fn a_refused_first_start_does_not_fix_the_settings() {
     single.set("cluster.shards = 3\nlog.max_block_bytes = 65536");
     check(&single, 0, "may remember only 284 producers");
 }
+
+#[test]
+fn check_and_the_start_warn_of_socket_buffers_below_a_raised_credit() {
+    let mut single = Cluster::new(1).started();
+    check(&single, 0, "socket buffers   ok\n");
+    single.stop(1);
+    assert!(!single.log(1).contains("TCP buffers"));
+    // The highest credit exceeds the buffers of a tuned machine too.
+    single.set("link.initial_credit_bytes = 1073741824");
+    check(&single, 0, "ok, but TCP buffers hold ");
+    single.start_node(1);
+    single.wait_until_logged(1, "sysctl -w net.ipv4.tcp_");
+}

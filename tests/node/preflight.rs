@@ -15,10 +15,10 @@ fn serve(config: &Path) -> Command {
     command
 }
 
-/// Makes `io_uring_setup` fail with EPERM, as container runtimes do.
-fn forbid_io_uring() -> std::io::Result<()> {
+/// Makes a system call fail with `errno`.
+fn forbid(call: libc::c_long, errno: i32) -> std::io::Result<()> {
     let filter = [
-        // Load the number of the system call; if it is io_uring_setup, fail, else allow.
+        // Load the number of the system call; if it is `call`, fail, else allow.
         libc::sock_filter {
             code: 0x20,
             jt: 0,
@@ -29,13 +29,13 @@ fn forbid_io_uring() -> std::io::Result<()> {
             code: 0x15,
             jt: 0,
             jf: 1,
-            k: libc::SYS_io_uring_setup as u32,
+            k: call as u32,
         },
         libc::sock_filter {
             code: 0x06,
             jt: 0,
             jf: 0,
-            k: 0x0005_0000 | libc::EPERM as u32,
+            k: 0x0005_0000 | errno as u32,
         },
         libc::sock_filter {
             code: 0x06,
@@ -64,10 +64,32 @@ fn forbid_io_uring() -> std::io::Result<()> {
 #[test]
 fn io_uring_forbidden() {
     let place = Place::new();
-    let mut command = serve(&place.write_config(1, ""));
+    for (errno, cause) in [(libc::EPERM, "seccomp"), (libc::EACCES, "SELinux")] {
+        let mut command = serve(&place.write_config(1, ""));
+        // SAFETY: the closure makes two system calls and touches no memory of the parent.
+        unsafe { command.pre_exec(move || forbid(libc::SYS_io_uring_setup, errno)) };
+        refuses(command, &["io_uring must be allowed", cause]);
+    }
+}
+
+#[test]
+fn a_file_system_without_rename_noreplace_fails_the_check() {
+    let place = Place::new();
+    let directory = place.directory.path();
+    let check = || {
+        let mut command = millrace();
+        command.args(["check", "--data-dir"]).arg(directory);
+        command
+    };
+    assert!(crate::support::succeeds(check()).contains("I/O scheduler    ok, "));
+    let mut command = check();
     // SAFETY: the closure makes two system calls and touches no memory of the parent.
-    unsafe { command.pre_exec(forbid_io_uring) };
-    refuses(command, &["io_uring must be allowed", "seccomp"]);
+    unsafe { command.pre_exec(|| forbid(libc::SYS_renameat2, libc::EINVAL)) };
+    let output = crate::support::finish(command);
+    let said = crate::support::text(&output.stdout);
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(said.contains("must support RENAME_NOREPLACE"), "{said}");
+    assert_eq!(std::fs::read_dir(directory).unwrap().count(), 0);
 }
 
 #[test]

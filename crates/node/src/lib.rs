@@ -12,6 +12,7 @@ pub mod counter;
 pub mod datadir;
 pub mod gateway;
 pub mod lines;
+pub mod machine;
 pub mod offline;
 pub mod plans;
 pub mod reactor;

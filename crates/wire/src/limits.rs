@@ -239,9 +239,16 @@ pub const HEARTBEATS_TO_COMPARE: u32 = 50;
 /// (`rpc_timeout_ms`).
 pub const RPC_TIMEOUT_MS: u64 = 5_000;
 
-/// Default for `catch_up_bytes_per_s`, over all logs of a node. It leaves most of the disk and the
-/// network to live traffic.
+/// Lowest default for `catch_up_bytes_per_s`, over all logs of a node. It leaves most of the disk
+/// and the network to live traffic.
 pub const CATCH_UP_BYTES_PER_S: u64 = 64 << 20;
+
+/// On solid-state drives, the default catch-up rate refills the whole file system in this time. A
+/// replaced node is then complete by the next morning.
+pub const CATCH_UP_REFILL_S: u64 = 12 * 3_600;
+
+/// Highest default for `catch_up_bytes_per_s`: less than half of a network of 10 Gbit/s.
+pub const CATCH_UP_MOST_BYTES_PER_S: u64 = 512 << 20;
 
 /// Longest time between two attempts to connect (`retry_backoff_ms`).
 pub const RETRY_BACKOFF_MS: u64 = 1_000;

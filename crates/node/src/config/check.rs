@@ -9,6 +9,8 @@ use super::{
     Cluster, Config, ConfigError, Cores, Kind, Link, Log, LogFormat, Node, NodeEntry, Retention,
     bucket, forward, security,
 };
+use crate::datadir::files::nearest_directory;
+use crate::machine::drives::Drives;
 use millrace_wire::limits;
 use millrace_wire::types::{NodeId, OriginId, padded};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +25,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     let node = node(&document.node, &cluster)?;
     let cores = cores(&document.cores)?;
     let log = log(&document.log, &document.link)?;
-    let link = link(&document.link)?;
+    let link = link(&document.link, &node)?;
     ports(&cluster, cores.count)?;
     admin_port_is_free(&node, cores.count)?;
     block_fits_segment(&log)?;
@@ -509,7 +511,8 @@ fn records(file: &file::Log, link: &file::Link) -> Checked<u32> {
     Ok(other as u32)
 }
 
-fn link(file: &file::Link) -> Checked<Link> {
+fn link(file: &file::Link, node: &Node) -> Checked<Link> {
+    let drives = Drives::of(nearest_directory(&node.data_dir));
     let most = 1 << 40;
     Ok(Link {
         preset: file.preset.clone(),
@@ -539,7 +542,7 @@ fn link(file: &file::Link) -> Checked<Link> {
         catch_up_bytes_per_s: or(
             "link.catch_up_bytes_per_s",
             &file.catch_up_bytes_per_s,
-            limits::CATCH_UP_BYTES_PER_S,
+            drives.catch_up_bytes_per_s(),
             0,
             1 << 40,
         )?,

@@ -50,7 +50,7 @@ keys! {
     "cluster.secret_file", "none",
         "file with the cluster's secret, or two files while it is rotated";
     "cores.count", 1, "executors, one per CPU";
-    "cores.cpus", "the first ones allowed", "the CPU of each executor";
+    "cores.cpus", "one for each physical core", "the CPU of each executor";
     "cores.spin_us", 0, "spinning before sleep, microseconds";
     "log.segment_bytes", limits::SEGMENT_BYTES, "bytes of a segment file";
     "log.max_block_bytes", limits::MAX_BLOCK_BYTES,
@@ -75,7 +75,7 @@ keys! {
     "link.max_batch_size", "log.max_block_records", "another name for log.max_block_records";
     "link.max_batch_bytes", limits::MAX_BATCH_BYTES,
         "largest batch, header included, bytes; changed while all nodes are stopped";
-    "link.catch_up_bytes_per_s", limits::CATCH_UP_BYTES_PER_S,
+    "link.catch_up_bytes_per_s", "64 to 512 MiB, by the disk",
         "catch-up rate of this node over all logs, bytes a second; 0: no limit";
     "link.rpc_timeout_ms", limits::RPC_TIMEOUT_MS, "silence that disconnects a link";
     "link.retry_backoff_ms", limits::RETRY_BACKOFF_MS, "longest pause between two attempts";

@@ -51,7 +51,7 @@ pub const PRESETS: &[Preset] = &[
     // peer also gets a longer timeout.
     Preset {
         name: "wan",
-        meaning: "a window for 250 MB/s over a round trip of 300 ms",
+        meaning: "credit and timeouts for round trips of up to 300 ms",
         values: &[
             ("link.initial_credit", 1_677_722),
             ("link.initial_credit_bytes", 167_772_160),

@@ -325,6 +325,20 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
     sync_directory(path)
 }
 
+/// The path itself if it exists, else its nearest existing ancestor. Startup creates the missing
+/// directories there.
+pub fn nearest_directory(path: &Path) -> &Path {
+    let above = |path: &&Path| !path.as_os_str().is_empty();
+    let missing = |path: &Path| fs::symlink_metadata(path).is_err_and(|error| gone(&error));
+    let found = path.ancestors().filter(above).find(|path| !missing(path));
+    // A relative path without an existing ancestor is created in the working directory.
+    found.unwrap_or(Path::new("."))
+}
+
+fn gone(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+}
+
 /// Bytes available to non-root users on the file system that holds `path`.
 pub(crate) fn available(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(path)?;

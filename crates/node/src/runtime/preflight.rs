@@ -6,12 +6,15 @@
 mod logs;
 mod space;
 
+pub use crate::datadir::files::nearest_directory;
 pub use logs::{few_producers, stored_members, usable_files};
 pub use space::space;
 
 use crate::config::{Config, ConfigError};
-use crate::datadir::files::{AlignedBytes, create_directory};
+use crate::datadir::files::{AlignedBytes, create_directory, rename_new};
 use crate::datadir::identity;
+use crate::machine::cpus::Cpus;
+use crate::machine::sockets::small_buffers;
 use crate::reactor::names;
 use io_uring::opcode;
 use millrace_wire::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
@@ -55,8 +58,10 @@ pub fn io_uring() -> Result<(), ConfigError> {
         Some(libc::EPERM | libc::EACCES) if !matches!(disabled.as_str(), "" | "0") => {
             "set sysctl kernel.io_uring_disabled=0"
         }
-        Some(libc::EPERM | libc::EACCES) => {
-            "allow io_uring in the seccomp profile of the container or service"
+        Some(libc::EPERM) => "allow io_uring in the seccomp profile of the container or service",
+        Some(libc::EACCES) => {
+            "allow io_uring in the SELinux policy (ausearch -m avc shows the denial), or in the \
+             seccomp profile"
         }
         _ => ring_fix(&error),
     };
@@ -267,10 +272,7 @@ pub fn cpus(config: &Config) -> Result<(Vec<usize>, Vec<usize>), ConfigError> {
         return Err(ConfigError::new("cores.cpus", cpu, rule, fix));
     }
     let chosen = if cores.cpus.is_empty() {
-        // Several nodes on one machine start at different CPUs, so that they share evenly.
-        let first = config.node.id.0 as usize * cores.count;
-        let chosen = (0..cores.count).map(|index| allowed[(first + index) % allowed.len()]);
-        chosen.collect()
+        Cpus::read(&allowed).choose(cores.count, config.node.id.0 as usize)
     } else {
         cores.cpus.clone()
     };
@@ -295,26 +297,32 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
 }
 
-/// The path itself if it exists, else its nearest existing ancestor. Startup creates the missing
-/// directories there.
-pub fn nearest_directory(path: &Path) -> &Path {
-    let above = |path: &&Path| !path.as_os_str().is_empty();
-    let missing = |path: &Path| fs::symlink_metadata(path).is_err_and(|error| gone(&error));
-    let found = path.ancestors().filter(above).find(|path| !missing(path));
-    // A relative path without an existing ancestor is created in the working directory.
-    found.unwrap_or(Path::new("."))
-}
-
-fn gone(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::NotFound
-}
-
 /// Whether a directory can be written and read with direct I/O. Leaves nothing in it.
 pub fn existing_directory(path: &Path) -> Result<(), ConfigError> {
     match direct_io(path) {
         // Consumers and retention free space only while the node runs.
         Err(error) if is_full(&error) && identity::exists_in(path) => Ok(()),
         probed => probed.map_err(|error| refused_probe(path, &error)),
+    }
+}
+
+/// Whether a directory supports the rename that moves segment files. Leaves nothing in it.
+pub fn renames(path: &Path) -> Result<(), ConfigError> {
+    let from = path.join(format!("rename-check-{}", std::process::id()));
+    let to = from.with_extension("renamed");
+    let renamed = fs::File::create_new(&from).and_then(|_| {
+        let renamed = rename_new(&from, &to);
+        fs::remove_file(if renamed.is_ok() { &to } else { &from }).and(renamed)
+    });
+    let Err(error) = renamed else { return Ok(()) };
+    match error.raw_os_error() {
+        Some(libc::EINVAL | libc::ENOSYS | libc::EOPNOTSUPP) => {
+            let rule = "its file system must support RENAME_NOREPLACE";
+            let fix = "use a directory on ext4 or xfs; ZFS needs version 2.2 or later";
+            Err(refused_directory(path, &error, rule, fix))
+        }
+        // `existing_directory` decides about a disk that is full or not writable.
+        _ => Ok(()),
     }
 }
 
@@ -408,6 +416,11 @@ pub(super) fn warn(config: &Config, listens: &[SocketAddr]) {
     let directory = &config.node.data_dir;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    if let Some(buffers) = small_buffers(config.link.initial_credit_bytes)
+        && buffers.is_warning
+    {
+        tracing::warn!("{}", buffers.text);
     }
     let has_log = |log: LogId| directory.join(log.to_string()).exists();
     if config.cluster.nodes.len() == 1 && !config.cluster.logs().any(has_log) {
