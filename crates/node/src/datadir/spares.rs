@@ -2,11 +2,11 @@
 //!
 //! Overwriting written space changes no metadata, so a small write is up to four times faster than
 //! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
-//! Under load it zeroes slices between the logs' writes, in proportion to the bytes of small
-//! writes. Large writes earn no zeroing, so a busy log writes each byte once. If no spare is ready,
-//! a log gets a *cold* file, which is only allocated; a counter shows this. Best of all is a *used*
-//! file: a trimmed segment that needs no zeroing (`wal/write/segments.rs`). It is named like a
-//! dirty one, and becomes one at the next start.
+//! Under load it zeroes slices in proportion to the bytes of small writes, between the logs' writes
+//! if they leave gaps. Large writes earn no zeroing, so a busy log writes each byte once. If no
+//! spare is ready, a log gets a *cold* file, which is only allocated; a counter shows this. Best of
+//! all is a *used* file: a trimmed segment that needs no zeroing (`wal/write/segments.rs`). It is
+//! named like a dirty one, and becomes one at the next start.
 //!
 //! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
 //! Everything here blocks. Read `files.rs` next.
@@ -215,10 +215,15 @@ impl Spares {
         Ok(())
     }
 
-    /// A dirty file, or else the path of a new one. A used file is given up only for lack of space.
+    /// A dirty file, or else the path of a new one. A used file is given up only for lack of space,
+    /// or if it has taken the room of a zeroed one.
     fn dirty_or_new(&self, end: &str) -> io::Result<PathBuf> {
         if let Some(dirty) = self.take(|state| &mut state.dirty)? {
             return Ok(dirty);
+        }
+        let has_surplus = self.state().used.len() > self.target;
+        if has_surplus && let Some(used) = self.take(|state| &mut state.used)? {
+            return Ok(used);
         }
         match self.check_space() {
             Ok(()) => Ok(self.new_path(end)),
@@ -344,7 +349,9 @@ impl Spares {
             let state = self.state();
             let others = state.dirty.len() + state.ready.len();
             if needs_no_zeros {
-                state.used.len() >= self.target
+                // Trims come in bursts, so used files may take the room of missing zeroed ones,
+                // except for the file that is being zeroed.
+                state.used.len() >= self.target + self.target.saturating_sub(others + 1)
             } else {
                 others >= 2 * self.target
             }
@@ -427,11 +434,11 @@ impl Pacer {
         let earned = self.earned + limits::ZERO_SHARE * (logs.small_bytes - self.seen.small_bytes);
         (self.earned, self.seen) = (earned.min(SLICE as u64), logs);
         let slice = limits::ZERO_SLICE as u64;
-        if logs.is_writing {
-            None
-        } else if now.duration_since(self.changed) >= QUIET {
+        // Busy cores may never leave a gap, so only half of the credit waits for one.
+        let kept = if logs.is_writing { SLICE as u64 / 2 } else { 0 };
+        if !logs.is_writing && now.duration_since(self.changed) >= QUIET {
             Some(SLICE)
-        } else if self.earned >= slice {
+        } else if self.earned >= kept + slice {
             self.earned -= slice;
             Some(slice as usize)
         } else {

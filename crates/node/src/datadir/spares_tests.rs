@@ -156,9 +156,40 @@ fn zeroing_gives_way_to_the_logs() {
     );
     write(10_000, 4096);
     assert_eq!(std::iter::from_fn(|| allowance(404)).sum::<usize>(), SLICE);
-    // Nothing is zeroed while a log write is in flight, however long that lasts.
+    // The disk is not idle while a log write is in flight, however long that lasts.
     spares.write_begins(4096);
     assert_eq!([405, 900].map(&mut allowance), [None, None]);
     spares.write_ends();
     assert_eq!(allowance(901), Some(SLICE));
+}
+
+#[test]
+fn zeroing_keeps_up_with_cores_that_leave_no_gap() {
+    let data = DataDirectory::new();
+    let spares = data.spares();
+    let (mut pacer, mut zeroed) = (Pacer::new(), 0);
+    let now = pacer.changed;
+    spares.write_begins(4096);
+    for _ in 0..1000 {
+        spares.write_begins(4096);
+        spares.write_ends();
+        zeroed += pacer.allowance(spares.activity(), now).unwrap_or(0);
+    }
+    assert!((1000 * 4096..2000 * 4096).contains(&zeroed), "{zeroed}");
+}
+
+#[test]
+fn a_burst_of_trimmed_files_takes_the_room_of_missing_spares() {
+    let data = DataDirectory::new();
+    let directory = data.directory.path().join("spare");
+    let spares = Spares::open(&directory, SEGMENT, 3).unwrap();
+    let path = data.segment("a");
+    for _ in 0..8 {
+        fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
+        spares.reclaim(&path, true).unwrap();
+    }
+    assert_eq!(spares.state().used.len(), 5);
+    (0..3).for_each(|_| spares.zero_one(&mut || SLICE).unwrap());
+    assert!(spares.state().ready.iter().all(|path| is_zero(path)));
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 6);
 }
