@@ -111,3 +111,32 @@ fn a_refused_first_start_does_not_fix_the_settings() {
     single.set("cluster.shards = 3\nlog.max_block_bytes = 65536");
     check(&single, 0, "may remember only 284 producers");
 }
+
+#[test]
+fn check_and_the_start_warn_of_socket_buffers_below_a_raised_credit() {
+    let mut single = Cluster::new(1).started();
+    check(&single, 0, "socket buffers   ok\n");
+    single.stop(1);
+    assert!(!single.log(1).contains("TCP buffers"));
+    // The highest credit exceeds the buffers of a tuned machine too.
+    single.set("link.initial_credit_bytes = 1073741824");
+    check(&single, 0, "ok, but TCP buffers hold ");
+    single.start_node(1);
+    single.wait_until_logged(1, "sysctl -w net.ipv4.tcp_");
+}
+
+#[test]
+fn check_warns_if_the_disk_holds_more_segments_than_the_node_may_open() {
+    let warns = |settings: &str| {
+        let single = Cluster::new(1).with(settings);
+        let check = single.command_on(1, "check");
+        let mut limited = std::process::Command::new("sh");
+        limited.args(["-c", "ulimit -n 100 && exec \"$@\"", "sh"]);
+        limited.arg(check.get_program()).args(check.get_args());
+        crate::support::succeeds(limited).contains("appends fail at 100 open files")
+    };
+    assert!(warns(""));
+    assert!(!warns(
+        "log = { retention = 'fifo', retention_bytes = 33554432 }"
+    ));
+}

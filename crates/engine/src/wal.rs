@@ -38,6 +38,7 @@ mod rig;
 pub use config::Config;
 pub use log::Log;
 pub use recovery::arrange::{ALONE_FIX, DAMAGE_FIX};
+pub use scrub::budget::ScrubBudget;
 pub use write::cursors::{Cursors, Mark};
 pub use write::hints::HintBudget;
 

@@ -9,6 +9,7 @@
 //! and `disk.rs`.
 
 mod access;
+mod catch_up;
 mod client;
 mod connection;
 mod connections;
@@ -63,6 +64,7 @@ use crate::datadir::filesystem;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
+use crate::reactor::local::Clock;
 use crate::security::Security;
 use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
 use executor::Prepared;
@@ -263,7 +265,7 @@ fn prepare_node(
             .map(|(core, bell)| start(core, bell));
         all.collect::<Result<Vec<_>, _>>().map_err(thread_refused)
     };
-    let per_core = threads_for(logs.div_ceil(cores));
+    let per_core = threads_for(logs.div_ceil(cores)) + executor::RESERVED_THREADS;
     let handshakes = config
         .tls
         .is_on()
@@ -283,8 +285,10 @@ fn prepare_node(
         bucket: BucketDesk::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
+        clock: Clock::new(),
+        scrub_budget: Default::default(),
         counters: Default::default(),
-        handoffs: (0..cores).map(|_| AtomicU64::new(0)).collect(),
+        handoffs: (0..cores).map(|_| Default::default()).collect(),
         new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
         core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
         cores_stopped: AtomicUsize::new(0),

@@ -1,7 +1,7 @@
 //! One connection of the tokio driver, plain or encrypted. One task may read while another writes.
 //!
 //! A connection with credentials is opened on tokio's blocking threads, where host names are looked
-//! up too, because its certificate files are read again. Read `tokio.rs` next.
+//! up too, because its certificate files are read again. Read `engine.rs` next.
 
 use super::setup::CONNECT_TIMEOUT;
 use super::{Credentials, in_time};

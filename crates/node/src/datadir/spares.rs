@@ -2,11 +2,11 @@
 //!
 //! Overwriting written space changes no metadata, so a small write is up to four times faster than
 //! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
-//! Under load it zeroes slices between the logs' writes, in proportion to the bytes of small
-//! writes. Large writes earn no zeroing, so a busy log writes each byte once. If no spare is ready,
-//! a log gets a *cold* file, which is only allocated; a counter shows this. Best of all is a *used*
-//! file: a trimmed segment that needs no zeroing (`wal/write/segments.rs`). It is named like a
-//! dirty one, and becomes one at the next start.
+//! Under load it zeroes slices in proportion to the bytes of small writes, between the logs' writes
+//! if they leave gaps. Large writes earn no zeroing, so a busy log writes each byte once. If no
+//! spare is ready, a log gets a *cold* file, which is only allocated; a counter shows this. Best of
+//! all is a *used* file: a trimmed segment that needs no zeroing (`wal/write/segments.rs`). It is
+//! named like a dirty one, and becomes one at the next start.
 //!
 //! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
 //! Everything here blocks. Read `files.rs` next.
@@ -14,12 +14,13 @@
 use super::files::{self, sync_directory};
 use super::filesystem::check_same_mount;
 use super::hard_links::is_linked;
+use crate::counter::SplitCounter;
 use millrace_wire::limits;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -46,11 +47,11 @@ pub(crate) struct Spares {
     state: Mutex<State>,
     wanted: Condvar,
     /// Writes that logs have begun.
-    begun_writes: AtomicU64,
+    begun_writes: SplitCounter,
     /// Bytes of the small writes among them.
-    small_bytes: AtomicU64,
-    /// Writes of logs that are under way.
-    log_writes: AtomicUsize,
+    small_bytes: SplitCounter,
+    /// Writes of logs that have ended.
+    ended_writes: SplitCounter,
     /// Segments provided from files that were zeroed ahead.
     pub(crate) provided_ready: AtomicU64,
     /// Segments provided from used files.
@@ -117,9 +118,9 @@ impl Spares {
             target: affordable.min(logs * limits::SPARES_PER_LOG),
             state: Mutex::new(state),
             wanted: Condvar::new(),
-            begun_writes: AtomicU64::new(0),
-            small_bytes: AtomicU64::new(0),
-            log_writes: AtomicUsize::new(0),
+            begun_writes: SplitCounter::default(),
+            small_bytes: SplitCounter::default(),
+            ended_writes: SplitCounter::default(),
             provided_ready: AtomicU64::new(0),
             provided_reused: AtomicU64::new(0),
             provided_cold: AtomicU64::new(0),
@@ -135,22 +136,23 @@ impl Spares {
 
     /// A log begins a write of `len` bytes. Call `write_ends` when it completes.
     pub(crate) fn write_begins(&self, len: usize) {
-        self.log_writes.fetch_add(1, Ordering::Relaxed);
-        self.begun_writes.fetch_add(1, Ordering::Relaxed);
+        self.begun_writes.add(1);
         if len < limits::ZERO_FOR_WRITES_BELOW {
-            self.small_bytes.fetch_add(len as u64, Ordering::Relaxed);
+            self.small_bytes.add(len as u64);
         }
     }
 
     pub(crate) fn write_ends(&self) {
-        self.log_writes.fetch_sub(1, Ordering::Relaxed);
+        self.ended_writes.add(1);
     }
 
     fn activity(&self) -> Activity {
+        let ended = self.ended_writes.load(Ordering::Relaxed);
+        let writes = self.begun_writes.load(Ordering::Relaxed);
         Activity {
-            writes: self.begun_writes.load(Ordering::Relaxed),
+            writes,
             small_bytes: self.small_bytes.load(Ordering::Relaxed),
-            is_writing: self.log_writes.load(Ordering::Relaxed) > 0,
+            is_writing: writes > ended,
         }
     }
 
@@ -213,10 +215,15 @@ impl Spares {
         Ok(())
     }
 
-    /// A dirty file, or else the path of a new one. A used file is given up only for lack of space.
+    /// A dirty file, or else the path of a new one. A used file is given up only for lack of space,
+    /// or if it has taken the room of a zeroed one.
     fn dirty_or_new(&self, end: &str) -> io::Result<PathBuf> {
         if let Some(dirty) = self.take(|state| &mut state.dirty)? {
             return Ok(dirty);
+        }
+        let has_surplus = self.state().used.len() > self.target;
+        if has_surplus && let Some(used) = self.take(|state| &mut state.used)? {
+            return Ok(used);
         }
         match self.check_space() {
             Ok(()) => Ok(self.new_path(end)),
@@ -342,7 +349,9 @@ impl Spares {
             let state = self.state();
             let others = state.dirty.len() + state.ready.len();
             if needs_no_zeros {
-                state.used.len() >= self.target
+                // Trims come in bursts, so used files may take the room of missing zeroed ones,
+                // except for the file that is being zeroed.
+                state.used.len() >= self.target + self.target.saturating_sub(others + 1)
             } else {
                 others >= 2 * self.target
             }
@@ -425,11 +434,11 @@ impl Pacer {
         let earned = self.earned + limits::ZERO_SHARE * (logs.small_bytes - self.seen.small_bytes);
         (self.earned, self.seen) = (earned.min(SLICE as u64), logs);
         let slice = limits::ZERO_SLICE as u64;
-        if logs.is_writing {
-            None
-        } else if now.duration_since(self.changed) >= QUIET {
+        // Busy cores may never leave a gap, so only half of the credit waits for one.
+        let kept = if logs.is_writing { SLICE as u64 / 2 } else { 0 };
+        if !logs.is_writing && now.duration_since(self.changed) >= QUIET {
             Some(SLICE)
-        } else if self.earned >= slice {
+        } else if self.earned >= kept + slice {
             self.earned -= slice;
             Some(slice as usize)
         } else {

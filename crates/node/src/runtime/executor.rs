@@ -15,7 +15,7 @@ use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::datadir::summaries::read as read_summary;
 use crate::reactor::event_loop::{self, SharedRing};
-use crate::reactor::local::{Clock, Signal};
+use crate::reactor::local::Signal;
 use crate::reactor::ring::Ring;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
@@ -36,6 +36,9 @@ use std::time::Duration;
 
 /// Disk operations in the ring at once; more wait in a queue.
 const RING_DEPTH: u32 = 256;
+/// Blocking threads beyond those for any file operation: one names segments, and one saves
+/// summaries. So a roll finds a free thread while other files are being freed and provided.
+pub(super) const RESERVED_THREADS: usize = 2;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
 /// How long a stopping node waits for its queued answers to be sent.
@@ -104,7 +107,7 @@ fn build(
     ring: &SharedRing,
     prepared: Vec<Prepared>,
 ) -> Result<Rc<Core>, ConfigError> {
-    let clock = Clock::new();
+    let clock = node.clock;
     let mut disk = Disk::new(ring.clone(), node.spares.clone());
     let (mut shards, logs) = (Vec::new(), prepared.len());
     let hint_budget = millrace_engine::shard::HintBudget::default();
@@ -162,6 +165,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
             age_us: config.log.retention.age_s.map(|age_s| age_s * 1_000_000),
         },
         scrub_bytes_per_s: config.log.scrub_bytes_per_s,
+        scrub_budget: Some(node.scrub_budget.clone()),
         scrub_interval_us: config.log.scrub_interval_s * 1_000_000,
         boot_id: node.boot_id,
         writes_survive: config.log.dsync,
@@ -197,8 +201,9 @@ fn start_tasks(core: &Rc<Core>) {
     spawn(core.clone().run_actions());
     spawn(deadlines::run(core.clone()));
     for _ in 0..blocking::threads_for(core.logs.count()) {
-        spawn(carry_out_requests(core.clone()));
+        spawn(carry_out_requests(core.clone(), false));
     }
+    spawn(carry_out_requests(core.clone(), true));
     handoff::start(core);
     spawn(housekeeping::run(core.clone()));
     spawn(dial::dial_for_shards(core.clone()));
@@ -221,10 +226,10 @@ fn listen(core: &Rc<Core>, socket: socket2::Socket) -> Result<std::net::SocketAd
 }
 
 /// Hands file operations to a blocking thread, one at a time: never ends.
-async fn carry_out_requests(core: Rc<Core>) {
+async fn carry_out_requests(core: Rc<Core>, only_names: bool) {
     let requests = core.disk.borrow().requests();
     loop {
-        let request = requests.next().await;
+        let request = requests.next(only_names).await;
         let outcome = core.blocking().run(move || request.carry_out()).await;
         core.disk_finished(outcome);
     }
