@@ -12,9 +12,9 @@ use millrace::bucket;
 use millrace::config::{Config, ConfigError, list, open_port};
 use millrace::datadir::disk_check::{self, DiskSpeed};
 use millrace::datadir::identity;
-use millrace_node::machine::cpus::Cpus;
-use millrace_node::machine::drives::Drives;
-use millrace_node::machine::sockets::small_buffers;
+use millrace::machine::cpus::Cpus;
+use millrace::machine::drives::Drives;
+use millrace::machine::sockets::small_buffers;
 use millrace::offline::trial;
 use millrace::runtime::{preflight, secret};
 use millrace::security::Security;
@@ -118,8 +118,13 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         if !config.warnings.is_empty() {
             checks.push(("paths", Ok(config.warnings.join("; "))));
         }
-        let files = preflight::descriptors(config)
-            .map(|found| format!("{} client connections per core", found.clients));
+        let files = preflight::descriptors(config).map(|found| {
+            let clients = format!("{} client connections per core", found.clients);
+            match preflight::few_descriptors(config) {
+                Some(warning) => format!("{clients}, but {warning}"),
+                None => clients,
+            }
+        });
         checks.push(("open files", files));
         checks.push(("CPUs", cpus(config)));
         checks.push(("socket buffers", Ok(socket_buffers(config))));

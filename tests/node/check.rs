@@ -124,3 +124,19 @@ fn check_and_the_start_warn_of_socket_buffers_below_a_raised_credit() {
     single.start_node(1);
     single.wait_until_logged(1, "sysctl -w net.ipv4.tcp_");
 }
+
+#[test]
+fn check_warns_if_the_disk_holds_more_segments_than_the_node_may_open() {
+    let warns = |settings: &str| {
+        let single = Cluster::new(1).with(settings);
+        let check = single.command_on(1, "check");
+        let mut limited = std::process::Command::new("sh");
+        limited.args(["-c", "ulimit -n 100 && exec \"$@\"", "sh"]);
+        limited.arg(check.get_program()).args(check.get_args());
+        crate::support::succeeds(limited).contains("appends fail at 100 open files")
+    };
+    assert!(warns(""));
+    assert!(!warns(
+        "log = { retention = 'fifo', retention_bytes = 33554432 }"
+    ));
+}

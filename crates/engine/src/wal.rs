@@ -38,8 +38,8 @@ mod rig;
 pub use config::Config;
 pub use log::Log;
 pub use recovery::arrange::{ALONE_FIX, DAMAGE_FIX};
-pub use write::cursors::{Cursors, Mark};
 pub use scrub::budget::ScrubBudget;
+pub use write::cursors::{Cursors, Mark};
 pub use write::hints::HintBudget;
 
 pub use output::{

@@ -265,7 +265,7 @@ fn prepare_node(
             .map(|(core, bell)| start(core, bell));
         all.collect::<Result<Vec<_>, _>>().map_err(thread_refused)
     };
-    let per_core = threads_for(logs.div_ceil(cores));
+    let per_core = threads_for(logs.div_ceil(cores)) + executor::RESERVED_THREADS;
     let handshakes = config
         .tls
         .is_on()

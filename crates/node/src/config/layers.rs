@@ -212,7 +212,9 @@ impl Layers {
             ("star.origin", config) => Some(config.cluster.origin.to_string()),
             ("cores.count", config) => Some(config.cores.count.to_string()),
             ("link.max_batch_bytes", config) => Some(config.log.max_batch_bytes.to_string()),
-            ("link.catch_up_bytes_per_s", config) => Some(config.link.catch_up_bytes_per_s.to_string()),
+            ("link.catch_up_bytes_per_s", config) => {
+                Some(config.link.catch_up_bytes_per_s.to_string())
+            }
             ("bucket.listen", config) if config.bucket.is_none() => Some("\"off\"".to_owned()),
             (name, config) if NAMES_OF_ONE.contains(&name) => {
                 Some(config.log.max_block_records.to_string())

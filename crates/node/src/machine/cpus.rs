@@ -30,8 +30,13 @@ impl Cpus {
         let read = |&id: &usize| {
             let directory = root.join(format!("cpu{id}"));
             let siblings = value(&directory.join("topology/thread_siblings_list"));
-            let numa_node = entries(&directory)
-                .find_map(|link| link.file_name().to_str()?.strip_prefix("node")?.parse().ok());
+            let numa_node = entries(&directory).find_map(|link| {
+                link.file_name()
+                    .to_str()?
+                    .strip_prefix("node")?
+                    .parse()
+                    .ok()
+            });
             Cpu {
                 id,
                 physical_core: siblings.unwrap_or_else(|| id.to_string()),

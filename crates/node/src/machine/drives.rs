@@ -136,7 +136,10 @@ mod tests {
     #[test]
     fn the_catch_up_rate_grows_with_solid_state_drives() {
         let mib_per_s = |device, terabytes| drives(device, terabytes).catch_up_bytes_per_s() >> 20;
-        assert_eq!([1, 8, 30].map(|size| mib_per_s("md0", size)), [64, 176, 512]);
+        assert_eq!(
+            [1, 8, 30].map(|size| mib_per_s("md0", size)),
+            [64, 176, 512]
+        );
         assert_eq!(["sda", "unknown"].map(|name| mib_per_s(name, 30)), [64, 64]);
     }
 }

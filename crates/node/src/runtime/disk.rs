@@ -96,16 +96,33 @@ impl Request {
 pub(super) struct Requests {
     queue: RefCell<VecDeque<Request>>,
     signal: Signal,
+    /// Wakes the task that takes only names.
+    name_signal: Signal,
 }
 
 impl Requests {
-    /// The next request, in order.
-    pub(super) async fn next(&self) -> Request {
+    /// Takes a request. Naming a segment goes first, because acknowledgements wait for it.
+    fn take(&self, only_names: bool) -> Option<Request> {
+        let mut queue = self.queue.borrow_mut();
+        match queue.iter().position(|it| matches!(it.job, Job::Name(_))) {
+            Some(at) => queue.remove(at),
+            None if only_names => None,
+            None => queue.pop_front(),
+        }
+    }
+
+    /// Waits for the next request.
+    pub(super) async fn next(&self, only_names: bool) -> Request {
+        let signal = if only_names {
+            &self.name_signal
+        } else {
+            &self.signal
+        };
         poll_fn(|context| {
-            let request = self.queue.borrow_mut().pop_front();
+            let request = self.take(only_names);
             request.map_or_else(
                 || {
-                    self.signal.register(context.waker());
+                    signal.register(context.waker());
                     Poll::Pending
                 },
                 Poll::Ready,
@@ -390,6 +407,9 @@ impl Disk {
         };
         self.requests.queue.borrow_mut().push_back(request);
         self.requests.signal.notify();
+        if matches!(job, Job::Name(_)) {
+            self.requests.name_signal.notify();
+        }
     }
 
     fn transfer(

@@ -318,3 +318,18 @@ fn a_file_that_may_not_be_used_is_named() {
     let told = crate::datadir::files::refused_file(path, &error, "must open").to_string();
     assert!(told.contains("O_DIRECT"), "{told}");
 }
+
+#[test]
+fn naming_a_segment_does_not_wait_for_other_file_operations() {
+    let mut rig = Rig::new();
+    let provide = Job::Provide { may_reuse: true };
+    let name = Job::Name(BlockNo(0));
+    for job in [provide, Job::Free(FileName::Next, true), name, name] {
+        let ticket = rig.ticket();
+        rig.disk.queue_job(0, ticket, CHECKPOINT_FILE, job);
+    }
+    let requests = rig.disk.requests();
+    let take = |only_names| requests.take(only_names).map(|request| request.ticket.0);
+    let taken = [false, true, true, false, false].map(take);
+    assert_eq!(taken, [Some(3), Some(4), None, Some(1), Some(2)]);
+}

@@ -36,6 +36,9 @@ use std::time::Duration;
 
 /// Disk operations in the ring at once; more wait in a queue.
 const RING_DEPTH: u32 = 256;
+/// Blocking threads beyond those for any file operation: one names segments, and one saves
+/// summaries. So a roll finds a free thread while other files are being freed and provided.
+pub(super) const RESERVED_THREADS: usize = 2;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
 /// How long a stopping node waits for its queued answers to be sent.
@@ -198,8 +201,9 @@ fn start_tasks(core: &Rc<Core>) {
     spawn(core.clone().run_actions());
     spawn(deadlines::run(core.clone()));
     for _ in 0..blocking::threads_for(core.logs.count()) {
-        spawn(carry_out_requests(core.clone()));
+        spawn(carry_out_requests(core.clone(), false));
     }
+    spawn(carry_out_requests(core.clone(), true));
     handoff::start(core);
     spawn(housekeeping::run(core.clone()));
     spawn(dial::dial_for_shards(core.clone()));
@@ -222,10 +226,10 @@ fn listen(core: &Rc<Core>, socket: socket2::Socket) -> Result<std::net::SocketAd
 }
 
 /// Hands file operations to a blocking thread, one at a time: never ends.
-async fn carry_out_requests(core: Rc<Core>) {
+async fn carry_out_requests(core: Rc<Core>, only_names: bool) {
     let requests = core.disk.borrow().requests();
     loop {
-        let request = requests.next().await;
+        let request = requests.next(only_names).await;
         let outcome = core.blocking().run(move || request.carry_out()).await;
         core.disk_finished(outcome);
     }

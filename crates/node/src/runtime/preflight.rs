@@ -8,7 +8,7 @@ mod space;
 
 pub use crate::datadir::files::nearest_directory;
 pub use logs::{few_producers, stored_members, usable_files};
-pub use space::space;
+pub use space::{few_descriptors, space};
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{AlignedBytes, create_directory, rename_new};

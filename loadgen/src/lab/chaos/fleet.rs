@@ -253,6 +253,8 @@ impl Fleet {
         config.set("cores.cpus", vec![u32::from((node - 1) % cpus)]);
         config.set("log.segment_bytes", SEGMENT_BYTES);
         config.set("log.max_block_bytes", BLOCK_BYTES);
+        // The last scrub must read all logs within the time for a command.
+        config.set("log.scrub_bytes_per_s", 64 << 20);
         config.set("log.retention", "fifo");
         config.set("log.retention_bytes", self.kept_segments() * SEGMENT_BYTES);
         let address = |it| format!("{}:{}", Net::host(it), self.ports[usize::from(it) - 1]);

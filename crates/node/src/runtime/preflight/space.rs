@@ -3,7 +3,7 @@
 //! A log refuses appends until it has two files: the one in use and the next one. Spare files
 //! count as free space, because logs take them (`datadir/spares.rs`). Nothing is changed.
 
-use super::nearest_directory;
+use super::{nearest_directory, raise_open_files};
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{available, refused_file};
 use crate::datadir::identity;
@@ -66,6 +66,24 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
             mib(has)
         )
     }))
+}
+
+/// Warns if the logs would run out of descriptors before they fill the disk or reach
+/// `log.retention_bytes`. Each segment keeps one open.
+pub fn few_descriptors(config: &Config) -> Option<String> {
+    let (data, segment_bytes) = (&config.node.data_dir, config.log.segment_bytes);
+    let logs = || config.cluster.logs();
+    let held = logs().flat_map(|log| segment_sizes(&data.join(log.to_string())));
+    let fit = held.count() as u64 + available(nearest_directory(data)).ok()? / segment_bytes;
+    let retained = |limit| (limit / segment_bytes + FILES_OF_LOG) * logs().count() as u64;
+    let segments = fit.min(config.log.retention.limit_bytes().map_or(fit, retained));
+    let limit = raise_open_files()?;
+    (segments > limit as u64).then(|| {
+        format!(
+            "the logs may grow to {segments} segments, and appends fail at {limit} open files; \
+             fix: raise log.segment_bytes, or the limit (LimitNOFILE in the service)"
+        )
+    })
 }
 
 /// The sizes of the segment files and spares in a directory, which need not exist.
