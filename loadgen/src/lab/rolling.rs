@@ -200,7 +200,23 @@ fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Resu
         credentials::set(orders.tls.get_or_init(|| tls).clone());
         rest(CALM)?;
     }
+    wait_for_preferred_leaders(cluster)?;
     renew(cluster)
+}
+
+/// A restarted node gets its shard back after a while. That handover replaces the shard's links.
+fn wait_for_preferred_leaders(cluster: &Cluster) -> Result<(), Failure> {
+    let began = Instant::now();
+    while began.elapsed() < CAUGHT_UP {
+        let known = exchange::any_metadata(cluster.addresses()).map_err(Failure::failed)?;
+        let preferred = known.nodes.iter().map(|it| it.node);
+        if preferred.eq(known.leaders) {
+            return rest(CALM);
+        }
+        rest(Duration::from_millis(200))?;
+    }
+    let text = "a shard is not back at its preferred leader a minute after the last restart";
+    Err(Failure::Failed(text.to_owned()))
 }
 
 /// Replaces the certificate. Every node must show the new one, and no link may reconnect.
