@@ -159,7 +159,7 @@ impl ProducerConfig {
 
     /// How long a batch that is not full waits for more records. By default it waits only while an
     /// earlier batch of its shard is in flight, and at most 1 ms. While a fast stream of records
-    /// goes to more than 8 shards, the default is 0.5 ms for each further shard, up to 200 ms.
+    /// goes to more than 8 shards, the default is 1 ms for each further shard, up to 200 ms.
     pub fn linger(mut self, linger: Duration) -> ProducerConfig {
         (self.options.linger_us, self.is_eager) = (us(linger), false);
         self

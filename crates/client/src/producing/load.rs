@@ -14,8 +14,8 @@ const STREAM_GAP_US: u64 = 10;
 const BACKLOG_BYTES: usize = 256 << 10;
 /// Up to so many open batches grow large enough by themselves.
 const FEW_SHARDS: usize = 8;
-/// The wait for each further shard, which makes about 2,000 batches a second.
-const SHARD_US: u64 = 500;
+/// The wait for each further shard, which makes about 1,000 batches a second.
+const SHARD_US: u64 = 1_000;
 const LINGER_MAX_US: u64 = 200_000;
 
 #[derive(Debug, Default)]

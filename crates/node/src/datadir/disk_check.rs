@@ -6,7 +6,7 @@
 //! lie in a huge page if the kernel has one, as a node's blocks do. The files are then removed.
 
 use super::files::{allocate, open_direct};
-use crate::reactor::memory::Memory;
+use crate::reactor::memory::{HUGE_PAGE, Memory};
 use io_uring::{IoUring, opcode, types};
 use std::fs::File;
 use std::io;
@@ -96,8 +96,7 @@ impl Drop for Temporary {
 }
 
 fn random_bytes() -> io::Result<Memory> {
-    // Unmapping one half of a huge page would split it.
-    let (mut bytes, _) = Memory::new(2 * WRITE_BYTES);
+    let mut bytes = Memory::in_huge_pages(HUGE_PAGE).remove(0);
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes)
 }

@@ -6,7 +6,7 @@
 //! need for writing blocks. Memory that stays free returns to the system. Read `runtime/memory.rs`
 //! next.
 
-use super::memory::Memory;
+use super::memory::{HUGE_PAGE, Memory};
 use millrace_engine::buffers::Buffers;
 use millrace_wire::limits;
 use millrace_wire::types::BufferId;
@@ -16,6 +16,10 @@ use std::task::Waker;
 
 const LEAST: usize = limits::DISK_ALIGNMENT;
 const CLASSES: usize = (2 * limits::MAX_BUFFER_BYTES / LEAST).ilog2() as usize + 1;
+/// Buffers from this size on share huge pages, once the pool has `BUSY_BYTES`. A quiet core would
+/// pay a huge page for each size.
+const SHARED_FROM_BYTES: usize = 32 << 10;
+const BUSY_BYTES: usize = 16 << 20;
 
 /// The pool of one core.
 #[derive(Debug)]
@@ -160,15 +164,17 @@ impl Pool {
         if self.allocated + size > self.budget {
             return None;
         }
-        self.allocated += size;
-        let (buffer, other_half) = Memory::new(size);
-        if let Some(other_half) = other_half
-            && self.allocated + size <= self.budget
-        {
+        let room = self.budget - self.allocated;
+        let shares = size >= SHARED_FROM_BYTES && self.allocated >= BUSY_BYTES && room >= HUGE_PAGE;
+        if !shares && 2 * size < HUGE_PAGE {
             self.allocated += size;
-            self.free[class].buffers.push(other_half);
+            return Some(Memory::new(size));
         }
-        Some(buffer)
+        let mut parts = Memory::in_huge_pages(size);
+        parts.truncate(room / size);
+        self.allocated += size * parts.len();
+        self.free[class].buffers.extend(parts.drain(1..));
+        parts.pop()
     }
 
     /// Frees the buffers that have been unused since the last call.

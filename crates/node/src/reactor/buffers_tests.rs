@@ -114,3 +114,15 @@ fn the_other_half_of_a_huge_page_counts_against_the_budget() {
         assert_eq!(pool.allocated(), allocated);
     }
 }
+
+#[test]
+fn only_a_busy_pool_with_room_cuts_small_buffers_from_a_huge_page() {
+    let (mut pool, small) = (Pool::new(BUSY_BYTES + 2 * HUGE_PAGE), HUGE_PAGE / 4);
+    let mut growth = |len| {
+        let before = pool.allocated();
+        pool.take(len).unwrap();
+        pool.allocated() - before
+    };
+    assert_eq!([small, BUSY_BYTES].map(&mut growth), [small, BUSY_BYTES]);
+    assert_eq!([small; 5].map(growth), [HUGE_PAGE, 0, 0, 0, small]);
+}

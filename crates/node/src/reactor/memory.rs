@@ -1,16 +1,17 @@
 //! The memory behind one buffer: zeroed, aligned for direct I/O, and returned to the kernel on
 //! drop.
 //!
-//! Buffers of the size of a full block lie in transparent huge pages. The kernel then pins one page
-//! for a write instead of 256. If it has no huge page to give, the
+//! Large buffers lie in transparent huge pages. A write is then one piece of memory for the kernel
+//! and the drive, instead of one for every 4 KiB. If the kernel has no huge page to give, the
 //! memory consists of ordinary pages. Read `buffers.rs` next.
 
 use glommio::io::DmaBuffer;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 use std::ops::{Deref, DerefMut, Range};
+use std::rc::Rc;
 
 /// The size of a huge page on x86-64, and on arm64 with pages of 4 KiB.
-const HUGE_PAGE: usize = 2 << 20;
+pub(crate) const HUGE_PAGE: usize = 2 << 20;
 
 /// The bytes of a buffer.
 #[derive(Debug)]
@@ -19,29 +20,48 @@ pub(crate) struct Memory(Kind);
 #[derive(Debug)]
 enum Kind {
     Heap(DmaBuffer),
-    /// Whole pages that only this value refers to. They are unmapped on drop.
-    Mapped(*mut [u8]),
+    /// A part of a mapping that only this value refers to.
+    Mapped(*mut [u8], Rc<Mapping>),
+}
+
+/// It is unmapped whole, because holes would count against the process's limit of mappings.
+#[derive(Debug)]
+struct Mapping {
+    start: *mut u8,
+    len: usize,
 }
 
 impl Memory {
-    /// `size` bytes, a power of two. If they fill half of a huge page, also returns the other half.
-    pub(crate) fn new(size: usize) -> (Memory, Option<Memory>) {
-        assert!(size.is_power_of_two(), "both halves must fit the mapping");
-        let mapped = (2 * size >= HUGE_PAGE).then(|| map(size.max(HUGE_PAGE)));
-        let (mut first, second) = match mapped.flatten() {
-            Some(start) => {
-                let part = |at| std::ptr::slice_from_raw_parts_mut(start.wrapping_add(at), size);
-                let part = |at| Memory(Kind::Mapped(part(at)));
-                (part(0), (size < HUGE_PAGE).then(|| part(size)))
-            }
-            None => {
-                let buffer = glommio::allocate_dma_buffer_global(size);
-                (Memory(Kind::Heap(buffer)), None)
-            }
-        };
+    /// `size` bytes in ordinary pages.
+    pub(super) fn new(size: usize) -> Memory {
+        let mut memory = Memory(Kind::Heap(glommio::allocate_dma_buffer_global(size)));
         // No byte stays uninitialized, and the pages are faulted in.
-        first.fill(0);
-        (first, second)
+        memory.fill(0);
+        memory
+    }
+
+    /// As many buffers of `size` bytes, a power of two, as fill a huge page; at least one.
+    pub(crate) fn in_huge_pages(size: usize) -> Vec<Memory> {
+        assert!(size.is_power_of_two(), "the parts must fill the mapping");
+        let len = size.max(HUGE_PAGE);
+        let Some(start) = map(len) else {
+            return vec![Memory::new(size)];
+        };
+        let mapping = Rc::new(Mapping { start, len });
+        let bytes = |at| std::ptr::slice_from_raw_parts_mut(start.wrapping_add(at), size);
+        let part = |at| Memory(Kind::Mapped(bytes(at), Rc::clone(&mapping)));
+        let mut parts = Vec::from_iter((0..len).step_by(size).map(part));
+        // Faults the pages in.
+        parts[0].fill(0);
+        parts
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        // SAFETY: each part keeps the mapping alive, so none is left.
+        let result = unsafe { munmap(self.start.cast(), self.len) };
+        debug_assert_eq!(result, Ok(()), "pages of our own can be given back");
     }
 }
 
@@ -76,7 +96,7 @@ impl Deref for Memory {
         match &self.0 {
             Kind::Heap(buffer) => buffer.as_bytes(),
             // SAFETY: the pages are mapped and initialized for as long as `self` lives.
-            Kind::Mapped(bytes) => unsafe { &**bytes },
+            Kind::Mapped(bytes, _) => unsafe { &**bytes },
         }
     }
 }
@@ -86,14 +106,21 @@ impl DerefMut for Memory {
         match &mut self.0 {
             Kind::Heap(buffer) => buffer.as_bytes_mut(),
             // SAFETY: as in `deref`, and `self` is borrowed exclusively.
-            Kind::Mapped(bytes) => unsafe { &mut **bytes },
+            Kind::Mapped(bytes, _) => unsafe { &mut **bytes },
         }
     }
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        let is_mapped = matches!(self.0, Kind::Mapped(_));
+        if let Kind::Mapped(_, mapping) = &self.0 {
+            if Rc::strong_count(mapping) == 1 {
+                return;
+            }
+            // Otherwise khugepaged would fill the hole again, beyond the node's budget.
+            // SAFETY: the range is mapped, and this advice changes no byte.
+            let _ = unsafe { madvise(mapping.start.cast(), mapping.len, Advice::LinuxNoHugepage) };
+        }
         let whole = whole_pages(self.as_ptr().addr(), self.len(), rustix::param::page_size());
         if whole.is_empty() {
             return;
@@ -101,13 +128,7 @@ impl Drop for Memory {
         let (start, len) = (self[whole.clone()].as_mut_ptr().cast(), whole.len());
         // SAFETY: the range consists of whole pages that belong only to this value, and nothing
         // reads them again. The heap's allocator may keep the addresses, but not the pages.
-        let result = unsafe {
-            if is_mapped {
-                munmap(start, len)
-            } else {
-                madvise(start, len, Advice::LinuxDontNeed)
-            }
-        };
+        let result = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
         debug_assert_eq!(result, Ok(()), "pages of our own can be given back");
     }
 }

@@ -5,22 +5,16 @@ use super::*;
 const KIB: usize = 1024;
 
 #[test]
-fn the_halves_of_a_huge_page_live_apart() {
-    let (first, second) = Memory::new(HUGE_PAGE / 2);
-    let mut second = second.unwrap();
-    assert_eq!(first.as_ptr().addr() % HUGE_PAGE, 0);
-    assert_eq!(first.as_ptr_range().end, second.as_ptr());
-    second.fill(7);
-    assert!(first.iter().all(|byte| *byte == 0));
-    drop(first);
-    assert!(second.iter().all(|byte| *byte == 7));
-}
-
-#[test]
-fn other_sizes_come_alone() {
-    for size in [4 * KIB, HUGE_PAGE / 4, HUGE_PAGE, 2 * HUGE_PAGE] {
-        let (memory, other) = Memory::new(size);
-        assert_eq!((memory.len(), other.is_none()), (size, true));
+fn the_parts_of_a_huge_page_live_apart() {
+    for (size, count) in [(64 * KIB, 32), (HUGE_PAGE / 2, 2), (2 * HUGE_PAGE, 1)] {
+        let mut parts = Memory::in_huge_pages(size);
+        assert_eq!(parts[0].as_ptr().addr() % HUGE_PAGE, 0);
+        assert_eq!(parts.len(), count);
+        let mut kept = parts.remove(count / 2);
+        kept.fill(7);
+        assert!(parts.iter().all(|part| **part == vec![0; size]));
+        drop(parts);
+        assert!(*kept == vec![7; size]);
     }
 }
 

@@ -203,16 +203,6 @@ impl Session {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut stream = self.stream.borrow_mut();
-        // Send all TLS records in one call. If the socket is full, glommio waits for room.
-        if pieces.len() > 1 {
-            // SAFETY: the stream owns the descriptor and lives as long as this borrow.
-            let fd = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
-            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            match socket2::SockRef::from(&fd).send_vectored_with_flags(pieces, flags) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                sent => return Poll::Ready(sent),
-            }
-        }
         Pin::new(&mut *stream).poll_write_vectored(context, pieces)
     }
 
