@@ -184,9 +184,9 @@ impl<T> Producing<T> {
         }
     }
 
-    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while records
-    /// stream to many shards. Any other is sent at the next event, with the records that were
-    /// pushed until then.
+    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while
+    /// records stream to many shards. Any other is sent at the next event, with the records that
+    /// were pushed until then.
     pub fn eager(mut self) -> Producing<T> {
         self.is_eager = true;
         self
