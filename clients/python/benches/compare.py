@@ -32,9 +32,9 @@ def lists(nodes: str, records: int) -> tuple[float, float]:
     sent = time.perf_counter()
     size = 0
     with millrace.Reader(nodes, shard=0, offset=first.result().offset) as reader:
-        while some := reader.read_many(LIST):
-            for record in some:
-                size += len(record.value)
+        while some := reader.read_values(LIST):
+            for value in some:
+                size += len(value)
     assert size == records * len(VALUE)
     return sent - start, time.perf_counter() - sent
 

@@ -11,7 +11,7 @@ use crate::times;
 use crate::values::Record;
 use millrace::{Epoch, Failure, Offset, ReadLevel, ReaderConfig, RecordBatch, Start};
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyBytes, PyDict};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,9 +27,12 @@ struct Inbox {
 }
 
 impl Inbox {
-    fn pop(&mut self, py: Python<'_>) -> Option<Record> {
+    fn pop<T>(
+        &mut self,
+        make: impl FnOnce(&RecordBatch, Offset, millrace::Record) -> T,
+    ) -> Option<T> {
         let batch = self.batch.as_mut()?;
-        let record = batch.pop(|batch, offset, record| Record::of(py, batch, offset, record));
+        let record = batch.pop(make);
         self.position = Some((batch.first(), batch.epoch));
         if batch.first() == batch.end() {
             self.batch = None;
@@ -147,19 +150,24 @@ impl Reader {
 
     /// The next record of the inbox.
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Record>> {
-        Ok(lock(&self.shared.get()?.inbox).pop(py))
+        let mut inbox = lock(&self.shared.get()?.inbox);
+        Ok(inbox.pop(|batch, offset, record| Record::of(py, batch, offset, record)))
     }
 
     /// The next records of the inbox.
     fn take(&self, py: Python<'_>, max_records: &Any<'_>) -> PyResult<Vec<Record>> {
-        let most: u64 = number("max_records", max_records)?;
-        if most == 0 {
-            return Err(invalid("max_records", "must not be 0", "pass at least 1").into());
-        }
-        let mut inbox = lock(&self.shared.get()?.inbox);
-        let left = inbox.batch.as_ref().map(|it| it.end().0 - it.first().0);
-        let all = 0..most.min(left.unwrap_or(0)) as usize;
-        Ok(all.map(|_| inbox.pop(py).expect("it is there")).collect())
+        self.take_as(max_records, |batch, offset, record| {
+            Record::of(py, batch, offset, record)
+        })
+    }
+
+    /// The values of the next records of the inbox.
+    fn take_values<'py>(
+        &self,
+        py: Python<'py>,
+        max_records: &Any<'_>,
+    ) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        self.take_as(max_records, |_, _, record| PyBytes::new(py, record.value))
     }
 
     fn position(&self) -> PyResult<Option<u64>> {
@@ -217,6 +225,23 @@ impl Reader {
 }
 
 impl Reader {
+    fn take_as<T>(
+        &self,
+        max_records: &Any<'_>,
+        make: impl Fn(&RecordBatch, Offset, millrace::Record) -> T,
+    ) -> PyResult<Vec<T>> {
+        let most: u64 = number("max_records", max_records)?;
+        if most == 0 {
+            return Err(invalid("max_records", "must not be 0", "pass at least 1").into());
+        }
+        let mut inbox = lock(&self.shared.get()?.inbox);
+        let left = inbox.batch.as_ref().map(|it| it.end().0 - it.first().0);
+        let all = 0..most.min(left.unwrap_or(0)) as usize;
+        Ok(all
+            .map(|_| inbox.pop(&make).expect("it is there"))
+            .collect())
+    }
+
     fn shared(&self) -> Result<Arc<Shared>, Problem> {
         self.shared.get().cloned()
     }

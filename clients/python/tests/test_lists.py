@@ -26,6 +26,9 @@ def test_lists_keep_their_order_and_a_cursor_follows_them(api: Any, nodes: str, 
             reader.read_many(0)
         while some := reader.read_many():
             got += some
+        reader.seek(2998)
+        assert reader.read_values(1) + reader.read_values() == sent[2998:]
+        assert (reader.read_values(), reader.position) == ([], 3000)
     assert [(it.offset, it.value) for it in got] == list(enumerate(sent))
     assert (got[-1].key, got[-1].labels) == (b"k", {b"a": b"b"})
     assert len({it.timestamp_us for it in got[1:]}) == 2999

@@ -1,10 +1,10 @@
 """What the blocking classes and those for asyncio share: settings, and calls that never wait."""
 
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from functools import partial
-from typing import Literal, Protocol
+from typing import Literal, Protocol, TypeVar
 
 from . import _failures
 from . import _native as native
@@ -19,6 +19,7 @@ class Buffer(Protocol):
     def __buffer__(self, flags: int, /) -> memoryview: ...
 
 
+T = TypeVar("T")
 Data = bytes | bytearray | memoryview | str | Buffer
 Labels = Mapping[str, Data] | Mapping[bytes, Data]
 Nodes = str | list[str] | tuple[str, ...]
@@ -165,9 +166,10 @@ class Reader(Client):
         )
         self._created()
 
-    def _lists(self, max_records: int) -> Iterator[list[native.Record]]:
+    @staticmethod
+    def _lists(take: Callable[[int], list[T]], max_records: int) -> Iterator[list[T]]:
         """The records that have arrived. No Python code runs in it, and so no signal handler."""
-        return iter(partial(self._native.take, max_records), [])
+        return iter(partial(take, max_records), [])
 
     @property
     def position(self) -> int | None:

@@ -1,11 +1,11 @@
 """The blocking classes. Several threads, or greenlets of gevent, may share a client."""
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Literal
 
 from . import _base, _failures
-from ._base import Data, Labels, Time
+from ._base import Data, Labels, T, Time
 from ._errors import Error
 from ._native import Ack, Cursor, Outcome, Record
 from ._waiting import Seconds, seconds
@@ -166,9 +166,20 @@ class Reader(_base.Reader, _Client):
 
     def read_many(self, max_records: int = 1000, *, timeout: Seconds | None = None) -> list[Record]:
         """Like `read`, for the next records of one batch. The list is empty only at the end."""
+        return self._read_list(self._native.take, max_records, timeout)
+
+    def read_values(
+        self, max_records: int = 1000, *, timeout: Seconds | None = None
+    ) -> list[bytes]:
+        """Like `read_many`, but returns only the values. This is the fastest way to read."""
+        return self._read_list(self._native.take_values, max_records, timeout)
+
+    def _read_list(
+        self, take: Callable[[int], list[T]], max_records: int, timeout: Seconds | None
+    ) -> list[T]:
         timeout = seconds(timeout)
         while True:
-            for records in self._lists(max_records):
+            for records in self._lists(take, max_records):
                 return records
             if not _wait(self._native.fetch(), timeout):
                 return []

@@ -9,7 +9,7 @@ import contextlib
 import itertools
 import time
 import weakref
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from . import _base, _failures
@@ -259,9 +259,20 @@ class Reader(_base.Reader, _Client):
         self, max_records: int = 1000, *, timeout: Seconds | None = None
     ) -> list[Record]:
         """Like `read`, for the next records of one batch. The list is empty only at the end."""
+        return await self._read_list(self._native.take, max_records, timeout)
+
+    async def read_values(
+        self, max_records: int = 1000, *, timeout: Seconds | None = None
+    ) -> list[bytes]:
+        """Like `read_many`, but returns only the values. This is the fastest way to read."""
+        return await self._read_list(self._native.take_values, max_records, timeout)
+
+    async def _read_list(
+        self, take: Callable[[int], list[T]], max_records: int, timeout: Seconds | None
+    ) -> list[T]:
         timeout = seconds(timeout)
         while True:
-            for records in self._lists(max_records):
+            for records in self._lists(take, max_records):
                 return records
             await self._share_loop()
             if not await _wait(self._native.fetch(), timeout):
