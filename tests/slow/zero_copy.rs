@@ -62,12 +62,17 @@ fn a_follower_that_dies_during_sends_costs_its_leader_nothing() {
 
 #[test]
 fn auto_gives_up_where_the_kernel_copies_and_off_never_tries() {
-    for (mode, expected) in [("auto", 1..10), ("off", 0..1)] {
+    for (mode, tries) in [("auto", true), ("off", false)] {
         let (set, producer) = set(mode);
         append(&producer, 40);
         set.wait_until_equal();
         let copied = counter(&set, 1, "zero_copy_sends_copied");
-        assert!(expected.contains(&copied), "{mode}: {copied}");
+        assert_eq!(copied > 0, tries, "{mode}: {copied}");
+        // How many sends precede the kernel's first report depends on the followers' speed.
+        append(&producer, 40);
+        set.wait_until_equal();
+        let more = counter(&set, 1, "zero_copy_sends_copied") - copied;
+        assert!(more < 5, "{mode}: {more} more");
         assert_eq!(counter(&set, 1, "zero_copy_sends_uncopied"), 0);
     }
 }
